@@ -4,10 +4,12 @@
 pub mod backup;
 pub mod certificates;
 pub(crate) mod https;
+pub(crate) mod identities;
 pub mod membership;
 mod networks;
 pub mod pki;
 pub mod roles;
+pub(crate) mod settings;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -16,7 +18,8 @@ use anyhow::{Context, Result, bail};
 use corten_api::rules::ip::{Family, PerFamily};
 use corten_client::ClientConfig;
 
-use pki::{Pki, STORE_MEMBER};
+use identities::{NODE_CLIENT, NODE_SERVING};
+use pki::Pki;
 
 pub use networks::{NetworkFlags, Networks, Stack};
 
@@ -55,8 +58,15 @@ pub fn url(host: impl std::fmt::Display, port: u16) -> String {
     }
 }
 
-/// Thresholds of image garbage collection and disk pressure. A developer's disk is shared with other files, so
-/// upstream's 85 and 10 percent would taint nodes that still have tens of gigabytes free.
+/// The most members that a store may have.
+pub(crate) const MEMBERS_MAX: u8 = 5;
+/// An API server that is not ready by then opens its port all the same, so that /readyz can say why.
+const STARTUP_WAIT_SECONDS: u16 = 15;
+/// Long enough for the virtual IP, the proxies and the hosts' server lists to move on.
+const SHUTDOWN_DELAY_SECONDS: u16 = 5;
+
+/// Thresholds of image garbage collection and disk pressure for `corten up` and labs. A developer's disk is shared
+/// with other files, so upstream's 85 and 10 percent would taint nodes that still have tens of gigabytes free.
 pub(crate) const DISK_USED_PERCENT: u8 = 97;
 pub(crate) const DISK_LEFT_PERCENT: i64 = 1;
 
@@ -69,7 +79,8 @@ pub struct Member {
     pub ip: IpAddr,
 }
 
-/// The inputs to the configuration of one host's roles.
+/// The inputs to the configuration of one host's roles. The results are those for production; `corten up` states its
+/// differences.
 #[derive(Clone, Debug)]
 pub struct HostSettings {
     /// The node's name.
@@ -140,7 +151,6 @@ impl HostSettings {
 
     /// A store member that runs as its own process.
     pub fn store(&self) -> corten_store::Config {
-        let files = self.pki.store_tls(&format!("store-{}", self.name));
         let cluster: Vec<String> = self
             .members
             .iter()
@@ -152,16 +162,8 @@ impl HostSettings {
             listen_client_urls: vec![url(self.ip, ports::STORE_CLIENT)],
             listen_peer_urls: vec![url(self.ip, ports::STORE_PEER)],
             initial_cluster: cluster.join(","),
-            initial_cluster_token: "corten-lab".to_owned(),
-            cert_file: Some(files.cert.clone()),
-            key_file: Some(files.key.clone()),
-            trusted_ca_file: Some(files.ca.clone()),
-            peer_cert_file: Some(files.cert),
-            peer_key_file: Some(files.key),
-            peer_trusted_ca_file: Some(files.ca),
-            peer_cert_allowed_hostname: vec![STORE_MEMBER.to_owned()],
             listen_metrics: Some(SocketAddr::from((self.ip, ports::STORE_METRICS)).to_string()),
-            ..corten_store::Config::default()
+            ..settings::store(&self.pki, &format!("store-{}", self.name))
         }
     }
 
@@ -184,9 +186,6 @@ impl HostSettings {
 
     /// The API server on this host.
     pub fn apiserver(&self) -> corten_apiserver::Config {
-        let serving = self.pki.tls("apiserver");
-        let store = self.pki.store_tls("apiserver-store-client");
-        let agents = self.pki.tls("apiserver-node-client");
         let endpoints = self
             .members
             .iter()
@@ -198,52 +197,36 @@ impl HostSettings {
             advertise_address: Some(self.ip),
             node_name: Some(self.name.clone()),
             store_endpoints: endpoints,
-            store_cafile: Some(store.ca),
-            store_certfile: Some(store.cert),
-            store_keyfile: Some(store.key),
-            client_ca_file: Some(serving.ca),
-            tls_cert_file: Some(serving.cert),
-            tls_private_key_file: Some(serving.key),
-            kubelet_client_certificate: Some(agents.cert),
-            kubelet_client_key: Some(agents.key),
-            front_proxy: corten_apiserver::config::FrontProxy::of(self.pki.front_proxy_tls()),
-            service_account_signing_key_file: Some(self.pki.path("service-account.key")),
-            service_cluster_ip_range: Some(self.networks.services),
-            encryption_key_file: Some(self.pki.path("encryption.key")),
+            store_discovery: Some(true),
+            startup_wait_seconds: Some(STARTUP_WAIT_SECONDS),
+            shutdown_delay_seconds: Some(SHUTDOWN_DELAY_SECONDS),
             audit_log_path: Some(self.data_dir.join("audit").join("audit.log")),
-            ..corten_apiserver::Config::default()
+            ..settings::apiserver(&self.pki, self.networks.services)
         }
     }
 
-    /// The scheduler; `alone` disables leader election.
-    pub fn scheduler(&self, alone: bool) -> corten_scheduler::Config {
+    /// The scheduler.
+    pub fn scheduler(&self) -> corten_scheduler::Config {
         corten_scheduler::Config {
-            client: self.client("scheduler"),
+            client: self.client(&identities::scheduler().file),
             admin_listen: Some(SocketAddr::from(([127, 0, 0, 1], ports::SCHEDULER))),
-            leader_elect: !alone,
             ..corten_scheduler::Config::default()
         }
     }
 
-    /// The controllers; `alone` disables leader election.
-    pub fn controllers(&self, alone: bool) -> corten_controllers::Config {
+    /// The controllers.
+    pub fn controllers(&self) -> corten_controllers::Config {
         corten_controllers::Config {
-            client: self.client("controllers"),
-            cluster_cidr: Some(self.networks.pods),
-            root_ca_file: Some(self.pki.path("ca.crt")),
-            cluster_signing_cert_file: Some(self.pki.path("ca.crt")),
-            cluster_signing_key_file: Some(self.pki.path("ca.key")),
-            service_account_private_key_file: Some(self.pki.path("service-account.key")),
-            leader_elect: Some(!alone),
+            client: self.client(&identities::controllers().file),
             bind_address: Some(SocketAddr::from(([127, 0, 0, 1], ports::CONTROLLERS))),
-            ..corten_controllers::Config::default()
+            ..settings::controllers(&self.pki, self.networks.pods)
         }
     }
 
     /// The node agent.
     pub fn node_agent(&self) -> corten_node_agent::Config {
-        let identity = format!("node-{}", self.name);
-        let files = self.pki.tls(&identity);
+        // Its clients have certificates from the cluster CA.
+        let files = self.pki.tls(NODE_SERVING);
         corten_node_agent::Config {
             node_name: self.name.clone(),
             node_ips: self.node_ips().to_vec(),
@@ -253,7 +236,7 @@ impl HostSettings {
             run_dir: self.run_dir.join("node"),
             pod_log_dir: self.pod_log_dir.clone(),
             volume_dir: self.data_dir.join("volumes"),
-            client: self.client(&identity),
+            client: self.client(NODE_CLIENT),
             cgroup_prefix: self.cgroup_prefix.clone(),
             listen: SocketAddr::from((self.wildcard(), ports::NODE_AGENT)),
             admin_listen: SocketAddr::from(([127, 0, 0, 1], ports::NODE_AGENT_HEALTH)),
@@ -265,9 +248,6 @@ impl HostSettings {
             cluster_domain: self.networks.domain.clone(),
             additional_image_store: self.additional_image_store.clone(),
             registries: self.registries.clone(),
-            image_gc_high_threshold: DISK_USED_PERCENT,
-            image_gc_low_threshold: DISK_USED_PERCENT - 2,
-            pressure_disk_percent: DISK_LEFT_PERCENT,
             ..corten_node_agent::Config::default()
         }
     }
@@ -275,7 +255,7 @@ impl HostSettings {
     /// The proxy.
     pub fn proxy(&self) -> corten_proxy::Config {
         corten_proxy::Config {
-            client: self.client(&format!("node-{}", self.name)),
+            client: self.client(NODE_CLIENT),
             node_name: Some(self.name.clone()),
             node_ip: Some(self.ip),
             cluster_cidr: Some(self.networks.pods),

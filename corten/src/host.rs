@@ -25,7 +25,8 @@ use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use nix::unistd::{Uid, gethostname};
 
-use crate::cluster::pki::{Pki, ServerNames};
+use crate::cluster::identities;
+use crate::cluster::pki::Pki;
 use crate::cluster::{HostSettings, NetworkFlags, Networks, address, ports};
 
 const DATA_DIR: &str = "/var/lib/corten";
@@ -149,13 +150,26 @@ pub fn settings(
         &toml::to_string(&networks)?,
     )?;
     let pki = Pki::ensure(&paths.config_dir.join("pki"))?;
-    let names = ServerNames {
-        dns: vec![name.clone()],
-        ips: vec![ip],
-    };
-    pki.apiserver(&names, networks.kubernetes())?;
-    pki.control_plane()?;
-    pki.node(&name, &[ip])?;
+    let names = [
+        &name,
+        &ip.to_string(),
+        "127.0.0.1",
+        "kubernetes.default.svc.cluster.local",
+    ];
+    pki.issue(identities::apiserver(
+        &networks,
+        names.map(str::to_owned).into(),
+    ))?;
+    // Only `corten init` binds the administrators' group to a role.
+    let mut admin = identities::admin();
+    admin.request.organizations = vec![identities::MASTERS.to_owned()];
+    pki.issue([
+        admin,
+        identities::scheduler(),
+        identities::controllers(),
+        identities::node_client(&name),
+        identities::node_serving(&name, ip),
+    ])?;
     Ok(HostSettings {
         servers_file: None,
         name,

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use corten_api::rules::ip::PerFamily;
+use corten_base::config::with_flags;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 use corten_base::tls::TlsFiles;
@@ -27,9 +28,6 @@ const PKI_DIR: &str = "/etc/corten/pki";
 pub(crate) const FOUNDER: &str = "founder";
 /// Key in the API servers' Secret: the `IP:port` at which nodes reach them.
 pub(crate) const ADVERTISE: &str = "advertise";
-/// The largest `store.replicas`.
-pub(crate) const MEMBERS_MAX: u8 = 5;
-
 /// Arguments of `corten hosted`.
 #[derive(Debug, clap::Args)]
 pub struct Hosted {
@@ -86,20 +84,20 @@ impl Hosted {
                 Box::pin(pod.run(&plane, given, shutdown)).await?;
             }
             Component::Apiserver(flags) => {
-                let config = flags.over(settings::apiserver(&plane));
+                let config = with_flags(&settings::apiserver(&plane), &flags)?;
                 corten_apiserver::Server::build(&config)
                     .await?
                     .run(shutdown)
                     .await?;
             }
             Component::Scheduler(flags) => {
-                let config = settings::scheduler(&plane).overridden_by(*flags);
+                let config = with_flags(&settings::scheduler(&plane), &flags)?;
                 corten_scheduler::Scheduler::build(config, None)?
                     .run(shutdown)
                     .await?;
             }
             Component::Controllers(flags) => {
-                let config = settings::controllers(&plane).overridden_by(&flags);
+                let config = with_flags(&settings::controllers(&plane), &flags)?;
                 corten_controllers::Controllers::build(config, None)?
                     .run(shutdown)
                     .await?;

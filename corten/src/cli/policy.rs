@@ -93,7 +93,10 @@ impl Check {
         } else {
             super::admin(&self.paths)
         };
-        Ok(Client::connect(&local.overridden_by(&self.client))?)
+        Ok(Client::connect(&corten_base::config::with_flags(
+            &local,
+            &self.client,
+        )?)?)
     }
 }
 

@@ -1,33 +1,23 @@
 //! The cluster's key and certificate files. CAs and shared keys are created once; leaf certificates are reissued when
-//! due or different. This module chooses names and usages, and `corten_base::pki` signs.
+//! due or different. `identities` lists them, and `corten_base::pki` signs.
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use base64::Engine;
-use corten_apiserver::config::FrontProxy;
-use corten_base::pki::{
-    Authority, CertRequest, Usage, signing_key_pair, write_private, write_public,
-};
+use corten_base::pki::{Authority, CertRequest, signing_key_pair, write_private, write_public};
 use corten_base::tls::{TlsFiles, check_pair};
 use jiff::Timestamp;
 use rand::RngCore;
 
 use super::certificates::renewal_reason;
+use super::identities::{self, CA, FRONT_PROXY_CA, Identity, NODE_CA, STORE_CA};
 
-/// File name of the cluster CA, without extension.
-pub(crate) const CA: &str = "ca";
-/// File name of the store's CA. It is separate so that a certificate from the cluster CA, which every node has, gives
-/// no direct access to the store.
-const STORE_CA: &str = "store-ca";
-/// File name of the CA that signs only what node agents serve with. Only API servers trust it, so a node that claims the
-/// API's address cannot pose as the API.
-pub(crate) const NODE_CA: &str = "node-ca";
-/// File name of the CA that signs only the API server's certificate for aggregated servers. Each server has its own, and
-/// aggregated servers read all of them from a ConfigMap, so no key has to reach the servers of an existing cluster.
-pub(crate) const FRONT_PROXY_CA: &str = "front-proxy-ca";
+/// The file of the key that signs service account tokens.
+pub(crate) const SERVICE_ACCOUNT_KEY: &str = "service-account.key";
+/// The file of the key that encrypts Secrets in the store.
+pub(crate) const ENCRYPTION_KEY: &str = "encryption.key";
 /// The files that all servers of a cluster share; everything else is issued from them.
 pub(crate) const SHARED_FILES: [&str; 9] = [
     "ca.crt",
@@ -37,14 +27,9 @@ pub(crate) const SHARED_FILES: [&str; 9] = [
     "node-ca.crt",
     "node-ca.key",
     "service-account.pub",
-    "service-account.key",
-    "encryption.key",
+    SERVICE_ACCOUNT_KEY,
+    ENCRYPTION_KEY,
 ];
-/// Upstream's group for scrapers.
-pub(crate) const MONITORING: &str = "system:monitoring";
-/// A DNS name that only members' certificates have. The store's CA also signs the API server's client certificate,
-/// which must not authenticate as a peer.
-pub(crate) const STORE_MEMBER: &str = "member.store.corten.internal";
 
 /// The directory that holds a cluster's PKI.
 #[derive(Clone, Debug)]
@@ -54,15 +39,6 @@ pub struct Pki {
     lifetime: Duration,
     /// Whether a leaf certificate and its key share one `.pem` file, which a renewal replaces atomically.
     combined: bool,
-}
-
-/// Where an apiserver can be reached, for its certificate.
-#[derive(Clone, Debug, Default)]
-pub struct ServerNames {
-    /// Host names beyond the in-cluster ones.
-    pub dns: Vec<String>,
-    /// Addresses beyond loopback and the service address.
-    pub ips: Vec<IpAddr>,
 }
 
 impl Pki {
@@ -80,16 +56,16 @@ impl Pki {
                 Authority::create(&format!("corten-{authority}"))?.write(dir, authority)?;
             }
         }
-        if !pki.path("service-account.key").exists() {
+        if !pki.path(SERVICE_ACCOUNT_KEY).exists() {
             let (private, public) = signing_key_pair()?;
             write_public(&pki.path("service-account.pub"), &public)?;
-            write_private(&pki.path("service-account.key"), &private)?;
+            write_private(&pki.path(SERVICE_ACCOUNT_KEY), &private)?;
         }
-        if !pki.path("encryption.key").exists() {
+        if !pki.path(ENCRYPTION_KEY).exists() {
             let mut key = [0u8; 32];
             rand::rng().fill_bytes(&mut key);
             let text = base64::engine::general_purpose::STANDARD.encode(key);
-            write_private(&pki.path("encryption.key"), &text)?;
+            write_private(&pki.path(ENCRYPTION_KEY), &text)?;
         }
         Ok(pki)
     }
@@ -101,6 +77,27 @@ impl Pki {
             lifetime,
             combined: true,
         }
+    }
+
+    /// A Secret of the Helm chart that is mounted at `dir`. Creates nothing.
+    pub(crate) fn of_secret(dir: &Path, lifetime: Duration) -> Self {
+        Self {
+            combined: false,
+            ..Self::of_host(dir, lifetime)
+        }
+    }
+
+    /// The validity of the leaf certificates that are issued.
+    pub(crate) fn lifetime(&self) -> Duration {
+        self.lifetime
+    }
+
+    /// The paths of a CA's certificate and key.
+    pub(crate) fn authority(&self, ca: &str) -> (PathBuf, PathBuf) {
+        (
+            self.path(&format!("{ca}.crt")),
+            self.path(&format!("{ca}.key")),
+        )
     }
 
     /// The path of a file in this directory.
@@ -131,114 +128,37 @@ impl Pki {
         }
     }
 
-    /// Issues the API server's serving certificate, and its client certificates for the store, node agents and aggregated servers.
-    pub fn apiserver(&self, names: &ServerNames, service_ip: IpAddr) -> Result<()> {
-        let mut dns: Vec<String> = [
-            "localhost",
-            "kubernetes",
-            "kubernetes.default",
-            "kubernetes.default.svc",
-        ]
-        .map(str::to_owned)
-        .to_vec();
-        dns.push("kubernetes.default.svc.cluster.local".to_owned());
-        dns.extend(names.dns.iter().cloned());
-        dns.sort();
-        dns.dedup();
-        let mut ips = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip];
-        ips.extend(names.ips.iter().copied());
-        self.issue(
-            "apiserver",
-            request("kube-apiserver", &[], Usage::Server, dns, ips),
-        )?;
-        let store_client = request(
-            "corten-apiserver",
-            &[],
-            Usage::Client,
-            Vec::new(),
-            Vec::new(),
-        );
-        self.issue_by(STORE_CA, "apiserver-store-client", store_client)?;
-        self.front_proxy()?;
-        self.client(
-            "apiserver-node-client",
-            "kube-apiserver-kubelet-client",
-            &["system:masters"],
-        )
+    /// The paths of a certificate, its key and its CA.
+    pub(crate) fn files_of(&self, identity: &Identity) -> TlsFiles {
+        self.files(identity.ca, &identity.file)
     }
 
-    /// Issues the front-proxy client certificate, and creates its CA if that is missing.
+    /// Issues the front-proxy client certificate, which a cluster of an older release lacks.
     pub(crate) fn front_proxy(&self) -> Result<()> {
+        self.issue([identities::front_proxy()])
+    }
+
+    /// Issues each certificate that is missing, due for renewal, or has other names or another CA than wanted.
+    pub(crate) fn issue(&self, wanted: impl IntoIterator<Item = Identity>) -> Result<()> {
         // After an upgrade, the daemon and the starting API server both come here.
         let lock = std::fs::File::open(&self.dir)?;
         lock.lock()?;
-        if !self.front_proxy_tls().ca.exists() {
+        if !self.authority(FRONT_PROXY_CA).0.exists() {
             Authority::create(&format!("corten-{FRONT_PROXY_CA}"))?
                 .write(&self.dir, FRONT_PROXY_CA)?;
         }
-        let name = FrontProxy::CLIENT_NAME;
-        self.issue_by(
-            FRONT_PROXY_CA,
-            name,
-            request(name, &[], Usage::Client, Vec::new(), Vec::new()),
-        )
+        wanted
+            .into_iter()
+            .try_for_each(|identity| self.renew(identity))
     }
 
-    pub(crate) fn front_proxy_tls(&self) -> TlsFiles {
-        self.files(FRONT_PROXY_CA, FrontProxy::CLIENT_NAME)
-    }
-
-    /// A store member's certificate, for clients and peers.
-    pub fn store(&self, member: &str, ips: &[IpAddr]) -> Result<()> {
-        let mut all = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
-        all.extend_from_slice(ips);
-        let name = format!("store-{member}");
-        let dns = vec![
-            "localhost".to_owned(),
-            member.to_owned(),
-            STORE_MEMBER.to_owned(),
-        ];
-        self.issue_by(STORE_CA, &name, request(&name, &[], Usage::Both, dns, all))
-    }
-
-    /// The identities of the control plane's clients: scheduler, controllers and the administrator.
-    pub fn control_plane(&self) -> Result<()> {
-        self.client("scheduler", "system:kube-scheduler", &[])?;
-        self.client("controllers", "system:kube-controller-manager", &[])?;
-        self.client("admin", "kubernetes-admin", &["system:masters"])
-    }
-
-    /// A node agent's certificate: its identity as a client, and its server certificate on port 10250.
-    pub fn node(&self, node: &str, ips: &[IpAddr]) -> Result<()> {
-        let user = format!("system:node:{node}");
-        let mut all = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
-        all.extend_from_slice(ips);
-        let dns = vec![node.to_owned(), "localhost".to_owned()];
-        self.issue(
-            &format!("node-{node}"),
-            request(&user, &["system:nodes"], Usage::Both, dns, all),
-        )
-    }
-
-    pub(crate) fn client(&self, file: &str, user: &str, groups: &[&str]) -> Result<()> {
-        self.issue(
+    fn renew(&self, identity: Identity) -> Result<()> {
+        let files = self.files_of(&identity);
+        let Identity {
             file,
-            request(user, groups, Usage::Client, Vec::new(), Vec::new()),
-        )
-    }
-
-    fn issue(&self, file: &str, request: CertRequest) -> Result<()> {
-        self.issue_by(CA, file, request)
-    }
-
-    /// Issues the certificate when it is missing, due for renewal, or has other names or another CA than wanted.
-    pub(crate) fn issue_by(
-        &self,
-        authority: &str,
-        file: &str,
-        mut request: CertRequest,
-    ) -> Result<()> {
-        let files = self.files(authority, file);
+            ca,
+            mut request,
+        } = identity;
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         let current = read(&files.cert);
         let unpaired = check_pair(current.as_bytes(), read(&files.key).as_bytes()).is_err();
@@ -247,7 +167,7 @@ impl Pki {
             return Ok(());
         };
         request.valid_for = self.lifetime;
-        let authority = Authority::load(&self.dir, authority)?;
+        let authority = Authority::load(&self.dir, ca)?;
         if self.combined {
             let issued = authority.issue(&request)?;
             write_private(&files.cert, &(issued.cert_pem + &issued.key_pem))?;
@@ -256,23 +176,6 @@ impl Pki {
         }
         tracing::info!(certificate = file, reason, "certificate issued");
         Ok(())
-    }
-}
-
-fn request(
-    user: &str,
-    groups: &[&str],
-    usage: Usage,
-    dns_names: Vec<String>,
-    ips: Vec<IpAddr>,
-) -> CertRequest {
-    CertRequest {
-        common_name: user.to_owned(),
-        organizations: groups.iter().map(|g| (*g).to_owned()).collect(),
-        dns_names,
-        ips,
-        usage,
-        ..CertRequest::default()
     }
 }
 
@@ -341,19 +244,27 @@ mod tests {
     fn no_certificate_of_a_node_or_a_component_opens_the_store() {
         let dir = tempfile::tempdir().expect("a folder");
         let pki = Pki::ensure(dir.path()).expect("authorities");
-        pki.apiserver(
-            &ServerNames::default(),
-            IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1)),
-        )
-        .expect("issued");
-        pki.control_plane().expect("issued");
-        pki.store("m1", &[]).expect("issued");
-        pki.node("n1", &[]).expect("issued");
+        pki.issue(identities::apiserver(&Default::default(), Vec::new()))
+            .expect("issued");
+        let others = [
+            identities::scheduler(),
+            identities::controllers(),
+            identities::admin(),
+            identities::node_client("n1"),
+            identities::store("store-m1", "m1", Vec::new()),
+        ];
+        pki.issue(others).expect("issued");
         for name in ["store-m1", "apiserver-store-client"] {
             assert_eq!(issuer(&pki.store_tls(name)), "corten-store-ca", "{name}");
             assert_eq!(pki.store_tls(name).ca, dir.path().join("store-ca.crt"));
         }
-        for name in ["node-n1", "scheduler", "controllers", "admin", "apiserver"] {
+        for name in [
+            "node-client",
+            "scheduler",
+            "controllers",
+            "admin",
+            "apiserver",
+        ] {
             assert_eq!(issuer(&pki.tls(name)), "corten-ca", "{name}");
         }
     }

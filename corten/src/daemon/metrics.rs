@@ -21,9 +21,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::server::TlsStream;
 
-use crate::cluster::pki::MONITORING;
+use crate::cluster::identities::{MONITORING, NODE_SERVING};
 use crate::cluster::ports;
-use crate::host::certificates::NODE_SERVING;
 use crate::host::config::Installation;
 use crate::host::context::Context;
 use crate::host::units::Unit;

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use corten_api::rules::MetaExt;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Change};
 use corten_client::options::{DeleteOptions, ListOptions};
@@ -88,7 +89,7 @@ async fn pods(client: &Client, options: &Options) -> Result<Vec<Duration>> {
             let (Change::Added(pod) | Change::Updated { new: pod, .. }) = change else {
                 continue;
             };
-            let seen = pod.metadata.name.clone().unwrap_or_default();
+            let seen = pod.metadata.name().to_owned();
             if pod
                 .spec
                 .as_ref()

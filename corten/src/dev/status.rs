@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use anyhow::Result;
+use corten_api::rules::MetaExt;
 use corten_api::rules::node::is_ready;
 use corten_client::options::ListOptions;
 use corten_client::{Client, ClientConfig};
@@ -31,7 +32,7 @@ pub async fn report(config: &ClientConfig) -> Result<String> {
             .map(|info| info.kubelet_version.clone())
             .unwrap_or_default();
         let ready = if is_ready(node) { "Ready" } else { "NotReady" };
-        let name = node.metadata.name.as_deref().unwrap_or_default();
+        let name = node.metadata.name();
         writeln!(
             out,
             "{name:<24} {ready:<10} {:<16} {version}",
@@ -62,10 +63,7 @@ pub async fn report(config: &ClientConfig) -> Result<String> {
         .filter(|pod| !matches!(phase(pod).as_str(), "Running" | "Succeeded"))
     {
         let meta = &pod.metadata;
-        let (namespace, name) = (
-            meta.namespace.as_deref().unwrap_or_default(),
-            meta.name.as_deref().unwrap_or_default(),
-        );
+        let (namespace, name) = (meta.namespace(), meta.name());
         writeln!(out, "  {namespace}/{name}: {}{}", phase(pod), reason(pod))?;
     }
     Ok(out)

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use corten_api::rules::node::is_ready;
 use corten_apiserver::User;
+use corten_base::pki::CertRequest;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
@@ -13,7 +14,9 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::task::JoinHandle;
 
 use crate::cluster::HostSettings;
+use crate::cluster::identities::{self, Identity};
 use crate::cluster::pki::kubeconfig;
+use crate::cluster::{DISK_LEFT_PERCENT, DISK_USED_PERCENT};
 use crate::host::Paths;
 
 /// Startup time limit, including the initialization at a first start.
@@ -78,34 +81,45 @@ async fn start(
     launch(running, "store", shutdown, |stop| async move {
         store.run(stop).await.map_err(Into::into)
     });
-    let server = corten_apiserver::Server::build_on(&settings.apiserver(), channel)
+    let server = corten_apiserver::Server::build_on(&apiserver(settings), channel)
         .await
         .context("apiserver")?;
-    let as_user = |name: &str, groups: &[&str]| {
-        let groups: Vec<String> = groups.iter().map(|group| (*group).to_owned()).collect();
-        Client::from_channel(server.channel(User::authenticated(name, groups)))
+    let client = |identity: Identity| {
+        let CertRequest {
+            common_name,
+            organizations,
+            ..
+        } = identity.request;
+        Client::from_channel(server.channel(User::authenticated(&common_name, organizations)))
     };
-    let node_user = format!("system:node:{}", settings.name);
-    let admin = as_user("corten-launcher", &["system:masters"]);
-    let scheduler = as_user("system:kube-scheduler", &[]);
-    let controllers = as_user("system:kube-controller-manager", &[]);
-    let node = as_user(&node_user, &["system:nodes"]);
-    let proxy = as_user(&node_user, &["system:nodes"]);
+    let admin = client(identities::super_admin());
+    let (scheduler, controllers) = (
+        client(identities::scheduler()),
+        client(identities::controllers()),
+    );
+    let [node, proxy] = [(); 2].map(|()| client(identities::node_client(&settings.name)));
     launch(running, "apiserver", shutdown, |stop| async move {
         server.run(stop).await.map_err(Into::into)
     });
-    let scheduler = corten_scheduler::Scheduler::build(settings.scheduler(true), Some(scheduler))
-        .context("scheduler")?;
+    let alone = corten_scheduler::Config {
+        leader_elect: false,
+        ..settings.scheduler()
+    };
+    let scheduler =
+        corten_scheduler::Scheduler::build(alone, Some(scheduler)).context("scheduler")?;
     launch(running, "scheduler", shutdown, |stop| async move {
         scheduler.run(stop).await.map_err(Into::into)
     });
+    let alone = corten_controllers::Config {
+        leader_elect: Some(false),
+        ..settings.controllers()
+    };
     let controllers =
-        corten_controllers::Controllers::build(settings.controllers(true), Some(controllers))
-            .context("controllers")?;
+        corten_controllers::Controllers::build(alone, Some(controllers)).context("controllers")?;
     launch(running, "controllers", shutdown, |stop| async move {
         controllers.run(stop).await.map_err(Into::into)
     });
-    let agent = Box::pin(corten_node_agent::Agent::build(settings.node_agent(), node)).await;
+    let agent = Box::pin(corten_node_agent::Agent::build(node_agent(settings), node)).await;
     let agent = agent.context("node-agent")?;
     launch(running, "node-agent", shutdown, |stop| async move {
         agent.run(stop).await;
@@ -116,6 +130,25 @@ async fn start(
         proxy.run(stop).await.map_err(Into::into)
     });
     Ok(admin)
+}
+
+/// The only API server has no store members to find, and no other server to hand its clients to.
+fn apiserver(settings: &HostSettings) -> corten_apiserver::Config {
+    corten_apiserver::Config {
+        store_discovery: None,
+        startup_wait_seconds: None,
+        shutdown_delay_seconds: None,
+        ..settings.apiserver()
+    }
+}
+
+fn node_agent(settings: &HostSettings) -> corten_node_agent::Config {
+    corten_node_agent::Config {
+        image_gc_high_threshold: DISK_USED_PERCENT,
+        image_gc_low_threshold: DISK_USED_PERCENT - 2,
+        pressure_disk_percent: DISK_LEFT_PERCENT,
+        ..settings.node_agent()
+    }
 }
 
 /// Starts a role. If it exits unexpectedly, all others are stopped: a restart is better than a partial cluster.

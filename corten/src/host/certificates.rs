@@ -5,33 +5,23 @@
 
 pub(crate) mod request;
 
-use std::net::IpAddr;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use corten_base::pki::{CertRequest, Usage, write_private};
+use corten_base::pki::write_private;
 use corten_client::Client;
 use jiff::Timestamp;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use self::request::Api;
-use super::config::{HostConfig, Installation};
+use super::config::Installation;
 use super::context::Context;
-use super::seed::{ADMINS, SERVERS};
 use super::tick;
 use crate::cluster::certificates::{expiry, renewal_reason_without_ca};
-use crate::cluster::pki::{self, CA, MONITORING, NODE_CA, ServerNames};
-use crate::cluster::{ports, url};
-
-/// File name of a server daemon's client certificate.
-pub(crate) const HOST: &str = "host";
-/// File name of the node's client certificate.
-pub(crate) const NODE_CLIENT: &str = "node-client";
-/// File name of the node agent's serving certificate.
-pub(crate) const NODE_SERVING: &str = "node-serving";
-/// File name of the certificate in `system:masters`.
-pub(crate) const SUPER_ADMIN: &str = "super-admin";
+use crate::cluster::identities::{self, Identity, SUPER_ADMIN};
+use crate::cluster::{pki, ports, url};
 
 /// Time between checks, and between attempts after a failure; less when certificates are short-lived.
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -102,29 +92,27 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
         host,
     } = installation;
     let pki = installation.pki();
-    let mut names = ServerNames {
-        dns: vec![
-            host.name.clone(),
-            format!("kubernetes.default.svc.{}", cluster.networks.domain),
-        ],
-        ips: vec![host.ip],
-    };
-    for name in cluster.shared_names() {
-        match name.parse::<IpAddr>() {
-            Ok(ip) => names.ips.push(ip),
-            Err(_) => names.dns.push(name),
-        }
-    }
-    pki.apiserver(&names, cluster.networks.kubernetes())?;
-    pki.store(&host.name, &[host.ip])?;
-    pki.client("scheduler", "system:kube-scheduler", &[])?;
-    pki.client("controllers", "system:kube-controller-manager", &[])?;
-    pki.client(HOST, &format!("corten:host:{}", host.name), &[SERVERS])?;
-    pki.client("monitoring", "corten:monitoring", &[MONITORING])?;
-    pki.client("admin", "kubernetes-admin", &[ADMINS])?;
-    pki.client(SUPER_ADMIN, "kubernetes-super-admin", &["system:masters"])?;
-    pki.issue_by(CA, NODE_CLIENT, node_client(host))?;
-    pki.issue_by(NODE_CA, NODE_SERVING, node_serving(host))?;
+    let addresses = [
+        host.name.clone(),
+        host.ip.to_string(),
+        Ipv4Addr::LOCALHOST.to_string(),
+    ];
+    // The default domain is for clients that assume it.
+    let mut names = vec!["kubernetes.default.svc.cluster.local".to_owned()];
+    names.extend(addresses.iter().cloned().chain(cluster.shared_names()));
+    pki.issue(identities::apiserver(&cluster.networks, names))?;
+    let member = format!("store-{}", host.name);
+    pki.issue([
+        identities::store(&member, &member, addresses.into()),
+        identities::scheduler(),
+        identities::controllers(),
+        identities::host(&host.name),
+        identities::monitoring(),
+        identities::admin(),
+        identities::super_admin(),
+        identities::node_client(&host.name),
+        identities::node_serving(&host.name, host.ip),
+    ])?;
     for (path, server, user) in [
         (layout.kubeconfig(), installation.public_url(), "admin"),
         (
@@ -144,40 +132,26 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
 /// On a worker: requests each of the node's two certificates that is missing, due or different.
 pub(crate) async fn renew_node(installation: &Installation, client: &Client) -> Result<()> {
     let host = &installation.host;
-    for (name, wanted) in [
-        (NODE_CLIENT, node_client(host)),
-        (NODE_SERVING, node_serving(host)),
+    for Identity {
+        file,
+        request: wanted,
+        ..
+    } in [
+        identities::node_client(&host.name),
+        identities::node_serving(&host.name, host.ip),
     ] {
+        let name = file.as_str();
         let path = installation.pki().tls(name).cert;
         let current = std::fs::read_to_string(&path).unwrap_or_default();
         if let Some(reason) = renewal_reason_without_ca(&current, &wanted, Timestamp::now()) {
             let pem = Box::pin(request::obtain(Api::Node(client), &wanted))
                 .await
-                .context(name)?;
+                .with_context(|| file.clone())?;
             write_private(&path, &pem)?;
             tracing::info!(certificate = name, reason, "certificate issued");
         }
     }
     Ok(())
-}
-
-/// What the signer `kubernetes.io/kube-apiserver-client-kubelet` accepts for this node.
-pub(crate) fn node_client(host: &HostConfig) -> CertRequest {
-    CertRequest {
-        common_name: format!("system:node:{}", host.name),
-        organizations: vec!["system:nodes".to_owned()],
-        usage: Usage::Client,
-        ..CertRequest::default()
-    }
-}
-
-fn node_serving(host: &HostConfig) -> CertRequest {
-    CertRequest {
-        dns_names: vec![host.name.clone()],
-        ips: vec![host.ip],
-        usage: Usage::Server,
-        ..node_client(host)
-    }
 }
 
 #[cfg(test)]
@@ -220,7 +194,7 @@ mod tests {
         let installation = server(&dir);
         let (pem, wanted) = (
             read(&installation, "pki/node-serving.pem"),
-            node_serving(&installation.host),
+            identities::node_serving(&installation.host.name, installation.host.ip).request,
         );
         let signed_by = |ca| {
             renewal_reason(&pem, &read(&installation, ca), &wanted, Timestamp::now()).is_none()

@@ -378,8 +378,8 @@ impl Installation {
     /// The file name of the daemon's certificate: cluster-admin on a server, the node's identity on a worker.
     pub fn identity(&self) -> &'static str {
         match self.host.kind {
-            Kind::Server => super::certificates::HOST,
-            Kind::Node => super::certificates::NODE_CLIENT,
+            Kind::Server => crate::cluster::identities::HOST,
+            Kind::Node => crate::cluster::identities::NODE_CLIENT,
         }
     }
 

@@ -8,22 +8,18 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use corten_base::config::{to_table, with_overrides};
 use corten_base::pki::write_private;
 use corten_store::ClusterState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use toml::{Table, Value};
+use toml::Table;
 
-use super::certificates::{NODE_CLIENT, NODE_SERVING};
 use super::config::{Installation, Stage};
 use crate::cluster::HostSettings;
 use crate::cluster::roles::Role;
 
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
-/// An API server that is not ready by then opens its port all the same, so that /readyz can say why.
-const STARTUP_WAIT_SECONDS: u16 = 15;
-/// Long enough for the virtual IP, the proxies and the hosts' server lists to move on.
-const SHUTDOWN_DELAY_SECONDS: u16 = 5;
 
 /// Writes the role's settings and replaces this process with the role. Returns only on failure.
 pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
@@ -60,11 +56,11 @@ pub fn render(installation: &Installation, role: Role) -> Result<String> {
         let settings = settings(installation);
         match role {
             Role::Store => overridden(store(installation, &settings), overrides),
-            Role::Apiserver => overridden(apiserver(&settings), overrides),
-            Role::Scheduler => overridden(settings.scheduler(false), overrides),
-            Role::Controllers => overridden(controllers(installation, &settings), overrides),
+            Role::Apiserver => overridden(settings.apiserver(), overrides),
+            Role::Scheduler => overridden(settings.scheduler(), overrides),
+            Role::Controllers => overridden(settings.controllers(), overrides),
             Role::NodeAgent => overridden(node_agent(installation, &settings), overrides),
-            Role::Proxy => overridden(proxy(&settings), overrides),
+            Role::Proxy => overridden(settings.proxy(), overrides),
         }
     };
     render().with_context(|| format!("cannot use {}", path.display()))
@@ -102,69 +98,22 @@ fn store(installation: &Installation, settings: &HostSettings) -> corten_store::
         _ => ClusterState::Existing,
     };
     config.initial_cluster_token = installation.host.cluster_token.clone().unwrap_or_default();
-    config.raise_level = corten_store::RaiseLevel::Held;
     config
 }
 
-fn apiserver(settings: &HostSettings) -> corten_apiserver::Config {
-    corten_apiserver::Config {
-        kubelet_certificate_authority: Some(settings.pki.path("node-ca.crt")),
-        startup_wait_seconds: Some(STARTUP_WAIT_SECONDS),
-        shutdown_delay_seconds: Some(SHUTDOWN_DELAY_SECONDS),
-        store_discovery: Some(true),
-        ..settings.apiserver()
-    }
-}
-
-fn controllers(installation: &Installation, settings: &HostSettings) -> corten_controllers::Config {
-    corten_controllers::Config {
-        cluster_signing_kubelet_serving_cert_file: Some(settings.pki.path("node-ca.crt")),
-        cluster_signing_kubelet_serving_key_file: Some(settings.pki.path("node-ca.key")),
-        cluster_signing_duration: Some(installation.cluster.certificate_lifetime().as_secs()),
-        ..settings.controllers(false)
-    }
-}
-
 fn node_agent(installation: &Installation, settings: &HostSettings) -> corten_node_agent::Config {
-    let serving = settings.pki.tls(NODE_SERVING);
     let taint = installation
         .host
         .tainted
         .then(|| CONTROL_PLANE_TAINT.to_owned());
-    // An installed host has its disk to itself, so upstream's thresholds apply.
-    let defaults = corten_node_agent::Config::default();
     corten_node_agent::Config {
-        client: settings.client(NODE_CLIENT),
-        tls_cert: Some(serving.cert),
-        tls_key: Some(serving.key),
         register_taints: taint.into_iter().collect(),
-        image_gc_high_threshold: defaults.image_gc_high_threshold,
-        image_gc_low_threshold: defaults.image_gc_low_threshold,
-        pressure_disk_percent: defaults.pressure_disk_percent,
         ..settings.node_agent()
     }
 }
 
-fn proxy(settings: &HostSettings) -> corten_proxy::Config {
-    corten_proxy::Config {
-        client: settings.client(NODE_CLIENT),
-        ..settings.proxy()
-    }
-}
-
 fn overridden<C: Serialize + DeserializeOwned>(config: C, overrides: Table) -> Result<String> {
-    let mut table = Table::try_from(config)?;
-    merge(&mut table, overrides);
-    Ok(toml::to_string(&table.try_into::<C>()?)?)
-}
-
-fn merge(base: &mut Table, overrides: Table) {
-    for (key, value) in overrides {
-        match (base.get_mut(&key), value) {
-            (Some(Value::Table(base)), Value::Table(value)) => merge(base, value),
-            (_, value) => drop(base.insert(key, value)),
-        }
-    }
+    Ok(to_table(&with_overrides(&config, overrides)?)?.to_string())
 }
 
 #[cfg(test)]

@@ -8,16 +8,13 @@ use corten_client::options::Patch;
 use corten_client::{Client, Target};
 use serde_json::{Value, json};
 
+use crate::cluster::identities::{ADMINS, SERVERS};
 use crate::host::config::ClusterConfig;
 
 /// The ConfigMap in `kube-system` that holds the state of an upgrade.
 pub(crate) const UPGRADE: &str = "corten-upgrade";
 /// The namespace of tokens and published settings.
 pub const NAMESPACE: &str = "kube-system";
-/// The group of `admin.kubeconfig`.
-pub const ADMINS: &str = "corten:admins";
-/// The group of the servers' daemons.
-pub const SERVERS: &str = "corten:servers";
 /// The group of node tokens.
 pub const JOINING_NODES: &str = "system:bootstrappers:corten:nodes";
 /// The ConfigMap that joining hosts copy their settings from.

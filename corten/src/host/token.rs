@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corten_api::rules::keys::SECRET_TYPE_BOOTSTRAP_TOKEN;
 use corten_client::Client;
 use corten_client::options::{DeleteOptions, ListOptions};
 use jiff::Timestamp;
@@ -28,7 +29,6 @@ pub(crate) use client::BootstrapClient;
 
 /// Names the format, so that a later one can be recognized.
 const PREFIX: &str = "corten1.";
-const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 
 /// What `corten join` needs. It has no `Debug`, which keeps it out of logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ impl JoinToken {
             .context("the token's lifetime is too long")?;
         let secret: Secret = serde_json::from_value(json!({
             "metadata": {"namespace": NAMESPACE, "name": secret_name(&self.id)},
-            "type": SECRET_TYPE,
+            "type": SECRET_TYPE_BOOTSTRAP_TOKEN,
             "stringData": {
                 "token-id": self.id,
                 "token-secret": self.secret,
@@ -156,7 +156,8 @@ pub async fn create(installation: &Installation, kind: Kind, ttl: Duration) -> R
 
 /// ID, description and expiration of each bootstrap token.
 pub async fn list(client: &Client) -> Result<Vec<[String; 3]>> {
-    let options = ListOptions::namespace(NAMESPACE).fields(&format!("type={SECRET_TYPE}"));
+    let options =
+        ListOptions::namespace(NAMESPACE).fields(&format!("type={SECRET_TYPE_BOOTSTRAP_TOKEN}"));
     let row = |secret: Secret| {
         let mut data = secret.data.unwrap_or_default();
         ["token-id", "description", "expiration"].map(|key| {

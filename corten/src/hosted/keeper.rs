@@ -177,7 +177,7 @@ impl Keeper {
             self.management.save(&secret, None).await?;
         } else if !secret.data.contains_key("front-proxy-ca.crt") {
             // The cluster was founded by an older release.
-            pki::add_ca(&mut secret.data, crate::cluster::pki::FRONT_PROXY_CA)?;
+            pki::add_ca(&mut secret.data, crate::cluster::identities::FRONT_PROXY_CA)?;
             self.management.save(&secret, None).await?;
         }
         Ok(secret.data)

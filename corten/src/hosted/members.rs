@@ -7,7 +7,8 @@ use corten_proto::etcd::etcdserverpb::MemberListRequest;
 use corten_proto::etcd::etcdserverpb::cluster_client::ClusterClient;
 use tonic::transport::Channel;
 
-use super::{ControlPlane, MEMBERS_MAX, tls};
+use super::{ControlPlane, tls};
+use crate::cluster::MEMBERS_MAX;
 use crate::cluster::membership::StoreAdmin;
 
 /// Longer than an election. A deleted pod's address may drop packets instead of refusing them.

@@ -1,13 +1,14 @@
 //! The roles' settings in pods. File names are the keys of the Secrets that `keeper::pki` fills.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use corten_api::rules::ip::Family;
 
-use super::{ADVERTISE, ControlPlane, secret_file};
-use crate::cluster::pki::STORE_MEMBER;
-use crate::cluster::ports;
+use super::keeper::CERTIFICATE_LIFETIME;
+use super::{ADVERTISE, ControlPlane, PKI_DIR, secret_file};
+use crate::cluster::pki::Pki;
+use crate::cluster::{ports, settings};
 
 /// A member that founds a cluster alone, unless its data directory holds one.
 pub(super) fn store(plane: &ControlPlane, ordinal: u8) -> corten_store::Config {
@@ -23,41 +24,16 @@ pub(super) fn store(plane: &ControlPlane, ordinal: u8) -> corten_store::Config {
         listen_metrics: Some(listen(ports::STORE_METRICS).to_string()),
         advertise_client_urls: vec![plane.client_url(ordinal)],
         initial_advertise_peer_urls: vec![plane.peer_url(ordinal)],
-        cert_file: file("store.crt"),
-        key_file: file("store.key"),
-        trusted_ca_file: file("store-ca.crt"),
-        peer_cert_file: file("store.crt"),
-        peer_key_file: file("store.key"),
-        peer_trusted_ca_file: file("store-ca.crt"),
-        peer_cert_allowed_hostname: vec![STORE_MEMBER.to_owned()],
-        raise_level: corten_store::RaiseLevel::Held,
-        ..corten_store::Config::default()
+        ..settings::store(&pki(), "store")
     }
 }
 
 pub(super) fn apiserver(plane: &ControlPlane) -> corten_apiserver::Config {
     corten_apiserver::Config {
         bind_address: Some(listen(ports::API).ip()),
-        advertise_file: file(ADVERTISE),
-        store_cafile: file("store-ca.crt"),
-        store_certfile: file("apiserver-store-client.crt"),
-        store_keyfile: file("apiserver-store-client.key"),
-        client_ca_file: file("ca.crt"),
-        tls_cert_file: file("apiserver.crt"),
-        tls_private_key_file: file("apiserver.key"),
-        kubelet_certificate_authority: file("node-ca.crt"),
-        kubelet_client_certificate: file("apiserver-node-client.crt"),
-        kubelet_client_key: file("apiserver-node-client.key"),
-        front_proxy: corten_apiserver::config::FrontProxy::of(corten_base::tls::TlsFiles {
-            ca: secret_file("front-proxy-ca.crt"),
-            cert: secret_file("front-proxy-client.crt"),
-            key: secret_file("front-proxy-client.key"),
-        }),
-        service_account_signing_key_file: file("service-account.key"),
-        service_cluster_ip_range: Some(plane.service_cidr),
-        encryption_key_file: file("encryption.key"),
+        advertise_file: Some(secret_file(ADVERTISE)),
         audit_log_path: Some("-".into()),
-        ..corten_apiserver::Config::default()
+        ..settings::apiserver(&pki(), plane.service_cidr)
     }
 }
 
@@ -73,15 +49,7 @@ pub(super) fn controllers(plane: &ControlPlane) -> corten_controllers::Config {
     corten_controllers::Config {
         client: plane.client("controllers"),
         bind_address: Some(listen(ports::CONTROLLERS)),
-        cluster_cidr: Some(plane.pod_cidr),
-        root_ca_file: file("ca.crt"),
-        cluster_signing_cert_file: file("ca.crt"),
-        cluster_signing_key_file: file("ca.key"),
-        cluster_signing_kubelet_serving_cert_file: file("node-ca.crt"),
-        cluster_signing_kubelet_serving_key_file: file("node-ca.key"),
-        cluster_signing_duration: Some(crate::hosted::keeper::CERTIFICATE_LIFETIME.as_secs()),
-        service_account_private_key_file: file("service-account.key"),
-        ..corten_controllers::Config::default()
+        ..settings::controllers(&pki(), plane.pod_cidr)
     }
 }
 
@@ -91,6 +59,6 @@ pub(crate) fn listen(port: u16) -> SocketAddr {
     (family.unspecified(), port).into()
 }
 
-fn file(key: &str) -> Option<PathBuf> {
-    Some(secret_file(key))
+fn pki() -> Pki {
+    Pki::of_secret(Path::new(PKI_DIR), CERTIFICATE_LIFETIME)
 }

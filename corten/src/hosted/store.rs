@@ -15,7 +15,8 @@ use tokio::time::sleep;
 use tonic::transport::Channel;
 
 use super::members::{self, Consistency, Membership, Stage};
-use super::{ControlPlane, FOUNDER, MEMBERS_MAX, secret_file, settings};
+use super::{ControlPlane, FOUNDER, secret_file, settings};
+use crate::cluster::MEMBERS_MAX;
 use crate::cluster::ports;
 
 const POLL: Duration = Duration::from_millis(500);
@@ -200,7 +201,7 @@ impl StorePod {
             return Ok(());
         };
         let file = "/var/tmp/store.toml";
-        std::fs::write(file, config.to_toml()?)?;
+        std::fs::write(file, corten_base::config::to_table(&config)?.to_string())?;
         let status = tokio::process::Command::new(std::env::current_exe()?)
             .args(["restore", backup, "--config", file])
             .args(

@@ -11,8 +11,8 @@ use corten_apiserver::storage::crypt::Census;
 use http::{Method, Request};
 use serde_json::Value;
 
+use crate::cluster::identities::SUPER_ADMIN;
 use crate::cluster::{Member, https, membership, ports, url};
-use crate::host::certificates::SUPER_ADMIN;
 use crate::host::config::Installation;
 use crate::host::token;
 use crate::install::Progress;

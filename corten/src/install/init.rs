@@ -10,9 +10,10 @@ use ipnet::IpNet;
 
 use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
 use crate::cluster::NetworkFlags;
+use crate::cluster::identities::SUPER_ADMIN;
 use crate::cluster::pki::Pki;
 use crate::cluster::roles::Role;
-use crate::host::certificates::{self, SUPER_ADMIN};
+use crate::host::certificates;
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
 use crate::host::seed;
 

@@ -17,8 +17,9 @@ use serde_json::json;
 
 use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
 use crate::cluster::certificates::expiry;
+use crate::cluster::identities::{self, NODE_CLIENT};
+use crate::host::certificates;
 use crate::host::certificates::request::{self, Api};
-use crate::host::certificates::{self, NODE_CLIENT};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
 use crate::host::seed::{CONFIG_KEY, CONFIG_MAP, NAMESPACE};
 use crate::host::token::{BootstrapClient, JoinToken};
@@ -162,7 +163,7 @@ async fn client_certificate(
     installation: &Installation,
     client: &BootstrapClient,
 ) -> Result<String> {
-    let wanted = certificates::node_client(&installation.host);
+    let wanted = identities::node_client(&installation.host.name).request;
     Box::pin(request::obtain(Api::Bootstrap(client), &wanted)).await
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use corten_api::rules::keys::{SIGNER_KUBELET_CLIENT, SIGNER_KUBELET_SERVING};
 use corten_base::pki::{CertRequest, Usage};
 use corten_client::Client;
 use http::Method;
@@ -80,8 +81,8 @@ fn signing_request(wanted: &CertRequest, key: &KeyPair) -> Result<Csr> {
         .distinguished_name
         .push(DnType::CommonName, &wanted.common_name);
     let (signer, usage) = match wanted.usage {
-        Usage::Server => ("kubernetes.io/kubelet-serving", "server auth"),
-        Usage::Client => ("kubernetes.io/kube-apiserver-client-kubelet", "client auth"),
+        Usage::Server => (SIGNER_KUBELET_SERVING, "server auth"),
+        Usage::Client => (SIGNER_KUBELET_CLIENT, "client auth"),
         Usage::Both => bail!("no signer issues a node certificate for both usages"),
     };
     let mut request = Csr::default();

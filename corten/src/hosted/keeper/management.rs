@@ -12,7 +12,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 
-use crate::hosted::{ControlPlane, MEMBERS_MAX};
+use crate::cluster::MEMBERS_MAX;
+use crate::hosted::ControlPlane;
 
 /// A Secret's values, all of which are text.
 pub(super) type Data = BTreeMap<String, String>;

@@ -5,15 +5,17 @@
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use corten_base::pki::{Authority, CertRequest, Usage, signing_key_pair};
+use corten_base::pki::{Authority, CertRequest, signing_key_pair};
 use jiff::Timestamp;
 
 use super::CERTIFICATE_LIFETIME;
 use super::address::Address;
 use super::management::Data;
+use crate::cluster::MEMBERS_MAX;
 use crate::cluster::certificates::renewal_reason;
-use crate::cluster::pki::{FRONT_PROXY_CA, STORE_MEMBER};
-use crate::hosted::{ControlPlane, MEMBERS_MAX};
+use crate::cluster::identities::{self, CA, FRONT_PROXY_CA, Identity, MASTERS, NODE_CA, STORE_CA};
+use crate::cluster::pki::{ENCRYPTION_KEY, SERVICE_ACCOUNT_KEY};
+use crate::hosted::ControlPlane;
 
 /// Suffix of the administrator's Secret, and the key of the kubeconfig in it.
 pub(super) const KUBECONFIG: &str = "kubeconfig";
@@ -25,25 +27,19 @@ pub(super) struct Consumer {
     pub(super) secret: &'static str,
     /// Keys that are copied from the roots, besides the certificates of the CAs that sign `leaves`.
     copied: &'static [&'static str],
-    leaves: Vec<Leaf>,
-}
-
-/// A certificate, stored as `<name>.crt` and `<name>.key`.
-struct Leaf {
-    ca: &'static str,
-    name: &'static str,
-    request: CertRequest,
+    /// Each is stored as `<file>.crt` and `<file>.key`.
+    leaves: Vec<Identity>,
 }
 
 /// The CAs, the service account key and the encryption key, under the names that they have on hosts.
 pub(super) fn create_roots() -> Result<Data> {
     let mut roots = Data::new();
-    for name in ["ca", "store-ca", "node-ca", FRONT_PROXY_CA] {
+    for name in [CA, STORE_CA, NODE_CA, FRONT_PROXY_CA] {
         add_ca(&mut roots, name)?;
     }
-    roots.insert("service-account.key".to_owned(), signing_key_pair()?.0);
+    roots.insert(SERVICE_ACCOUNT_KEY.to_owned(), signing_key_pair()?.0);
     roots.insert(
-        "encryption.key".to_owned(),
+        ENCRYPTION_KEY.to_owned(),
         STANDARD.encode(rand::random::<[u8; 32]>()),
     );
     Ok(roots)
@@ -58,97 +54,48 @@ pub(super) fn add_ca(roots: &mut Data, name: &str) -> Result<()> {
 
 impl Consumer {
     pub(super) fn keeper() -> Self {
-        let api = client("ca", "keeper", "corten:keeper", &["system:masters"]);
-        let store = client("store-ca", KEEPER_STORE_CLIENT, "corten-keeper", &[]);
+        let api = Identity::client("keeper", CA, "corten:keeper", &[MASTERS]);
+        let store = Identity::client(KEEPER_STORE_CLIENT, STORE_CA, "corten-keeper", &[]);
         Self::new("keeper", &[], vec![api, store])
     }
 
     /// One certificate for every possible ordinal, so that scaling changes no Secret.
     pub(super) fn store(plane: &ControlPlane) -> Self {
-        let mut leaf = client("store-ca", "store", "corten-store", &[]);
-        leaf.request.usage = Usage::Both;
         let hosts = (0..MEMBERS_MAX).map(|ordinal| plane.store_host(ordinal));
-        // localhost is for `kubectl port-forward`.
-        leaf.request.dns_names = hosts
-            .chain([STORE_MEMBER, "localhost"].map(str::to_owned))
-            .collect();
-        Self::new("store", &[], vec![leaf])
+        Self::new(
+            "store",
+            &[],
+            vec![identities::store("store", "corten-store", hosts.collect())],
+        )
     }
 
     pub(super) fn apiserver(plane: &ControlPlane, address: Option<&Address>) -> Self {
-        let networks = plane.networks();
-        let mut serving = client("ca", "apiserver", "kube-apiserver", &[]);
-        let request = &mut serving.request;
-        request.usage = Usage::Server;
-        request.dns_names = [
-            "localhost",
-            "kubernetes",
-            "kubernetes.default",
-            "kubernetes.default.svc",
-        ]
-        .map(str::to_owned)
-        .into();
-        request
-            .dns_names
-            .push(format!("kubernetes.default.svc.{}", networks.domain));
-        request.dns_names.push(plane.service_host("apiserver"));
-        request.ips.push(networks.kubernetes());
+        let mut names = vec![plane.service_host("apiserver")];
         if let Some(Address { host, socket }) = address {
-            request.ips.push(socket.ip());
-            if *host != socket.ip().to_string() {
-                request.dns_names.push(host.clone());
-            }
+            names.extend([host.clone(), socket.ip().to_string()]);
         }
-        let store = client(
-            "store-ca",
-            "apiserver-store-client",
-            "corten-apiserver",
-            &[],
-        );
-        let nodes = client(
-            "ca",
-            "apiserver-node-client",
-            "kube-apiserver-kubelet-client",
-            &["system:masters"],
-        );
-        let name = corten_apiserver::config::FrontProxy::CLIENT_NAME;
-        let front_proxy = client(FRONT_PROXY_CA, name, name, &[]);
-        let copied = &["node-ca.crt", "service-account.key", "encryption.key"];
+        let copied = &["node-ca.crt", SERVICE_ACCOUNT_KEY, ENCRYPTION_KEY];
         Self::new(
             "apiserver",
             copied,
-            vec![serving, store, nodes, front_proxy],
+            identities::apiserver(&plane.networks(), names).into(),
         )
     }
 
     /// The consumers that have one client certificate each.
     pub(super) fn clients() -> [Self; 5] {
-        let scheduler = client("ca", "scheduler", "system:kube-scheduler", &[]);
-        let controllers = client("ca", "controllers", "system:kube-controller-manager", &[]);
-        let signing = &[
-            "ca.key",
-            "node-ca.crt",
-            "node-ca.key",
-            "service-account.key",
-        ];
-        let backup = client("store-ca", "backup", "corten-backup", &[]);
-        let monitoring = client(
-            "ca",
-            "monitoring",
-            "corten:monitoring",
-            &["system:monitoring"],
-        );
-        let admin = client("ca", "admin", "kubernetes-admin", &["corten:admins"]);
+        let signing = &["ca.key", "node-ca.crt", "node-ca.key", SERVICE_ACCOUNT_KEY];
+        let backup = Identity::client("backup", STORE_CA, "corten-backup", &[]);
         [
-            Self::new("scheduler", &[], vec![scheduler]),
-            Self::new("controllers", signing, vec![controllers]),
+            Self::new("scheduler", &[], vec![identities::scheduler()]),
+            Self::new("controllers", signing, vec![identities::controllers()]),
             Self::new("backup", &[], vec![backup]),
-            Self::new("monitoring", &[], vec![monitoring]),
-            Self::new(KUBECONFIG, &[], vec![admin]),
+            Self::new("monitoring", &[], vec![identities::monitoring()]),
+            Self::new(KUBECONFIG, &[], vec![identities::admin()]),
         ]
     }
 
-    fn new(secret: &'static str, copied: &'static [&'static str], leaves: Vec<Leaf>) -> Self {
+    fn new(secret: &'static str, copied: &'static [&'static str], leaves: Vec<Identity>) -> Self {
         Self {
             secret,
             copied,
@@ -161,7 +108,12 @@ impl Consumer {
         for key in self.copied {
             data.insert((*key).to_owned(), get(roots, key)?.to_owned());
         }
-        for Leaf { ca, name, request } in &self.leaves {
+        for Identity {
+            ca,
+            file: name,
+            request,
+        } in &self.leaves
+        {
             let ca_pem = get(roots, &format!("{ca}.crt"))?;
             data.insert(format!("{ca}.crt"), ca_pem.to_owned());
             let (cert, key) = (format!("{name}.crt"), format!("{name}.key"));
@@ -170,7 +122,10 @@ impl Consumer {
                 let ca_key = get(roots, &format!("{ca}.key"))?;
                 let issuer =
                     Authority::from_pem((*ca).to_owned(), ca_pem.to_owned(), ca_key.to_owned())?;
-                let issued = issuer.issue(request)?;
+                let issued = issuer.issue(&CertRequest {
+                    valid_for: CERTIFICATE_LIFETIME,
+                    ..request.clone()
+                })?;
                 data.extend([(cert, issued.cert_pem), (key, issued.key_pem)]);
             }
         }
@@ -192,16 +147,6 @@ pub(super) fn get<'a>(data: &'a Data, key: &str) -> Result<&'a str> {
     data.get(key)
         .map(String::as_str)
         .with_context(|| format!("the PKI Secret has no {key}"))
-}
-
-fn client(ca: &'static str, name: &'static str, user: &str, groups: &[&str]) -> Leaf {
-    let request = CertRequest {
-        common_name: user.to_owned(),
-        organizations: groups.iter().map(|group| (*group).to_owned()).collect(),
-        valid_for: CERTIFICATE_LIFETIME,
-        ..CertRequest::default()
-    };
-    Leaf { ca, name, request }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use corten_proto::etcd::etcdserverpb::Member;
 use k8s_openapi::api::core::v1::Node;
 
+use crate::cluster::MEMBERS_MAX;
 use crate::cluster::membership::{self, peer_ip};
 use crate::cluster::roles::Role;
 use crate::cluster::{ports, url};
@@ -17,8 +18,6 @@ use crate::host::config::{HostConfig, Installation, Stage};
 use crate::host::token::{self, BootstrapClient, JoinToken, keys};
 use crate::install::{self, Progress, STEP_TIMEOUT, retry};
 
-/// More voters slow every write down and add little.
-const MEMBERS_MAX: usize = 5;
 /// Time for a new member to receive the store's data.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -83,7 +82,7 @@ fn validate<'a>(
         );
     }
     ensure!(
-        staying.len() < MEMBERS_MAX,
+        staying.len() < usize::from(MEMBERS_MAX),
         "the store has {MEMBERS_MAX} members already; join with a node token, or with --replace"
     );
     Ok(replaced)

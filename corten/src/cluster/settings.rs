@@ -1,0 +1,63 @@
+//! The settings of the control plane's roles that are the same wherever they run: on hosts, in the pods of the Helm chart,
+//! and under `corten up`. Each of these adds its addresses and directories.
+
+use corten_api::rules::ip::PerFamily;
+use corten_apiserver::config::FrontProxy;
+use ipnet::IpNet;
+
+use super::identities::{self, APISERVER, CA, NODE_CA, STORE_MEMBER};
+use super::pki::{ENCRYPTION_KEY, Pki, SERVICE_ACCOUNT_KEY};
+
+/// A member whose certificate has the file name `certificate`.
+pub(crate) fn store(pki: &Pki, certificate: &str) -> corten_store::Config {
+    let files = pki.store_tls(certificate);
+    corten_store::Config {
+        cert_file: Some(files.cert.clone()),
+        key_file: Some(files.key.clone()),
+        trusted_ca_file: Some(files.ca.clone()),
+        peer_cert_file: Some(files.cert),
+        peer_key_file: Some(files.key),
+        peer_trusted_ca_file: Some(files.ca),
+        peer_cert_allowed_hostname: vec![STORE_MEMBER.to_owned()],
+        // An upgrade can be rolled back until it is finalized.
+        raise_level: corten_store::RaiseLevel::Held,
+        ..corten_store::Config::default()
+    }
+}
+
+pub(crate) fn apiserver(pki: &Pki, services: PerFamily<IpNet>) -> corten_apiserver::Config {
+    let serving = pki.tls(APISERVER);
+    let store = pki.files_of(&identities::apiserver_to_store());
+    let nodes = pki.files_of(&identities::apiserver_to_nodes());
+    corten_apiserver::Config {
+        store_cafile: Some(store.ca),
+        store_certfile: Some(store.cert),
+        store_keyfile: Some(store.key),
+        client_ca_file: Some(serving.ca),
+        tls_cert_file: Some(serving.cert),
+        tls_private_key_file: Some(serving.key),
+        kubelet_certificate_authority: Some(pki.authority(NODE_CA).0),
+        kubelet_client_certificate: Some(nodes.cert),
+        kubelet_client_key: Some(nodes.key),
+        front_proxy: FrontProxy::of(pki.files_of(&identities::front_proxy())),
+        service_account_signing_key_file: Some(pki.path(SERVICE_ACCOUNT_KEY)),
+        service_cluster_ip_range: Some(services),
+        encryption_key_file: Some(pki.path(ENCRYPTION_KEY)),
+        ..corten_apiserver::Config::default()
+    }
+}
+
+pub(crate) fn controllers(pki: &Pki, pods: PerFamily<IpNet>) -> corten_controllers::Config {
+    let ((ca_cert, ca_key), (node_cert, node_key)) = (pki.authority(CA), pki.authority(NODE_CA));
+    corten_controllers::Config {
+        cluster_cidr: Some(pods),
+        root_ca_file: Some(ca_cert.clone()),
+        cluster_signing_cert_file: Some(ca_cert),
+        cluster_signing_key_file: Some(ca_key),
+        cluster_signing_kubelet_serving_cert_file: Some(node_cert),
+        cluster_signing_kubelet_serving_key_file: Some(node_key),
+        cluster_signing_duration: Some(pki.lifetime().as_secs()),
+        service_account_private_key_file: Some(pki.path(SERVICE_ACCOUNT_KEY)),
+        ..corten_controllers::Config::default()
+    }
+}
