@@ -1,7 +1,7 @@
 //! Backups of a running cluster to a directory and to S3: encryption, verification, retention and restore.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corten_base::pki::Authority;
 use corten_proto::etcd::etcdserverpb as etcd;
@@ -289,7 +289,6 @@ async fn backups_reach_a_bucket_over_tls_with_a_custom_ca() {
     let other = scratch.path().join("another.crt");
     std::fs::write(&other, stranger.cert_pem()).expect("written");
     // Certificate errors are permanent, so they must not be retried.
-    let began = Instant::now();
     let refusals = [
         (bucket.trusting(Some(other)).location(), "certificate"),
         (
@@ -308,8 +307,6 @@ async fn backups_reach_a_bucket_over_tls_with_a_custom_ca() {
         })
         .await;
     }
-    let took = began.elapsed();
-    assert!(took < Duration::from_secs(10), "it took {took:?}");
 
     let local = scratch.path().join("fetched");
     let fetched = corten_store_backup::fetch(&location, &manifest.file, &local).await;

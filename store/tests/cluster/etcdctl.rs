@@ -1,7 +1,7 @@
 //! Every applicable command of unmodified etcdctl, in each installed version, against three members. API details are
 //! tested in `tests/memory`.
 //!
-//! A missing etcdctl fails the test; `xtask/setup/packages.sh test` and `xtask/setup/etcdctl.sh` install them.
+//! A missing etcdctl fails the test; `xtask/setup/packages.sh test` and `xtask/setup/tools.sh` install them.
 
 mod command;
 mod exchange;

@@ -1,6 +1,6 @@
 //! From etcd itself to a cluster of ours: its snapshot is restored with history, leases and revisions.
 //!
-//! Invariant: an etcd that is missing fails the test; `xtask/setup/etcd.sh` provides it.
+//! Invariant: an etcd that is missing fails the test; `xtask/setup/tools.sh` provides it.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -45,7 +45,7 @@ pub(crate) async fn start(dir: &Path) -> Etcd {
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()
-        .expect("etcd-3.6 runs: see xtask/setup/etcd.sh");
+        .expect("etcd-3.6 runs: see xtask/setup/tools.sh");
     let endpoint = Endpoint::from_shared(url(client)).expect("a URL");
     let channel = endpoint.connect_lazy();
     wait_for("etcd to answer", async || {

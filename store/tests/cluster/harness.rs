@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
@@ -40,26 +41,25 @@ pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Optio
 /// Below the ephemeral port range, where a client could take a member's port while the member is down.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
-/// A port that was free a moment ago, and that nobody else here gets. Other runs of these tests begin elsewhere.
+/// A free port that no other test gets, in this process or another, until this process ends.
 pub(crate) fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let begin = std::process::id().wrapping_mul(499);
-    loop {
-        let turn = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed).into());
-        let port = PORTS.start + (turn % u32::from(PORTS.end - PORTS.start)) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
+    let reserve = |port: u16| {
+        let name = SocketAddr::from_abstract_name(format!("corten-test-port-{port}")).ok()?;
+        let reservation = UnixDatagram::bind_addr(&name).ok()?;
+        TcpListener::bind(("127.0.0.1", port)).ok()?;
+        std::mem::forget(reservation);
+        Some(port)
+    };
+    let mut random = std::iter::repeat_with(|| rand::random_range(PORTS));
+    random.find_map(reserve).expect("the sequence is endless")
 }
 
-/// Logs of all members, when `CORTEN_LOG` asks for them.
+/// Sends the members' logs to stderr, which the test runner shows if the test fails. `CORTEN_LOG` changes the filter.
 fn logging() {
     static GUARD: OnceLock<Option<telemetry::Guard>> = OnceLock::new();
     GUARD.get_or_init(|| {
-        let log_level = std::env::var("CORTEN_LOG").ok()?;
         let config = telemetry::TelemetryConfig {
-            log_level: Some(log_level),
+            log_level: std::env::var("CORTEN_LOG").ok(),
             ..Default::default()
         };
         telemetry::init(&config, "test").ok()

@@ -1,6 +1,6 @@
 //! Members as processes of their own, to be killed without warning.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -48,11 +48,7 @@ impl Processes {
     }
 
     /// Starts members with more arguments, each after its data directory was prepared.
-    pub(crate) fn start_in(
-        size: usize,
-        args: &[&str],
-        prepare: impl Fn(&std::path::Path),
-    ) -> Processes {
+    pub(crate) fn start_in(size: usize, args: &[&str], prepare: impl Fn(&Path)) -> Processes {
         let mut processes = Self::unborn(size, args);
         for i in 0..size {
             prepare(&processes.root.path().join(format!("m{i}")));
@@ -281,13 +277,18 @@ impl Drop for Processes {
             let _ = child.wait();
         }
         if std::thread::panicking() {
+            let logs = Path::new(env!("CARGO_BIN_EXE_corten-store")).with_file_name("test-logs");
+            let kept = logs.join(format!("store-{}", self.client_ports[0]));
+            if std::fs::create_dir_all(&kept).is_ok() {
+                eprintln!("the logs are in {}", kept.display());
+            }
             for i in 0..self.children.len() {
-                let log = std::fs::read_to_string(self.log(i)).unwrap_or_default();
-                let tail: Vec<&str> = log.lines().rev().take(40).collect();
-                eprintln!(
-                    "--- m{i}\n{}",
-                    tail.into_iter().rev().collect::<Vec<_>>().join("\n")
-                );
+                let log = self.said(i);
+                // The tail below is printed even if the copy fails.
+                let _ = std::fs::write(kept.join(format!("m{i}.log")), &log);
+                let lines: Vec<&str> = log.lines().collect();
+                let tail = &lines[lines.len().saturating_sub(40)..];
+                eprintln!("--- m{i}\n{}", tail.join("\n"));
             }
         }
     }

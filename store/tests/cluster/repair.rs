@@ -45,8 +45,7 @@ fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
             }
         }
     }
-    let size = |path: &PathBuf| std::fs::metadata(path).expect("a file").len();
-    found.sort_by_key(|path| std::cmp::Reverse(size(path)));
+    found.sort_by_cached_key(|path| std::cmp::Reverse(size(path)));
     found
 }
 
@@ -67,11 +66,24 @@ fn damage_log(dir: &Path) {
     flip(&log, end / 2, 16);
 }
 
-/// Files of the tables, but for those that a kill has left unwritten.
+/// The table files that RocksDB has recorded in its MANIFEST. It deletes the file of an unfinished flush at its next start, so
+/// damage to that one would go unnoticed.
 fn tables(dir: &Path) -> Vec<PathBuf> {
-    let mut found = files(&dir.join("state"), ".sst");
-    found.retain(|path| std::fs::metadata(path).expect("a file").len() > 500);
+    let modified = |path: &PathBuf| std::fs::metadata(path).and_then(|it| it.modified()).ok();
+    let mut found = files(&dir.join("state"), "");
+    let is_manifest = |path: &&PathBuf| path.to_string_lossy().contains("/MANIFEST-");
+    let recorded = found.iter().filter(is_manifest).filter_map(modified).max();
+    found.retain(|path| {
+        path.extension().is_some_and(|it| it == "sst")
+            && size(path) > 500
+            && modified(path) <= recorded
+    });
     found
+}
+
+/// In bytes; 0 for a file that a running member has just deleted.
+fn size(path: &Path) -> u64 {
+    std::fs::metadata(path).map_or(0, |it| it.len())
 }
 
 /// Makes the tables such that they do not open.
@@ -79,9 +91,12 @@ fn damage_tables(dir: &Path) {
     let tables = tables(dir);
     assert!(!tables.is_empty(), "nothing was flushed yet");
     for table in tables {
-        let size = std::fs::metadata(&table).expect("a file").len();
         // The footer is what is read first.
-        flip(&table, usize::try_from(size).expect("small") - 40, 40);
+        flip(
+            &table,
+            usize::try_from(size(&table)).expect("small") - 40,
+            40,
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Upstream's own kube-apiserver on three members: it starts, serves kubectl, and goes on when the leader is killed.
 //! Not a test of that server.
 //!
-//! Building it takes many minutes, so it is not part of `make test`: `make e2e-upstream` builds it and runs this. The
+//! Building it takes many minutes, so it is not part of `make test`: `make e2e SUITE=upstream` builds it and runs this. The
 //! programs are `kube-apiserver` and `kubectl` in the PATH.
 
 use std::path::Path;
@@ -66,7 +66,7 @@ impl KubeApiserver {
             .stderr(log)
             .stdin(Stdio::null())
             .spawn()
-            .expect("a kube-apiserver in the PATH: make e2e-upstream");
+            .expect("a kube-apiserver in the PATH: make e2e SUITE=upstream");
         Self { process, port, dir }
     }
 
@@ -108,7 +108,7 @@ fn written(dir: &Path, name: &str, text: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds upstream's kube-apiserver: make e2e-upstream"]
+#[ignore = "builds upstream's kube-apiserver: make e2e SUITE=upstream"]
 async fn upstreams_api_server_works_on_three_members() {
     let mut members = Processes::start(3);
     members.leader().await;

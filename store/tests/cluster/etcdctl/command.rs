@@ -94,7 +94,7 @@ impl Etcdctl {
         let child = self.command(args).spawn();
         let mut child = child.unwrap_or_else(|error| {
             panic!(
-                "{} does not run ({error}): see xtask/setup/etcdctl.sh",
+                "{} does not run ({error}): see xtask/setup/tools.sh",
                 self.binary
             )
         });

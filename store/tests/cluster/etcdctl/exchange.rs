@@ -1,7 +1,7 @@
 //! Moves a snapshot from our cluster to etcd and back, with unmodified etcdctl, etcdutl and etcd.
 //!
 //! Clients must see the same on both: every readable revision, every event, leases, users and passwords. A missing
-//! etcdutl or etcd fails the test; `xtask/setup/etcdctl.sh` and `xtask/setup/etcd.sh` install them.
+//! etcdutl or etcd fails the test; `xtask/setup/tools.sh` installs them.
 
 use std::path::Path;
 
@@ -178,7 +178,7 @@ async fn etcdutl(args: &[&str]) -> String {
         .args(args)
         .output()
         .await;
-    let output = output.expect("etcdutl-3.6 runs: see xtask/setup/etcdctl.sh");
+    let output = output.expect("etcdutl-3.6 runs: see xtask/setup/tools.sh");
     let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, err) = (said(&output.stdout), said(&output.stderr));
     assert!(
