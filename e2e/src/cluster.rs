@@ -309,6 +309,12 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // A test that returns an error does not panic, so the logs are kept whatever the outcome.
+        let logs = self.lab().plan().hosts.iter().filter_map(|host| {
+            let log = self.lab().log_file(&host.name, Role::Store).ok()?;
+            Some((host.name.clone(), log.parent()?.to_owned()))
+        });
+        keep_logs(&self.dir, logs);
         if std::thread::panicking() {
             self.describe_failure();
             if std::env::var_os("CORTEN_E2E_KEEP").is_some() {
@@ -321,6 +327,32 @@ impl Drop for Cluster {
         {
             eprintln!("cannot remove the lab: {error:#}");
         }
+    }
+}
+
+/// Copies the `.log` files of each named directory to `test-logs/<lab>/<name>/` beside the binaries, in place of those
+/// of the lab's previous run, and prints where they are.
+pub(crate) fn keep_logs(lab: &Path, dirs: impl IntoIterator<Item = (String, PathBuf)>) {
+    let copy = || -> Result<PathBuf> {
+        let name = lab.file_name().context("the lab has no name")?;
+        let kept = binary()?.with_file_name("test-logs").join(name);
+        if kept.exists() {
+            std::fs::remove_dir_all(&kept)?;
+        }
+        for (name, dir) in dirs {
+            std::fs::create_dir_all(kept.join(&name))?;
+            // A host that was never installed has no logs.
+            for file in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+                if file.file_name().to_string_lossy().contains(".log") {
+                    std::fs::copy(file.path(), kept.join(&name).join(file.file_name()))?;
+                }
+            }
+        }
+        Ok(kept)
+    };
+    match copy() {
+        Ok(kept) => step(&format!("the logs are in {}", kept.display())),
+        Err(error) => step(&format!("cannot keep the logs: {error:#}")),
     }
 }
 

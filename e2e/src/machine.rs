@@ -8,10 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::cluster::binary;
-
-/// Lines of Corten's log that are shown when a test fails.
-const LOG_LINES: usize = 60;
+use crate::cluster::{binary, keep_logs};
 
 /// The machine; removed on drop.
 pub struct Machine {
@@ -116,13 +113,10 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log =
-                std::fs::read_to_string(self.dir().join("data/corten.log")).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            let last = &lines[lines.len().saturating_sub(LOG_LINES)..];
-            eprintln!("--- corten.log\n{}", last.join("\n"));
-        }
+        keep_logs(
+            &self.dir(),
+            [("machine".to_owned(), self.dir().join("data"))],
+        );
         self.remove();
     }
 }

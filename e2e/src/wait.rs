@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// The polling interval.
-const POLL: Duration = Duration::from_millis(200);
+/// The shortest and the longest pause between polls. Most polls start kubectl, which takes 0.1 s of CPU time.
+const POLL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 
 /// Polls `ask` until it returns a value. On timeout, fails with its last error.
 pub fn until<T>(
@@ -23,7 +23,7 @@ pub fn until<T>(
                     limit.as_secs()
                 )
             }
-            Err(_) => std::thread::sleep(POLL),
+            Err(_) => std::thread::sleep((begin.elapsed() / 5).clamp(POLL.0, POLL.1)),
         }
     }
 }

@@ -3,13 +3,14 @@
 use corten_sim_platform::seeds::{self, Simulation};
 
 const CLUSTER: Simulation = Simulation {
-    verb: "sim",
+    suite: "cluster",
     test: "runs::one_seed_holds",
 };
 
 #[test]
+#[ignore = "a seed takes over a minute in this build"]
 fn seeds_hold() {
-    CLUSTER.run(0, 2);
+    CLUSTER.run(0, 10);
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn program() -> PathBuf {
             .find(|file| file.exists())
     };
     let found = named.filter(|path| path.exists()).or_else(in_path);
-    found.expect("an etcd: `make unit` builds one; or set CORTEN_ETCD")
+    found.expect("an etcd: `make setup-test` builds one; or set CORTEN_ETCD")
 }
 
 fn free_port() -> u16 {

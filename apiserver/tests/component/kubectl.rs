@@ -31,7 +31,8 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Self {
         let kubectl = kubectl_binary();
-        let kubectl = kubectl.expect("a kubectl: `make unit` builds one; or set CORTEN_KUBECTL");
+        let kubectl =
+            kubectl.expect("a kubectl: `make setup-test` builds one; or set CORTEN_KUBECTL");
         let api = Api::start(|_| ()).await;
         for user in ["admin", "dev", "node", "anonymous"] {
             write_kubeconfig(&api, user);

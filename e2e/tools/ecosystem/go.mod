@@ -1,4 +1,4 @@
-// The operators that `make e2e-ecosystem` runs. One module, so that their Kubernetes libraries are compiled once.
+// The operators that `make e2e SUITE=ecosystem` runs. One module, so that their Kubernetes libraries are compiled once.
 module corten.dev/e2e/tools/ecosystem
 
 go 1.26.0

@@ -1,4 +1,4 @@
-// metrics-server, for `make bench-top` and `make e2e-ecosystem`. It does not start with newer Kubernetes libraries than its own.
+// metrics-server, for `make bench SUITE=top` and `make e2e SUITE=ecosystem`. It does not start with newer Kubernetes libraries than its own.
 module corten.dev/e2e/tools/metrics-server
 
 go 1.25.0

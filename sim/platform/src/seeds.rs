@@ -36,8 +36,8 @@ pub struct Outcome {
 
 /// A simulation in the calling test binary.
 pub struct Simulation {
-    /// The `make` verb that runs it.
-    pub verb: &'static str,
+    /// Its `SUITE` for `make sim`.
+    pub suite: &'static str,
     /// The full name of the ignored test that calls [`run_here`].
     pub test: &'static str,
 }
@@ -103,7 +103,8 @@ impl Simulation {
                 if seed >= end {
                     return None;
                 }
-                let log = std::env::temp_dir().join(format!("corten-{}-{seed}.log", self.verb));
+                let log =
+                    std::env::temp_dir().join(format!("corten-sim-{}-{seed}.log", self.suite));
                 match self.run_apart(seed, &log) {
                     Ok(summary) => {
                         println!("{summary}");
@@ -127,13 +128,14 @@ impl Simulation {
         assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     }
 
-    /// Runs one seed twice, and panics unless both logs are the same and have at least `lines_min` lines.
+    /// Runs one seed twice, and panics unless it holds and both logs are the same and have at least `lines_min` lines.
     pub fn replay(&self, seed: u64, lines_min: usize) {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let run = |name: &str| {
             let path = dir.path().join(name);
-            // Only the log matters here; other tests check the result.
-            let _ = self.run_apart(seed, &path);
+            if let Err(why) = self.run_apart(seed, &path) {
+                panic!("{why}");
+            }
             std::fs::read_to_string(path).expect("a log")
         };
         let logs = std::thread::scope(|scope| {
@@ -169,10 +171,10 @@ impl Simulation {
         let lines: Vec<&str> = tail.lines().collect();
         let tail = lines[lines.len().saturating_sub(SHOWN)..].join("\n");
         Err(format!(
-            "{tail}\n{}\n{output}\nlog: {}\nagain: make {} SEED={seed}",
+            "{tail}\n{}\n{output}\nlog: {}\nagain: make sim SUITE={} SEED={seed}",
             String::from_utf8_lossy(&child.stderr),
             log.display(),
-            self.verb
+            self.suite
         ))
     }
 }

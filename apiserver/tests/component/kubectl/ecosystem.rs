@@ -123,7 +123,7 @@ async fn check_examples(cluster: &Cluster, directory: &Path, group: &str, valid:
 }
 
 #[tokio::test]
-#[ignore = "make e2e-ecosystem"]
+#[ignore = "make e2e SUITE=ecosystem"]
 async fn the_gateway_api_installs_and_its_rules_judge_its_examples() {
     let (cluster, root) = install("sigs.k8s.io/gateway-api@v1.6.3", "config/crd/standard").await;
     for (directory, valid) in [
@@ -141,7 +141,7 @@ async fn the_gateway_api_installs_and_its_rules_judge_its_examples() {
 }
 
 #[tokio::test]
-#[ignore = "make e2e-ecosystem"]
+#[ignore = "make e2e SUITE=ecosystem"]
 async fn the_definitions_of_prometheus_operator_install_and_accept_its_examples() {
     let module = "github.com/prometheus-operator/prometheus-operator@v0.88.0";
     let (cluster, root) = install(module, "example/prometheus-operator-crd").await;
@@ -155,7 +155,7 @@ async fn the_definitions_of_prometheus_operator_install_and_accept_its_examples(
 }
 
 #[tokio::test]
-#[ignore = "make e2e-ecosystem"]
+#[ignore = "make e2e SUITE=ecosystem"]
 async fn the_definitions_of_cert_manager_install() {
     install(
         "github.com/cert-manager/cert-manager@v1.21.3",
@@ -165,7 +165,7 @@ async fn the_definitions_of_cert_manager_install() {
 }
 
 #[tokio::test]
-#[ignore = "make e2e-ecosystem"]
+#[ignore = "make e2e SUITE=ecosystem"]
 async fn the_definitions_of_external_secrets_install() {
     install(
         "github.com/external-secrets/external-secrets@v0.16.2",

@@ -1,4 +1,4 @@
-// Runs cert-manager's controllers and its CA injector, unmodified, for `make e2e-ecosystem`.
+// Runs cert-manager's controllers and its CA injector, unmodified, for `make e2e SUITE=ecosystem`.
 //
 // cert-manager's own main packages are not published as Go modules, so this one starts the published packages. It leaves out
 // ACME, the other external issuers and the admission webhook.

@@ -1,0 +1,5 @@
+//! The binary `corten` as an operator runs it, without root.
+
+mod stage;
+mod store;
+mod usage;

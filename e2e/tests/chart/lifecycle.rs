@@ -1,0 +1,112 @@
+//! A release from installation to removal. The store is on emptyDir, so each rollout also replaces every member.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten_e2e::cluster::step;
+
+use super::release::{Release, eventually};
+
+#[test]
+#[ignore = "a second lab doubles the time on two cores: make e2e SUITE=chart"]
+fn data_and_containers_survive_upgrade_and_rollback_with_helm_3() {
+    Release::test("chart3", "helm-3", lifecycle);
+}
+
+#[test]
+#[ignore = "packs and unpacks an image of the debug build: make e2e SUITE=chart"]
+fn data_and_containers_survive_upgrade_and_rollback_with_helm_4() {
+    Release::test("chart4", "helm-4", lifecycle);
+}
+
+#[test]
+#[ignore = "another lab: make e2e SUITE=chart"]
+fn with_claims_and_a_load_balancer_the_cluster_survives_a_reinstallation() {
+    Release::test("chartlb", "helm-4", |release| {
+        let [a, b, c] = release.cluster.lab().plan().subnet;
+        let pool = format!("--from-literal=default={a}.{b}.{c}.200-{a}.{b}.{c}.200");
+        release.cluster.kubectl(&[
+            "-n",
+            "kube-system",
+            "create",
+            "configmap",
+            "load-balancer-pools",
+            &pool,
+        ])?;
+        let defaults = "--set address=,service.type=LoadBalancer,store.persistence.type=claim,store.persistence.size=2Gi";
+        release.install(defaults)?;
+        eventually("ok", || {
+            release.fetch_kubeconfig()?;
+            release.hosted("get --raw /readyz")
+        })?;
+        release.join_and_deploy()?;
+        release.helm("test", "")?;
+        release.uninstall("secret/a-pki secret/a-state")?;
+        release.install(defaults)?;
+        release.scale_web(2)
+    });
+}
+
+fn lifecycle(release: &Release) -> Result<()> {
+    release.management("label namespace team pod-security.kubernetes.io/enforce=restricted")?;
+    release.install("")?;
+    release.join_and_deploy()?;
+    release.advertises_node_port()?;
+    eventually("serving 1", || release.hosted("logs deployment/web"))?;
+    release.helm("test", "")?;
+    let containers =
+        || release.hosted("get pods -o jsonpath={..state.running.startedAt}{..containerID}");
+    let before = containers()?;
+
+    let stop = AtomicBool::new(false);
+    let acknowledged = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| write_until(release, &stop));
+        let rolled = upgrade_and_roll_back(release);
+        stop.store(true, Ordering::Relaxed);
+        rolled.map(|()| writer.join().expect("the writer"))
+    })?;
+    eventually(&before, containers)?;
+    let stored = release.hosted("get secrets -o name")?;
+    ensure!(!acknowledged.is_empty(), "no write succeeded");
+    for name in &acknowledged {
+        ensure!(stored.contains(name), "{name} is lost");
+    }
+    release.scale_web(2)?;
+    release.uninstall("secret/a-pki")
+}
+
+fn upgrade_and_roll_back(release: &Release) -> Result<()> {
+    // Without waiting: `--wait` must cover the store's rollout.
+    let store_runs = |tag: &str| {
+        let images = release.management(
+            "get pods -l app.kubernetes.io/component=store -o jsonpath={..containers[0].image}",
+        )?;
+        ensure!(images.matches(tag).count() == 3, "{images}");
+        Ok(())
+    };
+    release.upgrade("image.tag=next")?;
+    store_runs("next")?;
+    release.helm("rollback", "--wait")?;
+    store_runs(env!("CARGO_PKG_VERSION"))
+}
+
+/// Creates about one Secret a second; returns the acknowledged names, each with a newline.
+fn write_until(release: &Release, stop: &AtomicBool) -> Vec<String> {
+    let (mut acknowledged, mut attempts) = (Vec::new(), 0);
+    while !stop.load(Ordering::Relaxed) {
+        attempts += 1;
+        match release.hosted(&format!(
+            "create secret generic w{attempts} --from-literal=k=v -o name"
+        )) {
+            Ok(name) => acknowledged.push(name),
+            Err(error) => step(&error.to_string()),
+        }
+        std::thread::sleep(Duration::from_secs(1));
+    }
+    step(&format!(
+        "{} of {attempts} writes acknowledged",
+        acknowledged.len()
+    ));
+    acknowledged
+}

@@ -1,0 +1,92 @@
+//! Common Kubernetes clients, unmodified, against a small cluster.
+//!
+//! | clients | file |
+//! |---|---|
+//! | client-go's informers (JSON and protobuf) and leader election, controller-runtime; the official Python and JavaScript clients | `programs` |
+//! | kubectl of the two versions before and after ours, kustomize | `kubectls` |
+//! | Helm 3 and Helm 4 | `helm` |
+//! | kube-rs | `rust` |
+
+mod helm;
+mod kubectls;
+mod programs;
+mod rust;
+
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+use corten_e2e::cluster::Cluster;
+use corten_e2e::image::web;
+
+#[test]
+fn helm_4_manages_releases() -> Result<()> {
+    helm::everything(&start("helm4")?, "helm-4")
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn helm_4_manages_a_large_release() -> Result<()> {
+    let cluster = start("large")?;
+    cluster.kubectl(&["create", "namespace", "helm-4"])?;
+    helm::large(&cluster, "helm-4")
+}
+
+#[test]
+#[ignore = "needs Helm 3"]
+fn helm_3_manages_releases() -> Result<()> {
+    let cluster = start("helm3")?;
+    helm::everything(&cluster, "helm-3")?;
+    helm::large(&cluster, "helm-3")
+}
+
+#[test]
+#[ignore = "needs four more versions of kubectl"]
+fn kubectl_works_within_two_minor_versions() -> Result<()> {
+    kubectls::run(&start("kubectls")?)
+}
+
+#[test]
+#[ignore = "needs the client libraries"]
+fn the_client_libraries_work() -> Result<()> {
+    let cluster = start("clients")?;
+    programs::run(&cluster)?;
+    rust::run(&cluster)
+}
+
+fn start(name: &str) -> Result<Cluster> {
+    let cluster = Cluster::start(name, 1, 1)?;
+    for version in ["1", "2"] {
+        cluster.push(&web(version), &format!("web:{version}"))?;
+    }
+    Ok(cluster)
+}
+
+/// A command for a cached tool, with admin credentials and its files in the lab's directory.
+fn client(cluster: &Cluster, program: &str) -> Command {
+    let lab = cluster.lab();
+    let mut command = lab.beside(program);
+    command
+        .env("KUBECONFIG", lab.kubeconfig())
+        .env("HOME", cluster.dir().join("home"));
+    command
+}
+
+/// Runs it; its standard output if it succeeds.
+fn said(mut command: Command) -> Result<String> {
+    let out = command
+        .output()
+        .with_context(|| format!("cannot run {command:?}"))?;
+    let text = String::from_utf8_lossy(&out.stdout).into_owned();
+    if !out.status.success() {
+        let error = String::from_utf8_lossy(&out.stderr).into_owned();
+        bail!("{command:?}: {text}{error}");
+    }
+    Ok(text)
+}
+
+fn has(text: &str, parts: &[&str]) -> Result<()> {
+    for part in parts {
+        ensure!(text.contains(part), "{part:?} is missing in:\n{text}");
+    }
+    Ok(())
+}

@@ -1,0 +1,174 @@
+//! Other projects' controllers and servers in pods, doing their work: `make e2e SUITE=ecosystem`, docs/compatibility.md.
+//!
+//! Programs and manifests come from the projects' Go modules; Argo CD's program is conda-forge's. Only the images are ours.
+
+mod argo_cd;
+mod cert_manager;
+mod flux;
+mod gatekeeper;
+mod git;
+mod metrics_server;
+mod prometheus_operator;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use corten_e2e::Cluster;
+use corten_e2e::image::Recipe;
+use corten_e2e::wait::until;
+use serde_json::Value;
+
+const LIMIT: Duration = Duration::from_secs(120);
+/// Absent objects and conflicts are part of a controller's work.
+const EXPECTED_CODES: [u64; 2] = [404, 409];
+
+#[test]
+#[ignore = "make e2e SUITE=ecosystem"]
+fn cert_manager_secures_an_ingress_and_the_webhooks_of_prometheus_operator() {
+    Ecosystem::test("certs", 1, |it| {
+        cert_manager::install(it)?;
+        cert_manager::secures_an_ingress(it)?;
+        prometheus_operator::converts_and_admits(it)
+    });
+}
+
+#[test]
+#[ignore = "make e2e SUITE=ecosystem"]
+fn flux_applies_repairs_and_prunes_what_a_git_repository_holds() {
+    Ecosystem::test("flux", 1, flux::syncs_a_repository);
+}
+
+#[test]
+#[ignore = "make e2e SUITE=ecosystem"]
+fn argo_cd_applies_repairs_and_prunes_what_a_git_repository_holds() {
+    Ecosystem::test("argocd", 1, argo_cd::syncs_a_repository);
+}
+
+#[test]
+#[ignore = "make e2e SUITE=ecosystem"]
+fn gatekeeper_denies_mutates_and_audits() {
+    Ecosystem::test("gatekp", 1, gatekeeper::enforces_its_constraints);
+}
+
+#[test]
+#[ignore = "make e2e SUITE=ecosystem"]
+fn metrics_server_is_served_by_every_api_server() {
+    Ecosystem::test("metsrv", 3, metrics_server::replaces_the_built_in_api);
+}
+
+struct Ecosystem {
+    cluster: Cluster,
+    /// What `xtask/setup/ecosystem.sh` has made.
+    dir: PathBuf,
+}
+
+impl Ecosystem {
+    fn test(name: &str, members: u8, scenario: fn(&Self) -> Result<()>) {
+        let dir = std::env::var_os("CORTEN_ECOSYSTEM").expect("run `make e2e SUITE=ecosystem`");
+        let it = Self {
+            cluster: Cluster::start(name, members, members.max(2)).expect("cluster"),
+            dir: dir.into(),
+        };
+        scenario(&it)
+            .and_then(|()| it.check_audit_log())
+            .unwrap_or_else(|error| panic!("{error:#}\n{}", it.logs()));
+    }
+
+    /// `line` is split at spaces.
+    fn kubectl(&self, line: &str) -> Result<String> {
+        self.cluster.kubectl(&Vec::from_iter(line.split(' ')))
+    }
+
+    /// A path below the modules, such as `cert-manager/deploy/crds`.
+    fn path(&self, path: &str) -> String {
+        self.dir.join(path).display().to_string()
+    }
+
+    fn read(&self, path: &str) -> Result<String> {
+        std::fs::read_to_string(self.dir.join(path)).with_context(|| path.to_owned())
+    }
+
+    /// Pushes `registry.test/PROGRAM:1`, which runs the program as a user other than root.
+    fn push(&self, program: &str) -> Result<()> {
+        self.push_as(program, program)
+    }
+
+    /// As `push`, with the program at `/NAME`.
+    fn push_as(&self, program: &str, name: &str) -> Result<()> {
+        let recipe = Recipe {
+            binaries: vec![(name.to_owned(), self.dir.join("bin").join(program))],
+            entrypoint: vec![format!("/{name}")],
+            user: "65534:65534".to_owned(),
+            ..Recipe::default()
+        };
+        self.cluster.push(&recipe, &format!("{program}:1"))
+    }
+
+    /// Applies manifests with each image `REGISTRY/NAME:TAG` replaced by `registry.test/NAME:1`.
+    fn deploy(&self, namespace: &str, manifests: &str) -> Result<()> {
+        let ours = |line: &str| {
+            let image = line.trim_start().strip_prefix("image: ")?;
+            let name = image.rsplit_once('/')?.1.split(':').next()?;
+            Some(line.replace(image, &format!("registry.test/{name}:1")))
+        };
+        let lines = manifests.lines();
+        let lines = lines.map(|line| ours(line).unwrap_or_else(|| line.to_owned()) + "\n");
+        let apply = ["apply", "--server-side", "-n", namespace, "-f", "-"];
+        let manifests: String = lines.collect();
+        self.cluster.kubectl_with(&apply, &manifests).map(drop)
+    }
+
+    /// Waits until kubectl's output contains `part`.
+    fn shows(&self, line: &str, part: &str) -> Result<()> {
+        contains(part, || self.kubectl(line))
+    }
+
+    /// Controllers retry or fall back after errors, which hides them. The first server's audit log has them all.
+    fn check_audit_log(&self) -> Result<()> {
+        let log = self
+            .cluster
+            .layout("h1")?
+            .data_dir()
+            .join("audit/audit.log");
+        let mut failures = BTreeMap::<_, usize>::new();
+        for line in std::fs::read_to_string(log)?.lines() {
+            // The last line may be incomplete.
+            let event: Value = serde_json::from_str(line).unwrap_or_default();
+            let code = event["responseStatus"]["code"].as_u64().unwrap_or_default();
+            let user = event["user"]["username"].as_str().unwrap_or_default();
+            if code >= 400 && user.starts_with("system:serviceaccount:") {
+                let request = format!("{} {}", event["verb"], event["requestURI"]);
+                *failures.entry((code, request)).or_default() += 1;
+            }
+        }
+        failures.retain(|(code, _), _| !EXPECTED_CODES.contains(code));
+        ensure!(failures.is_empty(), "requests failed: {failures:#?}");
+        Ok(())
+    }
+
+    /// The last lines of every pod's log.
+    fn logs(&self) -> String {
+        let pods = self.kubectl("get pods -A --no-headers").unwrap_or_default();
+        let log = |row: &str| {
+            let name: Vec<&str> = row.split_whitespace().take(2).collect();
+            let log = self.kubectl(&format!("logs --tail=20 -n {}", name.join(" ")));
+            let previous = self.kubectl(&format!("logs --previous --tail=5 -n {}", name.join(" ")));
+            format!(
+                "--- {row}\n{}{}",
+                previous.unwrap_or_default(),
+                log.unwrap_or_default()
+            )
+        };
+        pods.lines().map(log).collect()
+    }
+}
+
+/// Waits until a text contains `part`.
+fn contains(part: &str, ask: impl Fn() -> Result<String>) -> Result<()> {
+    until(part, LIMIT, || match ask() {
+        Ok(text) if text.contains(part) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+}

@@ -1,0 +1,31 @@
+//! Black-box tests over real processes, containers and kubectl. Each module is a suite: `make e2e SUITE=rollout`.
+
+mod admission;
+mod apiservers;
+mod backup;
+mod bad_input;
+mod chart;
+mod clients;
+mod devices;
+mod dual_stack;
+mod ecosystem;
+mod faults;
+mod images;
+mod ingress;
+mod install;
+mod kubectl;
+mod metrics;
+mod outage;
+mod pods;
+mod policies;
+mod pressure;
+mod restart;
+mod rollout;
+mod runbooks;
+mod scale;
+mod segments;
+mod services;
+mod storage;
+mod trace;
+mod up;
+mod upgrade;

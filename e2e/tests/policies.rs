@@ -1,0 +1,103 @@
+//! NetworkPolicies and LoadBalancer Services on three hosts, with real pods.
+
+mod isolation;
+mod load_balancers;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use corten_e2e::cluster::Cluster;
+use corten_e2e::image::tools;
+use corten_e2e::wait::until;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+/// curl's exit code for a timeout, which is what dropped packets cause.
+const TIMED_OUT: i32 = 28;
+
+#[test]
+fn policies_and_load_balancers_decide_who_reaches_a_pod() {
+    let cluster = Cluster::start("policies", 1, 3).expect("cluster");
+    run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+fn run(cluster: &Cluster) -> Result<()> {
+    cluster.push(&tools("1"), "tools:1")?;
+    let pods = [
+        ("backend", "backend", "h1"),
+        ("frontend-near", "frontend", "h1"),
+        ("frontend-far", "frontend", "h2"),
+        ("other-near", "other", "h1"),
+        ("other-far", "other", "h2"),
+    ];
+    cluster.apply(
+        &pods
+            .map(|(name, app, node)| pod(name, app, node, "exec web"))
+            .concat(),
+    )?;
+    cluster.ready(&pods.map(|pod| pod.0), 2 * DEADLINE)?;
+    isolation::run(cluster)?;
+    load_balancers::run(cluster)
+}
+
+fn pod(name: &str, app: &str, node: &str, script: &str) -> String {
+    format!(
+        "---
+apiVersion: v1
+kind: Pod
+metadata: {{name: {name}, labels: {{app: {app}}}}}
+spec:
+  nodeName: {node}
+  containers:
+  - name: c
+    image: registry.test/tools:1
+    command: [sh, -c, '{script}']
+    ports: [{{name: http, containerPort: 8080}}]
+"
+    )
+}
+
+/// kubectl with arguments that contain no spaces.
+fn kubectl(cluster: &Cluster, line: &str) -> Result<String> {
+    cluster.kubectl(&Vec::from_iter(line.split(' ')))
+}
+
+fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    until(what, DEADLINE, || {
+        attempt().map_err(|error| format!("{error:#}"))
+    })
+}
+
+/// Waits until kubectl prints `expected`.
+fn shows(cluster: &Cluster, line: &str, expected: &str) -> Result<()> {
+    eventually(expected, || {
+        let output = kubectl(cluster, line)?;
+        ensure!(output.contains(expected), "{output}");
+        Ok(())
+    })
+}
+
+/// Waits until a client outside the cluster gets this exit code from curl. Returns the body.
+fn from_outside(cluster: &Cluster, url: &str, code: i32) -> Result<String> {
+    eventually(url, || {
+        let output = cluster
+            .lab()
+            .beside("curl")
+            .args([
+                "-fs",
+                "--noproxy",
+                "*",
+                "--connect-timeout",
+                "0.5",
+                "-m",
+                "5",
+                url,
+            ])
+            .output()?;
+        ensure!(
+            output.status.code() == Some(code),
+            "{}, expected {code}",
+            output.status
+        );
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    })
+}

@@ -1,0 +1,165 @@
+//! Only the frontend reaches the backend, whichever way it takes and whatever happens to the rules.
+
+use anyhow::{Result, ensure};
+use corten::cluster::roles::Role;
+use corten_e2e::background::Background;
+use corten_e2e::cluster::{Cluster, step};
+
+use super::{TIMED_OUT, eventually, from_outside, kubectl, pod, shows};
+
+const EXAMPLE: &str = include_str!("../../../examples/network-policy/backend.yaml");
+const NO_EGRESS: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: no-egress}
+spec: {podSelector: {matchLabels: {app: confined}}, policyTypes: [Egress]}
+";
+const CURL: &str = "curl -so /dev/null --connect-timeout 0.5";
+
+pub(crate) fn run(cluster: &Cluster) -> Result<()> {
+    kubectl(
+        cluster,
+        r#"expose pod backend --port 80 --target-port http --type NodePort --overrides {"spec":{"externalTrafficPolicy":"Local"}}"#,
+    )?;
+    let ip = cluster.field("pod", "backend", "/status/podIP")?;
+    let port = cluster.field("service", "backend", "/spec/ports/0/nodePort")?;
+    let node_port = format!("{}:{port}", cluster.lab().plan().hosts[0].ip);
+    let service = cluster.field("service", "backend", "/spec/clusterIP")?;
+    let direct = format!("{service} {ip}:8080");
+    let all = format!("{direct} {node_port}");
+    reaches(cluster, "other-far", &all, 0)?;
+    from_outside(cluster, &node_port, 0)?;
+
+    step("only the frontend reaches the backend");
+    cluster.apply(EXAMPLE)?;
+    reaches(cluster, "other-near", &all, TIMED_OUT)?;
+    reaches(cluster, "other-far", &all, TIMED_OUT)?;
+    from_outside(cluster, &node_port, TIMED_OUT)?;
+    reaches(cluster, "frontend-near", &all, 0)?;
+    // On its way to another node's port a pod has its own node's address.
+    reaches(cluster, "frontend-far", &direct, 0)?;
+    reaches(cluster, "backend", &service, 0)?;
+    cluster.curl("h1", &format!("{ip}:8080"))?;
+    explanations(cluster)?;
+
+    step("source addresses are checked on every pod's interface");
+    let checked = cluster.on("h1", &["nft", "list map bridge corten-policy veths"])?;
+    let ports = cluster.on(
+        "h1",
+        &["sh", "-c", "bridge link | grep -o 've[0-9a-f]*@' | tr -d @"],
+    )?;
+    ensure!(
+        ports.lines().filter(|port| checked.contains(port)).count() == 3,
+        "{ports} {checked}"
+    );
+
+    step("flushed rules come back");
+    cluster.on("h1", &["nft", "flush table inet corten-policy"])?;
+    reaches(cluster, "other-far", &direct, TIMED_OUT)?;
+    revocation(cluster, &ip)?;
+    start_gate(cluster)?;
+
+    step("without policies nothing is restricted");
+    kubectl(cluster, "delete networkpolicies --all")?;
+    reaches(cluster, "other-far", &all, 0)?;
+    reaches(cluster, "confined", &all, 0)
+}
+
+/// Waits until curl in a pod has this exit code for all `urls`, which are separated by spaces.
+fn reaches(cluster: &Cluster, pod: &str, urls: &str, code: i32) -> Result<()> {
+    eventually(&format!("exit code {code} from {pod} to {urls}"), || {
+        let codes = cluster.shell(
+            pod,
+            &format!("for url in {urls}; do ({CURL} $url; echo $?) & done; wait"),
+        )?;
+        ensure!(
+            codes == format!("{code}\n").repeat(urls.split(' ').count()),
+            "{codes}"
+        );
+        Ok(())
+    })
+}
+
+fn explanations(cluster: &Cluster) -> Result<()> {
+    step("corten policy check says why");
+    let check = |from, port| ["policy", "check", from, "default/backend", port];
+    let allowed = cluster.corten("h1", &check("default/frontend-far", "8080"))?;
+    ensure!(
+        allowed.contains("NetworkPolicy backend, ingress rule 1"),
+        "{allowed}"
+    );
+    for (from, port, expected) in [
+        (
+            "default/other-far",
+            "8080/tcp",
+            "backend, ingress rule 1: this port, but only for pods with app in (frontend) in its namespace",
+        ),
+        (
+            "default/frontend-far",
+            "53/udp",
+            "this peer, but only on http/tcp",
+        ),
+        (
+            "192.0.2.1",
+            "8080",
+            "default/backend is isolated for ingress by backend",
+        ),
+        ("ingress", "8080", "is isolated"),
+        ("default/nobody", "8080", "not found"),
+        ("ingress", "http", "expected a number"),
+    ] {
+        let output = cluster.corten_fails("h1", &check(from, port))?;
+        ensure!(output.contains(expected), "{output}");
+    }
+    Ok(())
+}
+
+fn revocation(cluster: &Cluster, ip: &str) -> Result<()> {
+    step("an open connection is cut when its client loses its label");
+    let connections = || {
+        cluster.shell(
+            "frontend-far",
+            &format!("netstat -tn | grep '{ip}:8080 .*ESTABLISHED'"),
+        )
+    };
+    let mut client = Background::kubectl(
+        cluster,
+        "open",
+        &["exec", "-i", "frontend-far", "--", "nc", ip, "8080"],
+    )?;
+    eventually("the connection", connections)?;
+    kubectl(cluster, "label pod frontend-far app=retired --overwrite")?;
+    reaches(cluster, "frontend-far", &format!("{ip}:8080"), TIMED_OUT)?;
+    let request = "GET / HTTP/1.0\r\n\r\n";
+    client.write(request)?;
+    eventually("the request stays in the send queue", || {
+        let line = connections()?;
+        ensure!(line.contains(&format!(" {} ", request.len())), "{line}");
+        Ok(())
+    })?;
+    ensure!(client.said().is_empty(), "{}", client.said());
+    Ok(())
+}
+
+/// The state of a node after a reboot: the agent runs, the kernel has no rules, and the proxy is not there yet.
+fn start_gate(cluster: &Cluster) -> Result<()> {
+    step("a pod starts only once its rules are in the kernel");
+    cluster.apply(NO_EGRESS)?;
+    cluster.lab().kill_host("h2", Some(Role::Proxy))?;
+    cluster.on("h2", &["nft", "delete table inet corten-policy"])?;
+    let target = cluster.field("pod", "other-far", "/status/podIP")?;
+    let script = format!("{CURL} {target}:8080; echo first=$?; exec web");
+    cluster.apply(&pod("confined", "confined", "h2", &script))?;
+    shows(
+        cluster,
+        "get pod confined -o json",
+        "has not applied the NetworkPolicies",
+    )?;
+    cluster.lab().start_host("h2", Some(Role::Proxy))?;
+    shows(cluster, "logs confined", &format!("first={TIMED_OUT}"))?;
+    cluster
+        .shell(
+            "confined",
+            "nslookup -type=a backend.default.svc.cluster.local",
+        )
+        .map(drop)
+}

@@ -1,0 +1,338 @@
+//! Rolling upgrades of installed hosts: N-1 → N → N-1 → N under load, and releases that must go back by themselves.
+//!
+//! The commands are those of docs/runbooks/upgrade.md. The tests on six hosts are ignored: `make e2e SUITE=upgrade` runs them,
+//! and needs an otherwise idle machine.
+
+mod load;
+mod releases;
+mod workload;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use corten::cluster::roles::Role;
+use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::wait::until;
+
+use load::Load;
+use releases::{OLD_LEVEL, Release};
+use workload::Workload;
+
+const HOSTS: [&str; 6] = ["h1", "h2", "h3", "h4", "h5", "h6"];
+const SERVERS: usize = 3;
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// Every gate is checked, but not watched for long.
+const QUICK: [&str; 2] = ["--min-ready=0s", "--batch-percent=100"];
+const HALTED: &str = "corten_upgrade_halted";
+const SOAK_STARTED: &str = "corten_upgrade_soak_started_timestamp_seconds";
+
+#[test]
+#[ignore = "six hosts for several minutes: make e2e SUITE=upgrade"]
+fn an_upgrade_and_its_rollback_fail_no_request_and_restart_no_container() {
+    let cluster = Cluster::bare("upgrade", 6).expect("hosts");
+    there_and_back(&cluster, &QUICK).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+#[ignore = "takes ten minutes and an idle machine: make e2e SUITE=upgrade"]
+fn the_default_gates_meet_the_time_targets() {
+    let cluster = Cluster::bare("upgtime", 6).expect("hosts");
+    let (bad_release, write) =
+        there_and_back(&cluster, &[]).unwrap_or_else(|error| panic!("{error:#}"));
+    assert!(bad_release <= Duration::from_secs(60), "{bad_release:?}");
+    assert!(write <= Duration::from_millis(1500), "{write:?}");
+}
+
+#[test]
+fn a_single_host_recovers_from_a_bad_daemon_and_a_bad_api_server() {
+    let cluster = Cluster::bare("upgone", 1).expect("a host");
+    single_host(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+#[ignore = "waits for the timeouts of a silent host: make e2e SUITE=upgrade"]
+fn an_upgrade_outlasts_a_full_disk_and_a_host_that_is_cut_off() {
+    let cluster = Cluster::bare("upgcut", 3).expect("hosts");
+    full_disk_and_partition(&cluster)
+        .unwrap_or_else(|error| panic!("{error:#}\n{}", status(&cluster)));
+}
+
+fn full_disk_and_partition(cluster: &Cluster) -> Result<()> {
+    let hosts = &HOSTS[..SERVERS];
+    let (old, new) = install(cluster, hosts, true)?;
+    new.install(cluster, hosts)?;
+    let upgrade = [&["upgrade", &new.version], &QUICK[..]].concat();
+
+    step("h3 has no room for the link to the new release");
+    let links = cluster.layout("h3")?.links_dir().display().to_string();
+    let fill = format!(
+        "cp -a {links} {links}.copy && mount -t tmpfs -o size=1m,nr_inodes=32 none {links} && cp -a {links}.copy/. {links} && \
+         rm -r {links}.copy && ! touch $(seq -f {links}/filler%g 32)"
+    );
+    cluster.on("h3", &["sh", "-c", &fill])?;
+    contains(&cluster.corten_fails("h1", &upgrade)?, "No space left")?;
+    all_run(cluster, hosts, &old)?;
+    cluster.on("h3", &["umount", &links])?;
+
+    step("h3 is cut off during the next attempt, and comes back");
+    cluster.corten(
+        "h1",
+        &[&upgrade[..], &["--on-failure=pause", "--no-wait"]].concat(),
+    )?;
+    wait_for_status(cluster, &format!("{:<13}{}", new.version, old.version))?;
+    cluster.lab().cut("h3")?;
+    // A silent host fails its step after 210 s.
+    until("the upgrade halts", 3 * TIMEOUT, || {
+        let status = status(cluster);
+        status.contains("Halted").then_some(()).ok_or(status)
+    })?;
+    cluster.kubectl(&["create", "configmap", "during-the-cut"])?;
+    cluster.lab().heal("h3")?;
+    until("the upgrade resumes", TIMEOUT, || {
+        cluster
+            .corten("h1", &["upgrade", "resume"])
+            .map_err(|error| error.to_string())
+    })?;
+    cluster.get("configmap", "during-the-cut")?;
+    all_run(cluster, hosts, &new)
+}
+
+/// Returns how long the bad release took from the command to being gone, and the longest write.
+fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Duration)> {
+    let (old, new) = install(cluster, &HOSTS, !options.is_empty())?;
+    let upgrade = [&["upgrade", &new.version], options].concat();
+    let workload = Workload::start(cluster)?;
+    let load = Load::start(cluster, SERVERS)?;
+
+    new.stage_defective(cluster, &HOSTS, "*'exec store'*", "exit 1")?;
+    let began = Instant::now();
+    contains(&cluster.corten_fails("h1", &upgrade)?, "keeps exiting")?;
+    let bad_release = began.elapsed();
+    step(&format!(
+        "a release whose store crashes is gone after {bad_release:.1?}"
+    ));
+    all_run(cluster, &HOSTS, &old)?;
+    wait_for_gauge(cluster, HALTED, |value| value == 1)?;
+    new.remove(cluster, &HOSTS)?;
+    new.install(cluster, &HOSTS)?;
+
+    for (command, release) in [
+        (&upgrade[..], &new),
+        (&["upgrade", "rollback"], &old),
+        (&upgrade, &new),
+    ] {
+        let term = store_gauge(cluster, "corten_store_raft_term")?;
+        let progress = cluster.corten("h2", command)?;
+        let elections = store_gauge(cluster, "corten_store_raft_term")? - term;
+        step(&format!(
+            "{command:?}, with {elections} store election(s):\n{progress}"
+        ));
+        // A loaded machine causes elections of its own.
+        ensure!(
+            elections == 1 || !options.is_empty(),
+            "leadership moved more than once"
+        );
+        all_run(cluster, &HOSTS, release)?;
+        ensure!(store_level(cluster)? == OLD_LEVEL, "the level was not held");
+    }
+    wait_for_gauge(cluster, HALTED, |value| value == 0)?;
+    wait_for_gauge(cluster, SOAK_STARTED, |value| value > 0)?;
+    cluster.corten("h3", &["upgrade", "finalize"])?;
+    wait_for_gauge(cluster, SOAK_STARTED, |value| value == 0)?;
+    ensure!(store_level(cluster)? > OLD_LEVEL, "the level did not rise");
+    step(&cluster.corten("h1", &["upgrade", "status"])?);
+    let listed = std::fs::read_to_string(cluster.layout("h6")?.servers_file())?;
+    ensure!(listed.lines().count() == SERVERS, "a worker lists {listed}");
+    workload.verify(cluster)?;
+    Ok((bad_release, load.finish()?))
+}
+
+fn single_host(cluster: &Cluster) -> Result<()> {
+    let host = &HOSTS[..1];
+    let (old, new) = install(cluster, host, true)?;
+    let upgrade =
+        |options: &[&'static str]| [&["upgrade", &new.version], &QUICK[..], options].concat();
+
+    step("a release whose daemon does not start");
+    new.stage_defective(cluster, host, "host*", "exit 1")?;
+    contains(
+        &cluster.corten_fails("h1", &upgrade(&[]))?,
+        &format!("host {} on h1", new.version),
+    )?;
+    all_run(cluster, host, &old)?;
+    cluster.corten("h1", &["upgrade", "rollback"])?;
+    wait_for_gauge(cluster, HALTED, |value| value == 0)?;
+    new.remove(cluster, host)?;
+    contains(
+        &cluster.corten_fails("h1", &["release", "use", &new.version, "--role=store"])?,
+        "not staged",
+    )?;
+
+    step("the only API server does not start, and daemon and executor are killed meanwhile");
+    let (fixed, tried) = (cluster.dir().join("fixed"), cluster.dir().join("tried"));
+    let defect = format!(
+        "touch {}; test -e {} || exit 1",
+        tried.display(),
+        fixed.display()
+    );
+    new.stage_defective(cluster, host, "*'exec apiserver'*", &defect)?;
+    cluster.corten("h1", &upgrade(&["--on-failure=pause", "--no-wait"]))?;
+    until("the bad API server is started", TIMEOUT, || {
+        tried.metadata().map_err(|error| error.to_string())
+    })?;
+    cluster.lab().kill_host("h1", None)?;
+    cluster.on(
+        "h1",
+        &["sh", "-c", &format!("kill -9 {}", executor_pid(cluster)?)],
+    )?;
+    cluster.lab().start_host("h1", None)?;
+    wait_for_status(cluster, "Halted")?;
+    contains(
+        &cluster.corten_fails("h1", &["release", "remove", &new.version])?,
+        "host store",
+    )?;
+    std::fs::write(fixed, "")?;
+    contains(&cluster.corten("h1", &["upgrade", "resume"])?, "Soaking")?;
+
+    step("a role that was put back by hand keeps the soak from expiring");
+    cluster.corten("h1", &["upgrade", "pause"])?;
+    cluster.corten("h1", &["release", "use", &old.version, "--role=proxy"])?;
+    wait_for_status(
+        cluster,
+        &format!("{:<13}{}", new.version, old.version.clone() + "  "),
+    )?;
+    let patch = r#"{"data": {"soak": "1s", "paused": "false"}}"#;
+    cluster.kubectl(&[
+        "-n",
+        "kube-system",
+        "patch",
+        "configmap",
+        "corten-upgrade",
+        "-p",
+        patch,
+    ])?;
+    wait_for_status(cluster, "proxy on h1 runs")?;
+    ensure!(store_level(cluster)? == OLD_LEVEL, "the level was not held");
+    cluster.corten("h1", &["upgrade", "resume"])?;
+    wait_for_status(cluster, "Complete")?;
+    ensure!(store_level(cluster)? > OLD_LEVEL, "the level did not rise");
+    contains(
+        &cluster.corten_fails("h1", &["upgrade", "rollback"])?,
+        "was finalized",
+    )?;
+    all_run(cluster, host, &new)
+}
+
+/// Installs N-1 on `hosts`, the first three as servers; returns N-1 and N.
+fn install(cluster: &Cluster, hosts: &[&str], quick: bool) -> Result<(Release, Release)> {
+    let (old, new) = Release::pair(cluster.dir())?;
+    old.install(cluster, hosts)?;
+    for (index, host) in hosts.iter().enumerate() {
+        if quick {
+            let file = cluster.layout(host)?.role_overrides(Role::Apiserver);
+            std::fs::create_dir_all(file.parent().context("no directory")?)?;
+            std::fs::write(file, "shutdown_delay_seconds = 1\n")?;
+        }
+        match index {
+            0 => cluster.init(host, &[])?,
+            1..SERVERS => cluster.join(host, &cluster.token("h1", "server")?, &[])?,
+            _ => cluster.join(host, &cluster.token("h1", "node")?, &[])?,
+        };
+    }
+    until("all hosts report to be healthy", TIMEOUT, || {
+        let status = status(cluster);
+        let rows = status
+            .lines()
+            .filter(|line| line.contains(&old.version))
+            .count();
+        (rows == hosts.len() && !status.contains("problem"))
+            .then_some(())
+            .ok_or(status)
+    })?;
+    Ok((old, new))
+}
+
+/// Asks the kernel, not the reports, which executable every daemon and role runs.
+fn all_run(cluster: &Cluster, hosts: &[&str], release: &Release) -> Result<()> {
+    use std::os::unix::fs::MetadataExt;
+    let wanted = release.executable.metadata()?.ino();
+    for (index, host) in hosts.iter().enumerate() {
+        let roles = if index < SERVERS {
+            &Role::ALL[..]
+        } else {
+            &[Role::NodeAgent, Role::Proxy]
+        };
+        let roles = roles
+            .iter()
+            .map(|role| (role.name(), cluster.lab().role_pid(host, *role)));
+        for (name, pid) in roles.chain([("host", cluster.lab().daemon_pid(host))]) {
+            let pid = pid?.with_context(|| format!("{name} on {host} is down"))?;
+            let running = std::fs::metadata(format!("/proc/{pid}/exe"))?.ino();
+            ensure!(
+                running == wanted,
+                "{name} on {host} does not run {}",
+                release.version
+            );
+        }
+    }
+    Ok(())
+}
+
+fn executor_pid(cluster: &Cluster) -> Result<String> {
+    let arguments = format!("{}\0run-step", cluster.layout("h1")?.root.display());
+    let found = std::fs::read_dir("/proc")?.flatten().find(|entry| {
+        std::fs::read_to_string(entry.path().join("cmdline"))
+            .is_ok_and(|line| line.contains(&arguments))
+    });
+    Ok(found
+        .context("no executor runs")?
+        .file_name()
+        .to_string_lossy()
+        .into_owned())
+}
+
+fn contains(output: &str, part: &str) -> Result<()> {
+    ensure!(output.contains(part), "expected {part:?} in: {output}");
+    Ok(())
+}
+
+fn status(cluster: &Cluster) -> String {
+    cluster
+        .corten("h1", &["upgrade", "status"])
+        .unwrap_or_else(|error| error.to_string())
+}
+
+fn wait_for_status(cluster: &Cluster, part: &str) -> Result<()> {
+    until("the status", TIMEOUT, || {
+        contains(&status(cluster), part).map_err(|error| error.to_string())
+    })
+}
+
+fn wait_for_gauge(cluster: &Cluster, name: &str, holds: fn(u64) -> bool) -> Result<()> {
+    until(name, TIMEOUT, || {
+        match gauge(cluster, "127.0.0.1:10261", name) {
+            Ok(value) if holds(value) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+}
+
+fn store_level(cluster: &Cluster) -> Result<u32> {
+    Ok(store_gauge(cluster, "corten_store_cluster_level")?.try_into()?)
+}
+
+fn store_gauge(cluster: &Cluster, name: &str) -> Result<u64> {
+    gauge(
+        cluster,
+        &format!("{}:2381", cluster.lab().plan().hosts[0].ip),
+        name,
+    )
+}
+
+fn gauge(cluster: &Cluster, address: &str, name: &str) -> Result<u64> {
+    let metrics = cluster.curl("h1", &format!("http://{address}/metrics"))?;
+    let value = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    value.with_context(|| format!("no metric {name}"))
+}
