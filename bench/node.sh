@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# `make bench-node`: what a node spends on each container beside the container itself, with the same containers under Podman's
+# `make bench SUITE=node`: what a node spends on each container beside the container itself, with the same containers under Podman's
 # and CRI-O's conmon and under containerd's shim, one after another. Nothing here passes or fails.
-# usage: node.sh [--containers N] [--corten BINARY] [--beside BINARY] [--out DIR]
-#   --corten: measure this build instead of making one     --beside: measure this older one as well
+# usage: node.sh [--containers N] --corten BINARY [--beside BINARY] [--out DIR]
+#   --corten: the build to measure     --beside: measure this older one as well
 #   --out: write node.tsv and its plot to this directory
 . "$(dirname "$0")/../xtask/setup/env.sh"
 containers=10 build="" beside="" out=""
@@ -12,14 +12,9 @@ while [ $# -gt 0 ]; do
         --corten) build="$(realpath "$2")"; shift 2 ;;
         --beside) beside="$(realpath "$2")"; shift 2 ;;
         --out) out="$2"; shift 2 ;;
-        *) echo "usage: node.sh [--containers N] [--corten BINARY] [--beside BINARY] [--out DIR]" >&2; exit 2 ;;
+        *) echo "usage: node.sh [--containers N] --corten BINARY [--beside BINARY] [--out DIR]" >&2; exit 2 ;;
     esac
 done
-if [ -z "$build" ]; then
-    step "building (release)"
-    cargo build --release --locked --workspace --bin corten
-    build="$CARGO_TARGET_DIR/release/corten"
-fi
 # Unpacked, not installed: Debian's containerd would start as a service of this machine.
 debs="$CORTEN_CACHE/containerd"
 if [ ! -x "$debs/usr/bin/ctr" ]; then

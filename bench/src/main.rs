@@ -1,4 +1,4 @@
-//! Command line of the benchmarks. The `make bench-*` targets build the servers and call it.
+//! Command line of the benchmarks. `make bench` builds the servers and calls it.
 
 use clap::Parser;
 use corten_bench::harness::plot;

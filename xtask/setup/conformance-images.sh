@@ -8,6 +8,7 @@ if [ ! -e "$out/ash" ] || [ ! -e "$out/etcd" ]; then
     step "unpacking etcd, building busybox's shell"
     work="$(mktemp -d)"
     trap 'rm -rf "$work"' EXIT
+    # shellcheck disable=SC2016 # apt expands it
     mirror="$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)"
     for type in deb deb-src; do
         echo "$type [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main"

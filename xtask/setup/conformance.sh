@@ -6,7 +6,7 @@ module="$CORTEN_ROOT/e2e/conformance"
 version="$(sed -n 's,.*k8s.io/kubernetes v,v,p' "$module/go.mod" | head -n 1)"
 out="$CORTEN_CACHE/conformance"
 mkdir -p "$out"
-"$CORTEN_ROOT/xtask/setup/kubectl.sh"
+"$CORTEN_ROOT/xtask/setup/tools.sh" kubectl
 "$CORTEN_ROOT/xtask/setup/conformance-images.sh"
 ln -sf "$CORTEN_CACHE/bin/kubectl" "$out/kubectl"
 [ "$(cat "$out/version" 2>/dev/null)" = "$version" ] && [ -e "$out/consume-cpu" ] && exit 0

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds the operators of `make e2e-ecosystem` from their Go modules, and prints their directory. It has the programs in `bin`,
+# Builds the operators of the suite `ecosystem` from their Go modules into $CORTEN_ECOSYSTEM. It has the programs in `bin`,
 # and a link to each module, for its manifests.
 . "$(dirname "$0")/env.sh"
 . "$(dirname "$0")/go.sh"
-out="$CORTEN_CACHE/ecosystem"
+out="$CORTEN_ECOSYSTEM"
 mkdir -p "$out/bin"
 
 # build DIRECTORY PACKAGE...
@@ -31,4 +31,3 @@ if [ ! -e "$out/argocd-$argo_cd" ]; then
     micromamba create -q -y -p "$out/argocd-$argo_cd" -c conda-forge "argocd-cli=$argo_cd" >&2
 fi
 ln -sf "$out/argocd-$argo_cd/bin/argocd" "$out/bin/argocd"
-echo "$out"

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Sourced by the other set-up scripts and by the Makefile's recipes: where things that are built once are kept.
 # Nothing relies on the cache being there: each script makes what is missing.
 set -euo pipefail
@@ -7,6 +8,7 @@ mkdir -p "$CORTEN_CACHE/bin"
 [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"
 [ -x /usr/local/go/bin/go ] && PATH="/usr/local/go/bin:$PATH"
 export PATH="$CORTEN_CACHE/bin:$PATH"
+export CORTEN_ECOSYSTEM="$CORTEN_CACHE/ecosystem"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CORTEN_CACHE/target}"
 locked_version() { grep -A1 "^name = \"$1\"" "$CORTEN_ROOT/Cargo.lock" | sed -n 's/^version = "\(.*\)"/\1/p'; }
 # The version of the bindings decides which library fits them.
@@ -23,12 +25,9 @@ step() {
 times() {
     local file="$CORTEN_CACHE/steps-${CORTEN_BEGAN:-none}"
     [ -f "$file" ] || return 0
-    echo "$(date +%s)" >> "$file"
+    date +%s >> "$file"
     awk 'NR > 1 { printf "  %3d:%02d  %s\n", ($1 - at) / 60, ($1 - at) % 60, text } { at = $1; text = substr($0, length($1) + 2) }
         NR == 1 { first = $1 } END { printf "  %3d:%02d  in all\n", (at - first) / 60, (at - first) % 60 }' "$file" >&2
     # Also remove the files of earlier, failed runs.
     find "$CORTEN_CACHE" -maxdepth 1 -name 'steps-*' \( -path "$file" -o -mtime +1 \) -delete
 }
-# Whether a command, which may be missing, prints this line. Not a pipe into `grep -q`: grep exits at the first match, and the
-# command would then fail with SIGPIPE.
-prints_line() { local line="$1" all; shift; all="$("$@" 2>/dev/null)" && grep -qx "$line" <<<"$all"; }

@@ -24,7 +24,7 @@ enum Task {
     Codegen(codegen::Args),
     /// Generate Rust from the .proto files.
     Proto(proto::Args),
-    /// Check licences, banned crates and duplicates.
+    /// Check the limits on the number of third-party packages.
     Deps(deps::Args),
     /// Check sizes, headers, crate edges, versions and links.
     Tidy(tidy::Args),

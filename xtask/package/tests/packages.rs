@@ -1,4 +1,4 @@
-//! The packages against the real dpkg and skopeo. A small executable stands in for the binaries; `e2e_chart` runs the real image.
+//! The packages against the real dpkg and skopeo. A small executable stands in for the binaries; `e2e::chart` runs the real image.
 
 use std::path::Path;
 use std::process::Command;

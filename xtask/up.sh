@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
 # Implements `make up`: starts the cluster, gives it the demo's image, applies the demo, and says what to try next.
 # Run again it changes nothing.
-. "$(dirname "$0")/env.sh"
+. "$(dirname "$0")/setup/env.sh"
 corten="$CARGO_TARGET_DIR/debug/corten"
-[ "$(id -u)" = 0 ] || { echo "run this as root: the cluster makes namespaces, mounts and firewall rules" >&2; exit 1; }
 step "starting the cluster"
 "$corten" up --detach
 step "building and importing the demo's image"
@@ -23,15 +22,17 @@ done
 [ -n "${answer:-}" ] || { echo "the demo does not answer; see: $corten status" >&2; exit 1; }
 "$corten" status
 times
+get_kubectl=""
+command -v kubectl >/dev/null || get_kubectl="  $CORTEN_ROOT/xtask/setup/tools.sh kubectl      # builds it from source: some minutes"$'\n'
 cat <<TXT
 
 The demo answers: $answer
 
 Try next:
-  export KUBECONFIG=$("$corten" kubeconfig)
-  kubectl get all -o wide
+  export PATH=$CORTEN_CACHE/bin:\$PATH KUBECONFIG=$("$corten" kubeconfig)
+  curl --noproxy '*' $demo
+$get_kubectl  kubectl get all -o wide
   kubectl scale deployment demo --replicas=5
-  curl $demo
-  $corten lab --members 3 --nodes 3      # a cluster of three hosts on this machine
-  $corten down                           # stop everything; state is kept
+  corten lab --members 3 --nodes 3      # a cluster of three hosts on this machine
+  corten down                           # stop everything; state is kept
 TXT

@@ -1,10 +1,7 @@
 #!/usr/bin/env bash
-# Implements `make bench`: figures of this machine, each from a fresh start. Nothing here passes or fails.
-. "$(dirname "$0")/env.sh"
-# Of the whole workspace, as `make up` does: one set of features, so that nothing is built twice.
-step "building (release)"
-cargo build --release --locked --workspace --bin corten --bin corten-bench
-corten="$CARGO_TARGET_DIR/release/corten"
+# `make bench SUITE=machine`: figures of this machine, each from a fresh start. run.sh has put the binaries into $BUILT.
+. "$(dirname "$0")/../xtask/setup/env.sh"
+corten="$BUILT/corten"
 work="$(mktemp -d /var/tmp/corten-bench.XXXXXX)"
 ns="corten-bench"
 pids=()
@@ -43,8 +40,7 @@ figures="$(inside "$corten" bench "${paths[@]}")"
 inside "$corten" down "${paths[@]}" >/dev/null
 
 step "store: 3 members on loopback, fsync on, beside etcd of the same shape; the two take turns"
-"$(dirname "$0")/etcd.sh"
-load="$CARGO_TARGET_DIR/release/corten-bench"
+load="$BUILT/corten-bench"
 cluster="" peers=""
 for i in 1 2 3; do
     cluster+="${cluster:+,}m$i=http://127.0.0.1:2380$i"
@@ -71,8 +67,8 @@ endpoints() { echo "http://127.0.0.1:${1}1,http://127.0.0.1:${1}2,http://127.0.0
 store_figures=""
 # usage: compare LABEL FLAGS...; three turns each, so that a disturbed one shows.
 compare() {
-    local label="$1" turn ours theirs; shift
-    for turn in 1 2 3; do
+    local label="$1" ours theirs; shift
+    for _ in 1 2 3; do
         ours="$("$load" load --endpoints "$(endpoints 2379)" "$@")" || { tail -n 20 "$work"/m?.log >&2; exit 1; }
         theirs="$("$load" load --endpoints "$(endpoints 2579)" "$@")" || { tail -n 20 "$work"/etcd?.log >&2; exit 1; }
         store_figures+="$label   corten-store  $ours"$'\n'"$label   etcd 3.6      $theirs"$'\n'
@@ -86,7 +82,6 @@ member_rss="$(for pid in "${pids[@]}"; do awk '/^(Name|VmRSS)/ {printf "%s ", $2
 
 cat <<TXT
 
-machine: $(nproc) cores, $(awk '/MemTotal/ {printf "%.0f GiB", $2/1048576}' /proc/meminfo), $(uname -r)
 cold start to Ready, first ever              $first ms
 cold start to Ready, state present           $second ms
 idle memory of the whole process (RSS)       $((rss / 1024)) MiB, of which not backed by files $((anon / 1024)) MiB

@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Implements `make bench`: builds Corten, installs a suite's peers, and measures both in turns. Nothing here passes or fails.
+# usage: run.sh SUITE [ARGUMENT...]; `--help` lists a suite's arguments, as in `run.sh store --members 3 --only put`.
+# Without arguments, the results replace those in docs/plots. PROFILE=dev tries a suite with the tests' build.
+. "$(dirname "$0")/../xtask/setup/env.sh"
+cd "$CORTEN_ROOT"
+suite="${1:-}" profile="${PROFILE:-dist}" tools=xtask/setup/tools.sh
+export BUILT="$CARGO_TARGET_DIR/${profile/#dev/debug}"
+bin="$CORTEN_CACHE/bin"
+args=("${@:2}")
+[ $# -gt 1 ] || [ "$profile" = dev ] || args=(--out docs/plots)
+
+build() {
+    step "building ($profile)"
+    local targets=(--bin=corten-bench "${@/#/--bin=}")
+    # A test target makes cargo choose the features of the tests' build.
+    [ "$profile" != dev ] || targets+=(--test=cli)
+    cargo build --profile "$profile" --locked --workspace "${targets[@]}"
+    step "measuring"
+    echo "machine: $(nproc) cores, $(awk '/MemTotal/ {printf "%.0f GiB", $2/1048576}' /proc/meminfo), $(uname -r)"
+}
+compare() { "$BUILT/corten-bench" "$suite" --ours "$BUILT" --theirs "$bin" "$@"; }
+
+case "$suite" in
+    machine) $tools etcd-3.6; build corten; bench/machine.sh ;;
+    node) xtask/setup/packages.sh node; build corten; bench/node.sh --corten "$BUILT/corten" "${args[@]}" ;;
+    store)
+        $tools etcd-3.6
+        build corten-store
+        compare "${args[@]}"
+        [ $# -gt 1 ] || { compare "${args[@]}" --tls; compare --keys 1000000 --members 1; } ;;
+    volume) $tools etcd-3.6; build corten-store; compare "${args[@]}" ;;
+    api | crds) $tools etcd-3.6 kube-apiserver; build corten-{store,apiserver}; compare "${args[@]}" ;;
+    scheduler) $tools kube-scheduler; build corten-{store,apiserver,scheduler}; compare "${args[@]}" ;;
+    top) $tools metrics-server; build corten-{store,apiserver}; compare "${@:2}" ;;
+    network) xtask/setup/packages.sh network; $tools traefik coredns; build corten corten-proxy; compare "${args[@]}" ;;
+    storage)
+        $tools kube-controller-manager local-path-provisioner
+        build corten corten-{store,apiserver,controllers}
+        examples/demo/image.sh "$CORTEN_CACHE/demo.tar"
+        "$BUILT/corten-bench" storage --ours "$BUILT" --image "$CORTEN_CACHE/demo.tar" \
+            --binder "$bin/kube-controller-manager" --provisioner "$bin/local-path-provisioner" "${args[@]}" ;;
+    plots) cargo run -q --locked -p corten-bench -- plot "${@:2}" docs/plots/*.tsv ;;
+    *) echo "SUITE is one of: machine node store volume api crds scheduler top network storage plots" >&2; exit 2 ;;
+esac

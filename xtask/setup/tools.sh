@@ -1,0 +1,91 @@
+#!/usr/bin/env bash
+# Installs other projects' programs into the cache's `bin`, from pinned public packages. One whose sources are unchanged is kept.
+# usage: tools.sh NAME...
+. "$(dirname "$0")/env.sh"
+bin="$CORTEN_CACHE/bin"
+tools="$CORTEN_ROOT/e2e/tools"
+
+# usage: once STAMP COMMAND...; runs the command unless $name was installed with this stamp.
+once() {
+    [ -e "$bin/$name" ] && [ "$(cat "$bin/.$name.sources" 2>/dev/null)" = "$1" ] && return
+    step "installing $name"
+    "${@:2}"
+    echo "$1" > "$bin/.$name.sources"
+}
+digest() { find "$1" -type f -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -d' ' -f1; }
+
+# usage: go_tool MODULE_DIRECTORY PACKAGE [MODFILE]
+go_tool() { once "$(digest "$tools/$1")" go_build "$@"; }
+go_build() {
+    . "$CORTEN_ROOT/xtask/setup/go.sh"
+    local module="$tools/$1" modfile="${3:-go.mod}" flags="-s -w" version minor v=k8s.io/component-base/version command=(build)
+    # Kubernetes' programs get their version from the linker. The module k8s.io/kubectl v0.35.0 is kubectl v1.35.0.
+    version="$(sed -nE 's,.*k8s.io/(kubernetes|kubectl) v[01]\.([0-9.]+).*,\2,p' "$module/$modfile" | sed -n 1p)"
+    minor="${version%%.*}"
+    case "$name" in
+        kubectl* | kube-*) flags+=" -X $v.gitVersion=v1.$version -X $v.gitMajor=1 -X $v.gitMinor=$minor" ;;
+        oracle-autoscaler) command=(test -c -vet=off) ;;
+    esac
+    (cd "$module" && CGO_ENABLED=0 GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
+}
+
+# usage: conda_build VERSION
+conda_build() {
+    command -v micromamba >/dev/null || { echo "install micromamba: $name comes from conda-forge" >&2; exit 1; }
+    micromamba create -q -y -p "$CORTEN_CACHE/conda/$name" -c conda-forge "$name=$1" >&2
+    ln -sf "$CORTEN_CACHE/conda/$name/bin/$name" "$bin/$name"
+}
+
+# usage: cargo_build VERSION; conda-forge's build takes seconds to install, and compiling takes minutes.
+cargo_build() {
+    if command -v micromamba >/dev/null; then
+        conda_build "$1"
+    else
+        cargo install -q --locked --debug --force --root "$CORTEN_CACHE" --version "$1" "$name"
+    fi
+}
+
+python_clients() {
+    "$CORTEN_ROOT/xtask/setup/packages.sh" python
+    python3 -m venv --clear "$bin/$name"
+    "$bin/$name/bin/pip" install -q --disable-pip-version-check -r "$tools/python/requirements.txt"
+}
+
+javascript_clients() {
+    # Node and npm need not be Debian's.
+    command -v npm >/dev/null || "$CORTEN_ROOT/xtask/setup/packages.sh" javascript
+    install -D -m 644 -t "$bin/$name" "$tools/javascript/"{package.json,package-lock.json,clients.mjs}
+    (cd "$bin/$name" && npm ci --no-audit --no-fund --loglevel=error)
+}
+
+csi=github.com/kubernetes-csi
+for name in "$@"; do
+    case "$name" in
+        cargo-deny) once 0.19.0 cargo_build 0.19.0 ;;
+        cargo-machete) once 0.9.1 cargo_build 0.9.1 ;;
+        cargo-nextest) once 0.9.132 cargo_build 0.9.132 ;;
+        cel-oracle | coredns | kube-apiserver | kubectl | oracle) go_tool "$name" . ;;
+        csi-attacher) go_tool csi $csi/external-attacher/v4/cmd/csi-attacher ;;
+        csi-node-driver-registrar) go_tool csi $csi/node-driver-registrar/cmd/csi-node-driver-registrar ;;
+        csi-provisioner) go_tool csi-provisioner $csi/external-provisioner/v6/cmd/csi-provisioner ;;
+        csi-resizer) go_tool csi $csi/external-resizer/v2/cmd/csi-resizer ;;
+        csi-sanity) go_tool csi $csi/csi-test/v5/cmd/csi-sanity ;;
+        etcd-3.6) go_tool etcd . ;;
+        etcdctl-3.[56]) go_tool "etcdctl/v${name#*-}" . ;;
+        etcdutl-3.6) go_tool etcdutl go.etcd.io/etcd/etcdutl/v3 ;;
+        go-clients) go_tool clients . ;;
+        h2spec) go_tool h2spec github.com/summerwind/h2spec/cmd/h2spec ;;
+        helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
+        javascript-clients) once "$(digest "$tools/javascript")" javascript_clients ;;
+        kube-controller-manager) go_tool kube-apiserver ./controller-manager ;;
+        kube-scheduler) go_tool ../conformance k8s.io/kubernetes/cmd/kube-scheduler ;;
+        kubectl-1.*) go_tool kubectl . "go-${name#*-}.mod" ;;
+        kustomize) go_tool kustomize sigs.k8s.io/kustomize/kustomize/v5 ;;
+        local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;
+        metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;
+        oracle-autoscaler) go_tool oracle ./autoscaler ;;
+        python-clients) once "$(digest "$tools/python")" python_clients ;;
+        traefik) once 3.7.1 conda_build 3.7.1 ;;
+        *) echo "unknown tool: $name" >&2; exit 2 ;;
+    esac
+done

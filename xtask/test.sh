@@ -1,0 +1,86 @@
+#!/usr/bin/env bash
+# Runs tests with cargo-nextest, and fails if they leave something behind on the machine. docs/testing.md explains the three ways.
+# usage: test.sh short [REGEX] | long | suite NAME
+. "$(dirname "$0")/setup/env.sh"
+cd "$CORTEN_ROOT"
+# Always the whole workspace, so that every step shares one set of features and nothing is built twice.
+nextest() { cargo nextest "$1" --workspace --locked "${@:2}"; }
+
+# Kernel objects of the kinds that tests make. A cluster of `make up` or `make lab` has other names and paths.
+kernel_objects() {
+    ip netns list | awk '{ print "network namespace " $1 }'
+    awk '$2 ~ /corten-e2e|\/\.tmp/ { print "mount " $2 }' /proc/self/mounts
+    losetup --list --noheadings --output BACK-FILE | awk '/corten-e2e|\/\.tmp/ { print "loop device " $1 }'
+    find /sys/fs/cgroup -maxdepth 2 -type d -name 'corten?*' -printf 'cgroup %p\n'
+}
+
+# usage: leaves_nothing COMMAND...
+leaves_nothing() {
+    local before left status=0
+    before="$(kernel_objects | sort)"
+    "$@" || status=$?
+    left="$(comm -13 <(echo "$before") <(kernel_objects | sort))"
+    [ -z "$left" ] || { printf 'the tests left behind:\n%s\n' "$left" >&2; status=1; }
+    return "$status"
+}
+
+# Installs the programs that the named test needs beyond `make setup-test`.
+install_for() {
+    local tools=xtask/setup/tools.sh
+    case "$1" in
+        *helm_3*) $tools helm-3 ;;
+        *" clients::kubectl_"*) $tools kubectl-1.{33,34,36,37} kustomize ;;
+        *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
+        *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
+        *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
+        *"::ecosystem::"*) . xtask/setup/go.sh ;;
+        *"::upstream oracle::"*) $tools oracle cel-oracle ;;
+        *"::upstream controllers::"*) $tools kube-apiserver kube-controller-manager ;;
+        *"::upstream server::"* | *" upstream::"*) $tools kube-apiserver ;;
+        *"::oracle::"*) $tools oracle-autoscaler ;;
+    esac
+}
+
+# usage: one_by_one RECORD LIST_FLAGS...; skips the tests that are named in the file RECORD, and adds those that pass.
+one_by_one() {
+    local tests test failed=()
+    mapfile -t tests < <(nextest list --profile long --message-format oneline "${@:2}")
+    [ "${#tests[@]}" -gt 0 ] || { echo "no test matches" >&2; exit 2; }
+    for test in "${tests[@]}"; do
+        grep -qxF "$test" "$1" 2>/dev/null && continue
+        install_for "$test"
+        step "${test#* }"
+        if leaves_nothing nextest run --profile long --run-ignored all --no-capture -E "binary_id(=${test% *}) & test(=${test#* })"; then
+            echo "$test" >> "$1"
+        else
+            failed+=("$test")
+        fi
+    done
+    [ "${#failed[@]}" = 0 ] || { printf 'failed: %s\n' "${failed[@]}" >&2; exit 1; }
+}
+
+suite_filter() {
+    case "$1" in
+        '') echo 'binary(=e2e)' ;;
+        upstream) echo 'binary(=upstream) | test(/^upstream::/) | test(/::oracle::/)' ;;
+        controllers) echo 'binary(=upstream) & test(/^controllers::/)' ;;
+        ecosystem) echo 'test(/(^|::)ecosystem::/)' ;;
+        *) echo "binary(=e2e) & test(/(^|::)$1::/)" ;;
+    esac
+}
+
+step "building the tests"
+nextest run --no-run
+trap times EXIT
+case "${1:-}" in
+    short)
+        step "running the tests"
+        # Tests wait about as long as they compute.
+        leaves_nothing nextest run --test-threads "$((2 * $(nproc)))" -E "test(/${2:-.}/)" ;;
+    suite) one_by_one /dev/null --run-ignored all -E "$(suite_filter "${2:-}")" ;;
+    long)
+        sources="$({ git rev-parse 'HEAD^{tree}' && git diff HEAD; } | sha256sum | cut -c1-12)"
+        one_by_one "$CORTEN_CACHE/passed-$sources" --run-ignored only
+        echo "All long tests have passed at $(git describe --always --dirty). Record that in docs/testing.md." ;;
+    *) echo "usage: test.sh short [REGEX] | long | suite NAME" >&2; exit 2 ;;
+esac
