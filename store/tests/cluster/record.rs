@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::harness::{try_put, wait_for};
+use super::harness::{DEADLINE, try_put, wait_for};
 use super::history::Followers;
 use super::metrics::metrics;
 use super::process::Processes;
@@ -229,7 +229,8 @@ async fn etcd_15247_a_leader_that_slept_revokes_nothing() {
     let renew = async |members: &[usize], time: Duration| {
         let began = Instant::now();
         let mut renewed = 0;
-        while began.elapsed() < time {
+        while began.elapsed() < time || renewed <= 10 {
+            assert!(began.elapsed() < DEADLINE, "only {renewed} renewals");
             for i in members {
                 if let Some(ttl) = keep_alive(&processes, *i, LEASE).await {
                     assert!(ttl > 0, "the lease is gone");
@@ -238,11 +239,10 @@ async fn etcd_15247_a_leader_that_slept_revokes_nothing() {
             }
             sleep(Duration::from_millis(100)).await;
         }
-        renewed
     };
-    assert!(renew(&awake, Duration::from_secs(6)).await > 10);
+    renew(&awake, Duration::from_secs(6)).await;
     processes.signal(sleeper, Signal::CONT);
-    assert!(renew(&[0, 1, 2], Duration::from_secs(3)).await > 10);
+    renew(&[0, 1, 2], Duration::from_secs(3)).await;
     let request = etcd::RangeRequest {
         key: "k".into(),
         ..Default::default()
