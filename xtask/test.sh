@@ -72,6 +72,8 @@ suite_filter() {
 step "building the tests"
 nextest run --no-run
 trap times EXIT
+# nextest handles these signals and exits, which would only look like one failed test.
+trap "exit 130" INT TERM
 case "${1:-}" in
     short)
         step "running the tests"
