@@ -21,6 +21,9 @@ pub(crate) enum CodecError {
     /// Voters and nodes disagree.
     #[error("membership is not coherent: {0}")]
     Membership(String),
+    /// An entry does not follow the one before it.
+    #[error("entry {0} does not follow the entry before it")]
+    Gap(u64),
 }
 
 pub(crate) fn log_id_to_pb(id: &LogId) -> pb::LogId {
@@ -191,14 +194,21 @@ pub(crate) fn append_request_to_pb(
 pub(crate) fn append_request(
     message: pb::AppendRequest,
 ) -> Result<openraft::raft::AppendEntriesRequest<TypeConfig>, CodecError> {
+    let prev_log_id = message.prev.as_ref().map(log_id);
+    let entries = message.entries.into_iter().map(entry);
+    let entries: Vec<_> = entries.collect::<Result<_, _>>()?;
+    // openraft does not check this, and the WAL's refusal would stop the member.
+    let mut prev = prev_log_id.map(|prev| prev.index);
+    for entry in &entries {
+        let index = entry.log_id.index;
+        if prev.replace(index) != index.checked_sub(1) {
+            return Err(CodecError::Gap(index));
+        }
+    }
     Ok(openraft::raft::AppendEntriesRequest {
         vote: required_vote(message.vote.as_ref())?,
-        prev_log_id: message.prev.as_ref().map(log_id),
-        entries: message
-            .entries
-            .into_iter()
-            .map(entry)
-            .collect::<Result<_, _>>()?,
+        prev_log_id,
+        entries,
         leader_commit: message.leader_commit.as_ref().map(log_id),
     })
 }
@@ -244,6 +254,26 @@ mod tests {
     use prost::Message;
 
     use super::*;
+
+    #[test]
+    fn only_consecutive_entries_are_accepted() {
+        let accepts = |prev: Option<u64>, indexes: &[u64]| {
+            let id = |index| LogId::new_term_index(1, index);
+            let blank = |index: &u64| Entry {
+                log_id: id(*index),
+                payload: openraft::EntryPayload::Blank,
+            };
+            let request = openraft::raft::AppendEntriesRequest {
+                vote: Vote::new_committed(1, MemberId(1)),
+                prev_log_id: prev.map(id),
+                entries: indexes.iter().map(blank).collect(),
+                leader_commit: None,
+            };
+            append_request(append_request_to_pb(&request)).is_ok()
+        };
+        assert!(accepts(None, &[0, 1]) && accepts(Some(4), &[5, 6]) && accepts(Some(4), &[]));
+        assert!(!accepts(None, &[1]) && !accepts(Some(4), &[6]) && !accepts(Some(4), &[5, 7]));
+    }
 
     proptest! {
         #[test]

@@ -29,6 +29,12 @@ impl LogStore {
     pub(crate) fn new(wal: Arc<Wal>) -> Self {
         Self { wal }
     }
+
+    /// Whether the entry at `index` has been purged.
+    pub(super) fn is_purged(&self, index: u64) -> bool {
+        let (purged, _) = self.wal.bounds();
+        purged.is_some_and(|purged| index <= purged.index)
+    }
 }
 
 /// Uncached entries are read on a blocking thread, so that a slow disk does not delay heartbeats.
@@ -92,8 +98,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Box::pin(chunks.flat_map(stream::iter))
     }
 
+    /// Empty if `start` has been purged. openraft's replication task can go on with a command that its core has given up, and
+    /// whose entries the core no longer keeps. It would send later entries as if they began at `start`.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        read(&self.wal, start..end, READ_BYTES_MAX).await
+        let entries = read(&self.wal, start..end, READ_BYTES_MAX).await;
+        // Checked afterwards, because a purge can delete the segment during the read.
+        if self.is_purged(start) {
+            return Ok(Vec::new());
+        }
+        entries
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -249,5 +262,31 @@ mod tests {
         let read = reading.await.expect("no panic").expect("read");
         assert_eq!(read, vec![entry]);
         beats.expect("others go on meanwhile");
+    }
+
+    #[tokio::test]
+    async fn replication_from_a_purged_entry_reads_nothing_and_ends() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let wal = Arc::new(Wal::open(WalOptions::new(dir.path())).expect("open"));
+        let id = |index| LogId::new_term_index(1, index);
+        let entries = (0..6).map(|index| Entry {
+            log_id: id(index),
+            payload: EntryPayload::Blank,
+        });
+        wal.append(entries, Box::new(drop)).expect("accepted");
+        wal.purge(id(2)).expect("purged");
+        let mut log = LogStore::new(wal);
+        for (start, expected) in [(0, 0), (2, 0), (3, 3)] {
+            let entries = log.limited_get_log_entries(start, 6).await.expect("read");
+            assert_eq!(entries.len(), expected, "from {start}");
+            let request = openraft::raft::AppendEntriesRequest {
+                vote: Vote::new_committed(1, crate::raft::types::MemberId(1)),
+                prev_log_id: start.checked_sub(1).map(id),
+                entries,
+                leader_commit: None,
+            };
+            let is_stuck = crate::raft::network::is_stuck(&log, &request);
+            assert_eq!(is_stuck, expected == 0, "from {start}");
+        }
     }
 }

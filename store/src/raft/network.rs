@@ -22,6 +22,7 @@ use openraft::{OptionalSend, RaftNetworkFactory};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::codec;
+use super::log_store::LogStore;
 use super::quorum_pause::QuorumPause;
 use super::snapshot::SnapshotDir;
 use super::types::{MemberId, Node, TypeConfig, Vote};
@@ -39,14 +40,21 @@ pub(crate) struct NetworkFactory {
     peers: Arc<Peers>,
     metrics: Metrics,
     quorum_pause: QuorumPause,
+    log: LogStore,
 }
 
 impl NetworkFactory {
-    pub(crate) fn new(peers: Arc<Peers>, metrics: Metrics, quorum_pause: QuorumPause) -> Self {
+    pub(crate) fn new(
+        peers: Arc<Peers>,
+        metrics: Metrics,
+        quorum_pause: QuorumPause,
+        log: LogStore,
+    ) -> Self {
         Self {
             peers,
             metrics,
             quorum_pause,
+            log,
         }
     }
 
@@ -56,6 +64,7 @@ impl NetworkFactory {
             peer_channel,
             round_trips: self.metrics.round_trips_to(&target),
             quorum_pause: self.quorum_pause.clone(),
+            log: self.log.clone(),
         }
     }
 }
@@ -82,6 +91,7 @@ pub(crate) struct Link {
     peer_channel: PeerChannel,
     round_trips: Histogram,
     quorum_pause: QuorumPause,
+    log: LogStore,
 }
 
 impl NetBackoff<TypeConfig> for Link {
@@ -121,7 +131,10 @@ impl NetStreamAppend<TypeConfig> for Link {
                 let reason = "no quorum answers, so that the others must be left to elect another";
                 return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
             }
-            let quorum_pause = self.quorum_pause.clone();
+            let (quorum_pause, log) = (self.quorum_pause.clone(), self.log.clone());
+            // The first request always goes out: one that only carries the commit index looks the same.
+            let input =
+                input.take_while(move |request| std::future::ready(!is_stuck(&log, request)));
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
             let requests =
                 requests.take_while(move |_| std::future::ready(!quorum_pause.is_active()));
@@ -135,6 +148,13 @@ impl NetStreamAppend<TypeConfig> for Link {
             Ok(results)
         })
     }
+}
+
+/// Whether a stream is at an entry that has been purged. It would send empty requests for ever, and openraft takes up its next
+/// command for the member only between streams.
+pub(super) fn is_stuck(log: &LogStore, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let next = request.prev_log_id.map_or(0, |prev| prev.index + 1);
+    request.entries.is_empty() && log.is_purged(next)
 }
 
 /// The state carried from one heartbeat to the next.

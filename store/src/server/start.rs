@@ -218,7 +218,12 @@ pub(crate) async fn agree(
             .map_err(|error| StoreError::Consensus(error.to_string()))?,
     );
     let quorum_pause = QuorumPause::default();
-    let network = NetworkFactory::new(Arc::clone(&peers), metrics.clone(), quorum_pause.clone());
+    let network = NetworkFactory::new(
+        Arc::clone(&peers),
+        metrics.clone(),
+        quorum_pause.clone(),
+        log.clone(),
+    );
     let raft = Raft::new(identity.member, config, network, log, handles.machine)
         .await
         .map_err(|error| StoreError::Consensus(error.to_string()))?;
