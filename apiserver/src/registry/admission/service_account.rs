@@ -3,6 +3,9 @@
 //! It issues no token; the node agent asks for one when the pod starts. Invariant: a pod that is admitted names an
 //! existing account, unless it is a mirror pod.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use corten_api::references::{Referent, references_of};
 use corten_api::rules::keys::MIRROR_POD;
 use corten_api::status::Status;
@@ -11,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::{Operation, Review};
 use crate::registry::{Registry, Target};
+use crate::storage::cache::Item;
 
 /// Where in-cluster clients read their credentials.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -18,6 +22,9 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 /// Lifetime of a projected token. As upstream, the odd value identifies tokens that this plugin requested.
 const TOKEN_SECONDS: i64 = 3607;
+/// Upstream looks for `default` ten times, 100 to 200 ms apart.
+const DEFAULT_RETRIES: u32 = 9;
+const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Sets account, token volume and pull secrets.
 pub(super) async fn admit(
@@ -108,7 +115,7 @@ async fn account(registry: &Registry, review: &Review<'_>, name: &str) -> Result
     let cached = cached.and_then(|cache| cache.snapshot().get(&target.namespace, name).cloned());
     let found = match cached {
         Some(item) => Ok(item),
-        None => registry.item(&target, None).await,
+        None => look_up(registry, &target).await,
     };
     match found {
         Ok(item) => Ok(item.value()),
@@ -118,6 +125,19 @@ async fn account(registry: &Registry, review: &Review<'_>, name: &str) -> Result
         ))),
         Err(status) => Err(status),
     }
+}
+
+/// Reads an account consistently. The controller may be about to create `default` in a new namespace, so that one is waited for.
+async fn look_up(registry: &Registry, target: &Target) -> Result<Arc<Item>, Status> {
+    let mut found = registry.item(target, None).await;
+    for _ in 0..DEFAULT_RETRIES {
+        if target.name != "default" || !found.as_ref().is_err_and(|status| status.code() == 404) {
+            break;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        found = registry.item(target, None).await;
+    }
+    found
 }
 
 fn mount_token(pod: &mut Value) {

@@ -81,6 +81,7 @@ async fn a_pod_has_the_zone_and_region_of_its_node() {
     });
     let node = json!({"metadata": {"name": "n1", "labels": labels}});
     api.create("", "nodes", "", node).await;
+    api.registry.caches().wait_fresh().await.unwrap();
     let expected = json!({
         "app": "a", "topology.kubernetes.io/zone": "z1", "topology.kubernetes.io/region": "r1",
     });
@@ -322,4 +323,21 @@ async fn concurrent_evictions_use_exactly_what_the_budget_allows() {
         budget["status"]["disruptedPods"].as_object().unwrap().len(),
         70
     );
+}
+
+// `helm install --create-namespace` sends a hook's pod right after the namespace.
+#[tokio::test]
+async fn a_pod_in_a_new_namespace_waits_for_the_default_account() {
+    let api = TestApi::start().await;
+    let named = |name: &str| json!({"metadata": {"name": name}});
+    api.create("", "namespaces", "", named("new")).await;
+    let pods = Target::of("", "pods", "new", "").unwrap();
+    let context = Context::internal();
+    let refused = api.registry.create(&context, &pods, pod("a")).await;
+    assert_eq!(refused.err().map(|status| status.code()), Some(403));
+    tokio::join!(api.create("", "pods", "new", pod("a")), async {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        api.create("", "serviceaccounts", "new", named("default"))
+            .await;
+    });
 }
