@@ -14,8 +14,9 @@ use corten_client::Client;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A refusal stands only after this: the hosts' reports lag a `corten stage` or a restart by a second or two.
-const REPORT_LAG: Duration = Duration::from_secs(3);
+/// A refusal stands only after this: the hosts' reports lag a `corten stage` or a restart by a second or two, and by a
+/// round of probes on a busy host.
+const REPORT_LAG: Duration = Duration::from_secs(10);
 /// Long enough for the only API server of a cluster to fail its gate and be put back.
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
 
