@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use corten_base::ports::free_port;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde_json::{Value, json};
 
 use crate::api::client::{Call, Format};
 use crate::api::objects;
-use crate::harness::process::{Process, free_port};
+use crate::harness::process::Process;
 use crate::harness::report::{Column, Report, Sample, print_line};
 use crate::harness::stats::{Outcome, count};
 use crate::harness::{Binaries, Plan, Side};
@@ -303,7 +304,7 @@ fn start(bed: &Testbed, side: &Binaries) -> Result<Process> {
         return Process::start(&side.dir.join("kube-scheduler"), &flags, log);
     }
     flags.push(format!("--server={}", bed.url()));
-    flags.push(format!("--admin-listen=127.0.0.1:{}", free_port()?));
+    flags.push(format!("--admin-listen=127.0.0.1:{}", free_port()));
     for (flag, file) in [("ca", files.ca), ("cert", files.cert), ("key", files.key)] {
         flags.push(format!("--{flag}={}", file.display()));
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use corten_base::ports::free_port;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, server_config};
 use http_body_util::Full;
@@ -20,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use crate::api::client::{Call, Connection, Format, Target};
-use crate::harness::process::{Process, free_port};
+use crate::harness::process::Process;
 use crate::harness::report::print_line;
 use crate::harness::stats::median;
 use crate::nodes::Testbed;
@@ -117,7 +118,7 @@ async fn list(connection: &Connection, nodes: usize) -> Result<f64> {
 
 /// Starts metrics-server and waits until it has scraped twice.
 async fn metrics_server(bed: &Testbed, dir: &Path, nodes: usize) -> Result<(Process, Connection)> {
-    let (port, kubeconfig, files) = (free_port()?, bed.kubeconfig()?, bed.pki.files("server"));
+    let (port, kubeconfig, files) = (free_port(), bed.kubeconfig()?, bed.pki.files("server"));
     let fixed = [
         "--bind-address=127.0.0.1",
         "--kubelet-use-node-status-port",

@@ -14,7 +14,7 @@ use corten::dev::lab::{Lab, Shape};
 use serde_json::Value;
 
 use crate::registry::Registry;
-use crate::wait::until;
+use crate::wait::{has, until};
 
 /// The parent directory of test labs, separate from any that a user runs.
 const ROOT: &str = "/var/lib/corten-e2e";
@@ -126,6 +126,14 @@ impl Cluster {
     /// kubectl that must succeed; its standard output.
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
         self.kubectl_with(args, "")
+    }
+
+    /// Waits a minute for kubectl to print each of `parts`. Events need this: they are recorded after the status that they explain.
+    pub fn shows(&self, args: &[&str], parts: &[&str]) -> Result<()> {
+        until(&args.join(" "), Duration::from_secs(60), || {
+            let shown = self.kubectl(args).and_then(|text| has(&text, parts));
+            shown.map_err(|error| error.to_string())
+        })
     }
 
     /// kubectl with standard input, that must succeed.

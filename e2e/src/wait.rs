@@ -27,3 +27,11 @@ pub fn until<T>(
         }
     }
 }
+
+/// Fails unless `text` contains each of `parts`.
+pub fn has(text: &str, parts: &[&str]) -> Result<()> {
+    match parts.iter().find(|part| !text.contains(**part)) {
+        Some(part) => bail!("{part:?} is missing in:\n{text}"),
+        None => Ok(()),
+    }
+}

@@ -14,9 +14,10 @@ mod rust;
 
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use corten_e2e::cluster::Cluster;
 use corten_e2e::image::web;
+use corten_e2e::wait::has;
 
 #[test]
 fn helm_4_manages_releases() -> Result<()> {
@@ -82,11 +83,4 @@ fn said(mut command: Command) -> Result<String> {
         bail!("{command:?}: {text}{error}");
     }
     Ok(text)
-}
-
-fn has(text: &str, parts: &[&str]) -> Result<()> {
-    for part in parts {
-        ensure!(text.contains(part), "{part:?} is missing in:\n{text}");
-    }
-    Ok(())
 }

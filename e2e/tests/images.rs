@@ -67,11 +67,10 @@ fn private_registry(cluster: &Cluster) -> Result<()> {
     cluster.apply(&pod("nobody", &image, ""))?;
     let why = refused(cluster, "nobody")?;
     ensure!(why.contains("pull access denied"), "{why}");
-    let events = cluster.kubectl(&["describe", "pod", "nobody"])?;
-    ensure!(
-        events.contains("Failed to pull image") && events.contains("Error: ImagePullBackOff"),
-        "{events}"
-    );
+    cluster.shows(
+        &["describe", "pod", "nobody"],
+        &["Failed to pull image", "Error: ImagePullBackOff"],
+    )?;
     let secret = |name: &str, password: &str| {
         cluster.kubectl(&[
             "create",

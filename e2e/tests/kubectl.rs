@@ -16,8 +16,9 @@ mod objects;
 mod streams;
 mod workloads;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use corten_e2e::cluster::Cluster;
+use corten_e2e::wait::has;
 
 #[test]
 fn common_kubectl_verbs_work() {
@@ -33,11 +34,4 @@ fn common_kubectl_verbs_work() {
     for run in steps {
         run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
     }
-}
-
-fn has(text: &str, parts: &[&str]) -> Result<()> {
-    for part in parts {
-        ensure!(text.contains(part), "{part:?} is missing in:\n{text}");
-    }
-    Ok(())
 }

@@ -10,9 +10,10 @@ mod volumes;
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use corten_e2e::cluster::Cluster;
 use corten_e2e::image::{tools, web};
+use corten_e2e::wait::has;
 use corten_e2e::wait::until;
 use serde_json::Value;
 
@@ -78,11 +79,4 @@ fn outcome(cluster: &Cluster, pod: &str) -> Result<String> {
 fn delete(cluster: &Cluster, pods: &[&str]) -> Result<()> {
     let fixed = ["delete", "pod", "--wait=false", "--grace-period=1"];
     cluster.kubectl(&[&fixed[..], pods].concat()).map(drop)
-}
-
-fn has(text: &str, parts: &[&str]) -> Result<()> {
-    for part in parts {
-        ensure!(text.contains(part), "{part:?} is missing in:\n{text}");
-    }
-    Ok(())
 }

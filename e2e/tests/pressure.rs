@@ -127,8 +127,7 @@ fn run(cluster: &Cluster) -> Result<()> {
         conditions.contains("DisruptionTarget") && conditions.contains("TerminationByKubelet"),
         "{conditions}"
     );
-    let events = cluster.kubectl(&["events", "--for", "pod/hog"])?;
-    ensure!(events.contains("Evicted"), "{events}");
+    cluster.shows(&["events", "--for", "pod/hog"], &["Evicted"])?;
     let shown = cluster.kubectl(&["get", "pod", "hog"])?;
     ensure!(
         shown.contains("Evicted") || shown.contains("Error"),

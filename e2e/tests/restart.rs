@@ -91,7 +91,11 @@ fn pids(cluster: &Cluster) -> Vec<String> {
         }
         let cgroup = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
         let command = std::fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default();
-        let main = command.contains("/bin/web") || command.contains("/bin/serve");
+        // Until its exec, a child has the command line of its parent. Only the main process is 1 in its PID namespace.
+        let status = std::fs::read_to_string(entry.path().join("status")).unwrap_or_default();
+        let is_first = |line: &str| line.starts_with("NSpid:") && line.ends_with("\t1");
+        let main = (command.contains("/bin/web") || command.contains("/bin/serve"))
+            && status.lines().any(is_first);
         if main
             && plan
                 .hosts
@@ -139,26 +143,25 @@ fn run(cluster: &Cluster) -> Result<()> {
             .lines()
             .count()
     };
-    until("ticks flow", Duration::from_secs(20), || {
-        if count() > 5 {
-            Ok(())
-        } else {
-            Err(format!("{} ticks", count()))
-        }
-    })?;
+    let flows = |when: &str| {
+        let before = count();
+        until(
+            &format!("ticks flow {when}"),
+            Duration::from_secs(60),
+            || {
+                (count() > before + 15)
+                    .then_some(())
+                    .ok_or("stalled".into())
+            },
+        )
+    };
+    flows("at first")?;
     step("kill -9 of every agent and proxy");
     for host in ["h1", "h2"] {
         cluster.lab().kill_host(host, Some(Role::NodeAgent))?;
         cluster.lab().kill_host(host, Some(Role::Proxy))?;
     }
-    let at_kill = count();
-    std::thread::sleep(Duration::from_secs(3));
-    ensure!(
-        count() > at_kill + 15,
-        "the connection flows without agent and proxy: {} then {}",
-        at_kill,
-        count()
-    );
+    flows("without agent and proxy")?;
     ensure!(pids(cluster) == before.1, "containers keep their pids");
     step("restarted, the agent adopts everything");
     for host in ["h1", "h2"] {
@@ -176,14 +179,7 @@ fn run(cluster: &Cluster) -> Result<()> {
         pids(cluster) == before.1,
         "containers keep their pids after adoption"
     );
-    let after = count();
-    until("ticks still flow", Duration::from_secs(5), || {
-        if count() > after + 10 {
-            Ok(())
-        } else {
-            Err("stalled".into())
-        }
-    })?;
+    flows("after the restart")?;
     ensure!(
         connection.try_wait()?.is_none(),
         "it is the same connection"

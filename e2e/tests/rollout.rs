@@ -182,11 +182,7 @@ fn bad_image(cluster: &Cluster, ip: &str) -> Result<()> {
             .and_then(|pod| pod["metadata"]["name"].as_str().map(str::to_owned));
         found.ok_or_else(|| "no pod in ImagePullBackOff".to_owned())
     })?;
-    let described = cluster.kubectl(&["describe", "pod", &pod])?;
-    ensure!(
-        described.contains("web:missing") && described.contains("not found"),
-        "an event names the cause:\n{described}"
-    );
+    cluster.shows(&["describe", "pod", &pod], &["web:missing", "not found"])?;
     let ready = cluster.get("deployment", "web")?["status"]["readyReplicas"].clone();
     ensure!(ready == 6, "all old pods are ready: {ready}");
     ensure!(

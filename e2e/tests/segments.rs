@@ -127,12 +127,17 @@ fn payloads(cluster: &Cluster) -> Result<()> {
         }
         // Includes a datagram that exactly fills the MTU, and one that must be fragmented.
         for bytes in ["1400", "1422", "4000"] {
-            let ask = ["udp-ask", &ip(cluster, to)?, "9000", bytes, "1"];
-            let got = cluster.exec(from, &ask)?;
-            ensure!(
-                got.trim() == format!("on-{to} {bytes}"),
-                "{bytes} bytes from {from} to {to}: {got:?}"
-            );
+            let ask = [
+                "exec",
+                from,
+                "--",
+                "udp-ask",
+                &ip(cluster, to)?,
+                "9000",
+                bytes,
+                "1",
+            ];
+            cluster.shows(&ask, &[&format!("on-{to} {bytes}\n")])?;
         }
     }
     Ok(())

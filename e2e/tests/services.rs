@@ -138,7 +138,7 @@ fn affinity(cluster: &Cluster) -> Result<()> {
         "20 requests of one client went to {before:?}"
     );
     let plain = cluster.field("service", "named", "/spec/clusterIP")?;
-    let spread = answered(cluster, &format!("http://{plain}/"), 20)?;
+    let spread = answered(cluster, &format!("http://{plain}/"), 60)?;
     ensure!(
         spread[0].len() == 3,
         "without affinity all pods answer: {spread:?}"
@@ -228,20 +228,22 @@ fn local_policy(cluster: &Cluster) -> Result<()> {
     let url = |host: usize| format!("http://{}:{port}/cgi-bin/whoami", hosts[host].ip);
     let seen = cluster.answers("h1", &url(1), Duration::from_secs(20))?;
     ensure!(seen == hosts[0].ip.to_string(), "h1 is seen as {seen}");
-    ensure!(
-        cluster.curl("h1", &url(2)).is_err(),
-        "h3 has no endpoint: clients from outside are turned away"
-    );
-    step("but pods and the node itself are served");
-    cluster.curl("h3", &url(2))?;
+    step("a host without an endpoint serves pods and itself, and turns clients from outside away");
+    // Each host's proxy learns of the Service in its own time.
+    cluster.answers("h3", &url(2), Duration::from_secs(20))?;
+    cluster.answers("h1", &url(0), Duration::from_secs(20))?;
     cluster.exec("client", &["curl", "-fsSm3", &url(0)])?;
+    ensure!(cluster.curl("h1", &url(2)).is_err(), "h3 has no endpoint");
     step("load balancers learn which hosts have pods");
     let balanced = r#"{"spec": {"type": "LoadBalancer"}}"#;
     cluster.kubectl(&["patch", "service", "local", "-p", balanced])?;
     let asked = cluster.field("service", "local", "/spec/healthCheckNodePort")?;
     let health = |host: usize| format!("http://{}:{asked}/", hosts[host].ip);
     cluster.answers("h1", &health(1), Duration::from_secs(20))?;
-    let elsewhere = cluster.on("h1", &["curl", "-sSm3", &health(2)])?;
+    let elsewhere = until("h3 responds", Duration::from_secs(20), || {
+        let response = cluster.on("h1", &["curl", "-sSm3", &health(2)]);
+        response.map_err(|error| error.to_string())
+    })?;
     ensure!(elsewhere.contains(r#""localEndpoints":0"#), "{elsewhere}");
     cluster.kubectl(&[
         "patch",

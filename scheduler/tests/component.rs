@@ -196,29 +196,42 @@ impl Cluster {
         .await
     }
 
-    async fn unschedulable(&self, name: &str) -> String {
-        self.until(&format!("{name} is marked unschedulable"), async |_| {
-            let conditions = self.get(name).await.status?.conditions?;
-            let reported = conditions.into_iter().find(|condition| {
-                condition.type_ == "PodScheduled" && condition.status == "False"
-            })?;
-            assert_eq!(reported.reason.as_deref(), Some("Unschedulable"));
-            reported.message
-        })
+    /// The message of the pod's `PodScheduled` condition, if that is false.
+    async fn why_unschedulable(&self, name: &str) -> Option<String> {
+        let mut conditions = self.get(name).await.status?.conditions?.into_iter();
+        let reported = conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False")?;
+        assert_eq!(reported.reason.as_deref(), Some("Unschedulable"));
+        reported.message
+    }
+
+    /// Waits for a message with all `parts`, in the condition and in an event. An earlier one may be from before the scheduler saw
+    /// the latest change of a node, since pods and nodes have separate watches.
+    async fn unschedulable(&self, name: &str, parts: &[&str]) -> String {
+        self.until(
+            &format!("{name} is unschedulable for {parts:?}"),
+            async |_| {
+                let why = self.why_unschedulable(name).await?;
+                let is_reported = self.events("FailedScheduling", name).await.contains(&why);
+                (is_reported && parts.iter().all(|part| why.contains(part))).then_some(why)
+            },
+        )
         .await
     }
 
+    /// The messages of a pod's events.
+    async fn events(&self, reason: &str, name: &str) -> Vec<String> {
+        let all = ListOptions::namespace("default");
+        let events = self.admin.list::<Event>(&all).await.expect("events").items;
+        let about = events.into_iter().filter(|event| {
+            event.reason.as_deref() == Some(reason)
+                && event.involved_object.name.as_deref() == Some(name)
+        });
+        about.filter_map(|event| event.message).collect()
+    }
+
     async fn event(&self, reason: &str, name: &str) -> String {
-        self.until(&format!("event {reason} about {name}"), async |admin| {
-            let events = admin
-                .list::<Event>(&ListOptions::namespace("default"))
-                .await
-                .ok()?;
-            let about = |event: &Event| {
-                event.reason.as_deref() == Some(reason)
-                    && event.involved_object.name.as_deref() == Some(name)
-            };
-            events.items.into_iter().find(about)?.message
+        self.until(&format!("event {reason} about {name}"), async |_| {
+            self.events(reason, name).await.pop()
         })
         .await
     }
@@ -255,13 +268,10 @@ async fn a_pod_without_room_says_why_and_is_bound_when_room_comes() {
     let cluster = Cluster::start().await;
     cluster.node("n1", "1").await;
     cluster.pod("big", "3", None).await;
-    let why = cluster.unschedulable("big").await;
-    assert!(
-        why.starts_with("0/1 nodes are available: 1 Insufficient cpu. preemption: "),
-        "{why}"
-    );
-    assert!(why.contains("n1 (cpu wants 3, free 1 of 1)"), "{why}");
-    assert_eq!(cluster.event("FailedScheduling", "big").await, why);
+    let summary = "0/1 nodes are available: 1 Insufficient cpu. preemption: ";
+    let parts = [summary, "n1 (cpu wants 3, free 1 of 1)"];
+    let why = cluster.unschedulable("big", &parts).await;
+    assert!(why.starts_with(summary), "{why}");
     cluster.node("n2", "4").await;
     assert_eq!(cluster.bound("big").await, "n2");
 }
@@ -340,9 +350,7 @@ async fn the_event_says_node_by_node_why() {
         .await;
     let picky = json!({"nodeSelector": {"disk": "ssd"}});
     cluster.pod_with("big", "2", picky.clone()).await;
-    let why = cluster.unschedulable("big").await;
-    assert!(why.starts_with("0/4 nodes are available: "), "{why}");
-    for part in [
+    let parts = [
         "1 Insufficient cpu",
         "1 node(s) didn't match Pod's node affinity/selector",
         "1 node(s) had untolerated taint {gpu: yes}",
@@ -351,16 +359,15 @@ async fn the_event_says_node_by_node_why() {
         "full (cpu wants 2, free 1 of 1)",
         "other (node affinity/selector)",
         "tainted (taint gpu=yes)",
-    ] {
-        assert!(why.contains(part), "{part:?} is missing in {why:?}");
-    }
-    assert_eq!(cluster.event("FailedScheduling", "big").await, why);
+    ];
+    let why = cluster.unschedulable("big", &parts).await;
+    assert!(why.starts_with("0/4 nodes are available: "), "{why}");
 
     // Removing each obstacle lets a pod be scheduled.
     cluster.pod_with("small", "500m", picky.clone()).await;
     assert_eq!(cluster.bound("small").await, "full");
     cluster.pod_with("patient", "1", picky.clone()).await;
-    cluster.unschedulable("patient").await;
+    cluster.unschedulable("patient", &[]).await;
     cluster
         .change_node("cordoned", json!({"spec": {"unschedulable": null}}))
         .await;
@@ -381,30 +388,18 @@ async fn a_host_port_is_given_once_per_node() {
     for name in ["a", "b", "c"] {
         cluster.pod_with(name, "100m", web.clone()).await;
     }
-    let why = cluster
+    let taken = "2 node(s) didn't have free ports for the requested pod ports";
+    let loser = cluster
         .until("one of the three finds no port", async |_| {
             for name in ["a", "b", "c"] {
-                let conditions = cluster
-                    .get(name)
-                    .await
-                    .status?
-                    .conditions
-                    .unwrap_or_default();
-                let reported = conditions
-                    .into_iter()
-                    .find(|it| it.type_ == "PodScheduled" && it.status == "False");
-                if let Some(reported) = reported {
-                    return Some((name, reported.message.unwrap_or_default()));
+                let why = cluster.why_unschedulable(name).await;
+                if why.is_some_and(|why| why.contains(taken)) {
+                    return Some(name);
                 }
             }
             None
         })
         .await;
-    let (loser, message) = why;
-    assert!(
-        message.contains("2 node(s) didn't have free ports for the requested pod ports"),
-        "{message}"
-    );
     // The same port of another protocol is another port.
     let udp = json!({"ports": [{"containerPort": 80, "hostPort": 8080, "protocol": "UDP"}]});
     cluster.pod_with("udp", "100m", udp).await;

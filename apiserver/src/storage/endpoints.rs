@@ -436,9 +436,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_write_to_a_closed_port_was_not_proposed() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        drop(listener);
+        let url = format!("http://127.0.0.1:{}", corten_base::ports::free_port());
         let request = corten_proto::etcd::etcdserverpb::TxnRequest::default();
         let refused = member(&url, None).unwrap().kv().txn(request).await;
         assert!(is_not_proposed(&refused.unwrap_err()));

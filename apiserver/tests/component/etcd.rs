@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use corten_base::ports::free_port;
 use serde_json::json;
 
 use crate::harness::{Api, until};
@@ -35,11 +36,6 @@ fn program() -> PathBuf {
     };
     let found = named.filter(|path| path.exists()).or_else(in_path);
     found.expect("an etcd: `make setup-test` builds one; or set CORTEN_ETCD")
-}
-
-fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
-    listener.local_addr().expect("an address").port()
 }
 
 impl Etcd {

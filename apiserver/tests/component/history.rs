@@ -6,7 +6,7 @@ use corten_proto::corten::api::v1 as pb;
 use corten_proto::corten::api::v1::watch_reply::Type;
 use serde_json::{Value, json};
 
-use crate::harness::{Api, LIMIT, config_map, target};
+use crate::harness::{Api, LIMIT, config_map, target, until};
 
 const KIB: usize = 1 << 10;
 const MIB: f64 = 1_048_576.0;
@@ -40,9 +40,9 @@ async fn big_objects_that_change_often_stay_within_the_budget() {
     let mut reader = watch(&api).await;
     let stalled = watch(&api).await;
     // Reads all along, and notes the last state that it saw.
+    let last = std::cell::Cell::new(0);
     let reading = async {
-        let mut last = 0;
-        while last < WRITES {
+        while last.get() < WRITES {
             let message = tokio::time::timeout(LIMIT, reader.message()).await;
             let reply = message
                 .expect("in time")
@@ -51,7 +51,7 @@ async fn big_objects_that_change_often_stay_within_the_budget() {
             if matches!(reply.r#type(), Type::Added | Type::Modified) {
                 let object: Value = serde_json::from_slice(&reply.object).expect("JSON");
                 let n = object["data"]["n"].as_str().unwrap_or("0");
-                last = n.parse().expect("a number");
+                last.set(n.parse().expect("a number"));
             }
         }
     };
@@ -65,6 +65,11 @@ async fn big_objects_that_change_often_stay_within_the_budget() {
                 ..pb::PatchRequest::default()
             };
             client.patch(patch).await.expect("patched");
+            // A burst of five events would overflow the reader's queue too.
+            until("the reader has the change", async || {
+                (last.get() >= n).then_some(())
+            })
+            .await;
             most.0 = most.0.max(api.metric(HISTORY).await);
             most.1 = most.1.max(api.metric(LIVE).await);
         }

@@ -122,6 +122,8 @@ async fn requests_fail_in_time_during_a_store_outage() {
         .rest("jane", "POST", MAPS, Some(&config_map("a", 1)))
         .await;
     assert_eq!(made.code, 201);
+    // A consistent list waits for the cache. A DELETE that missed the cache would fail at its read, with 503.
+    assert_eq!(api.rest("jane", "GET", MAPS, None).await.code, 200);
 
     line.cut(true);
     let begin = Instant::now();

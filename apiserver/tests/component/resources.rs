@@ -375,7 +375,11 @@ async fn an_idle_watch_gets_bookmarks() {
         .await
         .expect("created");
     // The change does not match, but the next bookmark still advances the revision.
-    let mark = watch.next().await;
+    let mut mark = watch.next().await;
+    if mark.resource_version == end.resource_version {
+        // It was sent before the cache had the change.
+        mark = watch.next().await;
+    }
     assert_eq!(mark.r#type(), Type::Bookmark);
     assert!(!mark.initial_events_end && mark.object.is_empty());
     assert!(mark.resource_version.parse::<u64>().expect("a revision") > before);

@@ -36,7 +36,8 @@ fn kube_client(api: &Api) -> kube::Client {
 #[tokio::test]
 async fn the_watcher_of_kube_rs_lists_again_after_a_restart() {
     let store = corten_store::memory::channel();
-    let first = Api::build(|_| {}, Some(store.clone())).await;
+    let port = Some(corten_base::ports::free_port());
+    let first = Api::build(|config| config.secure_port = port, Some(store.clone())).await;
     first.ready().await;
     let other = Api::build(|_| {}, Some(store.clone())).await;
     let maps = kube::Api::<ConfigMap>::namespaced(kube_client(&first), "default");
@@ -58,7 +59,7 @@ async fn the_watcher_of_kube_rs_lists_again_after_a_restart() {
     .await;
     create(&other, "meanwhile").await;
     let same_address = |config: &mut corten_apiserver::Config| {
-        config.secure_port = Some(first.address.port());
+        config.secure_port = port;
         config.tls_cert_file = Some(first.dir().join("apiserver.crt"));
         config.tls_private_key_file = Some(first.dir().join("apiserver.key"));
         config.client_ca_file = Some(first.dir().join("ca.crt"));

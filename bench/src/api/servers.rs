@@ -9,12 +9,13 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use corten_base::ports::free_port;
 
 use super::client::{Call, Client, Connection, Format, Target};
 use super::setup;
 use crate::harness::cluster::Cluster;
 use crate::harness::pki::Pki;
-use crate::harness::process::{Process, free_port};
+use crate::harness::process::Process;
 use crate::harness::{Binaries, Side};
 
 /// Upstream's server makes its system objects first; on a busy machine that takes a while.
@@ -58,7 +59,7 @@ impl ControlPlane {
         let side = binaries.side;
         let mut store = Cluster::start(binaries, dir, logs, 1, Some(pki), &[])?;
         listening(&mut store.members[0], &store.endpoints[0]).await?;
-        let api_port = free_port()?;
+        let api_port = free_port();
         let flags = api_flags(side, pki, dir, &store.endpoints[0], api_port);
         let log = logs.join(format!("{}-apiserver.log", side.name()));
         let mut api = Process::start(&binaries.apiserver(), &flags, log)?;

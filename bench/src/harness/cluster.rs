@@ -5,11 +5,12 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use corten_base::ports::free_port;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::pki::Pki;
-use super::process::{Process, free_port};
+use super::process::Process;
 use super::{Binaries, Side};
 
 pub(crate) struct Cluster {
@@ -29,9 +30,9 @@ impl Cluster {
         extra_flags: &[String],
     ) -> Result<Self> {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let url = || free_port().map(|port| format!("{scheme}://127.0.0.1:{port}"));
-        let clients: Vec<String> = (0..size).map(|_| url()).collect::<Result<_>>()?;
-        let peers: Vec<String> = (0..size).map(|_| url()).collect::<Result<_>>()?;
+        let url = || format!("{scheme}://127.0.0.1:{}", free_port());
+        let clients: Vec<String> = (0..size).map(|_| url()).collect();
+        let peers: Vec<String> = (0..size).map(|_| url()).collect();
         let cluster: Vec<String> = peers
             .iter()
             .enumerate()

@@ -3,7 +3,6 @@
 //! Invariant: dropping it kills the process, so a failed run leaves nothing running.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -107,10 +106,6 @@ pub(crate) fn proc_field(path: &str, name: &str) -> Result<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let value = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
     value.with_context(|| format!("no {name} in {path}"))
-}
-
-pub(crate) fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
 /// User plus system CPU time of a process, given its PID or "self".

@@ -14,8 +14,8 @@ use crate::harness::{Cluster, start_without_controllers, until, web};
 
 fn times(identity: &str) -> LeaderConfig {
     LeaderConfig {
-        lease_duration: Duration::from_secs(3),
-        renew_deadline: Duration::from_secs(2),
+        lease_duration: Duration::from_secs(10),
+        renew_deadline: Duration::from_secs(8),
         retry_period: Duration::from_millis(300),
         ..LeaderConfig::new("kube-controller-manager", identity)
     }
@@ -99,14 +99,12 @@ fn a_killed_manager_is_replaced() {
             .await;
         held_by(&cluster, "two").await;
         cluster.settle("1", "a", 5).await;
-        let reports = loops.reports();
-        let report = reports
-            .iter()
-            .find(|(name, _)| name == "replicaset-controller");
-        assert!(
-            report.is_some_and(|(_, report)| report.runs > 0),
-            "{reports:?}"
-        );
+        until("the second has acted", async || {
+            let mut reports = loops.reports().into_iter();
+            let (_, report) = reports.find(|(name, _)| name == "replicaset-controller")?;
+            (report.runs > 0).then_some(())
+        })
+        .await;
     });
 }
 

@@ -52,8 +52,9 @@ async fn in_the_background_the_owner_goes_first() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_the_foreground_the_owner_goes_last() {
     let cluster = with_deployment().await;
+    let held = cluster.list::<Pod>("default").await;
     let hold = async |finalizers: serde_json::Value| {
-        for pod in cluster.list::<Pod>("default").await {
+        for pod in &held {
             let name = pod.metadata.name.as_deref().expect("a name");
             let patch = json!({"metadata": {"finalizers": finalizers}});
             cluster.merge::<Pod>("default", name, patch).await;
@@ -71,8 +72,9 @@ async fn in_the_foreground_the_owner_goes_last() {
         (pods.len() == 3 && asked).then_some(())
     })
     .await;
-    // While the pods remain, their owners must not be deleted.
-    assert_eq!(left(&cluster).await, (1, 1, 3));
+    // While the pods remain, their owners must not be deleted. A replacement may exist for a moment.
+    let left = left(&cluster).await;
+    assert!(matches!(left, (1, 1, 3..)), "{left:?}");
     hold(json!(null)).await;
     all_go(&cluster).await;
 }

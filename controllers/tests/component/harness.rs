@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 /// Longer than anything here takes on a loaded machine.
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_secs(120);
 /// Controller managers per test: a leader and a standby.
 const MANAGERS: usize = 2;
 

@@ -107,7 +107,7 @@ fn taints(node: &Node) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_is_marked_and_its_pods_move_on() {
-    let cluster = start(|config| config.node_monitor_grace_period = Some("3s".to_owned())).await;
+    let cluster = start(|config| config.node_monitor_grace_period = Some("10s".to_owned())).await;
     cluster
         .wait::<ServiceAccount>("the default account", "default", |all| !all.is_empty())
         .await;

@@ -117,8 +117,10 @@ async fn a_rolling_update_keeps_its_bounds() {
                     .into_iter()
                     .any(|it| it.type_ == "Ready" && it.status == "True")
         };
-        let going = |pod: &&Pod| pod.metadata.deletion_timestamp.is_none();
-        assert!(pods.iter().filter(going).count() <= 5, "maxSurge");
+        // The pods of a set that has shrunk may outlast the creation of their replacements.
+        let sets = cluster.list::<ReplicaSet>("default").await;
+        let sizes = sets.iter().filter_map(|set| set.spec.as_ref()?.replicas);
+        assert!(sizes.sum::<i32>() <= 5, "maxSurge");
         assert!(pods.iter().filter(ready).count() >= 4, "maxUnavailable");
         cluster.run_pods("default").await;
         cluster.end_pods("default").await;

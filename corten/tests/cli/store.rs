@@ -5,16 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb::kv_client::KvClient;
 use corten_proto::etcd::etcdserverpb::{PutRequest, RangeRequest};
 
 /// A timeout that only a hang reaches.
 const DEADLINE: Duration = Duration::from_secs(60);
-
-fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
-    listener.local_addr().expect("address").port()
-}
 
 fn corten(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corten"));

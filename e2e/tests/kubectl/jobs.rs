@@ -29,8 +29,8 @@ fn to_the_end(cluster: &Cluster) -> Result<()> {
     has(&cluster.kubectl(&["logs", "job/sums"])?, &["done"])?;
     let row = cluster.kubectl(&["get", "job", "sums"])?;
     has(&row, &["STATUS", "Complete", "1/1"])?;
-    has(
-        &cluster.kubectl(&["describe", "job", "sums"])?,
+    cluster.shows(
+        &["describe", "job", "sums"],
         &[
             "SuccessfulCreate",
             "Completed",
@@ -63,8 +63,8 @@ spec:
         &cluster.kubectl(&["get", "job", "bad"])?,
         &["Failed", "0/1"],
     )?;
-    has(
-        &cluster.kubectl(&["describe", "job", "bad"])?,
+    cluster.shows(
+        &["describe", "job", "bad"],
         &[
             "BackoffLimitExceeded",
             "Job has reached the specified backoff limit",

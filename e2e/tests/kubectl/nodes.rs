@@ -42,8 +42,8 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
         &["node/h2 uncordoned"],
     )?;
     cluster.rolled_out("deployment/site", Duration::from_secs(60))?;
-    has(
-        &cluster.kubectl(&["describe", "node", "h2"])?,
+    cluster.shows(
+        &["describe", "node", "h2"],
         &[
             "Conditions:",
             "MemoryPressure",

@@ -110,7 +110,8 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
 
 fn look(cluster: &Cluster) -> Result<()> {
     step("get -w, wait, get -o wide, describe, events");
-    let mut watch = Background::kubectl(cluster, "watched", &["get", "pods", "-w"])?;
+    let mut watch = Background::kubectl(cluster, "watched", &["get", "pods", "-w", "-v=6"])?;
+    watch.until_it_says("watch=true")?;
     cluster.apply(POD)?;
     has(
         &cluster.kubectl(&["wait", "--for=condition=Ready", "pod/box", "--timeout=90s"])?,
@@ -118,8 +119,8 @@ fn look(cluster: &Cluster) -> Result<()> {
     )?;
     let shown = cluster.kubectl(&["get", "pods", "-o", "wide"])?;
     has(&shown, &["NODE", "box", "1/1", "Running", "10.244."])?;
-    has(
-        &cluster.kubectl(&["describe", "pod", "box"])?,
+    cluster.shows(
+        &["describe", "pod", "box"],
         &[
             "Scheduled",
             "Pulled",
@@ -130,8 +131,8 @@ fn look(cluster: &Cluster) -> Result<()> {
             "ContainersReady",
         ],
     )?;
-    has(
-        &cluster.kubectl(&["events", "--for", "pod/box"])?,
+    cluster.shows(
+        &["events", "--for", "pod/box"],
         &["REASON", "Scheduled", "Started"],
     )?;
     watch.until_it_says("Running")?;
@@ -151,8 +152,7 @@ fn logs(cluster: &Cluster) -> Result<()> {
         "{stamped}"
     );
     cluster.apply(LINES)?;
-    let running = "--for=jsonpath={.status.phase}=Running";
-    cluster.kubectl(&["wait", running, "pod/lines", "--timeout=60s"])?;
+    cluster.shows(&["logs", "lines"], &["line-1"])?;
     let followed = cluster.kubectl(&["logs", "-f", "lines"])?;
     let expected: String = (1..=6).map(|n| format!("line-{n}\n")).collect();
     ensure!(followed == expected, "followed to the end: {followed:?}");

@@ -60,8 +60,8 @@ fn targeted(cluster: &Cluster) -> Result<()> {
         status["containerStatuses"] == before && status["phase"] == "Running",
         "the pod goes on undisturbed: {status}"
     );
-    has(
-        &cluster.kubectl(&["describe", "pod", "sick"])?,
+    cluster.shows(
+        &["describe", "pod", "sick"],
         &["Ephemeral Containers:", "look:"],
     )
 }

@@ -21,13 +21,6 @@ spec:
 ---
 apiVersion: v1
 kind: Pod
-metadata: {name: crash}
-spec:
-  containers:
-  - {name: c, image: 'registry.test/web:1', command: [sh, -c, 'echo run $$; exit 3']}
----
-apiVersion: v1
-kind: Pod
 metadata: {name: init-fails}
 spec:
   initContainers:
@@ -77,6 +70,15 @@ spec:
   - {name: c, image: 'registry.test/web:1', command: [/no/such/program]}
 ";
 
+/// Created by its own step, which must not miss a delay.
+const CRASH: &str = "apiVersion: v1
+kind: Pod
+metadata: {name: crash}
+spec:
+  containers:
+  - {name: c, image: 'registry.test/web:1', command: [sh, -c, 'echo run $$; exit 3']}
+";
+
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     create(cluster, MANIFEST)?;
     out_of_memory(cluster)?;
@@ -107,8 +109,8 @@ fn out_of_memory(cluster: &Cluster) -> Result<()> {
         last["reason"] == "OOMKilled" && last["exitCode"] == 137,
         "{status}"
     );
-    has(
-        &cluster.kubectl(&["describe", "pod", "oom"])?,
+    cluster.shows(
+        &["describe", "pod", "oom"],
         &["Reason:       OOMKilled", "Exit Code:    137"],
     )?;
     has(
@@ -156,8 +158,8 @@ fn policies(cluster: &Cluster) -> Result<()> {
         let last = &status["lastState"]["terminated"];
         last["reason"] == "StartError" && last["exitCode"] == 128
     })?;
-    has(
-        &cluster.kubectl(&["describe", "pod", "badcmd"])?,
+    cluster.shows(
+        &["describe", "pod", "badcmd"],
         &["/no/such/program", "Failed"],
     )
 }
@@ -201,6 +203,7 @@ fn waits(cluster: &Cluster) -> Result<(String, u64)> {
 
 fn back_off(cluster: &Cluster) -> Result<()> {
     step("CrashLoopBackOff grows, is reported once per delay, and survives a restart of the agent");
+    create(cluster, CRASH)?;
     let wait_for = |delay: &str| {
         let what = format!("back-off {delay} ");
         until(&what, Duration::from_secs(60), || {
@@ -215,13 +218,6 @@ fn back_off(cluster: &Cluster) -> Result<()> {
     let restarts = wait_for("20s")?;
     cluster.lab().kill_host("h1", Some(Role::NodeAgent))?;
     cluster.lab().start_host("h1", Some(Role::NodeAgent))?;
-    has(
-        &cluster.kubectl(&["events", "--for", "pod/crash"])?,
-        &[
-            "BackOff",
-            "Back-off restarting failed container c in pod crash_default",
-        ],
-    )?;
     // The restarted agent must neither run it at once nor begin at 10 s again.
     let again = until("after the restart", Duration::from_secs(15), || {
         cluster
@@ -234,6 +230,13 @@ fn back_off(cluster: &Cluster) -> Result<()> {
         "{again:?}, before: {restarts} restarts"
     );
     ensure!(wait_for("40s")? == restarts + 1, "the next wait is longer");
+    cluster.shows(
+        &["events", "--for", "pod/crash"],
+        &[
+            "BackOff",
+            "Back-off restarting failed container c in pod crash_default",
+        ],
+    )?;
     let previous = cluster.kubectl(&["logs", "crash", "--previous"])?;
     ensure!(previous.starts_with("run "), "{previous:?}");
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::wait::until;
 
-use super::{TIMEOUT, container, create, delete, has, until_container};
+use super::{TIMEOUT, container, create, delete, until_container};
 
 const MANIFEST: &str = "apiVersion: v1
 kind: Pod
@@ -16,8 +16,8 @@ spec:
   containers:
   - name: c
     image: registry.test/web:1
-    command: [sh, -c, 'trap \"exit 9\" TERM; touch /tmp/alive; while :; do sleep 1 & wait $!; done']
-    livenessProbe: {exec: {command: [cat, /tmp/alive]}, periodSeconds: 1, failureThreshold: 2}
+    command: [sh, -c, 'trap \"exit 9\" TERM; while :; do sleep 1 & wait $!; done']
+    livenessProbe: {exec: {command: [sh, -c, '! cat /tmp/dead']}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 2}
 ---
 apiVersion: v1
 kind: Pod
@@ -47,10 +47,10 @@ spec:
   containers:
   - name: c
     image: registry.test/web:1
-    command: [sh, -c, 'trap \"exit 0\" TERM; sleep 6; touch /tmp/up; while :; do sleep 1 & wait $!; done']
-    startupProbe: {exec: {command: [cat, /tmp/up]}, periodSeconds: 1, failureThreshold: 60}
-    livenessProbe: {exec: {command: [cat, /tmp/up]}, periodSeconds: 1, failureThreshold: 1}
-    readinessProbe: {exec: {command: [cat, /tmp/up]}, periodSeconds: 1}
+    command: [sh, -c, 'trap \"exit 0\" TERM; while :; do sleep 1 & wait $!; done']
+    startupProbe: {exec: {command: [cat, /tmp/up]}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 600}
+    livenessProbe: {exec: {command: [cat, /tmp/up]}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 1}
+    readinessProbe: {exec: {command: [cat, /tmp/up]}, periodSeconds: 1, timeoutSeconds: 30}
 ";
 
 /// A server that redirects to another local path and to another host.
@@ -107,6 +107,9 @@ fn startup(cluster: &Cluster) -> Result<()> {
         status["started"] == false && status["ready"] == false,
         "{status}"
     );
+    // A liveness probe that ran before the startup probe passed would have failed by the second try.
+    std::thread::sleep(Duration::from_secs(2));
+    cluster.exec("slow", &["touch", "/tmp/up"])?;
     cluster.ready(&["slow"], Duration::from_secs(30))?;
     let status = container(cluster, "slow")?;
     ensure!(
@@ -119,7 +122,7 @@ fn startup(cluster: &Cluster) -> Result<()> {
 fn liveness(cluster: &Cluster) -> Result<()> {
     step("a liveness probe that fails restarts the container, with TERM first");
     cluster.ready(&["lively"], TIMEOUT)?;
-    cluster.exec("lively", &["rm", "/tmp/alive"])?;
+    cluster.exec("lively", &["sh", "-c", "echo unwell > /tmp/dead"])?;
     let status = until_container(cluster, "lively", "restarted", |status| {
         status["restartCount"] == 1 && status["state"]["running"].is_object()
     })?;
@@ -127,11 +130,11 @@ fn liveness(cluster: &Cluster) -> Result<()> {
         status["lastState"]["terminated"]["exitCode"] == 9,
         "its own answer to TERM: {status}"
     );
-    has(
-        &cluster.kubectl(&["describe", "pod", "lively"])?,
+    cluster.shows(
+        &["describe", "pod", "lively"],
         &[
             "Unhealthy",
-            "Liveness probe failed: cat",
+            "Liveness probe failed: unwell",
             "Container c failed liveness probe, will be restarted",
         ],
     )
@@ -173,8 +176,8 @@ fn readiness(cluster: &Cluster) -> Result<()> {
         status["ready"] == false && status["restartCount"] == 0,
         "{status}"
     );
-    has(
-        &cluster.kubectl(&["describe", "pod", "gated"])?,
+    cluster.shows(
+        &["describe", "pod", "gated"],
         &["Readiness probe failed: HTTP probe failed with statuscode: 404"],
     )
 }
@@ -186,18 +189,7 @@ fn redirects(cluster: &Cluster) -> Result<()> {
         create(cluster, &redirected(path))?;
     }
     cluster.ready(&["redirect-home", "redirect-away"], TIMEOUT)?;
-    let reported = |pod: &str, what: &str| {
-        until(what, TIMEOUT, || {
-            let text = cluster
-                .kubectl(&["describe", "pod", pod])
-                .map_err(|e| e.to_string())?;
-            if text.contains(what) {
-                Ok(())
-            } else {
-                Err(text)
-            }
-        })
-    };
+    let reported = |pod: &str, what: &str| cluster.shows(&["describe", "pod", pod], &[what]);
     reported(
         "redirect-away",
         "Readiness probe warning: Probe terminated redirects, Response body: moved",

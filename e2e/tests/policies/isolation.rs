@@ -156,10 +156,10 @@ fn start_gate(cluster: &Cluster) -> Result<()> {
     )?;
     cluster.lab().start_host("h2", Some(Role::Proxy))?;
     shows(cluster, "logs confined", &format!("first={TIMED_OUT}"))?;
-    cluster
-        .shell(
-            "confined",
-            "nslookup -type=a backend.default.svc.cluster.local",
-        )
-        .map(drop)
+    // The proxy's DNS has caches of its own, which sync later.
+    let name = "backend.default.svc.cluster.local";
+    cluster.shows(
+        &["exec", "confined", "--", "nslookup", "-type=a", name],
+        &[],
+    )
 }

@@ -66,6 +66,11 @@ fn sizes_are_real(cluster: &Cluster) -> Result<()> {
     event(cluster, "files", "free for volumes")?;
     grow(cluster, "files", "40Mi")?;
     grow(cluster, "raw", "20Mi")?;
+    // A mount grows the volume to what the controller has allocated by then.
+    for (claim, size) in [("pvc/files", "40Mi"), ("pvc/raw", "20Mi")] {
+        let allocated = "-o=jsonpath={.status.allocatedResources.storage}";
+        cluster.shows(&["get", claim, allocated], &[size])?;
+    }
     delete(cluster, "pod/writer")?;
     create(cluster, &[&writer()])?;
     prints(

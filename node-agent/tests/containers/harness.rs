@@ -173,6 +173,16 @@ impl Node {
         }
     }
 
+    /// Runs a shell line in the first run of the pod's container `c`. The test moves a container on with it, where a sleep would race.
+    pub async fn signal(&self, pod: &Pod, line: &str) {
+        let uid = pod.metadata.uid.as_deref().expect("a uid");
+        let target = container_of(&self.context.paths.pod_dir(uid), uid, "c", 0);
+        let command = ["sh", "-c", line].map(str::to_owned);
+        let output = self.context.runtime.exec_sync(&target, &command, None);
+        // The exit code is not checked, because the container may end before the command does.
+        output.await.expect("exec");
+    }
+
     pub fn events(&self, reason: &str) -> Vec<SeenEvent> {
         self.api
             .events

@@ -1,7 +1,5 @@
 //! Hooks, probes, and the user and mounts in the status, with real containers.
 
-use std::time::Duration;
-
 use serde_json::json;
 
 use crate::harness::{Node, first, is_running, pod, shell};
@@ -82,20 +80,18 @@ async fn a_probe_command_gets_its_variables_filled_in() {
 async fn readiness_is_probed_during_termination() {
     let node = Node::new("leaving");
     let line =
-        "touch /tmp/ready; trap 'rm /tmp/ready; sleep 3; exit 0' TERM; while :; do sleep 0.1; done";
+        "trap 'rm /tmp/ready' TERM; touch /tmp/ready; until [ -e /tmp/end ]; do sleep 0.1; done";
     let mut container = shell("c", line);
     container["readinessProbe"] = json!({"exec": {"command": ["cat", "/tmp/ready"]},
-        "periodSeconds": 1, "failureThreshold": 1});
+        "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1});
     let pod = pod("leaving", json!({"containers": [container]}));
     let worker = node.start(&pod);
     node.wait(&pod, "ready", |status| first(status).ready).await;
-    let (took, _) = tokio::join!(
-        node.delete(&worker, &pod, 30),
-        node.wait(&pod, "running and not ready", |status| {
-            is_running(status) && !first(status).ready
-        })
-    );
-    assert!(took > Duration::from_secs(2), "it had its time: {took:?}");
+    tokio::join!(node.delete(&worker, &pod, 30), async {
+        let is_draining = |status: &_| is_running(status) && !first(status).ready;
+        node.wait(&pod, "running and not ready", is_draining).await;
+        node.signal(&pod, "touch /tmp/end").await;
+    });
     node.clean_up();
 }
 

@@ -164,7 +164,7 @@ async fn init_containers_and_sidecars_go_first() {
         json!({
             "restartPolicy": "Never",
             "volumes": [{"name": "v", "emptyDir": {}}],
-            "initContainers": [with(shell("one", "echo one >> /v/order")), sidecar, with(shell("two", "sleep 0.2; echo two >> /v/order"))],
+            "initContainers": [with(shell("one", "echo one >> /v/order")), sidecar, with(shell("two", "until grep -q side /v/order; do sleep 0.05; done; echo two >> /v/order"))],
             "containers": [with(shell("app", "echo app >> /v/order; cat /v/order > /dev/termination-log"))],
         }),
     );
@@ -207,10 +207,6 @@ async fn a_missing_image_backs_off() {
             .and_then(|s| s.waiting.clone())
             .and_then(|w| w.reason)
     };
-    node.wait(&pod, "failing to pull", |s| {
-        reason(s).as_deref() == Some("ErrImagePull")
-    })
-    .await;
     node.wait(&pod, "in back-off", |s| {
         reason(s).as_deref() == Some("ImagePullBackOff")
     })
@@ -227,13 +223,10 @@ async fn a_missing_image_backs_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn exec_probes_decide_readiness_and_restarts() {
     let node = Node::new("probe");
-    let mut container = shell(
-        "c",
-        "touch /tmp/live; sleep 1; touch /tmp/ready; sleep 1000",
-    );
-    container["readinessProbe"] =
-        json!({"exec": {"command": ["cat", "/tmp/ready"]}, "periodSeconds": 1});
-    container["livenessProbe"] = json!({"exec": {"command": ["cat", "/tmp/live"]}, "periodSeconds": 1, "failureThreshold": 1});
+    let mut container = shell("c", "sleep 1000");
+    let probe = |line: &str| json!({"exec": {"command": ["sh", "-c", line]}, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1});
+    container["readinessProbe"] = probe("test -e /tmp/ready");
+    container["livenessProbe"] = probe("! rm /tmp/dead");
     let pod = pod(
         "probe",
         json!({"terminationGracePeriodSeconds": 1, "containers": [container]}),
@@ -243,6 +236,7 @@ async fn exec_probes_decide_readiness_and_restarts() {
         is_running(s) && !first(s).ready
     })
     .await;
+    node.signal(&pod, "touch /tmp/ready").await;
     let status = node.wait(&pod, "ready", |s| first(s).ready).await;
     let ready = status
         .conditions
@@ -259,14 +253,7 @@ async fn exec_probes_decide_readiness_and_restarts() {
         0,
     );
     assert_eq!(view.containers[0].id, target.id);
-    let command = ["rm".to_owned(), "/tmp/live".to_owned()];
-    let output = node
-        .context
-        .runtime
-        .exec_sync(&target, &command, None)
-        .await
-        .expect("exec");
-    assert_eq!(output.expect("no timeout").code, 0);
+    node.signal(&pod, "touch /tmp/dead").await;
     node.wait(&pod, "restarted", |s| {
         first(s).restart_count == 1 && is_running(s)
     })

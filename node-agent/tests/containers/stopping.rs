@@ -1,7 +1,9 @@
 //! Graceful and forced termination.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use corten_node_agent::pod::Event;
 use serde_json::json;
 
 use crate::harness::{Node, first, is_running, pod, shell};
@@ -20,30 +22,14 @@ async fn term_is_enough_when_the_container_listens() {
     node.wait(&pod, "ready", |s| is_running(s) && first(s).ready)
         .await;
     let log = node.dir.join("logs/test_term_uid-term/c/0.log");
-    let kept = log.clone();
-    let reader = corten_base::tasks::spawn(
-        "log-reader",
-        corten_base::tasks::TaskKind::Background,
-        async move {
-            let mut text = String::new();
-            while !text.contains("got term") {
-                if let Ok(now) = std::fs::read_to_string(&kept) {
-                    text = now;
-                }
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            text
-        },
-    );
+    // The open file outlives the deletion of the log.
+    let log = std::fs::File::open(log).expect("a log");
     let took = node.delete(&worker, &pod, 30).await;
     assert!(
         took < Duration::from_secs(30),
         "it waited for the grace period: {took:?}"
     );
-    let text = tokio::time::timeout(Duration::from_secs(5), reader)
-        .await
-        .expect("the log ends with term")
-        .expect("log");
+    let text = std::io::read_to_string(log).expect("text");
     let at = |word: &str| {
         text.find(word)
             .unwrap_or_else(|| panic!("{word} not in {text}"))
@@ -87,13 +73,16 @@ async fn kill_follows_when_it_does_not() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deadline_fails_the_pod() {
     let node = Node::new("deadline");
-    let pod = pod(
+    let mut pod = pod(
         "deadline",
-        json!({"activeDeadlineSeconds": 2, "terminationGracePeriodSeconds": 1,
+        json!({"terminationGracePeriodSeconds": 1,
         "containers": [shell("c", "sleep 1000")]}),
     );
     let worker = node.start(&pod);
     node.wait(&pod, "running", is_running).await;
+    // Set only now, so that a slow start cannot use it up.
+    pod.spec.as_mut().expect("a spec").active_deadline_seconds = Some(2);
+    worker.send(Event::Updated(Arc::new(pod.clone()))).await;
     let status = node
         .wait(&pod, "failed and stopped", |s| {
             s.phase.as_deref() == Some("Failed")

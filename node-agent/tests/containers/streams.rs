@@ -78,9 +78,9 @@ async fn exec_streams() {
         .await
         .expect("resize");
     let mut stdin = session.stdin.take().expect("stdin");
-    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    // The size travels apart from the input.
     stdin
-        .write_all(b"stty size; exit 3\n")
+        .write_all(b"for i in $(seq 300); do stty size | grep -q 97 && break; sleep 0.1; done; stty size; exit 3\n")
         .await
         .expect("write");
     let mut out = String::new();

@@ -231,11 +231,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_says_whether_it_has_ready_pods_of_a_service() {
-        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-        let port = free
-            .and_then(|free| free.local_addr())
-            .expect("a port")
-            .port();
+        let port = corten_base::ports::free_port();
         let pods = vec![pod(1, true, true), pod(2, true, false), pod(3, false, true)];
         let mut ports = HealthPorts::default();
         ports.follow(Family::V4, pages(&model(port, pods))).await;

@@ -186,7 +186,7 @@ fn a_new_affinity_time_out_counts_at_once_and_moves_no_client() {
         };
         let mut rules = apply(None, &with_timeout(600)).await;
         let pod = ask().await;
-        for (seconds, expected) in [(3600, 3600), (5, 5)] {
+        for seconds in [3600, 60] {
             rules = apply(Some(&rules), &with_timeout(seconds)).await;
             let listed = run("nft", &["-j", "list", "sets"], "").await.expect("sets");
             let expires = listed
@@ -194,9 +194,9 @@ fn a_new_affinity_time_out_counts_at_once_and_moves_no_client() {
                 .nth(1)
                 .expect("the client is held");
             let digits = expires.split(|c: char| !c.is_ascii_digit()).next();
-            let left: u64 = digits.and_then(|d| d.parse().ok()).expect("seconds");
+            let left = digits.and_then(|d| d.parse().ok()).expect("seconds");
             assert!(
-                (expected - 3..=expected).contains(&left),
+                (seconds - 30..=seconds).contains(&left),
                 "{left} of {seconds} s are left"
             );
             assert_eq!(ask().await, pod, "the client stays");

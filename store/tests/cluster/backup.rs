@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use corten_base::pki::Authority;
+use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::{Refounding, restore};
 use corten_store_backup::{
@@ -13,7 +14,7 @@ use corten_store_backup::{
 use jiff::Timestamp;
 
 use super::bucket::Bucket;
-use super::harness::{Cluster, free_port, get, keys, put, wait_for};
+use super::harness::{Cluster, get, keys, put, wait_for};
 
 /// A cluster whose members serve clients on real ports.
 async fn start(size: usize) -> (Cluster, Source) {
@@ -123,8 +124,6 @@ async fn a_sealed_backup_is_verified_and_becomes_clusters_of_one_three_and_five(
 async fn a_cluster_with_users_asks_for_a_password() {
     let mut old = Cluster::configure(1);
     let url = format!("http://127.0.0.1:{}", free_port());
-    // Shorter than the backup takes, so each request needs a new token.
-    old.configs[0].auth_token_ttl = 1;
     old.configs[0].bcrypt_cost = 4;
     old.configs[0].listen_client_urls = vec![url.clone()];
     old.start_all().await;

@@ -46,12 +46,12 @@ async fn write_until_compacted(
     written: &mut Vec<(i64, Instant)>,
 ) {
     wait_for("a compaction at all members", async || {
-        let revision = put(cluster.member(by), "k", b"v").await;
-        written.push((revision, Instant::now()));
+        let sent = Instant::now();
+        written.push((put(cluster.member(by), "k", b"v").await, sent));
         let mut all = true;
         for member in cluster.members.values() {
             let compacted = compacted(member).await;
-            // The last write up to the compacted revision. Its timestamp is that of its acknowledgement.
+            // The last write up to the compacted revision. It cannot have been applied before it was sent.
             let gone = written.iter().rfind(|(revision, _)| *revision <= compacted);
             if let Some((revision, at)) = gone {
                 assert!(

@@ -11,14 +11,14 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::harness::{try_put, wait_for};
+use super::harness::{on_time, try_put, wait_for};
 use super::history::{Change, Followers, History};
 use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 
 const WRITERS: usize = 8;
-/// The target is 1.5 s on a dedicated machine; tests share theirs with compilers.
-const RESUME_MAX: Duration = Duration::from_secs(5);
+/// Twice the target for a dedicated machine, since this build is not optimized.
+const RESUME_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Acknowledged {
     pub(crate) key: String,
@@ -155,8 +155,7 @@ async fn a_killed_leader_costs_no_acknowledged_write_and_little_time() {
             .min();
         acknowledged.extend(after);
         let pause = resumed.map_or(Duration::ZERO, |at| at - killed);
-        eprintln!("round {round}: writes resumed {pause:?} after the kill");
-        assert!(pause < RESUME_MAX, "no write for {pause:?}");
+        on_time(&format!("no write after kill {round}"), pause, RESUME_MAX);
         acknowledged.extend(load.finish().await);
         processes.spawn(leader);
         check(&processes, leader, &acknowledged).await;

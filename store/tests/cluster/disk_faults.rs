@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::crash::{Acknowledged, Load, check, check_history};
 use super::faulty_disk::{FaultyDisk, InjectedFault, Operation};
-use super::harness::{Cluster, try_put, wait_for};
+use super::harness::{Cluster, on_time, try_put, wait_for};
 use super::history::Followers;
 use super::linear::{Clients, check_linearizable};
 use super::metrics::metrics;
@@ -86,7 +86,7 @@ async fn read(
         ..Default::default()
     };
     let mut kv = processes.kv(member);
-    let answer = timeout(millis(2_000), kv.range(request)).await;
+    let answer = timeout(millis(10_000), kv.range(request)).await;
     let answer = answer.map_err(|_| tonic::Status::deadline_exceeded("no answer"))?;
     let kvs = answer?.into_inner().kvs;
     Ok(kvs.first().map(|kv| kv.mod_revision))
@@ -179,7 +179,7 @@ async fn slow_syncs_of_a_follower_do_not_delay_writes() {
     trial.disk.make(Operation::Sync, InjectedFault::Slow(slow));
     let asked = trial.disk.asked(Operation::Sync);
     let pause = trial.writes(300).await;
-    assert!(pause < PAUSE_MAX, "no write for {pause:?}");
+    on_time("no write", pause, PAUSE_MAX);
     let (half, longest) = probe(&trial.processes, 1).await;
     eprintln!("puts beside a slow follower: {half:?}, {longest:?}");
     assert!(half < slow / 2, "puts take {half:?}");
@@ -210,8 +210,7 @@ async fn slow_syncs_of_the_leader_are_reported_and_do_not_delay_writes() {
         .disk
         .make(Operation::Sync, InjectedFault::Slow(millis(300)));
     let pause = trial.writes(300).await;
-    eprintln!("longest pause beside syncs of 0.3 s: {pause:?}");
-    assert!(pause < PAUSE_MAX, "no write for {pause:?}");
+    on_time("no write", pause, PAUSE_MAX);
     wait_for("slow syncs in the metrics", async || {
         (slow_syncs(&trial.processes, FAULTY).await? > 2).then_some(())
     })
@@ -223,8 +222,7 @@ async fn slow_syncs_of_the_leader_are_reported_and_do_not_delay_writes() {
         .disk
         .make(Operation::Sync, InjectedFault::Slow(millis(1_100)));
     let pause = trial.writes(300).await;
-    eprintln!("longest pause beside syncs of 1.1 s: {pause:?}");
-    assert!(pause < PAUSE_MAX, "no write for {pause:?}");
+    on_time("no write", pause, PAUSE_MAX);
     // If the leader synced before replicating, every put would take as long as its sync.
     let (half, longest) = probe(&trial.processes, 1).await;
     eprintln!("puts beside a slow leader: {half:?}, {longest:?}");
@@ -308,8 +306,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     .await;
     put(processes, 1, "after", b"v").await;
     let after = began.elapsed();
-    eprintln!("writes at the next leader {after:?} after the disk fell silent");
-    assert!(after < TAKEN_OVER_MAX, "it took {after:?}");
+    on_time("until a write at the next leader", after, TAKEN_OVER_MAX);
     // The deposed leader may fail or time out, but must not return stale data.
     if let Ok(found) = read(processes, FAULTY, "after", false).await {
         assert!(found.is_some(), "a stale read");
@@ -371,7 +368,7 @@ async fn a_member_that_cannot_write_its_log_exits_with_the_cause() {
         let began = Instant::now();
         assert!(!trial.processes.ended(FAULTY).await, "it did not end well");
         let ended = began.elapsed();
-        assert!(ended < PAUSE_MAX, "it went on for {ended:?}");
+        on_time("it went on", ended, PAUSE_MAX);
         assert_eq!(
             trial.disk.failed(operation) - failed,
             1,
@@ -380,7 +377,7 @@ async fn a_member_that_cannot_write_its_log_exits_with_the_cause() {
         let said = trial.processes.said(FAULTY);
         assert!(said.contains(".wal: Input/output error"), "{said}");
         let pause = trial.writes(100).await;
-        assert!(pause < PAUSE_MAX, "no write for {pause:?}");
+        on_time("no write", pause, PAUSE_MAX);
         trial.disk.heal();
         trial.processes.spawn(FAULTY);
         joins_in(&trial.processes, FAULTY).await;
@@ -397,13 +394,16 @@ async fn entries_read_after_a_failed_sync_are_made_durable() {
     // Several pages, none of which anything else writes to.
     disk.make_within("/wal/", Operation::Sync, InjectedFault::Fails);
     let value = super::quota::noise(1);
-    let unsynced = try_put(processes.kv(2), "unsynced", &value[..64 << 10]);
-    let unsynced = timeout(millis(300), unsynced).await;
-    assert!(
-        !matches!(unsynced, Ok(Ok(_))),
-        "two members have not synced it"
-    );
-    assert!(!processes.ended(FAULTY).await);
+    let kv = processes.kv(2);
+    let unsynced = async {
+        let put = try_put(kv, "unsynced", &value[..64 << 10]).await;
+        assert!(put.is_err(), "two members have not synced it");
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = unsynced => {}
+        succeeded = processes.ended(FAULTY) => assert!(!succeeded),
+    }
     disk.heal();
     processes.spawn(FAULTY);
     // The entry is now committed, and later ones acknowledged, relying on the restarted member's copy.

@@ -39,12 +39,18 @@ impl Disk {
         disk.f_bavail * disk.f_frsize
     }
 
-    /// Creates an unrelated file that leaves `rest` bytes free.
+    /// Creates or grows an unrelated file, so that it leaves `rest` bytes free.
     fn ballast(&self, rest: u64) -> PathBuf {
         let path = self.0.join("ballast");
-        let file = std::fs::File::create(&path).expect("created");
-        let len = self.free().saturating_sub(rest);
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, len).expect("filled");
+        let file = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(&path)
+            .expect("created");
+        let end = file.metadata().expect("its size").len();
+        let len = self.free().saturating_sub(rest).max(1);
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), end, len)
+            .expect("filled");
         path
     }
 }
@@ -153,9 +159,10 @@ async fn a_full_disk_rejects_only_puts_until_space_is_freed() {
     space_again(&processes).await;
 
     // Other files push the free space below the reserve.
-    let ballast = disk.ballast(100 << 20);
-    wait_for("the alarm", async || {
-        (alarms(&processes).await == 1).then_some(())
+    let ballast = wait_for("the alarm", async || {
+        // The member may still be deleting tables.
+        let ballast = disk.ballast(100 << 20);
+        (alarms(&processes).await == 1).then_some(ballast)
     })
     .await;
     try_put(processes.kv(0), "more", b"v")

@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_proto::etcd::mvccpb::Event;
 use corten_store::{Refounding, restore};
@@ -15,7 +16,7 @@ use etcd::watch_request::RequestUnion;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-use super::harness::{Cluster, DEADLINE, free_port, wait_for};
+use super::harness::{Cluster, DEADLINE, wait_for};
 use super::restore::{restore_all, save_from};
 
 /// A lease of the old cluster, long enough for the test.

@@ -1,14 +1,12 @@
 //! In-process members: starting, stopping and querying them.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
+use corten_base::ports::free_port;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::telemetry;
@@ -38,20 +36,12 @@ pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Optio
     }
 }
 
-/// Below the ephemeral port range, where a client could take a member's port while the member is down.
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
-
-/// A free port that no other test gets, in this process or another, until this process ends.
-pub(crate) fn free_port() -> u16 {
-    let reserve = |port: u16| {
-        let name = SocketAddr::from_abstract_name(format!("corten-test-port-{port}")).ok()?;
-        let reservation = UnixDatagram::bind_addr(&name).ok()?;
-        TcpListener::bind(("127.0.0.1", port)).ok()?;
-        std::mem::forget(reservation);
-        Some(port)
-    };
-    let mut random = std::iter::repeat_with(|| rand::random_range(PORTS));
-    random.find_map(reserve).expect("the sequence is endless")
+/// Checks a target for speed under `make test-long`, which has the machine to itself. `make test` only prints the time.
+#[track_caller]
+pub(crate) fn on_time(what: &str, took: Duration, target: Duration) {
+    eprintln!("{what}: {took:?}; the target is {target:?}");
+    let is_alone = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "long");
+    assert!(!is_alone || took < target, "{what}: {took:?}");
 }
 
 /// Sends the members' logs to stderr, which the test runner shows if the test fails. `CORTEN_LOG` changes the filter.

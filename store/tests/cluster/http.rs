@@ -9,6 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use corten_base::pki::{Authority, CertRequest, Usage};
+use corten_base::ports::free_port;
 use corten_base::tls::{TlsFiles, client_config};
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::Config;
@@ -22,7 +23,7 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::harness::{Cluster, DEADLINE, free_port, get, put, wait_for};
+use super::harness::{Cluster, DEADLINE, get, put, wait_for};
 use super::level::wait_for_level;
 
 fn b64(text: &str) -> String {

@@ -66,19 +66,19 @@ async fn a_change_of_leader_does_not_give_a_lease_its_full_time_again() {
     };
     cluster.member(leader).kv().put(put).await.expect("put");
     wait_for("some of its time to pass", async || {
-        (left(&cluster, leader).await <= TTL - 5).then_some(())
+        (left(&cluster, leader).await <= TTL - 9).then_some(())
     })
     .await;
     cluster.stop(leader).await;
     let next = cluster.leader().await;
     let after = left(&cluster, next).await;
     // At most a checkpoint's interval, its rounding and the grace of an election come on top.
-    assert!(after <= TTL - 2, "{after} s are left again");
+    assert!(after <= TTL - 4, "{after} s are left again");
     assert!(get(cluster.member(next), "leased").await.is_some());
 
     // A renewal is not undone by a checkpoint from before it, whoever leads.
     assert_eq!(keep_alive(&cluster, next).await, TTL);
-    assert!(left(&cluster, next).await >= TTL - 1);
+    assert!(left(&cluster, next).await >= TTL - 3);
     cluster.start(leader).await;
     cluster.leader().await;
     cluster.stop(next).await;

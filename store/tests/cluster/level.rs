@@ -3,6 +3,7 @@
 //!
 //! Invariant: no member applies an entry that another could not decode.
 
+use corten_base::ports::free_port;
 use corten_base::shutdown::Shutdown;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::{Config, Store, StoreError};
@@ -105,7 +106,7 @@ async fn an_older_member_cannot_join_above_its_level() {
     cluster.configs[0].max_level = 1;
     cluster.start(0).await;
     wait_for_level(cluster.member(0), 1).await;
-    let url = format!("http://127.0.0.1:{}", super::harness::free_port());
+    let url = format!("http://127.0.0.1:{}", free_port());
     let request = etcd::MemberAddRequest {
         peer_ur_ls: vec![url.clone()],
         is_learner: true,

@@ -1,14 +1,14 @@
 //! Membership changes.
 
+use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::Config;
 use etcd::cluster_client::ClusterClient;
 use etcd::kv_client::KvClient;
 
 use rustix::process::Signal;
-use tokio::time::timeout;
 
-use super::harness::{Cluster, Running, free_port, get, keys, put, try_put, wait_for};
+use super::harness::{Cluster, Running, get, keys, put, try_put, wait_for};
 use super::process::Processes;
 
 fn client(member: &Running) -> ClusterClient<tonic::transport::Channel> {
@@ -224,15 +224,38 @@ async fn before_a_parting() -> (Processes, [usize; 3], u64) {
     (processes, [leader, stays, goes], id)
 }
 
+/// Asks the member `at` for a removal that cannot be committed, and gives up once the member to remove has it in its WAL.
+async fn begin_removal(processes: &Processes, at: usize, (goes, id): (usize, u64)) {
+    let wal = || {
+        let files = super::repair::files(&processes.data_dir(goes), ".wal");
+        Vec::from_iter(
+            files
+                .iter()
+                .filter_map(|file| file.metadata().ok()?.modified().ok()),
+        )
+    };
+    let before = wal();
+    let mut client = ClusterClient::new(processes.channel(at));
+    let logged = async {
+        // Nothing else is written, but the WAL may still record the commit of an earlier entry.
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        wait_for("the change in the WAL", async || {
+            (wal() != before).then_some(())
+        })
+        .await;
+    };
+    tokio::select! {
+        response = client.member_remove(etcd::MemberRemoveRequest { id }) => panic!("{response:?}"),
+        () = logged => {}
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_membership_change_completes_after_its_caller_disconnects() {
     let (mut processes, [leader, stays, goes], id) = before_a_parting().await;
     // The new configuration has no quorum while one of its two voters is stopped.
     processes.signal(stays, Signal::STOP);
-    let mut client = ClusterClient::new(processes.channel(goes));
-    let call = client.member_remove(etcd::MemberRemoveRequest { id });
-    let answer = timeout(std::time::Duration::from_millis(300), call).await;
-    assert!(answer.is_err(), "{answer:?}");
+    begin_removal(&processes, goes, (goes, id)).await;
     // It has forwarded its client's request to the leader.
     processes.kill(goes);
     processes.signal(stays, Signal::CONT);
@@ -246,10 +269,7 @@ async fn a_membership_change_completes_after_its_caller_disconnects() {
 async fn a_membership_change_completes_after_the_leader_is_killed() {
     let (mut processes, [leader, stays, goes], id) = before_a_parting().await;
     processes.signal(stays, Signal::STOP);
-    let mut client = ClusterClient::new(processes.channel(leader));
-    let call = client.member_remove(etcd::MemberRemoveRequest { id });
-    let answer = timeout(std::time::Duration::from_millis(300), call).await;
-    assert!(answer.is_err(), "{answer:?}");
+    begin_removal(&processes, leader, (goes, id)).await;
     // The joint configuration is now in the logs of the leader and of the member to remove.
     processes.kill(leader);
     processes.signal(stays, Signal::CONT);

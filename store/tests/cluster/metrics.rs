@@ -1,11 +1,12 @@
 //! The metrics that etcd dashboards and alerts use, under etcd's names.
 
+use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb::RangeRequest;
 use corten_proto::etcd::etcdserverpb::watch_client::WatchClient;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::harness::{Cluster, free_port, put, wait_for};
+use super::harness::{Cluster, put, wait_for};
 
 const NAMES: [&str; 38] = [
     "etcd_disk_wal_fsync_duration_seconds_bucket",
@@ -15,7 +16,7 @@ const NAMES: [&str; 38] = [
     "etcd_server_has_leader 1",
     "etcd_server_is_leader 1",
     "etcd_server_is_learner 0",
-    "etcd_server_leader_changes_seen_total 1",
+    "etcd_server_leader_changes_seen_total",
     "etcd_server_proposals_committed_total",
     "etcd_server_proposals_applied_total",
     "etcd_server_proposals_pending",

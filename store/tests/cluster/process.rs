@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb as etcd;
 use etcd::kv_client::KvClient;
 use etcd::maintenance_client::MaintenanceClient;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-use super::harness::{free_port, wait_for};
+use super::harness::wait_for;
 use super::wires::Wires;
 
 pub(crate) struct Processes {

@@ -125,12 +125,15 @@ async fn etcd_14685_a_kill_while_defragmenting_leaves_all_members_alike() {
         processes.spawn(member);
     }
     load.more(100).await;
+    wait_for("defragmentations", async || {
+        (done.load(Ordering::Relaxed) > 10).then_some(())
+    })
+    .await;
     stop.store(true, Ordering::Relaxed);
     for task in defragmenting {
         task.await.expect("no panic");
     }
     load.finish().await;
-    assert!(done.load(Ordering::Relaxed) > 10, "defragmented for real");
     let history = followers.finish(&processes).await;
     let newest = *history.keys().next_back().expect("there were writes");
     let first = hash(&processes, 0, newest).await;
@@ -199,7 +202,8 @@ async fn etcd_20615_a_lease_is_not_renewed_once_it_is_revoked() {
         let revoked = client.lease_revoke(etcd::LeaseRevokeRequest { id }).await;
         revoked.expect("revoked");
         for i in 0..3 {
-            assert_eq!(keep_alive(&processes, i, id).await, Some(0), "m{i}");
+            let ttl = wait_for("a response", async || keep_alive(&processes, i, id).await).await;
+            assert_eq!(ttl, 0, "m{i}");
         }
     }
 }
@@ -208,7 +212,7 @@ async fn etcd_20615_a_lease_is_not_renewed_once_it_is_revoked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_15247_a_leader_that_slept_revokes_nothing() {
     const LEASE: i64 = 7;
-    const TTL: i64 = 2;
+    const TTL: i64 = 8;
     let processes = Processes::start(3);
     let sleeper = processes.leader().await;
     let mut client = LeaseClient::new(processes.channel(sleeper));
@@ -240,7 +244,7 @@ async fn etcd_15247_a_leader_that_slept_revokes_nothing() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    renew(&awake, Duration::from_secs(6)).await;
+    renew(&awake, Duration::from_secs(12)).await;
     processes.signal(sleeper, Signal::CONT);
     renew(&[0, 1, 2], Duration::from_secs(3)).await;
     let request = etcd::RangeRequest {

@@ -121,7 +121,9 @@ async fn one_of_three_becomes_a_cluster_and_grows_again_without_losing_a_write()
 async fn recovery_is_refused_while_a_quorum_may_exist() {
     let mut processes = Processes::start(3);
     let leader = processes.leader().await;
-    write(&processes, leader, "k").await;
+    for i in 0..3 {
+        write(&processes, i, "k").await;
+    }
     let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
     let config = processes.config(a);
     let force = Recovery {
@@ -133,9 +135,14 @@ async fn recovery_is_refused_while_a_quorum_may_exist() {
     assert!(matches!(error, RecoverError::Log(_)), "{error}");
 
     processes.kill(a);
-    let found = refusals(recover(&config, &force).await);
     let quorum = |refusal: &Refusal| matches!(refusal, Refusal::QuorumAnswers(_));
-    assert!(found.iter().any(quorum), "{found:?}");
+    wait_for("the quorum to answer", async || {
+        refusals(recover(&config, &force).await)
+            .iter()
+            .any(quorum)
+            .then_some(())
+    })
+    .await;
 
     // The two left have lost each other, but one of them with this one makes a quorum.
     processes.kill(leader);

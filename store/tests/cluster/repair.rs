@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb as etcd;
 use etcd::cluster_client::ClusterClient;
 use etcd::maintenance_client::MaintenanceClient;
@@ -21,18 +22,19 @@ async fn fill(processes: &Processes, entries: usize) {
     let leader = processes.leader().await;
     for first in (0..entries).step_by(50) {
         let puts = (first..first + 50).map(|i| {
-            let kv = processes.kv(leader);
-            let value = format!("victim!{i:0500}");
-            async move { try_put(kv, &format!("fill/{i:05}"), value.as_bytes()).await }
+            let (key, value) = (format!("fill/{i:05}"), format!("victim!{i:0500}"));
+            wait_for("an acknowledged put", async move || {
+                try_put(processes.kv(leader), &key, value.as_bytes())
+                    .await
+                    .ok()
+            })
         });
-        for put in futures::future::join_all(puts).await {
-            put.expect("acknowledged");
-        }
+        futures::future::join_all(puts).await;
     }
 }
 
 /// A member's files with the given extension, largest first.
-fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
+pub(super) fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut directories = vec![dir.to_owned()];
     while let Some(directory) = directories.pop() {
@@ -542,7 +544,7 @@ async fn a_founder_that_was_alone_once_is_repaired_from_those_that_joined() {
     let mut processes = Processes::start(1);
     fill(&processes, 100).await;
     for name in ["m1", "m2"] {
-        let port = super::harness::free_port();
+        let port = free_port();
         let add = etcd::MemberAddRequest {
             peer_ur_ls: vec![format!("http://127.0.0.1:{port}")],
             is_learner: false,

@@ -1,18 +1,14 @@
 //! A member that lags beyond the log gets a snapshot, and is a full member afterwards.
 
-use super::harness::{Cluster, Running, get, keys, put, try_put, wait_for};
+use super::harness::{Cluster, Running, get, keys, put, wait_for};
 
 /// The log is purged in batches of 512 entries; several batches ensure that a stopped member needs a snapshot.
 async fn put_many(member: &Running, count: usize) {
     let value = vec![7_u8; 2_000];
     for first in (0..count).step_by(100) {
-        let puts = (first..first + 100).map(|i| {
-            let (kv, value) = (member.kv(), value.clone());
-            async move { try_put(kv, &format!("k/{i:05}"), &value).await }
-        });
-        for put in futures::future::join_all(puts).await {
-            put.expect("acknowledged");
-        }
+        let puts =
+            (first..first + 100).map(async |i| put(member, &format!("k/{i:05}"), &value).await);
+        futures::future::join_all(puts).await;
     }
 }
 

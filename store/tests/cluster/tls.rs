@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use corten_base::pki::{Authority, CertRequest, Issued, Usage};
+use corten_base::ports::free_port;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_proto::etcd::etcdserverpb::RangeRequest;
 use corten_proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -13,7 +14,7 @@ use tokio::task::JoinHandle;
 use tonic::Code;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-use super::harness::{Cluster, free_port, get, keys, put, try_put, wait_for};
+use super::harness::{Cluster, get, keys, put, try_put, wait_for};
 
 /// A name that members have in their certificates, and others have not.
 const MEMBER: &str = "member.test";

@@ -8,7 +8,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use super::harness::{free_port, wait_for};
+use corten_base::ports::free_port;
+
+use super::harness::wait_for;
 use super::process::Processes;
 
 const TOKEN: &str = "of-this-test";

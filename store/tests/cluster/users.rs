@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use corten_base::pki::{Authority, CertRequest, Usage};
+use corten_base::ports::free_port;
 use corten_proto::etcd::authpb::{Permission, permission::Type};
 use corten_proto::etcd::etcdserverpb as etcd;
 use etcd::auth_client::AuthClient;
@@ -16,7 +17,7 @@ use tokio::time::sleep;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
 
-use super::harness::{Cluster, DEADLINE, Running, free_port, put, wait_for};
+use super::harness::{Cluster, DEADLINE, Running, put, wait_for};
 use super::level::{LEVEL, wait_for_level};
 use super::metrics::metrics;
 use super::process::Processes;
@@ -185,6 +186,8 @@ async fn users_are_at_every_member_after_restarts_and_in_snapshots() {
             .await
             .expect("the password is kept");
     }
+    // A hash is of what its member has applied.
+    cluster.leader_as(&root).await;
     let mut hashes = Vec::new();
     for i in 0..3 {
         let channel = cluster.member(i).channel.clone();
@@ -214,7 +217,7 @@ impl Cluster {
 async fn tokens_expire_and_a_lagging_member_knows_the_newest_user() {
     let mut cluster = Cluster::configure(3);
     for config in &mut cluster.configs {
-        config.auth_token_ttl = 2;
+        config.auth_token_ttl = 5;
         config.bcrypt_cost = 4;
     }
     cluster.start_all().await;
@@ -246,7 +249,7 @@ async fn tokens_expire_and_a_lagging_member_knows_the_newest_user() {
 /// at apply time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lags_behind_auth_enable_authenticates_callers() {
-    let processes = Processes::start(3);
+    let processes = Processes::start_with(3, &["--election-timeout=3000", "--bcrypt-cost=4"]);
     let leader = processes.leader().await;
     wait_for("every member to say what it understands", async || {
         let metrics = metrics(processes.client_ports[leader]).await?;

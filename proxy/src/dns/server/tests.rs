@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use corten_base::ports::free_port;
 use corten_client::cache::{Cache, CacheOptions};
 use serde_json::json;
 
@@ -40,12 +41,9 @@ fn zone(endpoints: u8) -> Zone {
     }
 }
 
-/// A free port on loopback, for both transports.
 async fn start(zone: Zone, upstreams: Vec<SocketAddr>) -> (SocketAddr, Shutdown) {
     let shutdown = Shutdown::new();
-    let probe = UdpSocket::bind("127.0.0.1:0").await.expect("bind");
-    let addr = probe.local_addr().expect("addr");
-    drop(probe);
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     serve(addr, zone, Upstreams(upstreams), shutdown.clone())
         .await
         .expect("serve");

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use corten_base::ports::free_port;
 use corten_store::Refounding;
 use serde_json::Value;
 
@@ -12,7 +13,7 @@ use super::command::Etcdctl;
 use super::leases::grant;
 use super::start;
 use crate::from_etcd;
-use crate::harness::{Cluster, free_port, wait_for};
+use crate::harness::{Cluster, wait_for};
 use crate::restore::restore_all;
 
 const ROOT: &str = "--user=root:secret";

@@ -7,6 +7,8 @@ use super::start;
 async fn etcdctl_puts_gets_and_deletes() {
     let processes = start().await;
     for etcdctl in Etcdctl::all(&processes).await {
+        // Serializable reads and watches see what their member has applied.
+        let etcdctl = etcdctl.at(&processes.client_url(0));
         etcdctl.ok(&["del", "", "--from-key"]).await;
         for (key, value) in [("k/a", "3"), ("k/b", "1"), ("k/c", "2"), ("l", "4")] {
             etcdctl.prints(&["put", key, value], &["OK"]).await;
@@ -139,6 +141,8 @@ async fn etcdctl_runs_transactions() {
 async fn etcdctl_reads_the_past_until_it_is_compacted() {
     let processes = start().await;
     for etcdctl in Etcdctl::all(&processes).await {
+        // Serializable reads and watches see what their member has applied.
+        let etcdctl = etcdctl.at(&processes.client_url(0));
         let key = etcdctl.name("past");
         etcdctl.ok(&["put", &key, "old"]).await;
         let old = etcdctl.revision().await;

@@ -63,14 +63,14 @@ async fn a_lease_lives_as_long_as_etcdctl_renews_it() {
     let processes = start().await;
     for etcdctl in Etcdctl::all(&processes).await {
         let key = etcdctl.name("short");
-        let lease = grant(&etcdctl, "2").await;
+        let lease = grant(&etcdctl, "6").await;
         let with = format!("--lease={lease}");
         etcdctl.ok(&["put", &key, "v", &with]).await;
         let mut renewing = etcdctl.start(&["lease", "keep-alive", &lease]);
         // More renewals than fit into one time to live.
-        for _ in 0..4 {
+        for _ in 0..5 {
             let line = renewing.line().await;
-            assert_eq!(line, format!("lease {lease} keepalived with TTL(2)"));
+            assert_eq!(line, format!("lease {lease} keepalived with TTL(6)"));
         }
         etcdctl.prints(&["get", &key], &[&key, "v"]).await;
         drop(renewing);

@@ -1,5 +1,7 @@
 //! Members: list, add, promote, update, remove, with a real member that joins.
 
+use corten_base::ports::free_port;
+
 use super::command::Etcdctl;
 use super::start;
 use crate::harness::wait_for;
@@ -26,7 +28,7 @@ async fn etcdctl_adds_promotes_updates_and_removes_members() {
             (all.len() == 3 && all.iter().all(ready)).then_some(())
         })
         .await;
-        let (name, port) = (format!("new{}", etcdctl.minor), crate::harness::free_port());
+        let (name, port) = (format!("new{}", etcdctl.minor), free_port());
         let url = format!("http://127.0.0.1:{port}");
         let urls = format!("--peer-urls={url}");
         let added = etcdctl
@@ -56,8 +58,11 @@ async fn etcdctl_adds_promotes_updates_and_removes_members() {
             said.ok.then_some(())
         })
         .await;
-        let row = member(&etcdctl, &id).await.expect("listed");
-        assert_eq!(row[5], "false", "{row:?}");
+        // etcdctl 3.4 lists what any one member has applied.
+        wait_for("the vote in the list", async || {
+            member(&etcdctl, &id).await.filter(|row| row[5] == "false")
+        })
+        .await;
         let twice = etcdctl.refused(&["member", "promote", &id]).await;
         assert!(
             twice.contains("can only promote a learner member"),
@@ -69,12 +74,20 @@ async fn etcdctl_adds_promotes_updates_and_removes_members() {
         through.ok(&["put", &etcdctl.name("through"), "v"]).await;
         let moved = format!("--peer-urls={url},http://localhost:{port}");
         etcdctl.ok(&["member", "update", &id, &moved]).await;
-        let row = member(&etcdctl, &id).await.expect("listed");
-        assert!(row.iter().any(|part| part.contains("localhost")), "{row:?}");
+        wait_for("the new URL in the list", async || {
+            let row = member(&etcdctl, &id).await?;
+            row.iter()
+                .any(|part| part.contains("localhost"))
+                .then_some(())
+        })
+        .await;
 
         let removed = etcdctl.ok(&["member", "remove", &id]).await;
         assert!(removed.contains("removed from cluster"), "{removed}");
-        assert_eq!(members(&etcdctl).await.len(), 3);
+        wait_for("the removal in the list", async || {
+            (members(&etcdctl).await.len() == 3).then_some(())
+        })
+        .await;
         let unknown = etcdctl.refused(&["member", "remove", &id]).await;
         assert!(unknown.contains("ember not found"), "{unknown}");
         processes.kill(joined);

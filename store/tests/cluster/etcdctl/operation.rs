@@ -69,9 +69,9 @@ async fn etcdctl_saves_snapshots_defragments_and_lists_alarms() {
     let processes = start().await;
     let dir = tempfile::tempdir().expect("temp dir");
     for etcdctl in Etcdctl::all(&processes).await {
-        etcdctl.ok(&["put", &etcdctl.name("saved"), "v"]).await;
         let file = dir.path().join(etcdctl.name("backup").replace('/', "-"));
         let one = etcdctl.at(&processes.client_url(0));
+        one.ok(&["put", &etcdctl.name("saved"), "v"]).await;
         one.ok(&["snapshot", "save", file.to_str().expect("text")])
             .await;
         let size = std::fs::metadata(&file).expect("written").len();

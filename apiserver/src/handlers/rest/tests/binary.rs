@@ -84,7 +84,7 @@ async fn a_watch_sends_frames() {
     let api = TestApi::start().await;
     api.create("", "configmaps", "default", config_map("a", json!({})))
         .await;
-    let path = "/api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1&sendInitialEvents=true\
+    let path = "/api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=4&sendInitialEvents=true\
         &resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let response = send(
         &api,

@@ -191,6 +191,7 @@ async fn filtered_events_do_not_delay_selected_ones() {
         assert_eq!(ask(&api, Method::PATCH, &path, change).await.0, 200);
     }
     assert_eq!(ask(&api, Method::DELETE, &path, Value::Null).await.0, 200);
+    api.registry.caches().wait_fresh().await.unwrap();
     for (selector, expected) in [
         ("x%3D2", vec!["ADDED", "MODIFIED", "DELETED"]),
         ("x%3D1", vec!["DELETED", "ADDED", "DELETED"]),

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const WATCH: &str = "/api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=1&sendInitialEvents=true\
+const WATCH: &str = "/api/v1/namespaces/default/configmaps?watch=1&timeoutSeconds=4&sendInitialEvents=true\
     &resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
 
 /// The events of a map that is there, one that is made, and the deletion of the first, up to the end of the watch.
@@ -169,7 +169,7 @@ async fn a_watch_from_a_future_revision_starts_after_it() {
         .parse::<u64>()
         .unwrap();
     let path = format!(
-        "{MAPS}?watch=1&timeoutSeconds=2&resourceVersion={}",
+        "{MAPS}?watch=1&timeoutSeconds=4&resourceVersion={}",
         now + 1
     );
     let response = send(&api, call(Method::GET, &path)).await;

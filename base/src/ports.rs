@@ -1,0 +1,47 @@
+//! Ports on loopback for tests and benchmarks, whose servers must be told a port before they bind it.
+//!
+//! Binding port 0 and closing the socket does not reserve a port. The kernel may give it to any client next, and a port that is free
+//! for UDP may be in use for TCP.
+
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+/// Below Linux's default range of ephemeral ports, and apart from the ports that a cluster on this machine listens on.
+const PORTS: std::ops::Range<u16> = 11_000..30_000;
+
+/// Returns a port of 127.0.0.1 that is free for TCP and UDP. No other caller in this network namespace gets it until this process ends.
+pub fn free_port() -> u16 {
+    let mut random = std::iter::repeat_with(|| rand::random_range(PORTS));
+    random
+        .find(|port| reserve(*port).is_ok())
+        .expect("the sequence is endless")
+}
+
+fn reserve(port: u16) -> std::io::Result<()> {
+    // The kernel frees an abstract socket's name however its process ends.
+    let name = SocketAddr::from_abstract_name(format!("corten-test-port-{port}"))?;
+    let reservation = UnixDatagram::bind_addr(&name)?;
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
+    std::mem::forget(reservation);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_given_out_once() {
+        assert!(reserve(free_port()).is_err());
+    }
+
+    #[test]
+    fn a_port_in_use_for_either_transport_is_not_free() {
+        let tcp = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let udp = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        assert!(reserve(tcp.local_addr().unwrap().port()).is_err());
+        assert!(reserve(udp.local_addr().unwrap().port()).is_err());
+    }
+}
