@@ -15,8 +15,11 @@ use crate::leader::Leadership;
 use crate::object::{ObjectName, PartialObject, Revision, Target};
 use crate::raw::{Deleted, decode, encode_value};
 
-/// Slow start: batches begin at this size and double, so an error that affects all calls (quota) wastes few.
-const BATCH_FIRST: usize = 4;
+/// Slow start: batches begin at this size and double, so an error that affects all calls (quota) wastes few. As upstream, the first
+/// create goes alone: under a quota, an Indexed Job must get its index 0.
+const CREATES_FIRST: usize = 1;
+/// Deletes do not compete with each other.
+const DELETES_FIRST: usize = 4;
 /// Maximum batch size, so that one key cannot flood the server.
 const BATCH_LAST: usize = 64;
 
@@ -129,7 +132,10 @@ impl Executor {
     }
 
     async fn batch(&self, actions: Vec<Action>, leadership: &Leadership, outcome: &mut Outcome) {
-        let mut width = BATCH_FIRST;
+        let mut width = match actions.first() {
+            Some(Action::Create { .. }) => CREATES_FIRST,
+            _ => DELETES_FIRST,
+        };
         let mut rest = actions.into_iter().peekable();
         while rest.peek().is_some() && outcome.failed.is_empty() && leadership.is_leading() {
             let wave: Vec<Action> = rest.by_ref().take(width).collect();

@@ -237,7 +237,7 @@ async fn a_batch_ends_soon_after_its_first_failure() {
     let failed = Executor::new(client).run(plan).await;
     assert_eq!(failed.len(), 1);
     assert!(matches!(failed[0].error, Error::Forbidden(_)), "{failed:?}");
-    assert_eq!(creates(&script), 4, "one refused wave is enough");
+    assert_eq!(creates(&script), 1, "the first create goes alone");
 }
 
 #[tokio::test(start_paused = true)]

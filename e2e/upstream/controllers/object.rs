@@ -124,12 +124,13 @@ pub(super) fn arrange(objects: &mut [Rc<Object>]) {
         let identity = nodes[node.name()].clone();
         Rc::make_mut(node).identity = identity;
     }
+    // The pods of a deleted workload and of its namesake differ only in the uid of their owner.
+    let uids = objects.iter().map(|it| it.at("/metadata/uid").to_owned());
+    let uids: BTreeSet<_> = uids.collect();
+    let is_owned = |it: &Object| uids.contains(it.at("/metadata/ownerReferences/0/uid"));
     objects.sort_by(|a, b| {
-        (&a.identity, nodes.get(a.node()), &a.text).cmp(&(
-            &b.identity,
-            nodes.get(b.node()),
-            &b.text,
-        ))
+        let key = |it: &Object| (nodes.get(it.node()), is_owned(it));
+        (&a.identity, key(a), &a.text).cmp(&(&b.identity, key(b), &b.text))
     });
 }
 

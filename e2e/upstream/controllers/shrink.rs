@@ -7,8 +7,8 @@ use super::history::History;
 use super::run::{Finding, Runner};
 
 /// How often a difference must come again with the same values. Upstream breaks ties at random, and controllers race
-/// with each other; if each side tosses a coin, one in 64 such differences passes for real.
-const REPEATS: usize = 3;
+/// with each other; if one side tosses a coin, one in 64 such differences passes for real. A run has about ten.
+const REPEATS: usize = 6;
 /// Findings of one signature that are checked at once. Usually the first is confirmed.
 const AT_ONCE: usize = 3;
 /// Each pass takes as long as a history does.
