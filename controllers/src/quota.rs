@@ -12,6 +12,7 @@ use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::MetaExt;
 use corten_api::rules::quota::{self, Quantities};
+use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};
@@ -31,6 +32,8 @@ use crate::starter::Starter;
 const RECOUNT: Duration = Duration::from_secs(60);
 /// A count can undo the charge of an object that the caches do not show yet, so one that writes is repeated after this.
 const CONFIRM: Duration = Duration::from_millis(500);
+/// A quota is counted again once it has not changed for this long. By then the objects of its last charges are stored, or never will be.
+const QUIET: Duration = Duration::from_secs(2);
 
 /// The controller and the caches that it reads.
 pub struct Quotas {
@@ -70,6 +73,21 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
             runner = runner.watch(&kind.cache, Quotas::of_counted);
         }
     }
+    let queue = runner.queue();
+    runner = runner.watch(&caches.of::<ResourceQuota>(), move |controller, change| {
+        let (queue, quotas) = (queue.clone(), controller.quotas.clone());
+        let key = ObjectName::of(&**change.object());
+        let version = change.object().metadata.resource_version.clone();
+        // A count that saw an object go before it saw the object's charge would otherwise stand until the periodic one.
+        spawn("quota-quiet", TaskKind::Background, async move {
+            tokio::time::sleep(QUIET).await;
+            let now = quotas.get_named(&key);
+            if now.is_some_and(|now| now.metadata.resource_version == version) {
+                queue.add(key);
+            }
+        });
+        Vec::new()
+    });
     let (queue, quotas) = (runner.queue(), caches.of::<ResourceQuota>());
     graph.custom.listen(move |kind, change| {
         let candidates = match change {

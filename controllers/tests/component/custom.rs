@@ -165,3 +165,27 @@ async fn custom_objects_count_against_quotas_and_go_with_their_namespace() {
             .is_empty()
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_charge_without_an_object_is_released_before_the_periodic_count() {
+    let cluster = with_namespace().await;
+    let quota =
+        json!({"metadata": {"name": "q", "namespace": "team"}, "spec": {"hard": {"pods": "1"}}});
+    cluster.create::<ResourceQuota>(quota).await;
+    let is_free = |quotas: &[ResourceQuota]| json!(quotas[0].status)["used"]["pods"] == "0";
+    cluster
+        .wait::<ResourceQuota>("it is counted", "team", |all| is_free(all))
+        .await;
+    // The count that confirms a write could release a charge by chance, so there are several, after pauses.
+    for _ in 0..3 {
+        let charge = json!({"used": {"pods": "1"}});
+        cluster
+            .merge_status::<ResourceQuota>("team", "q", charge)
+            .await;
+        let released = cluster.wait::<ResourceQuota>("it is released", "team", |all| is_free(all));
+        tokio::time::timeout(std::time::Duration::from_secs(40), released)
+            .await
+            .expect("in time");
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+}
