@@ -2,6 +2,7 @@
 //! kind: value: detail`, omitting absent parts.
 
 pub(crate) mod errors;
+mod path;
 
 use std::fmt;
 
@@ -9,66 +10,8 @@ use serde_json::Value;
 
 use crate::quote::{quote, quote_list};
 
-pub use errors::{Errors, Path};
-
-/// The path of a field in an object: `spec.containers[0].ports[name]`.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
-pub struct FieldPath(String);
-
-impl FieldPath {
-    /// The path of a first field, such as `spec`.
-    pub fn new(root: impl Into<String>) -> Self {
-        FieldPath(root.into())
-    }
-
-    /// The empty path: the object itself.
-    pub fn root() -> Self {
-        FieldPath(String::new())
-    }
-
-    /// The field `name` below this path.
-    #[must_use]
-    pub fn child(&self, name: &str) -> Self {
-        if self.0.is_empty() {
-            return FieldPath(name.to_owned());
-        }
-        let mut path = String::with_capacity(self.0.len() + name.len() + 1);
-        path.push_str(&self.0);
-        path.push('.');
-        path.push_str(name);
-        FieldPath(path)
-    }
-
-    /// The item at `index` of the list at this path.
-    #[must_use]
-    pub fn index(&self, index: usize) -> Self {
-        FieldPath(format!("{}[{index}]", self.0))
-    }
-
-    /// The entry `key` of the map at this path.
-    #[must_use]
-    pub fn key(&self, key: &str) -> Self {
-        FieldPath(format!("{}[{key}]", self.0))
-    }
-
-    /// The path as text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for FieldPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Upstream prints a missing path as <nil>.
-        f.write_str(if self.0.is_empty() { "<nil>" } else { &self.0 })
-    }
-}
-
-impl From<&str> for FieldPath {
-    fn from(path: &str) -> Self {
-        FieldPath(path.to_owned())
-    }
-}
+pub use errors::Errors;
+pub use path::Path;
 
 /// The type of a validation error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -133,8 +76,8 @@ impl ErrorKind {
 pub struct FieldError {
     /// The type of error.
     pub kind: ErrorKind,
-    /// The field's path.
-    pub path: FieldPath,
+    /// The field's path, as [`Path`] prints it.
+    pub path: String,
     /// The offending value, where showing it helps.
     pub value: Option<Value>,
     /// A human-readable explanation.
@@ -144,31 +87,31 @@ pub struct FieldError {
 impl FieldError {
     fn build(
         kind: ErrorKind,
-        path: &FieldPath,
+        path: &Path<'_>,
         value: Option<Value>,
         detail: impl Into<String>,
     ) -> Self {
         FieldError {
             kind,
-            path: path.clone(),
+            path: path.to_string(),
             value,
             detail: detail.into(),
         }
     }
 
     /// The field must have a value.
-    pub fn required(path: &FieldPath, detail: impl Into<String>) -> Self {
+    pub fn required(path: &Path<'_>, detail: impl Into<String>) -> Self {
         Self::build(ErrorKind::Required, path, None, detail)
     }
 
     /// The value is malformed.
-    pub fn invalid(path: &FieldPath, value: impl Into<Value>, detail: impl Into<String>) -> Self {
+    pub fn invalid(path: &Path<'_>, value: impl Into<Value>, detail: impl Into<String>) -> Self {
         Self::build(ErrorKind::Invalid, path, Some(value.into()), detail)
     }
 
     /// The value has a wrong type.
     pub fn type_invalid(
-        path: &FieldPath,
+        path: &Path<'_>,
         value: impl Into<Value>,
         detail: impl Into<String>,
     ) -> Self {
@@ -177,7 +120,7 @@ impl FieldError {
 
     /// The value is not one of `supported`, which are listed in the order given.
     pub fn not_supported<S: AsRef<str>>(
-        path: &FieldPath,
+        path: &Path<'_>,
         value: impl Into<Value>,
         supported: impl IntoIterator<Item = S>,
     ) -> Self {
@@ -191,22 +134,22 @@ impl FieldError {
     }
 
     /// The value is not allowed here.
-    pub fn forbidden(path: &FieldPath, detail: impl Into<String>) -> Self {
+    pub fn forbidden(path: &Path<'_>, detail: impl Into<String>) -> Self {
         Self::build(ErrorKind::Forbidden, path, None, detail)
     }
 
     /// The value is already used and must be unique.
-    pub fn duplicate(path: &FieldPath, value: impl Into<Value>) -> Self {
+    pub fn duplicate(path: &Path<'_>, value: impl Into<Value>) -> Self {
         Self::build(ErrorKind::Duplicate, path, Some(value.into()), "")
     }
 
     /// What the value refers to does not exist.
-    pub fn not_found(path: &FieldPath, value: impl Into<Value>) -> Self {
+    pub fn not_found(path: &Path<'_>, value: impl Into<Value>) -> Self {
         Self::build(ErrorKind::NotFound, path, Some(value.into()), "")
     }
 
     /// The value has more than `max_bytes` bytes.
-    pub fn too_long(path: &FieldPath, max_bytes: usize) -> Self {
+    pub fn too_long(path: &Path<'_>, max_bytes: usize) -> Self {
         let unit = if max_bytes == 1 { "byte" } else { "bytes" };
         Self::build(
             ErrorKind::TooLong,
@@ -217,14 +160,14 @@ impl FieldError {
     }
 
     /// The list or map has `actual` items, more than `max_items`.
-    pub fn too_many(path: &FieldPath, actual: usize, max_items: usize) -> Self {
+    pub fn too_many(path: &Path<'_>, actual: usize, max_items: usize) -> Self {
         let unit = if max_items == 1 { "item" } else { "items" };
         let detail = format!("must have at most {max_items} {unit}");
         Self::build(ErrorKind::TooMany, path, Some(Value::from(actual)), detail)
     }
 
     /// Something broke while checking the field.
-    pub fn internal(path: &FieldPath, detail: impl Into<String>) -> Self {
+    pub fn internal(path: &Path<'_>, detail: impl Into<String>) -> Self {
         Self::build(ErrorKind::Internal, path, None, detail)
     }
 
@@ -276,7 +219,7 @@ mod tests {
 
     #[test]
     fn errors_read_as_upstreams_do() {
-        let path = FieldPath::new("spec").child("ports").index(1).child("port");
+        let path = Path::new("spec.ports[1].port");
         let cases = [
             (
                 FieldError::required(&path, ""),
@@ -327,12 +270,17 @@ mod tests {
     #[test]
     fn paths_and_aggregates() {
         assert_eq!(
-            FieldPath::root().child("a").key("k/x").to_string(),
-            "a[k/x]"
+            Path::ROOT
+                .child("a")
+                .key("k/x")
+                .index(1)
+                .child("b")
+                .to_string(),
+            "a[k/x][1].b"
         );
-        assert_eq!(FieldPath::root().to_string(), "<nil>");
-        let error = FieldError::required(&FieldPath::new("a"), "");
-        let other = FieldError::required(&FieldPath::new("b"), "");
+        assert_eq!(Path::ROOT.to_string(), "<nil>");
+        let error = FieldError::required(&Path::new("a"), "");
+        let other = FieldError::required(&Path::new("b"), "");
         assert_eq!(
             aggregate(&[error.clone(), error.clone()]),
             "a: Required value"

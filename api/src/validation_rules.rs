@@ -15,7 +15,7 @@ use self::compile::Compiler;
 pub use self::declare::declare;
 use self::evaluate::Evaluation;
 use self::rule::Rule;
-use crate::field::{ErrorKind, FieldError, FieldPath, Path};
+use crate::field::{ErrorKind, FieldError, Path};
 use crate::structural::VALIDATIONS;
 
 /// The compiled rules of one schema.
@@ -49,12 +49,12 @@ struct Node {
 }
 
 /// Validates the rules of a schema at `path`: their fields, types and estimated cost, and the defaults against them.
-pub fn check_schema(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
+pub fn check_schema(schema: &Value, path: &Path<'_>) -> Vec<FieldError> {
     let mut compiler = Compiler {
         defaults: Some(Evaluation::new()),
         ..Compiler::default()
     };
-    compiler.root(schema, &Path::new(path.as_str()));
+    compiler.root(schema, path);
     compiler.finish(path)
 }
 
@@ -65,7 +65,7 @@ impl CompiledRules {
         let root = compiler.root(schema, &Path::ROOT);
         match compiler.errors.finish().first() {
             Some(error) => Some(CompiledRules(Err(FieldError::invalid(
-                &FieldPath::root(),
+                &Path::ROOT,
                 "object",
                 format!("rule compile error: {error}"),
             )))),
@@ -94,7 +94,7 @@ impl CompiledRules {
         let detail = "some validation rules were not checked because the object was invalid; correct the existing \
             errors to complete validation";
         Outcome {
-            errors: vec![FieldError::invalid(&FieldPath::root(), Value::Null, detail)],
+            errors: vec![FieldError::invalid(&Path::ROOT, Value::Null, detail)],
             warnings: Vec::new(),
         }
     }

@@ -10,7 +10,7 @@ use crate::decode::untyped::{normalize_numbers, parse_json, parse_yaml};
 use crate::decode::{
     DEPTH_MAX, Decoded, Encoding, FieldValidation, cannot_be_handled, strict_error,
 };
-use crate::field::{FieldError, FieldPath};
+use crate::field::{FieldError, Path};
 use crate::json::Get;
 use crate::meta;
 use crate::quote::quote;
@@ -94,11 +94,7 @@ pub(crate) fn coerce(
     }
     let found = object.text("kind");
     if !found.is_empty() && found != gvk.kind {
-        let error = FieldError::invalid(
-            &FieldPath::new("kind"),
-            found,
-            format!("must be {}", gvk.kind),
-        );
+        let error = FieldError::invalid(&Path::new("kind"), found, format!("must be {}", gvk.kind));
         return Err(Status::invalid(
             &gvk.group_kind(),
             meta::name(object),

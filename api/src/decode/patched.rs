@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::walk::{self, Fault};
 use super::yaml::from_yaml;
 use super::{Decoded, FieldValidation, apply_field_validation, check_kind, strict_error};
-use crate::field::{FieldError, FieldPath};
+use crate::field::{FieldError, Path};
 use crate::meta::{self, GroupKind, GroupVersionKind};
 use crate::status::Status;
 
@@ -90,6 +90,6 @@ pub(crate) fn parse_applied(
 }
 
 pub(crate) fn refuse_patch(patched: String, why: String) -> Status {
-    let error = FieldError::invalid(&FieldPath::new("patch"), patched, why);
+    let error = FieldError::invalid(&Path::new("patch"), patched, why);
     Status::invalid(&GroupKind::new("", ""), "", &[error])
 }

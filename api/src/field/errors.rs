@@ -1,84 +1,8 @@
-//! Collects validation errors.
-//!
-//! Most objects are valid, so a [`Path`] is a chain of borrowed segments on the stack, and only an error allocates a
-//! `FieldPath`.
+//! Collects the errors and warnings of a validation.
 
 use serde_json::Value;
 
-use crate::field::{ErrorKind, FieldError, FieldPath};
-
-/// A field path, as a segment linked to its parent.
-#[derive(Clone, Copy)]
-pub struct Path<'a> {
-    parent: Option<&'a Path<'a>>,
-    segment: Segment<'a>,
-}
-
-#[derive(Clone, Copy)]
-enum Segment<'a> {
-    Root,
-    Child(&'a str),
-    Index(usize),
-    Key(&'a str),
-}
-
-impl<'a> Path<'a> {
-    /// The object itself.
-    pub const ROOT: Path<'static> = Path {
-        parent: None,
-        segment: Segment::Root,
-    };
-
-    /// A first field, or several joined by dots.
-    pub const fn new(name: &'a str) -> Self {
-        Self {
-            parent: None,
-            segment: Segment::Child(name),
-        }
-    }
-
-    /// Whether it is the object itself.
-    pub fn is_root(&self) -> bool {
-        matches!(self.segment, Segment::Root)
-    }
-
-    /// The path of a child field.
-    pub fn child<'b>(&'b self, name: &'b str) -> Path<'b> {
-        Path {
-            parent: Some(self),
-            segment: Segment::Child(name),
-        }
-    }
-
-    /// The path of a list item.
-    pub fn index(&self, index: usize) -> Path<'_> {
-        Path {
-            parent: Some(self),
-            segment: Segment::Index(index),
-        }
-    }
-
-    /// The path of a map entry.
-    pub fn key<'b>(&'b self, key: &'b str) -> Path<'b> {
-        Path {
-            parent: Some(self),
-            segment: Segment::Key(key),
-        }
-    }
-
-    /// The path that errors carry.
-    pub fn to_field_path(&self) -> FieldPath {
-        let above = self
-            .parent
-            .map_or_else(FieldPath::root, Path::to_field_path);
-        match self.segment {
-            Segment::Root => above,
-            Segment::Child(name) => above.child(name),
-            Segment::Index(index) => above.index(index),
-            Segment::Key(key) => above.key(key),
-        }
-    }
-}
+use crate::field::{ErrorKind, FieldError, Path};
 
 /// The errors found so far, in order.
 #[derive(Debug, Default)]
@@ -112,24 +36,20 @@ impl Errors {
 
     /// A value is missing.
     pub fn required(&mut self, path: &Path<'_>, detail: &str) {
-        self.0
-            .push(FieldError::required(&path.to_field_path(), detail));
+        self.0.push(FieldError::required(path, detail));
     }
 
     /// A value is malformed.
     pub fn invalid(&mut self, path: &Path<'_>, value: impl IntoValue, detail: impl Into<String>) {
-        self.0.push(FieldError::invalid(
-            &path.to_field_path(),
-            value.into_value(),
-            detail,
-        ));
+        self.0
+            .push(FieldError::invalid(path, value.into_value(), detail));
     }
 
     /// A value is invalid; the error omits it because it would not help.
-    pub fn invalid_unshown(&mut self, path: &Path<'_>, detail: &str) {
+    pub fn invalid_without_value(&mut self, path: &Path<'_>, detail: &str) {
         self.0.push(FieldError {
             kind: ErrorKind::Invalid,
-            path: path.to_field_path(),
+            path: path.to_string(),
             value: None,
             detail: detail.to_owned(),
         });
@@ -151,48 +71,33 @@ impl Errors {
 
     /// A value is not one of those listed.
     pub fn not_supported(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
-        self.0.push(FieldError::not_supported(
-            &path.to_field_path(),
-            value,
-            supported,
-        ));
+        self.0
+            .push(FieldError::not_supported(path, value, supported));
     }
 
     /// A value is duplicated.
     pub fn duplicate(&mut self, path: &Path<'_>, value: impl IntoValue) {
-        self.0.push(FieldError::duplicate(
-            &path.to_field_path(),
-            value.into_value(),
-        ));
+        self.0.push(FieldError::duplicate(path, value.into_value()));
     }
 
     /// A value is not allowed here.
     pub fn forbidden(&mut self, path: &Path<'_>, detail: impl Into<String>) {
-        self.0
-            .push(FieldError::forbidden(&path.to_field_path(), detail));
+        self.0.push(FieldError::forbidden(path, detail));
     }
 
     /// What a value refers to does not exist.
     pub fn not_found(&mut self, path: &Path<'_>, value: impl IntoValue) {
-        self.0.push(FieldError::not_found(
-            &path.to_field_path(),
-            value.into_value(),
-        ));
+        self.0.push(FieldError::not_found(path, value.into_value()));
     }
 
     /// A value has more bytes than allowed.
     pub fn too_long(&mut self, path: &Path<'_>, max_bytes: usize) {
-        self.0
-            .push(FieldError::too_long(&path.to_field_path(), max_bytes));
+        self.0.push(FieldError::too_long(path, max_bytes));
     }
 
     /// A list has more items than allowed.
     pub fn too_many(&mut self, path: &Path<'_>, actual: usize, max_items: usize) {
-        self.0.push(FieldError::too_many(
-            &path.to_field_path(),
-            actual,
-            max_items,
-        ));
+        self.0.push(FieldError::too_many(path, actual, max_items));
     }
 
     /// Rejects a string that is not one of those listed; an empty one is missing.

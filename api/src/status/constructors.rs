@@ -151,7 +151,7 @@ impl Status {
         let cause = |error: &FieldError| Cause {
             kind: error.kind.cause().to_owned(),
             message: error.body(),
-            field: error.path.to_string(),
+            field: error.path.clone(),
         };
         Self::failure(Reason::Invalid, message).details(Details {
             name: name.to_owned(),

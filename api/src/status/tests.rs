@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::field::FieldError;
-use crate::field::FieldPath;
+use crate::field::Path;
 use crate::meta::GroupKind;
 
 fn pods() -> GroupResource {
@@ -118,8 +118,8 @@ fn check(cases: Vec<(Status, u16, &str, &str)>) {
 #[test]
 fn invalid_names_every_field() {
     let errors = [
-        FieldError::required(&FieldPath::new("spec").child("a"), ""),
-        FieldError::invalid(&FieldPath::new("spec").child("b"), 3, "must be 4"),
+        FieldError::required(&Path::new("spec.a"), ""),
+        FieldError::invalid(&Path::new("spec.b"), 3, "must be 4"),
     ];
     let status = Status::invalid(&GroupKind::new("apps", "Deployment"), "web", &errors);
     let want = serde_json::json!({

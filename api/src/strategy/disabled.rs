@@ -29,7 +29,7 @@ pub(crate) fn drop_unused(new: &mut Value, old: &Value, root: &str, features: &[
 /// Whether an error rejects a value of a disabled feature that `old` already uses.
 pub(crate) fn rejects_value_in_use(error: &FieldError, old: &Value) -> bool {
     let is_comparison = |operator: &Value| operator == "Gt" || operator == "Lt";
-    let path = error.path.to_string();
+    let path = &error.path;
     let Some((spec, _)) = path
         .split_once(".tolerations[")
         .filter(|_| path.ends_with("].operator"))

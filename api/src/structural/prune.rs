@@ -91,15 +91,14 @@ impl Pruner {
                     .for_each(|name| self.report(&path.child(name)));
             }
             Err(why) => {
-                self.failure
-                    .get_or_insert(format!("{}: {why}", path.to_field_path()));
+                self.failure.get_or_insert(format!("{}: {why}", path));
             }
         }
     }
 
     fn report(&mut self, path: &Path<'_>) {
         if self.unknown.len() < UNKNOWN_MAX {
-            self.unknown.push(path.to_field_path().to_string());
+            self.unknown.push(path.text());
         }
     }
 }

@@ -10,7 +10,7 @@ use corten_cel::Pattern;
 use serde_json::{Number, Value};
 
 use super::{Check, Merge, Schema, Type};
-use crate::field::{Errors, FieldError, FieldPath, Path};
+use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
 use crate::meta::GroupVersion;
 use crate::quote::quote;
@@ -149,9 +149,8 @@ impl Node<'_> {
                         .as_str()
                         .map_or_else(|| value.to_string(), str::to_owned)
                 };
-                let path = self.path.to_field_path();
                 self.errors.push(FieldError::not_supported(
-                    &path,
+                    self.path,
                     value.clone(),
                     allowed.iter().map(text),
                 ));
@@ -163,10 +162,8 @@ impl Node<'_> {
             }
             (Check::NoAdditional, Value::Object(fields)) => {
                 for name in fields.keys().take(ERRORS_MAX) {
-                    let detail = format!(
-                        "{} in body is a forbidden property",
-                        self.path.child(name).to_field_path()
-                    );
+                    let detail =
+                        format!("{} in body is a forbidden property", self.path.child(name));
                     self.errors.invalid(self.path, name.as_str(), detail);
                 }
             }
@@ -250,7 +247,7 @@ impl Node<'_> {
             (Check::Not(_), 1) => "must not validate the schema (not)".to_owned(),
             _ => return,
         };
-        let name = quote(self.path.to_field_path().as_str());
+        let name = quote(&self.path.text());
         self.errors
             .invalid(&Path::ROOT, "", format!("{name} {detail}"));
         let causes = match check {
@@ -264,18 +261,17 @@ impl Node<'_> {
     }
 
     fn wrong_type(&mut self, expected: &str, found: &str) {
-        let path = self.path.to_field_path();
         let detail = format!(
             "{} in body must be of type {expected}: {}",
-            path.as_str(),
+            self.path.text(),
             quote(found)
         );
         self.errors
-            .push(FieldError::type_invalid(&path, found, detail));
+            .push(FieldError::type_invalid(self.path, found, detail));
     }
 
     fn invalid(&mut self, shown: &Value, detail: &str) {
-        let detail = format!("{} in body {detail}", self.path.to_field_path().as_str());
+        let detail = format!("{} in body {detail}", self.path.text());
         self.errors.invalid(self.path, shown, detail);
     }
 }
@@ -333,11 +329,10 @@ fn embedded_resource(object: &Value, path: &Path<'_>, errors: &mut Errors) {
         name: NameRule::PathSegment,
         ..KindProperties::CLUSTER
     };
-    let name = FieldPath::new("metadata.name");
     for mut error in object_meta::validate_extension(object, None, &rules).finish() {
         // A template needs no name.
-        if error.path != name || !metadata.is_empty_at("name") {
-            error.path = path.child(error.path.as_str()).to_field_path();
+        if error.path != "metadata.name" || !metadata.is_empty_at("name") {
+            error.path = path.child(&error.path).text();
             errors.push(error);
         }
     }

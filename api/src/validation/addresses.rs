@@ -104,15 +104,15 @@ fn canonical(text: &str, form: &str) -> Vec<String> {
 /// Warnings for an ambiguous address in a legacy field.
 pub fn ip_warnings(text: &str, path: &Path<'_>) -> Option<String> {
     let address = sloppy_ip(text)?;
-    let (at, shown) = (path.to_field_path(), quote(text));
+    let shown = quote(text);
     let better = quote(&address.to_canonical().to_string());
     if text.parse::<IpAddr>().is_err() || is_mapped(address) {
         return Some(format!(
-            "{at}: non-standard IP address {shown} will be considered invalid in a future Kubernetes release: use {better}"
+            "{path}: non-standard IP address {shown} will be considered invalid in a future Kubernetes release: use {better}"
         ));
     }
     (address.is_ipv6() && address.to_string() != text).then(|| {
-        format!("{at}: IPv6 address {shown} should be in RFC 5952 canonical format ({better})")
+        format!("{path}: IPv6 address {shown} should be in RFC 5952 canonical format ({better})")
     })
 }
 
@@ -129,24 +129,24 @@ pub fn range_warnings(text: &str, path: &Path<'_>) -> Vec<String> {
     let Some(range) = sloppy_range(text) else {
         return Vec::new();
     };
-    let (at, shown) = (path.to_field_path(), quote(text));
+    let shown = quote(text);
     let mut warnings = Vec::new();
     let whole = range.trunc();
     let net = quote(&whole.to_string());
     if range != whole {
         let single = format!("{}/{}", range.addr().to_canonical(), range.max_prefix_len());
         warnings.push(format!(
-            "{at}: CIDR value {shown} is ambiguous in this context (should be {net} or {}?)",
+            "{path}: CIDR value {shown} is ambiguous in this context (should be {net} or {}?)",
             quote(&single)
         ));
     }
     let strict = strict_range(text).filter(|range| !is_mapped(range.addr()));
     match strict {
         None => warnings.push(format!(
-            "{at}: non-standard CIDR value {shown} will be considered invalid in a future Kubernetes release: use {net}"
+            "{path}: non-standard CIDR value {shown} will be considered invalid in a future Kubernetes release: use {net}"
         )),
         Some(range) if warnings.is_empty() && range.to_string() != text => warnings.push(format!(
-            "{at}: IPv6 CIDR value {shown} should be in RFC 5952 canonical format ({})",
+            "{path}: IPv6 CIDR value {shown} should be in RFC 5952 canonical format ({})",
             quote(&range.to_string())
         )),
         Some(_) => {}

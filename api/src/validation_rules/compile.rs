@@ -10,7 +10,7 @@ use super::declare::{bound, declare, elements, list_keys, occurrences_max};
 use super::evaluate::Evaluation;
 use super::rule::Rule;
 use super::{Node, VALIDATIONS};
-use crate::field::{Errors, FieldError, FieldPath, Path};
+use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
 
 const RULE_COST_MAX: u64 = 10_000_000;
@@ -22,7 +22,7 @@ const CONTRIBUTORS_MAX: usize = 4;
 pub(super) struct Compiler {
     pub(super) errors: Errors,
     /// The estimated cost of each expression, with the path of its rule and the name of its field.
-    pub(super) costs: Vec<(u64, FieldPath, &'static str)>,
+    pub(super) costs: Vec<(u64, String, &'static str)>,
     /// Set if the schema's defaults are to be validated.
     pub(super) defaults: Option<Evaluation>,
 }
@@ -54,7 +54,7 @@ impl Compiler {
     }
 
     /// All errors, with those of the cost limits.
-    pub(super) fn finish(mut self, path: &FieldPath) -> Vec<FieldError> {
+    pub(super) fn finish(mut self, path: &Path<'_>) -> Vec<FieldError> {
         let mut errors = self.errors.finish();
         errors.extend(
             self.defaults
@@ -63,7 +63,7 @@ impl Compiler {
         );
         for (cost, rule, field) in self.costs.iter().filter(|(cost, ..)| *cost > RULE_COST_MAX) {
             errors.push(over_budget(
-                &rule.child(field),
+                &Path::new(rule).child(field),
                 &format!("estimated {field} cost"),
                 *cost,
                 RULE_COST_MAX,
@@ -79,7 +79,7 @@ impl Compiler {
             self.costs.sort_by_key(|(cost, ..)| Reverse(*cost));
             for (_, rule, field) in self.costs.iter().take(CONTRIBUTORS_MAX) {
                 let detail = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
-                errors.push(FieldError::forbidden(&rule.child(field), detail));
+                errors.push(FieldError::forbidden(&Path::new(rule).child(field), detail));
             }
             let subject =
                 format!("{VALIDATIONS} estimated rule cost total for entire OpenAPIv3 schema");
@@ -181,20 +181,16 @@ impl Compiler {
             };
             self.costs.push((
                 rule.program.estimated_cost().saturating_mul(occurrences),
-                path.to_field_path(),
+                path.text(),
                 "rule",
             ));
             if let Some(message) = &rule.message_expression {
-                self.costs.push((
-                    message.estimated_cost(),
-                    path.to_field_path(),
-                    "messageExpression",
-                ));
+                self.costs
+                    .push((message.estimated_cost(), path.text(), "messageExpression"));
             }
             if let Some(list) = scope.uncorrelatable.filter(|_| rule.is_transition) {
                 let detail = format!(
-                    "oldSelf cannot be used on the uncorrelatable portion of the schema within {}",
-                    list.to_field_path()
+                    "oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"
                 );
                 self.errors
                     .invalid(&path.child("rule"), source.text("rule"), detail);
@@ -215,7 +211,7 @@ impl Compiler {
     }
 }
 
-fn over_budget(path: &FieldPath, subject: &str, cost: u64, limit: u64) -> FieldError {
+fn over_budget(path: &Path<'_>, subject: &str, cost: u64, limit: u64) -> FieldError {
     let factor = match cost as f64 / limit as f64 {
         factor @ ..1.5 => format!("{factor:.6}"),
         factor @ ..=100.0 => format!("{factor:.1}"),

@@ -144,7 +144,7 @@ impl Evaluation {
                     self.stopped = !matches!(error, EvalError::Failed(_));
                     let detail = describe(&error, rule.label());
                     self.outcome.errors.push(FieldError::invalid(
-                        &place.path.to_field_path(),
+                        place.path,
                         &*node.type_name,
                         detail,
                     ));
@@ -195,14 +195,13 @@ impl Evaluation {
     }
 
     fn report(&mut self, rule: &Rule, message: String, place: Place<'_>) {
-        let path = place.path.to_field_path();
         let is_scalar = !place.new.is_object() && !place.new.is_array();
         let error = FieldError {
             kind: rule.reason,
-            path: rule
-                .field_path
-                .iter()
-                .fold(path, |path, field| path.child(field.as_str())),
+            path: match &rule.field_path {
+                Some(field) => place.path.child(field).to_string(),
+                None => place.path.to_string(),
+            },
             value: (is_scalar && matches!(rule.reason, ErrorKind::Invalid | ErrorKind::Duplicate))
                 .then(|| place.new.clone()),
             detail: if rule.reason == ErrorKind::Duplicate {

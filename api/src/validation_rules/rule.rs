@@ -3,7 +3,7 @@
 use corten_cel::{Decl, Env, Program, Type};
 use serde_json::Value;
 
-use crate::field::{ErrorKind, Errors, FieldPath, Path};
+use crate::field::{ErrorKind, Errors, Path};
 use crate::json::Get;
 
 const REASONS: [ErrorKind; 4] = [
@@ -22,7 +22,7 @@ pub(super) struct Rule {
     pub(super) message_expression: Option<Program>,
     pub(super) reason: ErrorKind,
     /// Where a failure is reported, relative to `self`.
-    pub(super) field_path: Option<FieldPath>,
+    pub(super) field_path: Option<String>,
     /// It uses `oldSelf`, so it is never ratcheted.
     pub(super) is_transition: bool,
     pub(super) optional_old_self: bool,
@@ -150,12 +150,7 @@ fn reason(rule: &Value, path: &Path<'_>, errors: &mut Errors) -> ErrorKind {
         })
 }
 
-fn field_path(
-    text: &str,
-    schema: &Value,
-    path: &Path<'_>,
-    errors: &mut Errors,
-) -> Option<FieldPath> {
+fn field_path(text: &str, schema: &Value, path: &Path<'_>, errors: &mut Errors) -> Option<String> {
     let detail = match resolve(text, schema) {
         _ if text.is_empty() => return None,
         _ if is_blank(text) => BLANK,
@@ -168,8 +163,8 @@ fn field_path(
 }
 
 /// Follows a path of `.name` and `['name']` steps through the schema. It cannot enter lists.
-fn resolve(mut text: &str, mut schema: &Value) -> Option<FieldPath> {
-    let mut path = FieldPath::root();
+fn resolve(mut text: &str, mut schema: &Value) -> Option<String> {
+    let mut path = String::new();
     while !text.is_empty() {
         let name;
         (name, text) = match text.strip_prefix('.') {
@@ -178,8 +173,11 @@ fn resolve(mut text: &str, mut schema: &Value) -> Option<FieldPath> {
         };
         let name = name.replace("\\'", "'").replace("\\\\", "\\");
         (path, schema) = match schema.opt("properties") {
-            Some(properties) => (path.child(&name), properties.opt(&name)?),
-            None => (path.key(&name), schema.opt("additionalProperties")?),
+            Some(properties) => (Path::new(&path).child(&name).text(), properties.opt(&name)?),
+            None => (
+                Path::new(&path).key(&name).text(),
+                schema.opt("additionalProperties")?,
+            ),
         };
     }
     Some(path)

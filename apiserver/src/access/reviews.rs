@@ -8,7 +8,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
 use corten_api::meta::GroupKind;
 use corten_api::status::Status;
@@ -171,7 +171,8 @@ fn check_attributes(kind: &str, spec: &Value) -> Result<(), Status> {
 
 /// A review asks about a resource or about a path, never both.
 fn attributes_error(spec: &Value) -> Option<FieldError> {
-    let path = |field: &str| FieldPath::new("spec").child(field);
+    let parent = Path::new("spec");
+    let path = |field: &'static str| parent.child(field);
     let other = &spec["nonResourceAttributes"];
     match (spec["resourceAttributes"].is_null(), other.is_null()) {
         (false, false) => {
@@ -191,7 +192,7 @@ fn attributes_error(spec: &Value) -> Option<FieldError> {
 }
 
 /// A selector is given either as text or as requirements, not both.
-fn one_selector(resource: &Value, path: &FieldPath) -> Option<FieldError> {
+fn one_selector(resource: &Value, path: &Path<'_>) -> Option<FieldError> {
     let both = ["fieldSelector", "labelSelector"]
         .into_iter()
         .find(|name| {
@@ -216,7 +217,7 @@ fn subject(kind: &str, spec: &Value) -> Result<User, Status> {
     let name = spec.text("user").to_owned();
     let groups = spec.strings("groups");
     if name.is_empty() && groups.is_empty() {
-        let path = FieldPath::new("spec").child("user");
+        let path = Path::new("spec.user");
         let why = "at least one of user or group must be specified";
         let nobody = FieldError::invalid(&path, "", why);
         let errors: Vec<FieldError> = attributes_error(spec).into_iter().chain([nobody]).collect();
@@ -234,7 +235,7 @@ fn subject(kind: &str, spec: &Value) -> Result<User, Status> {
 }
 
 fn check_local(kind: &str, namespace: &str, review: &Value) -> Result<(), Status> {
-    let path = FieldPath::new("spec");
+    let path = Path::new("spec");
     let asked = review.at("spec").at("resourceAttributes").text("namespace");
     if !review["spec"]["nonResourceAttributes"].is_null() {
         let path = path.child("nonResourceAttributes");

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
 use corten_api::kinds::core::service::{
     needs_cluster_ip, needs_health_check_port, needs_node_ports,
@@ -123,7 +123,7 @@ impl Allocators {
                     "provided port is not in the valid range. The range of valid ports is {}",
                     self.node_ports
                 );
-                return Err(FieldError::invalid(&path, port, why));
+                return Err(FieldError::invalid(&Path::new(&path), port, why));
             }
         }
         Ok(())
@@ -150,13 +150,13 @@ impl Allocators {
             fill_node_ports(service, &mut pick)?;
         }
         if needs_health_check_port(service) && health_port(service).is_none() {
-            service["spec"][HEALTH_PORT] = pick().ok_or_else(|| no_port(&health_path()))?.into();
+            service["spec"][HEALTH_PORT] = pick().ok_or_else(|| no_port(&HEALTH_PATH))?.into();
         }
         Ok(())
     }
 }
 
-fn no_port(path: &FieldPath) -> FieldError {
+fn no_port(path: &Path<'_>) -> FieldError {
     FieldError::internal(path, "failed to allocate a nodePort: range is full")
 }
 
@@ -183,7 +183,7 @@ fn fill_node_ports(
         // The same port in another protocol shares its node port.
         let chosen = match by_port.get(&number) {
             Some(shared) => *shared,
-            None => pick().ok_or_else(|| no_port(&port_path(index)))?,
+            None => pick().ok_or_else(|| no_port(&Path::new(&port_path(index))))?,
         };
         by_port.insert(number, chosen);
         port["nodePort"] = chosen.into();
@@ -204,7 +204,7 @@ fn fill_cluster_ips(pool: &AddressPool, service: &mut Value) -> Result<(), Field
         .filter_map(|name| Family::parse(name.as_str()?))
     {
         let full =
-            || FieldError::internal(&ip_path(), "failed to allocate a serviceIP: range is full");
+            || FieldError::internal(&IP_PATH, "failed to allocate a serviceIP: range is full");
         ips.push(json!(pool.free(family).ok_or_else(full)?));
     }
     if let Some(primary) = ips.first() {
@@ -232,7 +232,7 @@ fn cluster_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
 
 fn not_allocated(service: &Value, ip: IpAddr, why: &str) -> FieldError {
     let detail = format!("failed to allocate IP {ip}: {why}");
-    FieldError::invalid(&ip_path(), json!(listed_ips(&service["spec"])), detail)
+    FieldError::invalid(&IP_PATH, json!(listed_ips(&service["spec"])), detail)
 }
 
 /// The value stored at an allocation key.
@@ -265,7 +265,7 @@ fn errors_if_taken(service: &Value) -> BTreeMap<String, FieldError> {
     }
     for (path, port) in ports_of(service) {
         let why = "provided port is already allocated";
-        let error = FieldError::invalid(&path, port, why);
+        let error = FieldError::invalid(&Path::new(&path), port, why);
         errors.insert(format!("{PORT_PREFIX}{port}"), error);
     }
     errors
@@ -273,14 +273,16 @@ fn errors_if_taken(service: &Value) -> BTreeMap<String, FieldError> {
 
 /// The spec field with the node port for load balancer health checks.
 const HEALTH_PORT: &str = "healthCheckNodePort";
+const HEALTH_PATH: Path<'_> = Path::new("spec.healthCheckNodePort");
+const IP_PATH: Path<'_> = Path::new("spec.clusterIPs");
 
 /// All node ports of a Service, with their field paths.
-fn ports_of(service: &Value) -> impl Iterator<Item = (FieldPath, u16)> + '_ {
+fn ports_of(service: &Value) -> impl Iterator<Item = (String, u16)> + '_ {
     let ports = service.at("spec").list("ports").iter();
     let ports = ports
         .enumerate()
         .filter_map(|(index, port)| Some((port_path(index), node_port_of(port)?)));
-    ports.chain(health_port(service).map(|port| (health_path(), port)))
+    ports.chain(health_port(service).map(|port| (HEALTH_PATH.text(), port)))
 }
 
 fn health_port(service: &Value) -> Option<u16> {
@@ -289,22 +291,11 @@ fn health_port(service: &Value) -> Option<u16> {
     u16::try_from(number).ok().filter(|number| *number > 0)
 }
 
-fn health_path() -> FieldPath {
-    FieldPath::new("spec").child(HEALTH_PORT)
-}
-
 fn node_port_of(port: &Value) -> Option<u16> {
     let number = port["nodePort"].as_u64()?;
     u16::try_from(number).ok().filter(|number| *number > 0)
 }
 
-fn ip_path() -> FieldPath {
-    FieldPath::new("spec").child("clusterIPs")
-}
-
-fn port_path(index: usize) -> FieldPath {
-    FieldPath::new("spec")
-        .child("ports")
-        .index(index)
-        .child("nodePort")
+fn port_path(index: usize) -> String {
+    format!("spec.ports[{index}].nodePort")
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
 use corten_api::meta;
@@ -59,7 +59,7 @@ impl DeleteOptions {
         let policy = body["propagationPolicy"].as_str();
         if orphan.is_some() && policy.is_some() {
             return Err(invalid(FieldError::invalid(
-                &FieldPath::new("propagationPolicy"),
+                &Path::new("propagationPolicy"),
                 policy.unwrap_or(""),
                 "orphanDependents and deletionPropagation cannot be both set",
             )));
@@ -72,7 +72,7 @@ impl DeleteOptions {
         };
         let dry_runs = body.list("dryRun");
         if let Some(other) = dry_runs.iter().find(|stage| **stage != "All") {
-            let path = FieldPath::new("dryRun");
+            let path = Path::new("dryRun");
             let other = other.as_str().unwrap_or_default();
             return Err(invalid(FieldError::not_supported(&path, other, ["All"])));
         }
@@ -95,7 +95,7 @@ impl DeleteOptions {
             "Foreground" => Ok(Propagation::Foreground),
             "Orphan" => Ok(Propagation::Orphan),
             other => Err(invalid(FieldError::not_supported(
-                &FieldPath::new("propagationPolicy"),
+                &Path::new("propagationPolicy"),
                 other,
                 ["Foreground", "Background", "Orphan"],
             ))),

@@ -1,6 +1,6 @@
 //! The metadata that identifies an object (name, namespace, UID, resourceVersion): assigned on create, checked on update.
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::meta::{self, Revision, Uid};
 use corten_api::status::Status;
 use serde_json::Value;
@@ -74,7 +74,7 @@ pub(super) fn check_revision(
         if !required {
             return Ok(());
         }
-        let path = FieldPath::new("metadata").child("resourceVersion");
+        let path = Path::new("metadata.resourceVersion");
         let error = FieldError::invalid(&path, 0, "must be specified for an update");
         return Err(Status::invalid(
             &target.group_kind(),

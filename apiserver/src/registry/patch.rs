@@ -4,7 +4,7 @@
 //! `write` then admits and validates it like any update. Invariant: a patch without a resourceVersion is reapplied on a
 //! conflict.
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::status::Status;
 use corten_api::{custom, decode, meta, patch};
 use serde_json::Value;
@@ -95,7 +95,7 @@ fn check_uid(target: &Target, patched: &Value, old: &Value) -> Result<(), Status
     if wanted.is_empty() || wanted == meta::uid(old) {
         return Ok(());
     }
-    let path = FieldPath::new("metadata").child("uid");
+    let path = Path::new("metadata.uid");
     let error = FieldError::invalid(&path, wanted, "field is immutable");
     Err(Status::invalid(
         &target.group_kind(),

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::selector::{FieldSelector, LabelSelector};
 use corten_api::status::Status;
 
@@ -488,9 +488,5 @@ fn check_watch(options: &WatchOptions) -> Result<(), Status> {
 
 fn invalid_options(field: &str, why: &str) -> Status {
     let kind = corten_api::meta::GroupKind::new("meta.k8s.io", "ListOptions");
-    Status::invalid(
-        &kind,
-        "",
-        &[FieldError::forbidden(&FieldPath::new(field), why)],
-    )
+    Status::invalid(&kind, "", &[FieldError::forbidden(&Path::new(field), why)])
 }

@@ -4,7 +4,7 @@
 //! revision that the Scale names.
 
 use corten_api::custom::{ScalePaths, field_at, set_field_at};
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::managed::{self, Managers};
 use corten_api::meta::{self, GroupKind};
 use corten_api::patch;
@@ -141,7 +141,7 @@ fn replicas_of(target: &Target, scale: &Value) -> Result<i64, Status> {
     if replicas >= 0 {
         return Ok(replicas);
     }
-    let path = FieldPath::new("spec").child("replicas");
+    let path = Path::new("spec.replicas");
     let error = FieldError::invalid(&path, replicas, "must be greater than or equal to 0");
     Err(Status::invalid(
         &GroupKind::new("autoscaling", "Scale"),

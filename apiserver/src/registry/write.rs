@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::custom::same_content;
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::kinds::core::service;
 use corten_api::meta;
 use corten_api::status::Status;
@@ -280,7 +280,7 @@ impl Write<'_> {
         }
         let prefix = meta::generate_name(object);
         if prefix.is_empty() {
-            let path = FieldPath::new("metadata").child("name");
+            let path = Path::new("metadata.name");
             let error = FieldError::required(&path, "name or generateName is required");
             return Err(self.invalid(&[error]));
         }

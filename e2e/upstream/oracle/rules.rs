@@ -1,7 +1,7 @@
 //! Compares `x-kubernetes-validations` on random schemas: the errors of the schema, among them those of the estimated
 //! cost, and the errors and warnings of a create or update.
 
-use corten_api::field::FieldPath;
+use corten_api::field::Path;
 use corten_api::validation_rules::{CompiledRules, check_schema};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -17,7 +17,7 @@ pub(super) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
         .random_bool(0.8)
         .then(|| value(&schema, &Value::Null, random));
     let new = value(&schema, old.as_ref().unwrap_or(&Value::Null), random);
-    let errors = check_schema(&schema, &FieldPath::new("spec.validation.openAPIV3Schema"));
+    let errors = check_schema(&schema, &Path::new("spec.validation.openAPIV3Schema"));
     let rules = CompiledRules::compile(&schema).filter(|_| errors.is_empty());
     let outcome = rules
         .map(|rules| rules.validate(&new, old.as_ref()))

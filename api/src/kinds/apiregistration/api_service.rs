@@ -178,7 +178,7 @@ fn validate_backend(spec: &Value, errors: &mut Errors) {
     let insecure_path = Path::new("spec.insecureSkipTLSVerify");
     let Some(service) = spec.opt("service") else {
         if has_bundle {
-            errors.invalid_unshown(
+            errors.invalid_without_value(
                 &Path::new("spec.caBundle"),
                 "local APIs may not have a caBundle",
             );

@@ -200,7 +200,7 @@ fn validate_strategy(strategy: &Value, path: &Path<'_>, errors: &mut Errors) {
         ("RollingUpdate", None) => errors.required(&at, ""),
         ("RollingUpdate", Some(rolling)) => validate_rolling(rolling, &at, errors),
         _ => errors.push(FieldError::not_supported(
-            &path.to_field_path(),
+            path,
             strategy.clone(),
             ["RollingUpdate", "OnDelete"],
         )),

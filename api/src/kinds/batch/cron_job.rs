@@ -211,7 +211,7 @@ fn validate_template(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
     if spec.flag("manualSelector") {
         errors.push(FieldError::not_supported(
-            &path.child("manualSelector").to_field_path(),
+            &path.child("manualSelector"),
             true,
             ["nil", "false"],
         ));

@@ -195,7 +195,7 @@ pub(super) fn spec_warnings(spec: &Value, path: &Path<'_>) -> Vec<String> {
         found.push(format!(
             "{}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, \
              Kubernetes might not be able to track completedIndexes when a big number of indexes fail",
-            path.to_field_path()
+            path
         ));
     }
     found.extend(pod::warnings(spec.at("template"), &path.child("template")));

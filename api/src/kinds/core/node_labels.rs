@@ -70,7 +70,7 @@ pub(crate) fn expression_warnings(holder: &Value, path: &Path<'_>) -> Vec<String
         let key = expression.text("key");
         let notice = deprecation(key)?;
         let at = at.index(i);
-        let at = at.child("key").to_field_path();
+        let at = at.child("key");
         Some(format!("{at}: {key} is {notice}"))
     };
     expressions.filter_map(warning).collect()

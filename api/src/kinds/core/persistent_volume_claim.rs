@@ -203,7 +203,7 @@ pub(crate) fn quantity_warnings(spec: &Value, path: &Path<'_>) -> Vec<String> {
             .ok()
             .filter(|quantity| !quantity.is_integer())?;
         let at = path.child(kind);
-        let at = at.key("storage").to_field_path();
+        let at = at.key("storage");
         Some(format!(
             "{at}: fractional byte value \"{quantity}\" is invalid, must be an integer"
         ))

@@ -70,7 +70,7 @@ impl Strategy for CsiStorageCapacity {
         let at = path.child("matchLabels");
         for (key, _) in topology.entries("matchLabels") {
             if let Some(notice) = node_labels::deprecation(key) {
-                found.push(format!("{}: {notice}", at.child(key).to_field_path()));
+                found.push(format!("{}: {notice}", at.child(key)));
             }
         }
         found

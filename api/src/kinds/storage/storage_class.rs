@@ -102,7 +102,7 @@ impl Strategy for StorageClass {
             for (j, expression) in term.list("matchLabelExpressions").iter().enumerate() {
                 if let Some(notice) = node_labels::deprecation(expression.text("key")) {
                     let at = at.index(j);
-                    found.push(format!("{}: {notice}", at.child("key").to_field_path()));
+                    found.push(format!("{}: {notice}", at.child("key")));
                 }
             }
         }

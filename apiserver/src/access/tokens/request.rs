@@ -3,7 +3,7 @@
 //! Authorization is done before; here the objects to bind to are checked. Invariant: nothing is signed about an object
 //! that does not exist, or about a pod that runs under another account or, for a node agent, on another node.
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
 use corten_api::meta::{self, GroupKind, GroupResource};
 use corten_api::status::Status;
@@ -118,7 +118,7 @@ impl Tokens {
             EXPIRATION_MIN..=EXPIRATION_MAX => return Ok(seconds),
             _ => "may not specify a duration larger than 2^32 seconds",
         };
-        let path = FieldPath::new("spec").child("expirationSeconds");
+        let path = Path::new("spec.expirationSeconds");
         let kind = GroupKind::new("authentication.k8s.io", "TokenRequest");
         Err(Status::invalid(
             &kind,

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::meta::GroupKind;
 use corten_api::status::Status;
 use rand::Rng;
@@ -143,7 +143,7 @@ impl Query {
     }
 
     fn manager(&self, value: &str) -> Result<String, Status> {
-        let path = FieldPath::new("fieldManager");
+        let path = Path::new("fieldManager");
         let error = if value.len() > MANAGER_MAX {
             FieldError::too_long(&path, MANAGER_MAX)
         } else if value.contains(|c: char| c.is_control() || (c.is_whitespace() && c != ' ')) {
@@ -176,10 +176,10 @@ impl Query {
     pub(super) fn check_patch(&self, kind: PatchKind) -> Result<(), Status> {
         let apply = kind == PatchKind::Apply;
         let error = if apply && self.field_manager.is_empty() {
-            let path = FieldPath::new("fieldManager");
+            let path = Path::new("fieldManager");
             FieldError::required(&path, "is required for apply patch")
         } else if !apply && self.force.is_some() {
-            let path = FieldPath::new("force");
+            let path = Path::new("force");
             FieldError::forbidden(&path, "may not be specified for non-apply patch")
         } else {
             return Ok(());
@@ -190,7 +190,7 @@ impl Query {
 
     pub(super) fn list(&self) -> Result<ListOptions, Status> {
         if self.send_initial_events.is_some() {
-            let path = FieldPath::new("sendInitialEvents");
+            let path = Path::new("sendInitialEvents");
             let error = FieldError::forbidden(&path, "sendInitialEvents is forbidden for list");
             let options = GroupKind::new("meta.k8s.io", "ListOptions");
             return Err(Status::invalid(&options, "", &[error]));
@@ -265,6 +265,6 @@ fn revision_match(value: &str) -> Result<Option<RevisionMatch>, Status> {
 }
 
 fn unsupported(kind: &'static str, field: &str, value: &str, known: &[&str]) -> Status {
-    let error = FieldError::not_supported(&FieldPath::new(field), value, known);
+    let error = FieldError::not_supported(&Path::new(field), value, known);
     Status::invalid(&GroupKind::new("meta.k8s.io", kind), "", &[error])
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only known, validated parameters are forwarded.
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
 use corten_api::meta::GroupKind;
 use corten_api::rules::pod::is_terminal_phase;
@@ -70,11 +70,7 @@ fn log(pod: &Value, query: &str) -> Result<Location, Status> {
         };
         match text.parse::<i64>() {
             Ok(number) if number >= min => parameters.push((name, number.to_string())),
-            Ok(number) => errors.push(FieldError::invalid(
-                &FieldPath::new(name),
-                number,
-                complaint,
-            )),
+            Ok(number) => errors.push(FieldError::invalid(&Path::new(name), number, complaint)),
             Err(_) => {
                 return Err(Status::bad_request(format!(
                     "unable to decode {name} {text:?} as a number"
@@ -95,7 +91,7 @@ fn log(pod: &Value, query: &str) -> Result<Location, Status> {
     let has = |name: &str| parameters.iter().any(|(known, _)| *known == name);
     if has("sinceTime") && has("sinceSeconds") {
         let why = "at most one of `sinceTime` or `sinceSeconds` may be specified";
-        errors.push(FieldError::forbidden(&FieldPath::root(), why));
+        errors.push(FieldError::forbidden(&Path::ROOT, why));
     }
     if !errors.is_empty() {
         return Err(Status::invalid(

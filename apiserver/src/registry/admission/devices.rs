@@ -1,7 +1,7 @@
 //! Admin access to devices, which bypasses their exclusive allocation. Invariant: it can be requested or allocated only
 //! in a namespace with the label `resource.kubernetes.io/admin-access: "true"`.
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
 use corten_api::rules::devices::ADMIN_ACCESS_LABEL;
 use corten_api::status::Status;
@@ -44,7 +44,7 @@ pub(super) async fn check_admin_access(
         "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
     );
     let error = FieldError::forbidden(
-        &FieldPath::new(list).index(position).child("adminAccess"),
+        &Path::new(list).index(position).child("adminAccess"),
         detail,
     );
     Err(Status::invalid(

@@ -9,7 +9,7 @@ mod restricted;
 #[cfg(test)]
 mod tests;
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -184,7 +184,7 @@ fn is_significant(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool
 
 fn check_labels(review: &Review<'_>, new: &Value, old: Option<&Value>) -> Result<(), Status> {
     let mut errors = Vec::new();
-    let path = FieldPath::new("metadata").child("labels");
+    let path = Path::new("metadata.labels");
     for mode in MODES {
         for (name, words) in [
             (

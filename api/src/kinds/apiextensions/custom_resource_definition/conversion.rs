@@ -44,7 +44,7 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     };
     if has_invalid_bundle(spec) && old.is_some_and(was_working) {
         let detail = "unable to load root certificates: unable to parse bytes as PEM block";
-        errors.invalid_unshown(&client_path.child("caBundle"), detail);
+        errors.invalid_without_value(&client_path.child("caBundle"), detail);
     }
     let mut seen = std::collections::HashSet::new();
     for (index, version) in versions.iter().filter_map(Value::as_str).enumerate() {

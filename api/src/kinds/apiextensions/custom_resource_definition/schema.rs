@@ -71,7 +71,7 @@ pub(super) fn validate(root: &Value, path: &Path<'_>, errors: &mut Errors) {
     require_declared(root, root, path, path, errors);
     // Rules have types only in a structural schema.
     if errors.len() == before {
-        for error in validation_rules::check_schema(root, &path.to_field_path()) {
+        for error in validation_rules::check_schema(root, path) {
             errors.push(error);
         }
     }
@@ -96,7 +96,7 @@ pub(super) fn validate_root_with_status(root: &Value, path: &Path<'_>, errors: &
         let detail = format!(
             "{key} is not allowed at the root of the schema if the status subresource is enabled"
         );
-        errors.invalid_unshown(path, &detail);
+        errors.invalid_without_value(path, &detail);
     }
 }
 
@@ -245,10 +245,7 @@ fn require_declared(
     errors: &mut Errors,
 ) {
     if outer.is_null() {
-        return errors.required(
-            outer_path,
-            &format!("because it is defined in {}", path.to_field_path()),
-        );
+        return errors.required(outer_path, &format!("because it is defined in {}", path));
     }
     for_each_branch(node, path, |branch, path| {
         require_declared(branch, outer, path, outer_path, errors)

@@ -100,7 +100,7 @@ fn data_sources(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         (text("apiGroup"), text("kind"), text("name"))
     };
     // Upstream shows the path of the field where others show its value.
-    let shown = path.child("dataSource").to_field_path().as_str().to_owned();
+    let shown = path.child("dataSource").text();
     if !reference.is_empty_at("namespace") {
         let detail = "may not be specified when dataSourceRef.namespace is specified";
         errors.invalid(path, shown, detail);

@@ -91,11 +91,11 @@ fn failure_rule(spec: &Value, rule: &Value, path: &Path<'_>, errors: &mut Errors
     let conditions = rule.list("onPodConditions");
     pod_conditions(conditions, &path.child("onPodConditions"), errors);
     match (codes.is_some(), !conditions.is_empty()) {
-        (true, true) => errors.invalid_unshown(
+        (true, true) => errors.invalid_without_value(
             path,
             "specifying both OnExitCodes and OnPodConditions is not supported",
         ),
-        (false, false) => errors.invalid_unshown(
+        (false, false) => errors.invalid_without_value(
             path,
             "specifying one of OnExitCodes and OnPodConditions is required",
         ),

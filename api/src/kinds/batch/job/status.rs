@@ -299,7 +299,7 @@ impl Update<'_> {
 fn refuse(rules: &[(bool, &str)], errors: &mut Errors) {
     for (broken, detail) in rules {
         if *broken {
-            errors.invalid_unshown(&CONDITIONS, detail);
+            errors.invalid_without_value(&CONDITIONS, detail);
         }
     }
 }

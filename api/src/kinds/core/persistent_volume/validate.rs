@@ -113,9 +113,8 @@ fn capacity(capacity: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.required(path, "");
     }
     if !capacity.has("storage") || count > 1 {
-        let at = path.to_field_path();
         errors.push(FieldError::not_supported(
-            &at,
+            path,
             capacity.clone(),
             ["storage"],
         ));

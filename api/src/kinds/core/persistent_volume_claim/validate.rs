@@ -100,7 +100,7 @@ fn data_sources(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors)
     let (Some(source), Some(reference)) = (spec.opt(keys[0]), spec.opt(keys[1])) else {
         return;
     };
-    let shown = path.child(keys[0]).to_field_path().to_string();
+    let shown = path.child(keys[0]).text();
     if !reference.is_empty_at("namespace") {
         let detail = "may not be specified when dataSourceRef.namespace is specified";
         errors.invalid(path, shown, detail);

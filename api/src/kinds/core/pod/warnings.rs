@@ -35,7 +35,7 @@ struct Warnings(Vec<String>);
 
 impl Warnings {
     fn warn(&mut self, path: &Path<'_>, what: &str) {
-        self.0.push(format!("{}: {what}", path.to_field_path()));
+        self.0.push(format!("{}: {what}", path));
     }
 
     /// Warns about list items with the same value of `key`.

@@ -48,7 +48,7 @@ pub(super) fn validate_spec(name: &str, spec: &Value, errors: &mut Errors) {
     {
         let at = path.child("distinguisherMethod");
         errors.push(FieldError::not_supported(
-            &at.child("type").to_field_path(),
+            &at.child("type"),
             method.clone(),
             DISTINGUISHERS,
         ));
@@ -163,7 +163,7 @@ fn validate_verbs(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
     let known = |verb: &Value| VERBS.contains(&verb.as_str().unwrap_or(""));
     if named && !rule.list("verbs").iter().all(known) {
         errors.push(FieldError::not_supported(
-            &path.child("verbs").to_field_path(),
+            &path.child("verbs"),
             rule.at("verbs").clone(),
             VERBS,
         ));

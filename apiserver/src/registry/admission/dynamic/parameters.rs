@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use corten_api::field::{FieldError, FieldPath};
+use corten_api::field::{FieldError, Path};
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::GROUP;
@@ -180,7 +180,7 @@ pub(super) async fn authorize(
         "user {:?} must have {verb:?} permission on the objects referenced by {field} (resource {resource:?} in API group {group:?})",
         context.user.name
     );
-    let error = FieldError::forbidden(&FieldPath::new("spec").child(field), why);
+    let error = FieldError::forbidden(&Path::new("spec").child(field), why);
     Err(Status::invalid(
         &target.group_kind(),
         &target.name,

@@ -64,7 +64,7 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
             variables(container, &at, found);
             let of_container = at.child("ports");
             for (i, port) in container.list("ports").iter().enumerate() {
-                let at = of_container.index(i).to_field_path().to_string();
+                let at = of_container.index(i).text();
                 ports.push(Port { port, at });
             }
         }
