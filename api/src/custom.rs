@@ -18,7 +18,7 @@ pub use conversions::Conversions;
 pub use definition::{Definition, ScalePaths, Version, version_priority};
 pub use json_path::{field_at, set_field_at};
 pub use kind::CustomKind;
-pub use strategy::{Findings, same_content};
+pub use strategy::same_content;
 
 /// In place of a version, over gRPC: reads return each object in the version in which it is stored. Controllers that
 /// need only metadata use it, so that they do not depend on conversion webhooks.

@@ -1,13 +1,13 @@
 //! The per-kind behaviour for writing, deleting, selecting and printing objects.
 //!
-//! The entry points (`prepare_*`, `validate_*`) contain the shared logic and call hooks (`default`, `init`, `validate`,
-//! ...) that kinds override. The API server's registry assigns names, uids and timestamps. Invariant: no hook changes
-//! `metadata.resourceVersion`.
+//! [`Strategy`] has only hooks, which kinds override. [`Operation`] has the logic that all kinds share, and calls them. The API
+//! server's registry assigns names, uids and timestamps. Invariant: no hook changes `metadata.resourceVersion`.
 
 pub(crate) mod descriptor;
 pub(crate) mod disabled;
 pub mod duration;
 pub mod object_meta;
+mod operation;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,12 +16,12 @@ use jiff::Timestamp;
 use serde_json::Value;
 use smallvec::SmallVec;
 
-use crate::field::{Errors, FieldError, Path};
+use crate::field::{Errors, Path};
 use crate::json::{Get, keep, object_at, remove, same, set};
 use crate::validation::{addresses, names};
-use disabled::rejects_value_in_use;
 
 pub use descriptor::{Column, ResourceDescriptor, Subresource};
+pub use operation::Operation;
 
 /// Static properties of a kind that the generic code needs.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +32,10 @@ pub struct KindProperties {
     pub name: NameRule,
     /// Whether there is a `status` that only its own subresource may change.
     pub status: bool,
+    /// Whether a new object keeps the `status` that it was sent with.
+    pub status_on_create: bool,
+    /// Which rules its metadata follows.
+    pub metadata: MetadataRule,
     /// When `metadata.generation` is incremented.
     pub generation: Generation,
     /// Whether a PUT to a missing object creates it.
@@ -48,6 +52,8 @@ impl KindProperties {
         namespaced: true,
         name: NameRule::Subdomain,
         status: false,
+        status_on_create: false,
+        metadata: MetadataRule::BuiltIn,
         generation: Generation::None,
         create_on_update: false,
         unconditional_update: true,
@@ -58,6 +64,29 @@ impl KindProperties {
         namespaced: false,
         ..Self::NAMESPACED
     };
+    /// A kind that is computed for each request and never stored, such as a review.
+    pub const VIRTUAL: Self = Self {
+        metadata: MetadataRule::Unchecked,
+        ..Self::CLUSTER
+    };
+
+    /// Restores the status of `old` in `new`, if only the `status` subresource may change it.
+    pub fn keep_status(&self, new: &mut Value, old: &Value) {
+        if self.status {
+            keep(new, old, "status");
+        }
+    }
+}
+
+/// Which rules a kind's metadata follows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetadataRule {
+    /// Those of the built-in kinds.
+    BuiltIn,
+    /// Those of custom kinds and their definitions, whose finalizers need no domain.
+    Extension,
+    /// None: the object is not stored.
+    Unchecked,
 }
 
 /// What names a kind allows.
@@ -134,6 +163,13 @@ pub enum GracefulDelete {
 pub struct Fields<'a>(SmallVec<[(&'static str, Cow<'a, str>); 12]>);
 
 impl<'a> Fields<'a> {
+    /// All fields of an object of the strategy's kind.
+    pub fn of(strategy: &dyn Strategy, object: &'a Value) -> Self {
+        let mut fields = Self::of_metadata(object, strategy.properties().namespaced);
+        strategy.add_fields(object, &mut fields);
+        fields
+    }
+
     /// Name and namespace, which every kind has.
     pub fn of_metadata(object: &'a Value, namespaced: bool) -> Self {
         let meta = object.at("metadata");
@@ -164,7 +200,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Behaviour of a kind. See the module's documentation for who calls what.
+/// The hooks of a kind. Each has a default, except for its properties.
 pub trait Strategy: Send + Sync {
     /// The kind's static properties.
     fn properties(&self) -> &KindProperties;
@@ -178,18 +214,30 @@ pub trait Strategy: Send + Sync {
     /// Sets what the server owns in a new object.
     fn init(&self, _object: &mut Value) {}
 
-    /// Completes the labels of a new object whose client gave none, after [`Strategy::prepare_for_create`].
+    /// Completes the labels of a new object whose client gave none, after [`Operation::prepare`].
     fn init_labels(&self, _object: &mut Value) {}
 
-    /// Notes who sent a request and when, for kinds that keep it. Called between `prepare_*` and `validate_*` of any
-    /// write; `old` is `None` for a new object.
-    fn note_request(&self, _new: &mut Value, _old: Option<&Value>, _request: &Request<'_>) {}
+    /// Records who sent a request and when, for kinds that keep it. Called between the preparation and the validation of
+    /// any write; `old` is `None` for a new object.
+    fn record_request(&self, _new: &mut Value, _old: Option<&Value>, _request: &Request<'_>) {}
 
     /// Carries over what an update of the main resource may not touch, besides `status` and metadata.
     fn carry_over(&self, _new: &mut Value, _old: &Value) {}
 
     /// Carries over what an update of `status` may not touch, besides everything outside metadata and `status`.
     fn carry_over_status(&self, _new: &mut Value, _old: &Value) {}
+
+    /// Carries over what an update of another subresource (`finalize`, `resize`) may not touch. The default lets metadata
+    /// through and nothing else.
+    fn carry_over_subresource(&self, _subresource: &str, new: &mut Value, old: &Value) {
+        keep_but_metadata(new, old, &[]);
+        keep_system_metadata(new, old);
+    }
+
+    /// The strategy of the stored version, if writes of this version are to be prepared in that one.
+    fn prepared_by(&self) -> Option<&'static dyn Strategy> {
+        None
+    }
 
     /// Validation that runs first; if it fails, only its errors are returned. `old` is `None` on create.
     fn validate_first(&self, _new: &Value, _old: Option<&Value>, _errors: &mut Errors) {}
@@ -205,6 +253,9 @@ pub trait Strategy: Send + Sync {
 
     /// Checks an update of `status`.
     fn validate_status(&self, _new: &Value, _old: &Value, _errors: &mut Errors) {}
+
+    /// Checks an update of another subresource.
+    fn validate_subresource(&self, _name: &str, _new: &Value, _old: &Value, _errors: &mut Errors) {}
 
     /// Warnings that a client is to see about what it sent.
     fn warnings(&self, _object: &Value) -> Vec<String> {
@@ -258,121 +309,6 @@ pub trait Strategy: Send + Sync {
 
     /// Turns what is stored into this view.
     fn decode_from_storage(&self, _object: &mut Value) {}
-
-    /// Prepares an update of a subresource other than `status` that reads and writes the object itself
-    /// (`finalize`, `ephemeralcontainers`). The default lets metadata through and nothing else.
-    fn prepare_for_subresource_update(&self, _subresource: &str, new: &mut Value, old: &Value) {
-        keep_but_metadata(new, old, &[]);
-        keep_system_metadata(new, old);
-    }
-
-    /// Checks an update of such a subresource.
-    fn validate_subresource_update(
-        &self,
-        _subresource: &str,
-        new: &Value,
-        old: &Value,
-    ) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        object_meta::validate_update(new, old, &mut errors);
-        errors.finish()
-    }
-
-    /// Prepares a new object: no status from the client, generation 1, the kind's initial values.
-    fn prepare_for_create(&self, object: &mut Value) {
-        let rules = self.properties();
-        if rules.status {
-            remove(object, "status");
-        }
-        if let Some(meta) = object_at(object, "metadata") {
-            remove(meta, "generation");
-            remove(meta, "deletionTimestamp");
-            remove(meta, "deletionGracePeriodSeconds");
-            remove(meta, "selfLink");
-            if rules.generation != Generation::None {
-                set(meta, "generation", 1);
-            }
-        }
-        self.drop_disabled(object, &Value::Null);
-        self.init(object);
-    }
-
-    /// Prepares an update of the main resource: status and system metadata stay, generation grows.
-    fn prepare_for_update(&self, new: &mut Value, old: &Value) {
-        let rules = self.properties();
-        keep_system_metadata(new, old);
-        self.keep_status(new, old);
-        self.drop_disabled(new, old);
-        self.carry_over(new, old);
-        let changed = match rules.generation {
-            Generation::None | Generation::First => false,
-            Generation::Spec => !same(new.at("spec"), old.at("spec")),
-            Generation::Content => content_changed(new, old),
-        };
-        // Deletion also increments the generation, but the registry does that.
-        if changed && let Some(meta) = object_at(new, "metadata") {
-            let generation = old.at("metadata").int("generation").unwrap_or(0);
-            set(meta, "generation", generation + 1);
-        }
-    }
-
-    /// Leaves the status as it was where only its own subresource may change it.
-    fn keep_status(&self, new: &mut Value, old: &Value) {
-        if self.properties().status {
-            keep(new, old, "status");
-        }
-    }
-
-    /// Prepares an update of `status`: everything but status and some metadata stays.
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value) {
-        keep_but_metadata(new, old, &["status"]);
-        keep_system_metadata(new, old);
-        self.drop_disabled(new, old);
-        self.carry_over_status(new, old);
-    }
-
-    /// All validation errors of a new object.
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        self.validate_first(object, None, &mut errors);
-        if !errors.is_empty() {
-            return errors.finish();
-        }
-        object_meta::validate(object, self.properties(), &mut errors);
-        self.validate(object, &mut errors);
-        self.validate_new(object, &mut errors);
-        errors.finish()
-    }
-
-    /// All validation errors of an update.
-    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        self.validate_first(new, Some(old), &mut errors);
-        if !errors.is_empty() {
-            return errors.finish();
-        }
-        object_meta::validate_update(new, old, &mut errors);
-        self.validate(new, &mut errors);
-        self.validate_change(new, old, &mut errors);
-        let mut errors = errors.finish();
-        errors.retain(|error| !rejects_value_in_use(error, old));
-        errors
-    }
-
-    /// All validation errors of an update of `status`.
-    fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        object_meta::validate_update(new, old, &mut errors);
-        self.validate_status(new, old, &mut errors);
-        errors.finish()
-    }
-
-    /// The fields that field selectors may name.
-    fn selectable_fields<'a>(&self, object: &'a Value) -> Fields<'a> {
-        let mut fields = Fields::of_metadata(object, self.properties().namespaced);
-        self.add_fields(object, &mut fields);
-        fields
-    }
 }
 
 /// Restores everything of `old` except metadata and the named fields.
@@ -418,15 +354,6 @@ pub(crate) fn keep_client_metadata(new: &mut Value, old: &Value) {
             keep(meta, old, key);
         }
     }
-}
-
-fn content_changed(new: &Value, old: &Value) -> bool {
-    let ignored = |key: &str| matches!(key, "metadata" | "status" | "apiVersion" | "kind");
-    let differs = |a: &Value, b: &Value| {
-        a.as_object()
-            .is_some_and(|map| map.iter().any(|(k, v)| !ignored(k) && !same(v, b.at(k))))
-    };
-    differs(new, old) || differs(old, new)
 }
 
 /// Checks that a field is as it was, with upstream's wording.

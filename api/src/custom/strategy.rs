@@ -6,62 +6,26 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{CustomKind, field_at};
-use crate::field::{Errors, FieldError, Path};
+use crate::field::{Errors, Path};
 use crate::json::{Get, keep};
 use crate::meta;
-use crate::strategy::{Generation, KindProperties, Strategy, object_meta};
+use crate::strategy::{Generation, KindProperties, MetadataRule, Strategy};
 use crate::structural::validate::validate;
 
-/// The result of validating an object.
-#[derive(Debug, Default)]
-pub struct Findings {
-    /// Why the write is refused; empty if it is valid.
-    pub errors: Vec<FieldError>,
-    /// Texts of `Warning` headers: validation rules that fail on parts that the write does not change.
-    pub warnings: Vec<String>,
-}
-
 impl CustomKind {
-    /// Validates metadata, schema, scale paths and validation rules. `old` is `None` for a create.
-    pub fn findings(&self, new: &Value, old: Option<&Value>) -> Findings {
-        let mut errors = object_meta::validate_extension(new, old, self.properties());
-        validate(self.schema(), new, old, &Path::ROOT, &mut errors);
-        self.with_scale_and_rules(errors, new, old)
+    /// Validates schema, scale paths and validation rules. `old` is `None` for a create.
+    fn validate_object(&self, new: &Value, old: Option<&Value>, errors: &mut Errors) {
+        validate(self.schema(), new, old, &Path::ROOT, errors);
+        self.validate_scale_and_rules(new, old, errors);
     }
 
-    /// As [`Self::findings`], for a write to `/status`. The schema outside `status` does not apply, so that a controller
-    /// can report on an object that an upgraded definition has made invalid.
-    pub fn findings_of_status(&self, new: &Value, old: &Value) -> Findings {
-        let mut errors = object_meta::validate_extension(new, Some(old), self.properties());
-        if let (Some(schema), Some(status)) = (self.schema().property("status"), new.get("status"))
-        {
-            validate(
-                schema,
-                status,
-                old.get("status"),
-                &Path::ROOT.child("status"),
-                &mut errors,
-            );
-        }
-        self.with_scale_and_rules(errors, new, Some(old))
-    }
-
-    fn with_scale_and_rules(
-        &self,
-        mut errors: Errors,
-        new: &Value,
-        old: Option<&Value>,
-    ) -> Findings {
-        self.validate_scale(new, &mut errors);
-        let mut errors = errors.finish();
-        let rules = self.version().rules();
-        let outcome = rules
-            .map(|rules| rules.validate_after(&errors, new, old))
-            .unwrap_or_default();
-        errors.extend(outcome.errors);
-        Findings {
-            errors,
-            warnings: outcome.warnings,
+    /// A rule that fails on a part that the write does not change gives a warning.
+    fn validate_scale_and_rules(&self, new: &Value, old: Option<&Value>, errors: &mut Errors) {
+        self.validate_scale(new, errors);
+        if let Some(rules) = self.version().rules() {
+            let outcome = rules.validate_after(errors.as_slice(), new, old);
+            outcome.errors.into_iter().for_each(|it| errors.push(it));
+            outcome.warnings.into_iter().for_each(|it| errors.warn(it));
         }
     }
 
@@ -99,6 +63,7 @@ const fn properties(namespaced: bool, status: bool) -> KindProperties {
     KindProperties {
         namespaced,
         status,
+        metadata: MetadataRule::Extension,
         generation: Generation::First,
         unconditional_update: false,
         ..KindProperties::NAMESPACED
@@ -129,16 +94,23 @@ impl Strategy for CustomKind {
         keep(new, old, "metadata");
     }
 
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        self.findings(object, None).errors
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        self.validate_object(object, None, errors);
     }
 
-    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        self.findings(new, Some(old)).errors
+    fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        self.validate_object(new, Some(old), errors);
     }
 
-    fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        self.findings_of_status(new, old).errors
+    /// The schema outside `status` does not apply, so that a controller can report on an object that an upgraded
+    /// definition has made invalid.
+    fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        if let (Some(schema), Some(status)) = (self.schema().property("status"), new.get("status"))
+        {
+            let path = Path::new("status");
+            validate(schema, status, old.get("status"), &path, errors);
+        }
+        self.validate_scale_and_rules(new, Some(old), errors);
     }
 
     /// Managers of a removed version are dropped: their field paths have no schema any more.

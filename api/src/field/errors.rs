@@ -4,9 +4,12 @@ use serde_json::Value;
 
 use crate::field::{ErrorKind, FieldError, Path};
 
-/// The errors found so far, in order.
+/// The errors found so far, in order, and warnings that do not refuse the object.
 #[derive(Debug, Default)]
-pub struct Errors(Vec<FieldError>);
+pub struct Errors {
+    errors: Vec<FieldError>,
+    warnings: Vec<String>,
+}
 
 impl Errors {
     /// No errors yet.
@@ -16,38 +19,65 @@ impl Errors {
 
     /// The errors found.
     pub fn finish(self) -> Vec<FieldError> {
-        self.0
+        self.errors
+    }
+
+    /// The warnings if there is no error.
+    ///
+    /// # Errors
+    /// All errors found.
+    pub fn into_result(self) -> Result<Vec<String>, Vec<FieldError>> {
+        if self.errors.is_empty() {
+            Ok(self.warnings)
+        } else {
+            Err(self.errors)
+        }
+    }
+
+    /// The errors found so far.
+    pub(crate) fn as_slice(&self) -> &[FieldError] {
+        &self.errors
+    }
+
+    /// Drops the errors that `keep` rejects.
+    pub(crate) fn retain(&mut self, keep: impl FnMut(&FieldError) -> bool) {
+        self.errors.retain(keep);
+    }
+
+    /// Adds the text of a `Warning` header.
+    pub(crate) fn warn(&mut self, warning: String) {
+        self.warnings.push(warning);
     }
 
     /// How many were found.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.errors.len()
     }
 
     /// Whether none was found.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.errors.is_empty()
     }
 
     /// Adds one found elsewhere.
     pub fn push(&mut self, error: FieldError) {
-        self.0.push(error);
+        self.errors.push(error);
     }
 
     /// A value is missing.
     pub fn required(&mut self, path: &Path<'_>, detail: &str) {
-        self.0.push(FieldError::required(path, detail));
+        self.errors.push(FieldError::required(path, detail));
     }
 
     /// A value is malformed.
     pub fn invalid(&mut self, path: &Path<'_>, value: impl IntoValue, detail: impl Into<String>) {
-        self.0
+        self.errors
             .push(FieldError::invalid(path, value.into_value(), detail));
     }
 
     /// A value is invalid; the error omits it because it would not help.
     pub fn invalid_without_value(&mut self, path: &Path<'_>, detail: &str) {
-        self.0.push(FieldError {
+        self.errors.push(FieldError {
             kind: ErrorKind::Invalid,
             path: path.to_string(),
             value: None,
@@ -71,33 +101,36 @@ impl Errors {
 
     /// A value is not one of those listed.
     pub fn not_supported(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
-        self.0
+        self.errors
             .push(FieldError::not_supported(path, value, supported));
     }
 
     /// A value is duplicated.
     pub fn duplicate(&mut self, path: &Path<'_>, value: impl IntoValue) {
-        self.0.push(FieldError::duplicate(path, value.into_value()));
+        self.errors
+            .push(FieldError::duplicate(path, value.into_value()));
     }
 
     /// A value is not allowed here.
     pub fn forbidden(&mut self, path: &Path<'_>, detail: impl Into<String>) {
-        self.0.push(FieldError::forbidden(path, detail));
+        self.errors.push(FieldError::forbidden(path, detail));
     }
 
     /// What a value refers to does not exist.
     pub fn not_found(&mut self, path: &Path<'_>, value: impl IntoValue) {
-        self.0.push(FieldError::not_found(path, value.into_value()));
+        self.errors
+            .push(FieldError::not_found(path, value.into_value()));
     }
 
     /// A value has more bytes than allowed.
     pub fn too_long(&mut self, path: &Path<'_>, max_bytes: usize) {
-        self.0.push(FieldError::too_long(path, max_bytes));
+        self.errors.push(FieldError::too_long(path, max_bytes));
     }
 
     /// A list has more items than allowed.
     pub fn too_many(&mut self, path: &Path<'_>, actual: usize, max_items: usize) {
-        self.0.push(FieldError::too_many(path, actual, max_items));
+        self.errors
+            .push(FieldError::too_many(path, actual, max_items));
     }
 
     /// Rejects a string that is not one of those listed; an empty one is missing.
@@ -162,14 +195,15 @@ pub(crate) mod testing {
 
     use serde_json::Value;
 
-    use crate::strategy::Strategy;
+    use crate::strategy::{Operation, Strategy};
 
     /// Defaults and validates a new object; returns one string per error.
     pub(crate) fn create(strategy: &dyn Strategy, mut object: Value) -> Vec<String> {
         strategy.default(&mut object);
-        strategy.prepare_for_create(&mut object);
-        strategy
-            .validate_create(&object)
+        Operation::Create.prepare(strategy, &mut object);
+        Operation::Create
+            .validate(strategy, &object)
+            .finish()
             .iter()
             .map(ToString::to_string)
             .collect()
@@ -179,9 +213,10 @@ pub(crate) mod testing {
     pub(crate) fn update(strategy: &dyn Strategy, mut new: Value, mut old: Value) -> Vec<String> {
         strategy.default(&mut old);
         strategy.default(&mut new);
-        strategy.prepare_for_update(&mut new, &old);
-        strategy
-            .validate_update(&new, &old)
+        Operation::Update(&old).prepare(strategy, &mut new);
+        Operation::Update(&old)
+            .validate(strategy, &new)
+            .finish()
             .iter()
             .map(ToString::to_string)
             .collect()

@@ -7,26 +7,120 @@ pub mod subject_access_review;
 
 use serde_json::Value;
 
+use super::selectors::{validate_label_requirement, validate_value_count};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 
-/// Requires exactly one of resource and non-resource attributes, and a subject unless it is a self review.
-fn validate_attributes(object: &Value, needs_subject: bool, errors: &mut Errors) {
-    let spec = object.at("spec");
-    let path = Path::new("spec.resourceAttributes");
-    let both = spec.has("resourceAttributes") && spec.has("nonResourceAttributes");
-    if both {
-        let detail = "cannot be specified in combination with resourceAttributes";
-        let at = Path::new("spec.nonResourceAttributes");
-        errors.invalid(&at, spec.at("nonResourceAttributes"), detail);
+/// Whom and what an access review may ask about.
+#[derive(Clone, Copy, PartialEq)]
+enum Scope {
+    /// Any subject, anywhere.
+    Any,
+    /// Any subject, about the resources of one namespace.
+    Local,
+    /// The sender.
+    Sender,
+}
+
+fn validate_review(review: &Value, scope: Scope, errors: &mut Errors) {
+    let (spec, metadata) = (review.at("spec"), review.at("metadata"));
+    let (resource, other) = (
+        spec.opt("resourceAttributes"),
+        spec.opt("nonResourceAttributes"),
+    );
+    let (path, other_path) = (
+        Path::new("spec.resourceAttributes"),
+        Path::new("spec.nonResourceAttributes"),
+    );
+    match (resource, other) {
+        (Some(_), Some(other)) => {
+            let detail = "cannot be specified in combination with resourceAttributes";
+            errors.invalid(&other_path, other, detail);
+        }
+        (None, None) => {
+            let detail =
+                "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+            errors.invalid(&path, &Value::Null, detail);
+        }
+        _ => {}
     }
-    if !spec.has("resourceAttributes") && !spec.has("nonResourceAttributes") {
-        let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-        errors.invalid(&path, &Value::Null, detail);
+    if scope != Scope::Sender && spec.is_empty_at("user") && spec.is_empty_at("groups") {
+        let detail = "at least one of user or group must be specified";
+        errors.invalid(&Path::new("spec.user"), "", detail);
     }
-    if needs_subject && spec.is_empty_at("user") && spec.is_empty_at("groups") {
-        let at = Path::new("spec.user");
-        errors.invalid(&at, "", "at least one of user or group must be specified");
+    for key in ["fieldSelector", "labelSelector"] {
+        if let Some(selector) = resource.and_then(|resource| resource.opt(key)) {
+            validate_selector(selector, key == "labelSelector", &path.child(key), errors);
+        }
+    }
+    validate_no_metadata(review, scope, errors);
+    if scope == Scope::Local {
+        let namespace = resource.map(|resource| resource.text("namespace"));
+        if let Some(namespace) = namespace.filter(|it| *it != metadata.text("namespace")) {
+            errors.invalid(
+                &path.child("namespace"),
+                namespace,
+                "must match metadata.namespace",
+            );
+        }
+        if let Some(other) = other {
+            errors.invalid(&other_path, other, "disallowed on this kind of request");
+        }
+    }
+}
+
+/// Unknown operators are valid, so that a newer client's request can still be authorized.
+fn validate_selector(selector: &Value, of_labels: bool, path: &Path<'_>, errors: &mut Errors) {
+    let (raw, requirements) = (selector.text("rawSelector"), selector.list("requirements"));
+    let at = path.child("requirements");
+    match (raw.is_empty(), requirements.is_empty()) {
+        (false, false) => {
+            let detail = "may not specified at the same time as requirements";
+            errors.invalid(&path.child("rawSelector"), raw, detail);
+        }
+        (true, true) => {
+            let detail =
+                format!("when {path} is specified, requirements or rawSelector is required");
+            errors.required(&at, &detail);
+        }
+        _ => {}
+    }
+    for (index, requirement) in requirements.iter().enumerate() {
+        let at = at.index(index);
+        if !of_labels && requirement.is_empty_at("key") {
+            errors.required(&at.child("key"), "must be specified");
+        }
+        validate_value_count(requirement, &at, errors);
+        if of_labels {
+            validate_label_requirement(requirement, &at, errors);
+        }
+    }
+}
+
+fn validate_no_metadata(review: &Value, scope: Scope, errors: &mut Errors) {
+    // The server itself sets these before it validates, or clears them.
+    let is_ignored = |key: &str| {
+        matches!(
+            key,
+            "managedFields"
+                | "namespace"
+                | "uid"
+                | "creationTimestamp"
+                | "deletionTimestamp"
+                | "deletionGracePeriodSeconds"
+                | "selfLink"
+        )
+    };
+    let metadata = review.at("metadata");
+    let is_set = |(key, value): (&str, &Value)| {
+        !is_ignored(key) && !metadata.is_empty_at(key) && *value != 0
+    };
+    if review.entries("metadata").any(is_set) {
+        let detail = match scope {
+            Scope::Local => "must be empty except for namespace",
+            Scope::Any | Scope::Sender => "must be empty",
+        };
+        errors.invalid(&Path::new("metadata"), metadata, detail);
     }
 }
 
@@ -36,28 +130,62 @@ mod tests {
 
     use super::*;
 
-    fn check(spec: Value, needs_subject: bool) -> Vec<String> {
+    /// The paths of the errors.
+    fn check(scope: Scope, metadata: Value, spec: Value) -> Vec<String> {
         let mut errors = Errors::new();
-        validate_attributes(&json!({"spec": spec}), needs_subject, &mut errors);
-        errors.finish().iter().map(ToString::to_string).collect()
+        validate_review(
+            &json!({"metadata": metadata, "spec": spec}),
+            scope,
+            &mut errors,
+        );
+        errors
+            .finish()
+            .into_iter()
+            .map(|error| error.path)
+            .collect()
     }
 
     #[test]
-    fn a_review_needs_one_attribute_set_and_a_subject() {
-        let none: Vec<String> = vec![];
-        assert_eq!(check(json!({"resourceAttributes": {}}), false), none);
+    fn a_review_needs_one_set_of_attributes_and_a_subject() {
+        let check = |scope, spec| check(scope, json!({}), spec);
+        assert!(check(Scope::Sender, json!({"resourceAttributes": {}})).is_empty());
         assert_eq!(
-            check(json!({"resourceAttributes": {}}), true),
-            ["spec.user: Invalid value: \"\": at least one of user or group must be specified"]
+            check(Scope::Any, json!({"resourceAttributes": {}})),
+            ["spec.user"]
         );
-        assert_eq!(check(json!({}), false).len(), 1);
-        assert_eq!(
+        assert_eq!(check(Scope::Sender, json!({})), ["spec.resourceAttributes"]);
+        let both = json!({"resourceAttributes": {}, "nonResourceAttributes": {}});
+        assert_eq!(check(Scope::Sender, both), ["spec.nonResourceAttributes"]);
+    }
+
+    #[test]
+    fn a_review_has_no_name() {
+        let spec = json!({"user": "u", "resourceAttributes": {"namespace": "a"}});
+        let unset =
+            json!({"namespace": "a", "name": "", "generation": 0, "creationTimestamp": null});
+        assert!(check(Scope::Local, unset, spec.clone()).is_empty());
+        assert_eq!(check(Scope::Any, json!({"name": "n"}), spec), ["metadata"]);
+    }
+
+    #[test]
+    fn a_selector_is_text_or_requirements_of_any_operator() {
+        let check = |selector| {
             check(
-                json!({"resourceAttributes": {}, "nonResourceAttributes": {}}),
-                false
+                Scope::Sender,
+                json!({}),
+                json!({"resourceAttributes": {"labelSelector": selector}}),
             )
-            .len(),
-            1
+        };
+        let requirements = json!([{"key": "a", "operator": "Newer"}]);
+        assert!(check(json!({"requirements": requirements})).is_empty());
+        assert_eq!(
+            check(json!({})),
+            ["spec.resourceAttributes.labelSelector.requirements"]
+        );
+        let both = json!({"rawSelector": "a", "requirements": requirements});
+        assert_eq!(
+            check(both),
+            ["spec.resourceAttributes.labelSelector.rawSelector"]
         );
     }
 }

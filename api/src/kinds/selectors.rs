@@ -16,11 +16,25 @@ pub(crate) fn validate_label_selector(selector: &Value, path: &Path<'_>, errors:
     }
     let at = path.child("matchExpressions");
     for (i, expression) in selector.list("matchExpressions").iter().enumerate() {
-        validate_expression(expression, &at.index(i), errors);
+        let at = at.index(i);
+        if !validate_value_count(expression, &at, errors) {
+            let operator = expression.text("operator");
+            errors.invalid(
+                &at.child("operator"),
+                operator,
+                "not a valid selector operator",
+            );
+        }
+        validate_label_requirement(expression, &at, errors);
     }
 }
 
-fn validate_expression(expression: &Value, path: &Path<'_>, errors: &mut Errors) {
+/// Checks that a requirement has values if its operator needs them, and else none. Returns whether the operator is known.
+pub(super) fn validate_value_count(
+    expression: &Value,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) -> bool {
     let values = expression.list("values");
     match expression.text("operator") {
         "In" | "NotIn" => {
@@ -35,12 +49,14 @@ fn validate_expression(expression: &Value, path: &Path<'_>, errors: &mut Errors)
                 errors.forbidden(&path.child("values"), detail);
             }
         }
-        operator => errors.invalid(
-            &path.child("operator"),
-            operator,
-            "not a valid selector operator",
-        ),
+        _ => return false,
     }
+    true
+}
+
+/// Checks that a requirement's key and values could be those of a label.
+pub(super) fn validate_label_requirement(expression: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let values = expression.list("values");
     let key = expression.text("key");
     errors.invalid_each(&path.child("key"), key, names::qualified_name(key));
     let at = path.child("values");

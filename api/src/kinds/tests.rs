@@ -1,6 +1,7 @@
 //! What must hold of every kind, whatever it is given: no strategy panics on objects that the structural decoder
 //! would have rejected.
 
+use crate::strategy::Operation;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
@@ -207,14 +208,14 @@ proptest! {
             strategy.default(&mut old);
             strategy.default(&mut new);
             let mut made = new.clone();
-            strategy.prepare_for_create(&mut made);
-            strategy.validate_create(&made);
+            Operation::Create.prepare(strategy, &mut made);
+            Operation::Create.validate(strategy, &made).finish();
             let mut updated = new.clone();
-            strategy.prepare_for_update(&mut updated, &old);
-            strategy.validate_update(&updated, &old);
+            Operation::Update(&old).prepare(strategy, &mut updated);
+            Operation::Update(&old).validate(strategy, &updated).finish();
             let mut status = new.clone();
-            strategy.prepare_for_status_update(&mut status, &old);
-            strategy.validate_status_update(&status, &old);
+            Operation::Status(&old).prepare(strategy, &mut status);
+            Operation::Status(&old).validate(strategy, &status).finish();
             let mut stored = new.clone();
             strategy.encode_for_storage(&mut stored);
             let mut view = old.clone();
@@ -227,11 +228,11 @@ proptest! {
                 "other",
             ] {
                 let mut part = new.clone();
-                strategy.prepare_for_subresource_update(subresource, &mut part, &old);
-                strategy.validate_subresource_update(subresource, &part, &old);
+                Operation::Subresource(subresource, &old).prepare(strategy, &mut part);
+                Operation::Subresource(subresource, &old).validate(strategy, &part).finish();
             }
             strategy.warnings(&new);
-            strategy.selectable_fields(&new);
+            Fields::of(strategy, &new);
             strategy.graceful_delete(&new, None);
             let row = strategy.row(&new, now);
             prop_assert!(descriptor.is_virtual() || row.len() == descriptor.columns.len());

@@ -29,6 +29,11 @@ impl FieldSelector {
         Self::default()
     }
 
+    /// All requirements must hold.
+    pub fn new(requirements: Vec<FieldRequirement>) -> Self {
+        Self { requirements }
+    }
+
     /// The field must have this value.
     pub fn equals(field: impl Into<String>, value: impl Into<String>) -> Self {
         let requirement = FieldRequirement {

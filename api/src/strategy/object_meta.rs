@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{KindProperties, NameRule, immutable};
+use super::{KindProperties, MetadataRule, NameRule, immutable};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::validation::names::{label_value, qualified_name};
@@ -16,23 +16,25 @@ const STANDARD_FINALIZERS: &[&str] = &["kubernetes", "orphan", "foregroundDeleti
 const UNQUALIFIED_FINALIZER: &str =
     "name is neither a standard finalizer name nor is it fully qualified";
 
-/// Checks the metadata of a definition or custom object, whose finalizers need no slash. `old` is `None` for a create.
-pub fn validate_extension(new: &Value, old: Option<&Value>, rules: &KindProperties) -> Errors {
-    let (mut all, mut errors) = (Errors::new(), Errors::new());
-    match old {
-        Some(old) => validate_update(new, old, &mut all),
-        None => validate(new, rules, &mut all),
+/// Checks the metadata of a write by the kind's [`MetadataRule`]. `old` is `None` for a create.
+pub(crate) fn validate_write(
+    new: &Value,
+    old: Option<&Value>,
+    properties: &KindProperties,
+    errors: &mut Errors,
+) {
+    match (properties.metadata, old) {
+        (MetadataRule::Unchecked, _) => {}
+        (_, Some(old)) => validate_update(new, old, errors),
+        (_, None) => validate(new, properties, errors),
     }
-    let kept = all
-        .finish()
-        .into_iter()
-        .filter(|error| error.detail != UNQUALIFIED_FINALIZER);
-    kept.for_each(|error| errors.push(error));
-    errors
+    if properties.metadata == MetadataRule::Extension {
+        errors.retain(|error| error.detail != UNQUALIFIED_FINALIZER);
+    }
 }
 
 /// Checks the metadata of a new object.
-pub fn validate(object: &Value, rules: &KindProperties, errors: &mut Errors) {
+pub(crate) fn validate(object: &Value, rules: &KindProperties, errors: &mut Errors) {
     let path = Path::new("metadata");
     let meta = object.at("metadata");
     let prefix = meta.text("generateName");
@@ -67,7 +69,7 @@ pub fn validate(object: &Value, rules: &KindProperties, errors: &mut Errors) {
 }
 
 /// Checks the metadata of an update.
-pub fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
+fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("metadata");
     let (new, old) = (new.at("metadata"), old.at("metadata"));
     let finalizers = path.child("finalizers");

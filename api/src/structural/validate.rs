@@ -14,7 +14,7 @@ use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
 use crate::meta::GroupVersion;
 use crate::quote::quote;
-use crate::strategy::{KindProperties, NameRule, object_meta};
+use crate::strategy::{KindProperties, MetadataRule, NameRule, object_meta};
 use crate::validation::names;
 
 /// Validation stops after this many errors, which bounds the response.
@@ -327,9 +327,12 @@ fn embedded_resource(object: &Value, path: &Path<'_>, errors: &mut Errors) {
     let rules = KindProperties {
         namespaced: !metadata.is_empty_at("namespace"),
         name: NameRule::PathSegment,
+        metadata: MetadataRule::Extension,
         ..KindProperties::CLUSTER
     };
-    for mut error in object_meta::validate_extension(object, None, &rules).finish() {
+    let mut of_metadata = Errors::new();
+    object_meta::validate_write(object, None, &rules, &mut of_metadata);
+    for mut error in of_metadata.finish() {
         // A template needs no name.
         if error.path != "metadata.name" || !metadata.is_empty_at("name") {
             error.path = path.child(&error.path).text();

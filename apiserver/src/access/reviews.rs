@@ -3,17 +3,21 @@
 //! Results are computed and never stored. Invariant: an access review gives the same decision as the filter chain,
 //! because both use the same authorizer.
 
+mod selectors;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
-use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
-use corten_api::meta::GroupKind;
+use corten_api::kinds::registry;
+use corten_api::meta::{self, GroupKind};
 use corten_api::status::Status;
-use serde_json::{Map, Value, json};
+use corten_api::strategy::Operation;
+use k8s_openapi::api::authentication::v1::{TokenReviewStatus, UserInfo};
+use k8s_openapi::api::authorization::v1::{SubjectAccessReviewSpec, SubjectAccessReviewStatus};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
+use self::selectors::Selectors;
 use crate::access::authn::Authenticator;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::policy::Rule;
@@ -58,18 +62,18 @@ impl Reviewer<'_> {
             return Err(Status::bad_request(format!("the body is not a {kind}")));
         }
         let status = match kind {
-            "TokenReview" => self.token(&review["spec"]).await?,
+            "TokenReview" => json!(self.token(review.at("spec")).await?),
             "SelfSubjectReview" => json!({"userInfo": user_info(user)}),
-            "SelfSubjectAccessReview" => self.access(kind, user, &review["spec"]).await?,
-            "SelfSubjectRulesReview" => self.rules(user, &review["spec"])?,
-            "SubjectAccessReview" => {
-                self.access(kind, &subject(kind, &review["spec"])?, &review["spec"])
-                    .await?
+            "SelfSubjectRulesReview" => self.rules(user, review.at("spec"))?,
+            "SelfSubjectAccessReview" => {
+                json!(self.access(user, &validated(kind, &review)?).await)
             }
-            "LocalSubjectAccessReview" => {
-                check_local(kind, namespace, &review)?;
-                self.access(kind, &subject(kind, &review["spec"])?, &review["spec"])
-                    .await?
+            "SubjectAccessReview" | "LocalSubjectAccessReview" => {
+                if kind == "LocalSubjectAccessReview" {
+                    place(&mut review, namespace)?;
+                }
+                let spec = validated(kind, &review)?;
+                json!(self.access(&subject(&spec), &spec).await)
             }
             _ => return Err(Status::no_such_path()),
         };
@@ -80,67 +84,73 @@ impl Reviewer<'_> {
         };
         review["kind"] = kind.into();
         review["apiVersion"] = format!("{group}/v1").into();
-        if !review["metadata"].is_object() {
-            review["metadata"] = json!({});
-        }
-        review["metadata"]["creationTimestamp"] = Value::Null;
+        meta::metadata_mut(&mut review);
         review["status"] = status;
         Ok(review)
     }
 
-    async fn token(&self, spec: &Value) -> Result<Value, Status> {
+    async fn token(&self, spec: &Value) -> Result<TokenReviewStatus, Status> {
         let token = spec.text("token");
         if token.is_empty() {
             return Err(Status::bad_request(
                 "token is required for TokenReview in authentication",
             ));
         }
-        let asked = spec.strings("audiences");
-        Ok(match self.authenticator.verify_token(token, &asked).await {
-            Ok(verified) => json!({
-                "authenticated": true,
-                "user": user_info(&verified.user),
-                "audiences": verified.audiences,
-            }),
-            Err(error) => json!({"user": {}, "error": error.to_string()}),
-        })
+        let audiences = spec.strings("audiences");
+        Ok(
+            match self.authenticator.verify_token(token, &audiences).await {
+                Ok(verified) => TokenReviewStatus {
+                    authenticated: Some(true),
+                    user: Some(user_info(&verified.user)),
+                    audiences: Some(verified.audiences),
+                    error: None,
+                },
+                Err(error) => TokenReviewStatus {
+                    user: Some(UserInfo::default()),
+                    error: Some(error.to_string()),
+                    ..TokenReviewStatus::default()
+                },
+            },
+        )
     }
 
-    async fn access(&self, kind: &str, user: &User, spec: &Value) -> Result<Value, Status> {
-        check_attributes(kind, spec)?;
-        let resource = &spec["resourceAttributes"];
-        let of = if resource.is_null() {
-            &spec["nonResourceAttributes"]
-        } else {
-            resource
-        };
-        let text = |field: &str| of[field].as_str().unwrap_or_default();
-        let field_selector = selector(&of["fieldSelector"]);
-        let label_selector = selector(&of["labelSelector"]);
+    async fn access(
+        &self,
+        user: &User,
+        spec: &SubjectAccessReviewSpec,
+    ) -> SubjectAccessReviewStatus {
+        let resource = spec.resource_attributes.clone().unwrap_or_default();
+        let other = spec.non_resource_attributes.clone().unwrap_or_default();
+        let selectors = Selectors::of(&resource);
+        let is_resource_request = spec.resource_attributes.is_some();
         let attributes = Attributes {
             user,
-            verb: text("verb"),
-            group: text("group"),
-            version: text("version"),
-            resource: text("resource"),
-            subresource: text("subresource"),
-            namespace: text("namespace"),
-            name: text("name"),
-            path: text("path"),
-            is_resource_request: !resource.is_null(),
-            field_selector: field_selector.as_deref(),
-            label_selector: label_selector.as_deref(),
+            verb: text(if is_resource_request {
+                &resource.verb
+            } else {
+                &other.verb
+            }),
+            group: text(&resource.group),
+            version: match text(&resource.version) {
+                "" if is_resource_request => "*",
+                version => version,
+            },
+            resource: text(&resource.resource),
+            subresource: text(&resource.subresource),
+            namespace: text(&resource.namespace),
+            name: text(&resource.name),
+            path: text(&other.path),
+            is_resource_request,
+            field_selector: selectors.fields.as_deref(),
+            label_selector: selectors.labels.as_deref(),
         };
         let decision = self.authorizer.decide(&attributes).await;
-        let mut status = Map::new();
-        status.insert("allowed".into(), decision.is_allowed().into());
-        if matches!(decision, Decision::Deny(_)) {
-            status.insert("denied".into(), true.into());
+        SubjectAccessReviewStatus {
+            allowed: decision.is_allowed(),
+            denied: matches!(decision, Decision::Deny(_)).then_some(true),
+            reason: present(decision.reason()),
+            evaluation_error: present(&selectors.ignored.join("; ")),
         }
-        if !decision.reason().is_empty() {
-            status.insert("reason".into(), decision.reason().into());
-        }
-        Ok(Value::Object(status))
     }
 
     fn rules(&self, user: &User, spec: &Value) -> Result<Value, Status> {
@@ -162,151 +172,56 @@ impl Reviewer<'_> {
     }
 }
 
-fn check_attributes(kind: &str, spec: &Value) -> Result<(), Status> {
-    match attributes_error(spec) {
-        Some(error) => Err(invalid(kind, &[error])),
-        None => Ok(()),
-    }
-}
-
-/// A review asks about a resource or about a path, never both.
-fn attributes_error(spec: &Value) -> Option<FieldError> {
-    let parent = Path::new("spec");
-    let path = |field: &'static str| parent.child(field);
-    let other = &spec["nonResourceAttributes"];
-    match (spec["resourceAttributes"].is_null(), other.is_null()) {
-        (false, false) => {
-            let why = "cannot be specified in combination with resourceAttributes";
-            let path = path("nonResourceAttributes");
-            Some(FieldError::invalid(&path, other.clone(), why))
-        }
-        (true, true) => {
-            let why =
-                "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            let path = path("resourceAttributes");
-            Some(FieldError::invalid(&path, Value::Null, why))
-        }
-        (false, true) => one_selector(&spec["resourceAttributes"], &path("resourceAttributes")),
-        _ => None,
-    }
-}
-
-/// A selector is given either as text or as requirements, not both.
-fn one_selector(resource: &Value, path: &Path<'_>) -> Option<FieldError> {
-    let both = ["fieldSelector", "labelSelector"]
-        .into_iter()
-        .find(|name| {
-            let selector = &resource[*name];
-            let raw = selector.text("rawSelector");
-            !raw.is_empty()
-                && selector["requirements"]
-                    .as_array()
-                    .is_some_and(|all| !all.is_empty())
-        })?;
-    let why = "cannot be specified in combination with requirements";
-    let raw = resource[both]["rawSelector"].clone();
-    Some(FieldError::invalid(
-        &path.child(both).child("rawSelector"),
-        raw,
-        why,
-    ))
-}
-
-/// The user that a (Local)SubjectAccessReview asks about.
-fn subject(kind: &str, spec: &Value) -> Result<User, Status> {
-    let name = spec.text("user").to_owned();
-    let groups = spec.strings("groups");
-    if name.is_empty() && groups.is_empty() {
-        let path = Path::new("spec.user");
-        let why = "at least one of user or group must be specified";
-        let nobody = FieldError::invalid(&path, "", why);
-        let errors: Vec<FieldError> = attributes_error(spec).into_iter().chain([nobody]).collect();
-        return Err(invalid(kind, &errors));
-    }
-    let extra = spec
-        .entries("extra")
-        .map(|(key, _)| (key.to_lowercase(), spec.at("extra").strings(key)));
-    Ok(User {
-        name,
-        uid: spec.text("uid").to_owned(),
-        groups,
-        extra: extra.collect(),
-    })
-}
-
-fn check_local(kind: &str, namespace: &str, review: &Value) -> Result<(), Status> {
-    let path = Path::new("spec");
-    let asked = review.at("spec").at("resourceAttributes").text("namespace");
-    if !review["spec"]["nonResourceAttributes"].is_null() {
-        let path = path.child("nonResourceAttributes");
-        let why = "disallowed on this kind of request";
-        return Err(invalid(
-            kind,
-            &[FieldError::invalid(
-                &path,
-                review["spec"]["nonResourceAttributes"].clone(),
-                why,
-            )],
+/// The spec of a valid access review. That of a self review is the same without a subject.
+fn validated(kind: &str, review: &Value) -> Result<SubjectAccessReviewSpec, Status> {
+    let descriptor = registry().type_meta("authorization.k8s.io/v1", kind);
+    let strategy = descriptor.ok_or_else(Status::no_such_path)?.strategy;
+    if let Err(errors) = Operation::Create.validate(strategy, review).into_result() {
+        return Err(Status::invalid(
+            &GroupKind::new(AUTHORIZATION, kind.to_owned()),
+            "",
+            &errors,
         ));
     }
-    if asked != namespace {
-        let path = path.child("resourceAttributes").child("namespace");
-        return Err(invalid(
-            kind,
-            &[FieldError::invalid(
-                &path,
-                asked,
-                "must match metadata.namespace",
-            )],
+    SubjectAccessReviewSpec::deserialize(review.at("spec"))
+        .map_err(|error| Status::bad_request(error.to_string()))
+}
+
+/// Gives a local review the namespace of its URL, in which its sender was authorized.
+fn place(review: &mut Value, namespace: &str) -> Result<(), Status> {
+    if !["", namespace].contains(&meta::namespace(review)) {
+        return Err(Status::bad_request(
+            "the namespace of the provided object does not match the namespace sent on the request",
         ));
     }
+    meta::set_namespace(review, namespace.to_owned());
     Ok(())
 }
 
-fn invalid(kind: &str, errors: &[FieldError]) -> Status {
-    Status::invalid(&GroupKind::new(AUTHORIZATION, kind.to_owned()), "", errors)
-}
-
-/// A raw selector, or requirements written out as one.
-fn selector(value: &Value) -> Option<String> {
-    if let Some(raw) = value["rawSelector"].as_str() {
-        return (!raw.is_empty()).then(|| raw.to_owned());
-    }
-    let terms: Vec<String> = value["requirements"]
-        .as_array()?
-        .iter()
-        .filter_map(requirement)
-        .collect();
-    (!terms.is_empty()).then(|| terms.join(","))
-}
-
-fn requirement(value: &Value) -> Option<String> {
-    let key = value["key"].as_str()?;
-    let values = value.strings("values");
-    match (value["operator"].as_str()?, values.as_slice()) {
-        ("In", [one]) => Some(format!("{key}={one}")),
-        ("In", several) => Some(format!("{key} in ({})", several.join(","))),
-        ("NotIn", [one]) => Some(format!("{key}!={one}")),
-        ("NotIn", several) => Some(format!("{key} notin ({})", several.join(","))),
-        ("Exists", _) => Some(key.to_owned()),
-        ("DoesNotExist", _) => Some(format!("!{key}")),
-        _ => None,
+/// The user that a (Local)SubjectAccessReview asks about.
+fn subject(spec: &SubjectAccessReviewSpec) -> User {
+    User {
+        name: text(&spec.user).to_owned(),
+        uid: text(&spec.uid).to_owned(),
+        groups: spec.groups.clone().unwrap_or_default(),
+        extra: spec.extra.clone().unwrap_or_default(),
     }
 }
 
-/// A user as `UserInfo` of the authentication group.
-pub fn user_info(user: &User) -> Value {
-    let mut info = Map::new();
-    info.insert("username".into(), user.name.clone().into());
-    if !user.uid.is_empty() {
-        info.insert("uid".into(), user.uid.clone().into());
+/// A user as the authentication group shows it.
+pub fn user_info(user: &User) -> UserInfo {
+    UserInfo {
+        username: Some(user.name.clone()),
+        uid: present(&user.uid),
+        groups: (!user.groups.is_empty()).then(|| user.groups.clone()),
+        extra: (!user.extra.is_empty()).then(|| user.extra.clone()),
     }
-    if !user.groups.is_empty() {
-        info.insert("groups".into(), user.groups.clone().into());
-    }
-    if !user.extra.is_empty() {
-        let extra: &BTreeMap<String, Vec<String>> = &user.extra;
-        info.insert("extra".into(), json!(extra));
-    }
-    Value::Object(info)
+}
+
+fn text(field: &Option<String>) -> &str {
+    field.as_deref().unwrap_or_default()
+}
+
+fn present(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
 }

@@ -5,6 +5,7 @@
 //! with the same UIDs.
 
 mod audiences;
+mod claims;
 mod legacy;
 mod request;
 #[cfg(test)]
@@ -15,11 +16,14 @@ use std::sync::Arc;
 
 use corten_api::account_token;
 use corten_api::json::Get;
+use corten_api::meta;
 use corten_api::status::Status;
 use corten_base::clock::Clock;
 use corten_base::jwt::Keys;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::claims::{Claims, Reference};
 use crate::access::user::User;
 use crate::objects::{Objects, Resource};
 
@@ -120,78 +124,57 @@ impl Tokens {
     /// Verifies a token for one of `audiences`.
     pub async fn verify(&self, token: &str, audiences: &[String]) -> Result<Verified, TokenError> {
         let claims = self.keys.verify(token).ok_or(TokenError::Signature)?;
-        if claims["iss"] == account_token::ISSUER {
+        if claims.text("iss") == account_token::ISSUER {
             return self.verify_legacy(token, &claims, audiences).await;
         }
+        let claims = Claims::deserialize(&claims).map_err(|_| TokenError::Signature)?;
         let accepted = self.check_claims(&claims, audiences)?;
-        let private = &claims["kubernetes.io"];
-        let namespace = private.text("namespace");
-        let account = &private["serviceaccount"];
-        let name = account.text("name");
-        if namespace.is_empty() || claims["sub"] != format!("{USER_PREFIX}{namespace}:{name}") {
+        let bound = &claims.bound;
+        let (namespace, account) = (bound.namespace.as_str(), &bound.serviceaccount);
+        if namespace.is_empty()
+            || claims.sub != format!("{USER_PREFIX}{namespace}:{}", account.name)
+        {
             return Err(TokenError::Signature);
         }
-        self.check_exists("serviceaccounts", "the service account", namespace, account)
-            .await?;
-        let bound = [
-            ("pod", "pods", "the pod", namespace),
-            ("secret", "secrets", "the secret", namespace),
+        let node = bound.node.as_ref().filter(|_| bound.pod.is_none());
+        let references = [
+            (
+                "serviceaccounts",
+                "the service account",
+                namespace,
+                Some(account),
+            ),
+            ("pods", "the pod", namespace, bound.pod.as_ref()),
+            ("secrets", "the secret", namespace, bound.secret.as_ref()),
+            ("nodes", "the node", "", node),
         ];
-        for (claim, resource, words, namespace) in bound {
-            if !private[claim].is_null() {
-                self.check_exists(resource, words, namespace, &private[claim])
-                    .await?;
+        for (resource, words, namespace, reference) in references {
+            if let Some(Reference { name, uid }) = reference {
+                let holds =
+                    |object: &Value| meta::uid(object) == uid && !self.is_long_deleted(object);
+                let found = self.find(resource, namespace, name, holds).await?;
+                found.ok_or(TokenError::Unbound(words))?;
             }
         }
-        // The node claim of a pod-bound token is informational; only a node-bound token requires the Node to exist.
-        if private["pod"].is_null() && !private["node"].is_null() {
-            self.check_exists("nodes", "the node", "", &private["node"])
-                .await?;
-        }
         Ok(Verified {
-            user: user_of(namespace, name, &claims),
+            user: user_of(claims),
             audiences: accepted,
         })
     }
 
     fn check_claims(
         &self,
-        claims: &Value,
+        claims: &Claims,
         audiences: &[String],
     ) -> Result<Vec<String>, TokenError> {
-        if claims["iss"] != self.issuer {
+        if claims.iss != self.issuer {
             return Err(TokenError::Issuer);
         }
         let now = self.clock.wall().as_second();
-        let expires = claims["exp"].as_i64().unwrap_or_default();
-        let starts = claims["nbf"].as_i64().unwrap_or_default();
-        if now >= expires || now + LEEWAY_SECONDS < starts {
+        if now >= claims.exp || now + LEEWAY_SECONDS < claims.nbf {
             return Err(TokenError::Time);
         }
-        let named: Vec<String> = match &claims["aud"] {
-            Value::String(one) => vec![one.clone()],
-            Value::Array(several) => several
-                .iter()
-                .filter_map(|item| item.as_str().map(str::to_owned))
-                .collect(),
-            _ => Vec::new(),
-        };
-        accepted(audiences, named)
-    }
-
-    async fn check_exists(
-        &self,
-        resource: &'static str,
-        words: &'static str,
-        namespace: &str,
-        reference: &Value,
-    ) -> Result<(), TokenError> {
-        let name = reference.text("name");
-        let holds = |object: &Value| {
-            object["metadata"]["uid"] == reference["uid"] && !self.is_long_deleted(object)
-        };
-        let found = self.find(resource, namespace, name, holds).await?;
-        found.map(drop).ok_or(TokenError::Unbound(words))
+        accepted(audiences, claims.aud.clone())
     }
 
     /// Returns the named object if it satisfies the predicate.
@@ -214,7 +197,7 @@ impl Tokens {
 
     /// A terminating pod keeps its token until its grace period is over, and a little longer to finish.
     fn is_long_deleted(&self, object: &Value) -> bool {
-        let deleted = object["metadata"]["deletionTimestamp"].as_str();
+        let deleted = object.at("metadata").opt_text("deletionTimestamp");
         let at = deleted.and_then(|text| text.parse::<jiff::Timestamp>().ok());
         at.is_some_and(|at| at.as_second() + LEEWAY_SECONDS < self.clock.wall().as_second())
     }
@@ -258,30 +241,25 @@ pub fn groups_of(namespace: &str) -> [String; 2] {
     [GROUP_ALL.to_owned(), format!("{GROUP_ALL}:{namespace}")]
 }
 
-fn user_of(namespace: &str, name: &str, claims: &Value) -> User {
-    let private = &claims["kubernetes.io"];
+fn user_of(claims: Claims) -> User {
     let mut extra = BTreeMap::new();
-    let mut add = |key: &str, value: Option<String>| {
-        if let Some(value) = value {
+    let mut add = |key: &str, value: String| {
+        if !value.is_empty() {
             extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value]);
         }
     };
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    add(
-        "credential-id",
-        claims["jti"].as_str().map(|id| format!("JTI={id}")),
-    );
-    for bound in ["pod", "node"] {
-        add(&format!("{bound}-name"), text(&private[bound]["name"]));
-        add(&format!("{bound}-uid"), text(&private[bound]["uid"]));
+    if let Some(id) = claims.jti {
+        add("credential-id", format!("JTI={id}"));
     }
-    let user = User::authenticated(
-        format!("{USER_PREFIX}{namespace}:{name}"),
-        groups_of(namespace),
-    );
+    let bound = claims.bound;
+    for (kind, reference) in [("pod", bound.pod), ("node", bound.node)] {
+        let Reference { name, uid } = reference.unwrap_or_default();
+        add(&format!("{kind}-name"), name);
+        add(&format!("{kind}-uid"), uid);
+    }
     User {
-        uid: text(&private["serviceaccount"]["uid"]).unwrap_or_default(),
+        uid: bound.serviceaccount.uid,
         extra,
-        ..user
+        ..User::authenticated(claims.sub, groups_of(&bound.namespace))
     }
 }

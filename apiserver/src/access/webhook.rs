@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use corten_api::decode::{self, Encoding};
+use corten_api::json::Get;
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -66,7 +67,7 @@ impl ReviewWebhook {
             Err(error) => {
                 tracing::warn!(
                     error,
-                    kind = review["kind"].as_str(),
+                    kind = review.opt_text("kind"),
                     "the review webhook failed"
                 );
                 return None;
@@ -107,9 +108,9 @@ pub fn client(kubeconfig: &str, dir: &Path) -> Result<Client, String> {
     // The parser's message could quote a credential.
     let config =
         decode::parse(kubeconfig.as_bytes(), Encoding::Yaml).map_err(|_| "it is not valid YAML")?;
-    let context = entry(&config, "context", &config["current-context"]);
-    let cluster = entry(&config, "cluster", &context["cluster"]);
-    let user = entry(&config, "user", &context["user"]);
+    let context = entry(&config, "context", config.at("current-context"));
+    let cluster = entry(&config, "cluster", context.at("cluster"));
+    let user = entry(&config, "user", context.at("user"));
     if let Some(field) = ["exec", "auth-provider", "username"]
         .iter()
         .find(|field| !user[**field].is_null())
@@ -136,7 +137,7 @@ pub fn client(kubeconfig: &str, dir: &Path) -> Result<Client, String> {
     let options = Options {
         trust: match read(cluster, "certificate-authority")? {
             Some(pem) => Trust::Bundle(pem),
-            None if cluster["insecure-skip-tls-verify"] == true => Trust::Any,
+            None if cluster.flag("insecure-skip-tls-verify") => Trust::Any,
             None => Trust::System,
         },
         identity: match (read(user, "client-certificate")?, read(user, "client-key")?) {
@@ -144,11 +145,11 @@ pub fn client(kubeconfig: &str, dir: &Path) -> Result<Client, String> {
             (None, None) => None,
             _ => return Err("client-certificate and client-key go together".to_owned()),
         },
-        bearer_token: token_file.or(user["token"].as_str().map(str::to_owned)),
+        bearer_token: token_file.or(user.opt_text("token").map(str::to_owned)),
         ..Options::default()
     };
-    let server = cluster["server"]
-        .as_str()
+    let server = cluster
+        .opt_text("server")
         .ok_or("its current context names no server")?;
     Destination::url(server)
         .and_then(|url| Client::new(url, options))
@@ -159,6 +160,6 @@ pub fn client(kubeconfig: &str, dir: &Path) -> Result<Client, String> {
 fn entry<'a>(config: &'a Value, kind: &str, name: &Value) -> &'a Value {
     let mut entries = config[format!("{kind}s")].as_array().into_iter().flatten();
     entries
-        .find(|entry| entry["name"] == *name)
+        .find(|entry| *entry.at("name") == *name)
         .map_or(&Value::Null, |entry| &entry[kind])
 }

@@ -243,6 +243,7 @@ fn subject(text: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use corten_api::kinds::registry;
+    use corten_api::strategy::Operation;
 
     use super::*;
 
@@ -255,8 +256,14 @@ mod tests {
             let descriptor = registry().type_meta(version, kind).expect("registered");
             let mut made = object.clone();
             descriptor.strategy.default(&mut made);
-            descriptor.strategy.prepare_for_create(&mut made);
-            assert_eq!(descriptor.strategy.validate_create(&made), [], "{name}");
+            Operation::Create.prepare(descriptor.strategy, &mut made);
+            assert_eq!(
+                Operation::Create
+                    .validate(descriptor.strategy, &made)
+                    .finish(),
+                [],
+                "{name}"
+            );
             assert_eq!(made["spec"], object["spec"], "{name}: defaults change it");
         }
     }

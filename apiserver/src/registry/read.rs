@@ -8,6 +8,7 @@ use std::sync::Arc;
 use corten_api::field::{FieldError, Path};
 use corten_api::selector::{FieldSelector, LabelSelector};
 use corten_api::status::Status;
+use corten_api::strategy::Fields;
 
 use super::continue_token::Token;
 use super::{Registry, Reply, Target};
@@ -420,7 +421,7 @@ pub(super) fn selection(target: &Target, labels: &str, fields: &str) -> Result<S
     let fields =
         FieldSelector::parse(fields).map_err(|error| Status::bad_request(error.to_string()))?;
     let nothing = serde_json::json!({});
-    let known = target.descriptor.strategy().selectable_fields(&nothing);
+    let known = Fields::of(target.descriptor.strategy(), &nothing);
     for field in fields.fields() {
         let is_custom = target
             .descriptor

@@ -13,6 +13,7 @@ use corten_api::field::{FieldError, Path};
 use corten_api::kinds::core::service;
 use corten_api::meta;
 use corten_api::status::Status;
+use corten_api::strategy;
 use serde_json::{Map, Value};
 
 use super::admission::dynamic::Attributes;
@@ -252,25 +253,30 @@ impl Write<'_> {
             (Ownership::Compute, Some((old, _))) => {
                 if self.part == Part::Main {
                     // A status sent to the main resource is ignored, so the client must not own it.
-                    self.target.descriptor.strategy().keep_status(object, old);
+                    self.target
+                        .descriptor
+                        .strategy()
+                        .properties()
+                        .keep_status(object, old);
                 }
                 managed_fields::after_update(self.context, &self.target, old, object, given)
             }
         }
     }
 
-    fn apply_strategy(&self, object: &mut Value) {
-        let strategy = self.target.descriptor.strategy();
-        let old = self.old.map(|(old, _)| old);
-        match (old, self.part) {
-            (None, _) => strategy.prepare_for_create(object),
-            (Some(old), Part::Main | Part::Internal) => strategy.prepare_for_update(object, old),
-            (Some(old), Part::Status) => strategy.prepare_for_status_update(object, old),
-            (Some(old), Part::Sub(sub)) => {
-                strategy.prepare_for_subresource_update(sub, object, old)
-            }
+    fn operation(&self) -> strategy::Operation<'_> {
+        match (self.old, self.part) {
+            (None, _) => strategy::Operation::Create,
+            (Some((old, _)), Part::Main | Part::Internal) => strategy::Operation::Update(old),
+            (Some((old, _)), Part::Status) => strategy::Operation::Status(old),
+            (Some((old, _)), Part::Sub(name)) => strategy::Operation::Subresource(name, old),
         }
-        strategy.note_request(object, old, &self.context.request());
+    }
+
+    fn apply_strategy(&self, object: &mut Value) {
+        let (strategy, operation) = (self.target.descriptor.strategy(), self.operation());
+        operation.prepare(strategy, object);
+        strategy.record_request(object, operation.old(), &self.context.request());
     }
 
     /// Picks a name from `generateName` if the object has none.
@@ -310,31 +316,10 @@ impl Write<'_> {
 
     /// Runs the kind's validation, which is in `api/src/kinds/<group>/<kind>.rs`, and returns its warnings.
     fn validate(&self, object: &Value) -> Result<Vec<String>, Status> {
-        if let Some(kind) = self.target.descriptor.custom() {
-            let found = match (self.old, self.part) {
-                (Some((old, _)), Part::Status) => kind.findings_of_status(object, old),
-                (old, _) => kind.findings(object, old.map(|(old, _)| old)),
-            };
-            return if found.errors.is_empty() {
-                Ok(found.warnings)
-            } else {
-                Err(self.invalid(&found.errors))
-            };
-        }
-        let strategy = self.target.descriptor.strategy();
-        let errors = match (self.old, self.part) {
-            (None, _) => strategy.validate_create(object),
-            (Some((old, _)), Part::Main | Part::Internal) => strategy.validate_update(object, old),
-            (Some((old, _)), Part::Status) => strategy.validate_status_update(object, old),
-            (Some((old, _)), Part::Sub(sub)) => {
-                strategy.validate_subresource_update(sub, object, old)
-            }
-        };
-        if errors.is_empty() {
-            Ok(Vec::new())
-        } else {
-            Err(self.invalid(&errors))
-        }
+        let errors = self
+            .operation()
+            .validate(self.target.descriptor.strategy(), object);
+        errors.into_result().map_err(|errors| self.invalid(&errors))
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

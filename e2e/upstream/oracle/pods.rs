@@ -5,6 +5,7 @@ use corten_api::kinds;
 use corten_api::meta::GroupKind;
 use corten_api::schema;
 use corten_api::status::Status;
+use corten_api::strategy::Operation;
 use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
@@ -64,8 +65,8 @@ fn validation_errors(pod: &Value) -> Vec<String> {
         Err(status) => return vec![format!(": {status}")],
     };
     kind.strategy.default(&mut pod);
-    kind.strategy.prepare_for_create(&mut pod);
-    let errors = kind.strategy.validate_create(&pod);
+    Operation::Create.prepare(kind.strategy, &mut pod);
+    let errors = Operation::Create.validate(kind.strategy, &pod).finish();
     let status = Status::invalid(&GroupKind::new("", "Pod"), "web", &errors);
     let causes = status
         .details

@@ -17,14 +17,14 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::decode::untyped::normalize_numbers;
-use crate::field::FieldError;
+use crate::field::Errors;
 use crate::json::{Get, default_to, items_at, keep, object_at, set};
 use crate::kinds::admissionregistration::webhook_client::default_client;
 use crate::meta;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource,
-    keep_client_metadata, object_meta,
+    Column, Generation, KindProperties, MetadataRule, ResourceDescriptor, Strategy, Subresource,
+    keep_client_metadata,
 };
 use crate::structural::{PRESERVE, formats, visit_nodes};
 
@@ -51,6 +51,7 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 
 /// `carry_over` increments the generation, because an empty value in a schema differs from an absent one.
 const PROPERTIES: KindProperties = KindProperties {
+    metadata: MetadataRule::Extension,
     status: true,
     generation: Generation::First,
     unconditional_update: false,
@@ -101,11 +102,11 @@ impl Strategy for CustomResourceDefinition {
             "status",
             json!({"acceptedNames": {"plural": "", "kind": ""}}),
         );
-        note_storage_version(object);
+        record_storage_version(object);
     }
 
     fn carry_over(&self, new: &mut Value, old: &Value) {
-        note_storage_version(new);
+        record_storage_version(new);
         if new.at("spec") != old.at("spec") {
             meta::set_generation(new, meta::generation(old) + 1);
         }
@@ -124,16 +125,12 @@ impl Strategy for CustomResourceDefinition {
         status::set_cleanup(object, &status::Cleanup::InProgress, now);
     }
 
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        validate::definition(object, None)
+    fn validate_new(&self, object: &Value, errors: &mut Errors) {
+        validate::definition(object, None, errors);
     }
 
-    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::definition(new, Some(old))
-    }
-
-    fn validate_status_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        object_meta::validate_extension(new, Some(old), &PROPERTIES).finish()
+    fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
+        validate::definition(new, Some(old), errors);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -169,7 +166,7 @@ fn drop_zero_values(fields: &mut Map<String, Value>) {
     });
 }
 
-fn note_storage_version(object: &mut Value) {
+fn record_storage_version(object: &mut Value) {
     let mut stored = object.at("status").list("storedVersions").to_vec();
     let storage = object
         .at("spec")

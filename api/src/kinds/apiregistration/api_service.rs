@@ -97,7 +97,7 @@ impl Strategy for ApiService {
         set(object, "status", json!({}));
     }
 
-    fn note_request(&self, new: &mut Value, _old: Option<&Value>, request: &Request<'_>) {
+    fn record_request(&self, new: &mut Value, _old: Option<&Value>, request: &Request<'_>) {
         if !new.at("spec").has("service") {
             let message = "Local APIServices are always available";
             set_available(new, true, "Local", message, request.now);

@@ -226,6 +226,7 @@ fn validate_rolling(rolling: &Value, path: &Path<'_>, errors: &mut Errors) {
 mod tests {
     use super::*;
     use crate::field::errors::testing::{create, update, with};
+    use crate::strategy::Operation;
 
     fn daemon_set() -> Value {
         json!({
@@ -243,7 +244,7 @@ mod tests {
     fn made() -> Value {
         let mut object = daemon_set();
         DaemonSet.default(&mut object);
-        DaemonSet.prepare_for_create(&mut object);
+        Operation::Create.prepare(&DaemonSet, &mut object);
         object
     }
 
@@ -283,16 +284,16 @@ mod tests {
         assert_eq!(generations(&old), (1, "1".to_owned()));
         let mut new = with(old.clone(), "/spec/minReadySeconds", json!(5));
         new["metadata"]["annotations"] = json!({TEMPLATE_GENERATION: "7"});
-        DaemonSet.prepare_for_update(&mut new, &old);
+        Operation::Update(&old).prepare(&DaemonSet, &mut new);
         assert_eq!(generations(&new), (2, "1".to_owned()));
         let image = "/spec/template/spec/containers/0/image";
         let mut new = with(old.clone(), image, json!("nginx:2"));
-        DaemonSet.prepare_for_update(&mut new, &old);
+        Operation::Update(&old).prepare(&DaemonSet, &mut new);
         assert_eq!(generations(&new), (2, "2".to_owned()));
         let mut status = old.clone();
         status["metadata"]["annotations"] = Value::Null;
         status["status"]["numberReady"] = json!(4);
-        DaemonSet.prepare_for_status_update(&mut status, &old);
+        Operation::Status(&old).prepare(&DaemonSet, &mut status);
         assert_eq!(generations(&status), (1, "1".to_owned()));
         assert_eq!(status["status"]["numberReady"], 4);
     }
@@ -375,7 +376,7 @@ mod tests {
             "/status",
             json!({"collisionCount": 2, "numberReady": -1}),
         );
-        let errors = DaemonSet.validate_status_update(&new, &old);
+        let errors = Operation::Status(&old).validate(&DaemonSet, &new).finish();
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(
             errors,

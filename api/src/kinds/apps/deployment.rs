@@ -195,6 +195,7 @@ fn validate_rolling(rolling: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
+    use crate::strategy::Operation;
     use serde_json::json;
 
     use super::*;
@@ -238,19 +239,19 @@ mod tests {
     fn generation_follows_spec() {
         let mut old = deployment();
         Deployment.default(&mut old);
-        Deployment.prepare_for_create(&mut old);
+        Operation::Create.prepare(&Deployment, &mut old);
         assert_eq!(old["metadata"]["generation"], 1);
         let mut same = old.clone();
-        Deployment.prepare_for_update(&mut same, &old);
+        Operation::Update(&old).prepare(&Deployment, &mut same);
         assert_eq!(same["metadata"]["generation"], 1);
         let mut new = with(old.clone(), "/spec/replicas", json!(5));
         new["status"] = json!({"replicas": 9});
-        Deployment.prepare_for_update(&mut new, &old);
+        Operation::Update(&old).prepare(&Deployment, &mut new);
         assert_eq!(new["metadata"]["generation"], 2);
         assert_eq!(new["status"], json!({}));
         let mut status = with(old.clone(), "/spec/replicas", json!(7));
         status["status"] = json!({"replicas": 1});
-        Deployment.prepare_for_status_update(&mut status, &old);
+        Operation::Status(&old).prepare(&Deployment, &mut status);
         assert_eq!(
             (&status["spec"]["replicas"], &status["status"]["replicas"]),
             (&json!(1), &json!(1))

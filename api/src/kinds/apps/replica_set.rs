@@ -137,6 +137,7 @@ pub(crate) fn validate_status_counts(status: &Value, errors: &mut Errors) {
 mod tests {
     use super::*;
     use crate::field::errors::testing::{create, with};
+    use crate::strategy::Operation;
 
     fn replica_set() -> Value {
         json!({
@@ -179,7 +180,9 @@ mod tests {
             "/status",
             json!({"replicas": 1, "readyReplicas": 2}),
         );
-        let errors = ReplicaSet.validate_status_update(&new, &replica_set());
+        let errors = Operation::Status(&replica_set())
+            .validate(&ReplicaSet, &new)
+            .finish();
         assert_eq!(
             errors[0].to_string(),
             "status.readyReplicas: Invalid value: 2: cannot be greater than status.replicas"

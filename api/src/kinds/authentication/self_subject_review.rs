@@ -1,8 +1,5 @@
 //! SelfSubjectReview: returns the caller's identity.
 
-use serde_json::Value;
-
-use crate::field::FieldError;
 use crate::strategy::descriptor::CREATE;
 use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
@@ -28,10 +25,6 @@ struct SelfSubjectReview;
 
 impl Strategy for SelfSubjectReview {
     fn properties(&self) -> &KindProperties {
-        &KindProperties::CLUSTER
-    }
-
-    fn validate_create(&self, _object: &Value) -> Vec<FieldError> {
-        Vec::new()
+        &KindProperties::VIRTUAL
     }
 }

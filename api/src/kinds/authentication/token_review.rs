@@ -1,9 +1,5 @@
 //! TokenReview: authenticates a token.
 
-use serde_json::Value;
-
-use crate::field::{Errors, FieldError, Path};
-use crate::json::Get;
 use crate::strategy::descriptor::CREATE;
 use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
@@ -29,14 +25,6 @@ struct TokenReview;
 
 impl Strategy for TokenReview {
     fn properties(&self) -> &KindProperties {
-        &KindProperties::CLUSTER
-    }
-
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        if object.at("spec").is_empty_at("token") {
-            errors.required(&Path::new("spec.token"), "");
-        }
-        errors.finish()
+        &KindProperties::VIRTUAL
     }
 }

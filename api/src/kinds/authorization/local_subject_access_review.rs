@@ -2,9 +2,8 @@
 
 use serde_json::Value;
 
-use super::validate_attributes;
-use crate::field::{Errors, FieldError, Path};
-use crate::json::Get;
+use super::{Scope, validate_review};
+use crate::field::Errors;
 use crate::strategy::descriptor::CREATE;
 use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
@@ -30,30 +29,13 @@ struct LocalSubjectAccessReview;
 
 impl Strategy for LocalSubjectAccessReview {
     fn properties(&self) -> &KindProperties {
-        &KindProperties::NAMESPACED
+        &KindProperties {
+            namespaced: true,
+            ..KindProperties::VIRTUAL
+        }
     }
 
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate_attributes(object, true, &mut errors);
-        let attributes = object.at("spec").at("resourceAttributes");
-        let namespace = object.at("metadata").text("namespace");
-        if attributes.is_null() {
-            errors.required(&Path::new("spec.resourceAttributes"), "");
-        } else if attributes.text("namespace") != namespace {
-            errors.invalid(
-                &Path::new("spec.resourceAttributes.namespace"),
-                attributes.text("namespace"),
-                "must match metadata.namespace",
-            );
-        }
-        if object.at("spec").has("nonResourceAttributes") {
-            errors.invalid(
-                &Path::new("spec.nonResourceAttributes"),
-                object.at("spec").at("nonResourceAttributes"),
-                "disallowed on this kind of request",
-            );
-        }
-        errors.finish()
+    fn validate(&self, object: &Value, errors: &mut Errors) {
+        validate_review(object, Scope::Local, errors);
     }
 }

@@ -1,9 +1,5 @@
 //! SelfSubjectRulesReview: lists the caller's permissions in a namespace.
 
-use serde_json::Value;
-
-use crate::field::{Errors, FieldError, Path};
-use crate::json::Get;
 use crate::strategy::descriptor::CREATE;
 use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
@@ -29,14 +25,6 @@ struct SelfSubjectRulesReview;
 
 impl Strategy for SelfSubjectRulesReview {
     fn properties(&self) -> &KindProperties {
-        &KindProperties::CLUSTER
-    }
-
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        if object.at("spec").is_empty_at("namespace") {
-            errors.required(&Path::new("spec.namespace"), "");
-        }
-        errors.finish()
+        &KindProperties::VIRTUAL
     }
 }

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::validate_attributes;
-use crate::field::{Errors, FieldError};
+use super::{Scope, validate_review};
+use crate::field::Errors;
 use crate::strategy::descriptor::CREATE;
 use crate::strategy::{KindProperties, ResourceDescriptor, Strategy};
 
@@ -29,12 +29,10 @@ struct SubjectAccessReview;
 
 impl Strategy for SubjectAccessReview {
     fn properties(&self) -> &KindProperties {
-        &KindProperties::CLUSTER
+        &KindProperties::VIRTUAL
     }
 
-    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        validate_attributes(object, true, &mut errors);
-        errors.finish()
+    fn validate(&self, object: &Value, errors: &mut Errors) {
+        validate_review(object, Scope::Any, errors);
     }
 }

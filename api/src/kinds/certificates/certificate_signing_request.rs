@@ -80,9 +80,9 @@ impl Strategy for CertificateSigningRequest {
         set(object, "status", json!({}));
     }
 
-    fn note_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
+    fn record_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
         match old {
-            None => note_requester(new, request),
+            None => record_requester(new, request),
             Some(old) => note_times(new, old, request.now),
         }
     }
@@ -109,7 +109,7 @@ impl Strategy for CertificateSigningRequest {
         validate(new, Some(old), WritePath::Status, errors);
     }
 
-    fn prepare_for_subresource_update(&self, subresource: &str, new: &mut Value, old: &Value) {
+    fn carry_over_subresource(&self, subresource: &str, new: &mut Value, old: &Value) {
         let conditions =
             (subresource == APPROVAL).then(|| new.at("status").at("conditions").clone());
         keep_but_metadata(new, old, &[]);
@@ -126,18 +126,16 @@ impl Strategy for CertificateSigningRequest {
         keep_system_metadata(new, old);
     }
 
-    fn validate_subresource_update(
+    fn validate_subresource(
         &self,
         subresource: &str,
         new: &Value,
         old: &Value,
-    ) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        object_meta::validate_update(new, old, &mut errors);
+        errors: &mut Errors,
+    ) {
         if subresource == APPROVAL {
-            validate(new, Some(old), WritePath::Approval, &mut errors);
+            validate(new, Some(old), WritePath::Approval, errors);
         }
-        errors.finish()
     }
 
     fn add_fields<'a>(&self, object: &'a Value, fields: &mut Fields<'a>) {
@@ -163,7 +161,7 @@ impl Strategy for CertificateSigningRequest {
     }
 }
 
-fn note_requester(object: &mut Value, request: &Request<'_>) {
+fn record_requester(object: &mut Value, request: &Request<'_>) {
     let Some(spec) = object_at(object, "spec") else {
         return;
     };

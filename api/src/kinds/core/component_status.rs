@@ -5,7 +5,6 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::field::FieldError;
 use crate::json::Get;
 use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy};
 
@@ -36,11 +35,7 @@ struct ComponentStatus;
 
 impl Strategy for ComponentStatus {
     fn properties(&self) -> &KindProperties {
-        &KindProperties::CLUSTER
-    }
-
-    fn validate_create(&self, _object: &Value) -> Vec<FieldError> {
-        Vec::new()
+        &KindProperties::VIRTUAL
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

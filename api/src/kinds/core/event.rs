@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn fields_can_be_selected() {
         let event = event();
-        let fields = Event.selectable_fields(&event);
+        let fields = Fields::of(&Event, &event);
         assert_eq!(fields.get("involvedObject.name"), Some("p"));
         assert_eq!(fields.get("source"), Some("kubelet"));
         assert_eq!(fields.get("spec.nodeName"), None);

@@ -131,28 +131,22 @@ impl Strategy for Namespace {
         }
     }
 
-    fn prepare_for_subresource_update(&self, _subresource: &str, new: &mut Value, old: &Value) {
+    fn carry_over_subresource(&self, _subresource: &str, new: &mut Value, old: &Value) {
         keep_but_metadata(new, old, &["spec"]);
         keep_system_metadata(new, old);
     }
 
-    fn validate_subresource_update(
+    fn validate_subresource(
         &self,
         _subresource: &str,
         new: &Value,
-        old: &Value,
-    ) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        object_meta::validate_update(new, old, &mut errors);
+        _old: &Value,
+        errors: &mut Errors,
+    ) {
         let path = Path::new("spec.finalizers");
         for (i, finalizer) in new.at("spec").list("finalizers").iter().enumerate() {
-            validate_finalizer(
-                finalizer.as_str().unwrap_or(""),
-                &path.index(i),
-                &mut errors,
-            );
+            validate_finalizer(finalizer.as_str().unwrap_or(""), &path.index(i), errors);
         }
-        errors.finish()
     }
 
     fn add_fields<'a>(&self, object: &'a Value, fields: &mut Fields<'a>) {
@@ -175,12 +169,13 @@ impl Strategy for Namespace {
 mod tests {
     use super::*;
     use crate::field::errors::testing::{create, update};
+    use crate::strategy::Operation;
 
     #[test]
     fn new_namespaces_are_active_and_named_by_label() {
         let mut object = json!({"metadata": {"name": "a"}, "status": {"phase": "Nonsense"}});
         Namespace.default(&mut object);
-        Namespace.prepare_for_create(&mut object);
+        Operation::Create.prepare(&Namespace, &mut object);
         assert_eq!(
             object,
             json!({
@@ -205,9 +200,9 @@ mod tests {
         let none: Vec<String> = vec![];
         assert_eq!(update(&Namespace, new.clone(), old.clone()), none);
         let mut finalized = new.clone();
-        Namespace.prepare_for_update(&mut new, &old);
+        Operation::Update(&old).prepare(&Namespace, &mut new);
         assert!(!is_finalized(&new));
-        Namespace.prepare_for_subresource_update("finalize", &mut finalized, &old);
+        Operation::Subresource("finalize", &old).prepare(&Namespace, &mut finalized);
         assert!(is_finalized(&finalized));
     }
 
@@ -216,8 +211,9 @@ mod tests {
         let old = json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}});
         let mut new = old.clone();
         begin_termination(&mut new);
-        let errors: Vec<String> = Namespace
-            .validate_status_update(&new, &old)
+        let errors: Vec<String> = Operation::Status(&old)
+            .validate(&Namespace, &new)
+            .finish()
             .iter()
             .map(ToString::to_string)
             .collect();

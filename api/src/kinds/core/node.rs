@@ -67,6 +67,8 @@ struct Node;
 
 static PROPERTIES: KindProperties = KindProperties {
     status: true,
+    // Agents register with their status in one write.
+    status_on_create: true,
     ..KindProperties::CLUSTER
 };
 
@@ -112,21 +114,6 @@ impl Strategy for Node {
             && let Some(capacity) = status.opt("capacity").cloned()
         {
             set(status, "allocatable", capacity);
-        }
-    }
-
-    fn prepare_for_create(&self, object: &mut Value) {
-        self.drop_disabled(object, &Value::Null);
-        // Agents register with their status in one write, so unlike for other kinds it is kept.
-        if let Some(meta) = object_at(object, "metadata") {
-            for key in [
-                "generation",
-                "deletionTimestamp",
-                "deletionGracePeriodSeconds",
-                "selfLink",
-            ] {
-                remove(meta, key);
-            }
         }
     }
 
@@ -323,6 +310,7 @@ fn validate_taints(taints: &[Value], path: &Path<'_>, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
+    use crate::strategy::Operation;
     use serde_json::json;
 
     use super::*;
@@ -365,7 +353,7 @@ mod tests {
     fn registration_keeps_status_and_copies_capacity() {
         let mut object = with(node(), "/status", json!({"capacity": {"cpu": "2"}}));
         Node.default(&mut object);
-        Node.prepare_for_create(&mut object);
+        Operation::Create.prepare(&Node, &mut object);
         assert_eq!(object["status"]["allocatable"], json!({"cpu": "2"}));
     }
 

@@ -120,7 +120,7 @@ impl Strategy for PersistentVolume {
         set(object, "status", json!({"phase": "Pending"}));
     }
 
-    fn note_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
+    fn record_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
         note_transition(new, old, request.now);
     }
 

@@ -150,7 +150,7 @@ impl Strategy for Pod {
         set(object, "status", status);
     }
 
-    fn note_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
+    fn record_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
         if old.is_some() {
             return;
         }
@@ -207,7 +207,7 @@ impl Strategy for Pod {
         update::validate_status(new, old, errors);
     }
 
-    fn prepare_for_subresource_update(&self, subresource: &str, new: &mut Value, old: &Value) {
+    fn carry_over_subresource(&self, subresource: &str, new: &mut Value, old: &Value) {
         if subresource == resize::RESIZE {
             resize::prepare(new, old);
             grow_generation(new, old);
@@ -237,20 +237,18 @@ impl Strategy for Pod {
         grow_generation(new, old);
     }
 
-    fn validate_subresource_update(
+    fn validate_subresource(
         &self,
         subresource: &str,
         new: &Value,
         old: &Value,
-    ) -> Vec<FieldError> {
-        let mut errors = Errors::new();
-        object_meta::validate_update(new, old, &mut errors);
+        errors: &mut Errors,
+    ) {
         match subresource {
-            "ephemeralcontainers" => update::validate_ephemeral(new, old, &mut errors),
-            resize::RESIZE => resize::validate(new, old, &mut errors),
+            "ephemeralcontainers" => update::validate_ephemeral(new, old, errors),
+            resize::RESIZE => resize::validate(new, old, errors),
             _ => {}
         }
-        errors.finish()
     }
 
     /// Warnings are for creates only: pods are updated by controllers, which ignore them.

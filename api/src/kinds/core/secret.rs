@@ -186,6 +186,6 @@ mod tests {
         let old = secret("a", json!({}));
         let errors = update(&Secret, with(old.clone(), "/type", json!("b")), old.clone());
         assert_eq!(errors, ["type: Invalid value: \"b\": field is immutable"]);
-        assert_eq!(Secret.selectable_fields(&old).get("type"), Some("a"));
+        assert_eq!(Fields::of(&Secret, &old).get("type"), Some("a"));
     }
 }

@@ -125,6 +125,7 @@ fn validate_ranges(spec: &Value, errors: &mut Errors) {
 mod tests {
     use super::*;
     use crate::field::errors::testing::{create, update, with};
+    use crate::strategy::Operation;
 
     fn ranges(cidrs: &[&str]) -> Value {
         json!({"metadata": {"name": "a"}, "spec": {"cidrs": cidrs}})
@@ -186,7 +187,7 @@ mod tests {
         let mut new = with(old.clone(), "/metadata/labels", json!({}));
         new["spec"] = json!({});
         new["status"] = json!({"conditions": [{"type": "Ready"}]});
-        ServiceCidr.prepare_for_status_update(&mut new, &old);
+        Operation::Status(&old).prepare(&ServiceCidr, &mut new);
         assert_eq!(new["metadata"]["labels"], json!({"a": "b"}));
         assert_eq!(new["spec"], old["spec"]);
         assert_eq!(new["status"]["conditions"][0]["type"], "Ready");

@@ -69,6 +69,7 @@ fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
+    use crate::strategy::Operation;
     use serde_json::json;
 
     use super::*;
@@ -110,7 +111,7 @@ mod tests {
     #[test]
     fn disabled_fields_and_rows() {
         let mut object = class(json!({"extendedResourceName": "example.com/gpu"}));
-        DeviceClass.prepare_for_create(&mut object);
+        Operation::Create.prepare(&DeviceClass, &mut object);
         assert_eq!(object["spec"], json!({}));
         assert_eq!(object["metadata"]["generation"], 1);
         let row = DeviceClass.row(&object, jiff::Timestamp::UNIX_EPOCH);

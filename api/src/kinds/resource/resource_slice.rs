@@ -204,6 +204,7 @@ fn nodes(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
+    use crate::strategy::Operation;
     use serde_json::json;
 
     use super::*;
@@ -286,7 +287,7 @@ mod tests {
         object["spec"]["sharedCounters"] = json!([{}]);
         object["spec"]["devices"][0]["taints"] = json!([{}]);
         object["spec"]["devices"][0]["capacity"]["memory"]["requestPolicy"] = json!({});
-        ResourceSlice.prepare_for_create(&mut object);
+        Operation::Create.prepare(&ResourceSlice, &mut object);
         assert_eq!(object["spec"], slice()["spec"]);
     }
 
@@ -296,7 +297,7 @@ mod tests {
         let row = ResourceSlice.row(&object, Timestamp::UNIX_EPOCH);
         let cells = json!(["s", "n", "gpu.example.com", "n", "<unknown>"]);
         assert_eq!(Value::Array(row), cells);
-        let fields = ResourceSlice.selectable_fields(&object);
+        let fields = Fields::of(&ResourceSlice, &object);
         assert_eq!(fields.get("spec.nodeName"), Some("n"));
         assert_eq!(fields.get("spec.driver"), Some("gpu.example.com"));
         let upper = with(slice(), "/spec/driver", json!("GPU"));

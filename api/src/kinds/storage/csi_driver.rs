@@ -191,6 +191,7 @@ fn validate_token_requests(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
 mod tests {
     use super::*;
     use crate::field::errors::testing::{create, update, with};
+    use crate::strategy::Operation;
 
     fn driver(spec: Value) -> Value {
         json!({"metadata": {"name": "csi.example.com"}, "spec": spec})
@@ -267,10 +268,10 @@ mod tests {
             ["spec.attachedRequired: Invalid value: false: field is immutable"]
         );
         let mut made = old.clone();
-        CsiDriver.prepare_for_create(&mut made);
+        Operation::Create.prepare(&CsiDriver, &mut made);
         assert_eq!(made["metadata"].get("generation"), None);
         let mut new = with(old.clone(), "/spec/podInfoOnMount", json!(true));
-        CsiDriver.prepare_for_update(&mut new, &old);
+        Operation::Update(&old).prepare(&CsiDriver, &mut new);
         assert_eq!(new["metadata"]["generation"], 1);
     }
 }

@@ -163,6 +163,7 @@ fn validate_results(status: &Value, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
+    use crate::strategy::Operation;
     use serde_json::json;
 
     use super::*;
@@ -210,15 +211,17 @@ mod tests {
     #[test]
     fn only_the_status_path_changes_the_status() {
         let mut made = with(attachment(), "/status", json!({"attached": true}));
-        VolumeAttachment.prepare_for_create(&mut made);
+        Operation::Create.prepare(&VolumeAttachment, &mut made);
         assert_eq!(made["status"], json!({"attached": false}));
         let mut new = with(made.clone(), "/status/attached", json!(true));
         new["metadata"]["labels"] = json!({"a": "b"});
         new["spec"]["nodeName"] = json!("m");
-        VolumeAttachment.prepare_for_status_update(&mut new, &made);
+        Operation::Status(&made).prepare(&VolumeAttachment, &mut new);
         assert_eq!(new, with(made.clone(), "/status/attached", json!(true)));
         new["status"]["detachError"] = json!({"errorCode": -1});
-        let errors = VolumeAttachment.validate_status_update(&new, &made);
+        let errors = Operation::Status(&made)
+            .validate(&VolumeAttachment, &new)
+            .finish();
         assert_eq!(
             errors[0].to_string(),
             "status.detachError.errorCode: Invalid value: -1: must be between 0 and 2147483647, inclusive"

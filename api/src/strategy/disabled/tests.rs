@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::kinds::registry;
+use crate::strategy::Operation;
 
 /// The object that has only `value`, at `path`.
 fn nested(path: &str, value: Value) -> Value {
@@ -23,11 +24,11 @@ fn check(api_version: &str, kind: &str, path: &str) {
         let mut new = given.clone();
         strategy.default(&mut new);
         match old {
-            None => strategy.prepare_for_create(&mut new),
+            None => Operation::Create.prepare(strategy, &mut new),
             Some(old) if path.starts_with("status") => {
-                strategy.prepare_for_status_update(&mut new, old)
+                Operation::Status(old).prepare(strategy, &mut new)
             }
-            Some(old) => strategy.prepare_for_update(&mut new, old),
+            Some(old) => Operation::Update(old).prepare(strategy, &mut new),
         }
         new.pointer(&pointer).is_some()
     };
@@ -116,6 +117,14 @@ fn a_disabled_toleration_operator_is_allowed_only_where_it_is_in_use() {
         pod(json!([{"key": "k", "operator": "Gt", "value": "1"}])),
         pod(json!([])),
     );
-    assert_eq!(strategy.validate_update(&with, &with), []);
-    assert_ne!(strategy.validate_update(&with, &without), []);
+    assert_eq!(
+        Operation::Update(&with).validate(strategy, &with).finish(),
+        []
+    );
+    assert_ne!(
+        Operation::Update(&without)
+            .validate(strategy, &with)
+            .finish(),
+        []
+    );
 }

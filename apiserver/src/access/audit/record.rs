@@ -219,7 +219,7 @@ impl Record {
             "stage": stage,
             "requestURI": truncate(&request.uri, if is_allowed { URI_CHARS_MAX } else { HEADER_CHARS_MAX }),
             "verb": truncate(&info.verb, NAME_CHARS_MAX),
-            "user": state.user.as_deref().map_or_else(|| json!({}), user_info),
+            "user": state.user.as_deref().map(user_info).unwrap_or_default(),
             "sourceIPs": request.source.as_slice(),
             "userAgent": truncate(&request.user_agent, HEADER_CHARS_MAX),
             "requestReceivedTimestamp": format!("{:.6}", request.received),
@@ -237,7 +237,10 @@ impl Record {
         for (field, value) in [
             (
                 "impersonatedUser",
-                state.impersonated.as_deref().map(user_info),
+                state
+                    .impersonated
+                    .as_deref()
+                    .map(|user| json!(user_info(user))),
             ),
             (
                 "objectRef",

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use corten_api::json::Get;
 use corten_api::rules::keys::SECRET_TYPE_BOOTSTRAP_TOKEN;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -48,18 +49,12 @@ impl BootstrapTokens {
 
 fn verify(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<User> {
     // Empty when absent; `None`, which rejects the token, when it is not text.
-    let field = |key: &str| {
-        String::from_utf8(
-            BASE64
-                .decode(object["data"][key].as_str().unwrap_or_default())
-                .ok()?,
-        )
-        .ok()
-    };
+    let field =
+        |key: &str| String::from_utf8(BASE64.decode(object.at("data").text(key)).ok()?).ok();
     let (expiration, groups) = (field("expiration")?, field("auth-extra-groups")?);
     let mut groups: Vec<&str> = groups.split_terminator(',').collect();
-    let is_valid = object["type"] == SECRET_TYPE_BOOTSTRAP_TOKEN
-        && object["metadata"]["deletionTimestamp"].is_null()
+    let is_valid = object.text("type") == SECRET_TYPE_BOOTSTRAP_TOKEN
+        && object.at("metadata").at("deletionTimestamp").is_null()
         && verify_slices_are_equal(field("token-secret")?.as_bytes(), secret.as_bytes()).is_ok()
         && field("token-id")? == id
         && field("usage-bootstrap-authentication")? == "true"

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use corten_api::json::Get;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
@@ -130,7 +131,7 @@ impl Configuration {
         let issuer = self
             .issuers
             .iter()
-            .find(|issuer| claims["iss"] == issuer.url)?;
+            .find(|issuer| *claims.at("iss") == issuer.url)?;
         let verified = Box::pin(issuer.keys.verify(&header, signed.as_bytes(), &signature)).await;
         Some(verified.and_then(|()| issuer.user(&claims, Timestamp::now())))
     }
@@ -181,7 +182,11 @@ impl Issuer {
 
     fn user(&self, claims: &Value, now: Timestamp) -> Result<User, String> {
         let now = now.as_duration().as_secs_f64();
-        if claims["exp"].as_f64().is_none_or(|expires| expires <= now) {
+        if claims
+            .at("exp")
+            .as_f64()
+            .is_none_or(|expires| expires <= now)
+        {
             return Err("the token has expired, or has no exp claim".to_owned());
         }
         if claims.get("nbf").is_some_and(|from| {
@@ -190,7 +195,7 @@ impl Issuer {
         }) {
             return Err("the token is not valid yet".to_owned());
         }
-        let audiences = claims::strings(&claims["aud"]).unwrap_or_default();
+        let audiences = claims::strings(claims.at("aud")).unwrap_or_default();
         if !audiences
             .iter()
             .any(|audience| self.audiences.contains(audience))

@@ -3,6 +3,7 @@
 //! Admission calls it after ordinary authorization. Invariant: users can grant only permissions that they have, unless
 //! they have the verb `escalate` (on the role) or `bind` (on the referenced role).
 
+use corten_api::json::Get;
 use serde_json::Value;
 
 use crate::access::authz::policy::{Policy, Rule, rules_of};
@@ -32,8 +33,8 @@ pub struct Write<'a> {
 impl Write<'_> {
     /// Resource, namespace and name of the role that a binding refers to.
     pub fn role(&self) -> Option<(&'static str, &str, &str)> {
-        let name = self.new["roleRef"]["name"].as_str()?;
-        Some(match self.new["roleRef"]["kind"].as_str() {
+        let name = self.new.at("roleRef").opt_text("name")?;
+        Some(match self.new.at("roleRef").opt_text("kind") {
             Some("Role") => ("roles", self.namespace, name),
             _ => ("clusterroles", "", name),
         })
@@ -80,7 +81,7 @@ fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option
     }
     let mut wanted = rules;
     // An aggregated role can gain any rule, so its author must have all permissions.
-    let aggregates = |role: &Value| !role["aggregationRule"].is_null();
+    let aggregates = |role: &Value| role.has("aggregationRule");
     if aggregates(write.new) || write.old.is_some_and(aggregates) {
         let all = || vec!["*".to_owned()];
         wanted.push(Rule {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::json::Get;
 use corten_api::rules::gateway::objects::{Gateway, GatewayClass, ReferenceGrant};
 use corten_api::rules::keys::SECRET_TYPE_TLS;
 use corten_api::rules::{gateway, ingress};
@@ -89,7 +90,8 @@ impl Certificates {
         self.listed.insert(resource);
         match resource {
             "nodes" => update(&mut self.labelled_nodes, change, |node| {
-                node["metadata"]["labels"]
+                node.at("metadata")
+                    .at("labels")
                     .get(ingress::NODE_LABEL)
                     .map(|_| ())
             }),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
+use corten_api::json::Get;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -277,11 +278,6 @@ fn everything() -> Vec<Rule> {
 }
 
 pub(super) fn key_of(object: &Value) -> (String, String) {
-    let field = |name: &str| {
-        object["metadata"][name]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let field = |name: &str| object.at("metadata").text(name).to_owned();
     (field("namespace"), field("name"))
 }

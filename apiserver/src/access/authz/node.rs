@@ -38,13 +38,17 @@ impl Graph {
         if node.is_empty() {
             return;
         }
-        let mirror = pod["metadata"]["annotations"].get(MIRROR_POD).is_some();
+        let mirror = pod
+            .at("metadata")
+            .at("annotations")
+            .get(MIRROR_POD)
+            .is_some();
         let references = if mirror {
             HashSet::new()
         } else {
-            let mut references = references_of(&pod["spec"], namespace);
+            let mut references = references_of(pod.at("spec"), namespace);
             let volumes = pod.at("spec").list("volumes").iter();
-            for volume in volumes.filter(|volume| volume["ephemeral"].is_object()) {
+            for volume in volumes.filter(|volume| volume.at("ephemeral").is_object()) {
                 let claim = format!("{name}-{}", volume.text("name"));
                 references.insert((Referent::Claim, namespace.to_owned(), claim));
             }

@@ -87,7 +87,7 @@ fn pod(write: &Write<'_>, node: &str, subresource: &str) -> Result<(), String> {
         | ("status", Operation::Update)
         | ("eviction", Operation::Create) => {
             match write.old {
-                Some(old) if old["spec"]["nodeName"] == node => {}
+                Some(old) if *old.at("spec").at("nodeName") == node => {}
                 Some(_) => {
                     let what = match subresource {
                         "" => "delete pods",

@@ -8,6 +8,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use corten_api::json::Get;
 use corten_api::references::Referent;
 use corten_api::rules::storage::local;
 use serde_json::Value;
@@ -52,7 +53,7 @@ impl Edges {
     /// Replaces the edges of a volume or attachment; `None` removes them.
     pub(super) fn set(&mut self, resource: &str, name: &str, object: Option<&Value>) {
         if resource == "volumeattachments" {
-            match object.and_then(|it| text(&it["spec"]["nodeName"])) {
+            match object.and_then(|it| text(it.at("spec").at("nodeName"))) {
                 Some(node) => self.attachments.insert(name.to_owned(), node),
                 None => self.attachments.remove(name),
             };
@@ -71,14 +72,15 @@ impl Edges {
             }
         }
         let Some(object) = object else { return };
-        let key = |reference: &Value| text(&reference["namespace"]).zip(text(&reference["name"]));
+        let key =
+            |reference: &Value| text(reference.at("namespace")).zip(text(reference.at("name")));
         let volume = Volume {
-            claim: key(&object["spec"]["claimRef"]),
+            claim: key(object.at("spec").at("claimRef")),
             secrets: NODE_SECRETS
                 .iter()
-                .filter_map(|field| key(&object["spec"]["csi"][field]))
+                .filter_map(|field| key(object.at("spec").at("csi").at(field)))
                 .collect(),
-            local_node: text(&object["metadata"]["labels"][local::NODE_LABEL]),
+            local_node: text(object.at("metadata").at("labels").at(local::NODE_LABEL)),
         };
         for secret in &volume.secrets {
             self.volumes_by_secret
@@ -148,7 +150,7 @@ pub(super) fn restrict(write: &Write<'_>, node: &str) -> Result<(), String> {
             write
                 .new
                 .or(write.old)
-                .is_none_or(|it| it["metadata"]["name"] == node),
+                .is_none_or(|it| *it.at("metadata").at("name") == node),
             "write the CSINode of its own name",
         ),
     };

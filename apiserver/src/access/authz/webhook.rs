@@ -16,7 +16,7 @@ const DENIED_TTL: Duration = Duration::from_secs(30);
 
 pub(super) async fn authorize(webhook: &ReviewWebhook, attributes: &Attributes<'_>) -> Decision {
     let ttl = |status: &Value| {
-        if status["allowed"] == true {
+        if status.flag("allowed") {
             ALLOWED_TTL
         } else {
             DENIED_TTL
@@ -28,7 +28,7 @@ pub(super) async fn authorize(webhook: &ReviewWebhook, attributes: &Attributes<'
         );
     };
     let reason = status.text("reason").to_owned();
-    match (status["denied"] == true, status["allowed"] == true) {
+    match (status.flag("denied"), status.flag("allowed")) {
         (true, _) => Decision::Deny(reason),
         (false, true) => Decision::Allow(reason),
         (false, false) => Decision::NoOpinion(reason),

@@ -24,7 +24,7 @@ pub(super) async fn is_referenced(
     let mut sources = volumes
         .iter()
         .flat_map(|it| it.at("projected").list("sources"));
-    if sources.any(|source| asks(&source["serviceAccountToken"])) {
+    if sources.any(|source| asks(source.at("serviceAccountToken"))) {
         return Ok(true);
     }
     for volume in volumes {
@@ -43,10 +43,10 @@ async fn driver_of(
     pod: &Value,
     volume: &Value,
 ) -> Result<Option<String>, Status> {
-    let driver = |source: &Value| source["csi"]["driver"].as_str().map(str::to_owned);
-    let claim = match volume["persistentVolumeClaim"]["claimName"].as_str() {
+    let driver = |source: &Value| source.at("csi").opt_text("driver").map(str::to_owned);
+    let claim = match volume.at("persistentVolumeClaim").opt_text("claimName") {
         Some(name) => name.to_owned(),
-        None if volume["ephemeral"].is_object() => {
+        None if volume.at("ephemeral").is_object() => {
             format!(
                 "{}-{}",
                 pod.at("metadata").text("name"),
@@ -63,11 +63,11 @@ async fn driver_of(
         .get(claims, namespace, &claim)
         .await?
         .unwrap_or_default();
-    let Some(name) = claim["spec"]["volumeName"].as_str() else {
+    let Some(name) = claim.at("spec").opt_text("volumeName") else {
         return Ok(None);
     };
     let bound = objects
         .get(Resource::core("persistentvolumes"), "", name)
         .await?;
-    Ok(bound.and_then(|bound| driver(&bound["spec"])))
+    Ok(bound.and_then(|bound| driver(bound.at("spec"))))
 }

@@ -3,23 +3,17 @@
 //! Authorization is done before; here the objects to bind to are checked. Invariant: nothing is signed about an object
 //! that does not exist, or about a pod that runs under another account or, for a node agent, on another node.
 
-use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
+use corten_api::kinds::authentication::token_request;
 use corten_api::meta::{self, GroupKind, GroupResource};
 use corten_api::status::Status;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
+use super::claims::{Bound, Claims, Reference};
 use super::{Tokens, USER_PREFIX, audiences};
 use crate::access::authz::restriction;
 use crate::access::user::User;
 use crate::objects::Resource;
-
-/// Default token lifetime, in seconds.
-const EXPIRATION_DEFAULT: i64 = 3600;
-/// Minimum lifetime in seconds; shorter tokens would need constant renewal.
-const EXPIRATION_MIN: i64 = 600;
-/// Maximum lifetime, in seconds.
-const EXPIRATION_MAX: i64 = 1 << 32;
 
 impl Tokens {
     /// Issues a token and returns the TokenRequest with its status filled in.
@@ -40,28 +34,26 @@ impl Tokens {
             .await?
             .ok_or_else(|| Status::not_found(&accounts, name))?;
         check_uid(&mut request, &account)?;
-        let seconds = self.expiration(&request)?;
+        let seconds = expiration(&mut request)?;
         let audiences = self.requested_audiences(&request);
-        let mut private = Map::new();
-        private.insert("namespace".into(), namespace.into());
-        private.insert(
-            "serviceaccount".into(),
-            json!({"name": name, "uid": account["metadata"]["uid"]}),
-        );
-        self.bind(user, namespace, name, &request["spec"], &mut private)
-            .await?;
+        let mut bound = Bound {
+            namespace: namespace.to_owned(),
+            serviceaccount: Reference::to(name, &account),
+            ..Bound::default()
+        };
+        self.bind(user, request.at("spec"), &mut bound).await?;
 
         let now = self.clock.wall().as_second();
-        let claims = json!({
-            "aud": audiences,
-            "exp": now + seconds,
-            "iat": now,
-            "iss": self.issuer,
-            "jti": uuid::Uuid::new_v4().to_string(),
-            "kubernetes.io": private,
-            "nbf": now,
-            "sub": format!("{USER_PREFIX}{namespace}:{name}"),
-        });
+        let claims = Claims {
+            aud: audiences.clone(),
+            exp: now + seconds,
+            iat: now,
+            iss: self.issuer.clone(),
+            jti: Some(uuid::Uuid::new_v4().to_string()),
+            bound,
+            nbf: now,
+            sub: format!("{USER_PREFIX}{namespace}:{name}"),
+        };
         let expires = jiff::Timestamp::from_second(now + seconds).map_err(Status::internal)?;
         request["kind"] = "TokenRequest".into();
         request["apiVersion"] = "authentication.k8s.io/v1".into();
@@ -72,9 +64,8 @@ impl Tokens {
             .to_string()
             .into();
         request["spec"]["audiences"] = json!(audiences);
-        request["spec"]["expirationSeconds"] = seconds.into();
         request["status"] = json!({
-            "token": self.keys.sign(&claims),
+            "token": self.keys.sign(&json!(claims)),
             "expirationTimestamp": expires.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         });
         Ok(request)
@@ -85,7 +76,7 @@ impl Tokens {
             return Err(Status::bad_request("the body is not a TokenRequest"));
         }
         for (field, wanted) in [("namespace", namespace), ("name", name)] {
-            let given = request["metadata"][field].as_str().unwrap_or_default();
+            let given = request.at("metadata").text(field);
             if !given.is_empty() && given != wanted {
                 let message = format!(
                     "the {field} of the TokenRequest ({given}) does not match the URL ({wanted})"
@@ -109,48 +100,21 @@ impl Tokens {
         }
     }
 
-    fn expiration(&self, request: &Value) -> Result<i64, Status> {
-        let seconds = request["spec"]["expirationSeconds"]
-            .as_i64()
-            .unwrap_or(EXPIRATION_DEFAULT);
-        let complaint = match seconds {
-            ..EXPIRATION_MIN => "may not specify a duration less than 10 minutes",
-            EXPIRATION_MIN..=EXPIRATION_MAX => return Ok(seconds),
-            _ => "may not specify a duration larger than 2^32 seconds",
-        };
-        let path = Path::new("spec.expirationSeconds");
-        let kind = GroupKind::new("authentication.k8s.io", "TokenRequest");
-        Err(Status::invalid(
-            &kind,
-            "",
-            &[FieldError::invalid(&path, seconds, complaint)],
-        ))
-    }
-
-    async fn bind(
-        &self,
-        user: &User,
-        namespace: &str,
-        account: &str,
-        spec: &Value,
-        private: &mut Map<String, Value>,
-    ) -> Result<(), Status> {
-        let reference = &spec["boundObjectRef"];
-        if reference.is_null() {
+    async fn bind(&self, user: &User, spec: &Value, bound: &mut Bound) -> Result<(), Status> {
+        let Some(reference) = spec.opt("boundObjectRef") else {
             return Ok(());
-        }
-        let (claim, resource) = match (reference["apiVersion"].as_str(), reference["kind"].as_str())
-        {
-            (Some("v1"), Some("Pod")) => ("pod", "pods"),
-            (Some("v1"), Some("Secret")) => ("secret", "secrets"),
-            (Some("v1"), Some("Node")) => ("node", "nodes"),
+        };
+        let (resource, claim) = match (reference.text("apiVersion"), reference.text("kind")) {
+            ("v1", "Pod") => ("pods", &mut bound.pod),
+            ("v1", "Secret") => ("secrets", &mut bound.secret),
+            ("v1", "Node") => ("nodes", &mut bound.node),
             (version, kind) => {
-                let (version, kind) = (version.unwrap_or_default(), kind.unwrap_or_default());
                 return Err(Status::bad_request(format!(
                     "cannot bind token to object of type {version}, Kind={kind}"
                 )));
             }
         };
+        let (namespace, account) = (bound.namespace.as_str(), bound.serviceaccount.name.as_str());
         let name = reference.text("name");
         let within = if resource == "nodes" { "" } else { namespace };
         let group_resource = GroupResource::new("", resource);
@@ -168,9 +132,9 @@ impl Tokens {
             );
             return Err(Status::conflict(&group_resource, name, &why));
         }
-        private.insert(claim.into(), json!({"name": name, "uid": uid}));
-        if claim == "pod" {
-            self.bind_node_of(user, account, &object, private).await?;
+        *claim = Some(Reference::to(name, &object));
+        if resource == "pods" {
+            bound.node = self.node_of(user, account, &object).await?;
             if user.node_name().is_some() {
                 self.check_audience(account, &object, spec).await?;
             }
@@ -180,8 +144,12 @@ impl Tokens {
 
     async fn check_audience(&self, account: &str, pod: &Value, spec: &Value) -> Result<(), Status> {
         let accounts = GroupResource::new("", "serviceaccounts");
-        let audience = spec["audiences"][0].as_str().unwrap_or_default();
-        let why = if spec["audiences"].get(1).is_some() {
+        let requested = spec.list("audiences");
+        let audience = requested
+            .first()
+            .and_then(Value::as_str)
+            .unwrap_or_default();
+        let why = if requested.len() > 1 {
             "node may only request 0 or 1 audiences".to_owned()
         } else if audiences::is_referenced(&*self.objects, pod, audience).await? {
             return Ok(());
@@ -191,16 +159,16 @@ impl Tokens {
         Err(Status::forbidden(Some(&accounts), account, &why))
     }
 
-    async fn bind_node_of(
+    /// The pod's Node, if that exists. Fails unless the user may have a token of this account for the pod.
+    async fn node_of(
         &self,
         user: &User,
         account: &str,
         pod: &Value,
-        private: &mut Map<String, Value>,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<Reference>, Status> {
         let pods = GroupResource::new("", "pods");
         let name = pod.at("metadata").text("name");
-        if pod["spec"]["serviceAccountName"] != account {
+        if pod.at("spec").text("serviceAccountName") != account {
             return Err(Status::bad_request(format!(
                 "cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name."
             )));
@@ -210,15 +178,24 @@ impl Tokens {
             let why = "node requested token bound to a pod scheduled on a different node";
             return Err(Status::forbidden(Some(&pods), name, why));
         }
-        if !node.is_empty()
-            && let Some(object) = self.objects.get(Resource::core("nodes"), "", node).await?
-        {
-            private.insert(
-                "node".into(),
-                json!({"name": node, "uid": object["metadata"]["uid"]}),
-            );
+        if node.is_empty() {
+            return Ok(None);
         }
-        Ok(())
+        let object = self.objects.get(Resource::core("nodes"), "", node).await?;
+        Ok(object.map(|object| Reference::to(node, &object)))
+    }
+}
+
+/// Defaults and validates the token's lifetime, in seconds.
+fn expiration(request: &mut Value) -> Result<i64, Status> {
+    token_request::default(request);
+    let errors = token_request::validate(request);
+    match request.at("spec").int("expirationSeconds") {
+        Some(seconds) if errors.is_empty() => Ok(seconds),
+        _ => {
+            let kind = GroupKind::new("authentication.k8s.io", "TokenRequest");
+            Err(Status::invalid(&kind, "", &errors))
+        }
     }
 }
 

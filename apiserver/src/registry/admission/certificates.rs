@@ -31,7 +31,7 @@ pub(super) fn validate(
     match (review.operation, review.target.subresource.as_str(), old) {
         (Operation::Create, "", _) => restrict_subject(review, new),
         (Operation::Update, "approval", Some(old)) => require(registry, review, "approve", old),
-        (Operation::Update, "status", Some(old)) if new["status"] != old["status"] => {
+        (Operation::Update, "status", Some(old)) if new.at("status") != old.at("status") => {
             require(registry, review, "sign", old)
         }
         _ => Ok(()),

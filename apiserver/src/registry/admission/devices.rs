@@ -20,14 +20,20 @@ pub(super) async fn check_admin_access(
     let target = review.target;
     let (requests, results) = ("spec.devices.requests", "status.allocation.devices.results");
     let allocated = |claim: &Value| {
-        first_with_admin_access(&claim["status"]["allocation"]["devices"]["results"])
+        first_with_admin_access(
+            claim
+                .at("status")
+                .at("allocation")
+                .at("devices")
+                .at("results"),
+        )
     };
-    let requested = |spec: &Value| first_with_admin_access(&spec["devices"]["requests"]);
+    let requested = |spec: &Value| first_with_admin_access(spec.at("devices").at("requests"));
     // Specs and allocations are immutable, so only new ones are checked.
     let (list, position) = match (target.descriptor.resource(), old) {
         _ if target.descriptor.group() != "resource.k8s.io" => return Ok(()),
-        ("resourceclaims", None) => (requests, requested(&new["spec"])),
-        ("resourceclaimtemplates", None) => (requests, requested(&new["spec"]["spec"])),
+        ("resourceclaims", None) => (requests, requested(new.at("spec"))),
+        ("resourceclaimtemplates", None) => (requests, requested(new.at("spec").at("spec"))),
         ("resourceclaims", Some(old)) if allocated(old).is_none() => (results, allocated(new)),
         _ => return Ok(()),
     };
@@ -37,7 +43,13 @@ pub(super) async fn check_admin_access(
     let namespace = registry
         .item(&Target::of("", "namespaces", "", &target.namespace)?, None)
         .await?;
-    if namespace.value()["metadata"]["labels"][ADMIN_ACCESS_LABEL] == "true" {
+    if namespace
+        .value()
+        .at("metadata")
+        .at("labels")
+        .text(ADMIN_ACCESS_LABEL)
+        == "true"
+    {
         return Ok(());
     }
     let detail = format!(
@@ -58,5 +70,5 @@ fn first_with_admin_access(entries: &Value) -> Option<usize> {
     entries
         .as_array()?
         .iter()
-        .position(|entry| entry["adminAccess"] == true || entry["exactly"]["adminAccess"] == true)
+        .position(|entry| entry.flag("adminAccess") || entry.at("exactly").flag("adminAccess"))
 }

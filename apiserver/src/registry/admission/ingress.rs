@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use corten_api::json::Get;
 use corten_api::rules::ingress::{CLASS, CLASS_ANNOTATION, DEFAULT_ANNOTATION};
 use serde_json::Value;
 
@@ -12,9 +13,12 @@ use crate::registry::Registry;
 /// The cluster's own class comes last at any age: an upgrade may have added it after a controller was installed.
 pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, ingress: &mut Value) {
     if !review.is("networking.k8s.io", "ingresses")
-        || !ingress["spec"].is_object()
-        || !ingress["spec"]["ingressClassName"].is_null()
-        || !ingress["metadata"]["annotations"][CLASS_ANNOTATION].is_null()
+        || !ingress.at("spec").is_object()
+        || ingress.at("spec").has("ingressClassName")
+        || ingress
+            .at("metadata")
+            .at("annotations")
+            .has(CLASS_ANNOTATION)
     {
         return;
     }
@@ -25,14 +29,14 @@ pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, ingress: &m
     let chosen = classes
         .iter()
         .map(|item| item.value()["metadata"].take())
-        .filter(|meta| meta["annotations"][DEFAULT_ANNOTATION] == "true")
+        .filter(|meta| meta.at("annotations").text(DEFAULT_ANNOTATION) == "true")
         .min_by_key(|meta| {
             (
-                meta["name"] == CLASS,
-                Reverse(meta["creationTimestamp"].to_string()),
+                meta.text("name") == CLASS,
+                Reverse(meta.at("creationTimestamp").to_string()),
             )
         });
     if let Some(meta) = chosen {
-        ingress["spec"]["ingressClassName"] = meta["name"].clone();
+        ingress["spec"]["ingressClassName"] = meta.at("name").clone();
     }
 }

@@ -3,6 +3,7 @@
 //! Invariants: a create is rejected only after a consistent read, because the cache may lag. It takes effect only while its
 //! namespace is active, however long admission took, because its transaction compares the namespace's key.
 
+use corten_api::json::Get;
 use corten_api::meta;
 use corten_api::status::Status;
 
@@ -62,7 +63,7 @@ pub(in crate::registry) async fn commit_while_active(
 
 fn check(target: &Target, namespace: &Item) -> Result<(), Status> {
     let object = namespace.value();
-    if !meta::is_deleting(&object) && object["status"]["phase"] != "Terminating" {
+    if !meta::is_deleting(&object) && object.at("status").text("phase") != "Terminating" {
         return Ok(());
     }
     let why = format!(

@@ -2,6 +2,7 @@
 //!
 //! The node lifecycle controller removes it. Invariant: a node is never schedulable before it has been ready.
 
+use corten_api::json::Get;
 use corten_api::rules::keys::TAINT_NOT_READY;
 use serde_json::{Value, json};
 
@@ -18,10 +19,10 @@ pub(super) fn taint(node: &mut Value) {
     }) else {
         return;
     };
-    let mut taints = spec["taints"].as_array().cloned().unwrap_or_default();
+    let mut taints = spec.at("taints").as_array().cloned().unwrap_or_default();
     let present = taints
         .iter()
-        .any(|taint| taint["key"] == TAINT_NOT_READY && taint["effect"] == NO_SCHEDULE);
+        .any(|taint| taint.text("key") == TAINT_NOT_READY && taint.text("effect") == NO_SCHEDULE);
     if !present && spec.is_object() {
         taints.push(json!({"key": TAINT_NOT_READY, "effect": NO_SCHEDULE}));
         spec["taints"] = taints.into();

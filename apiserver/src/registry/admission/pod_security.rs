@@ -10,6 +10,7 @@ mod restricted;
 mod tests;
 
 use corten_api::field::{FieldError, Path};
+use corten_api::json::Get;
 use corten_api::status::Status;
 use serde_json::Value;
 
@@ -92,7 +93,7 @@ pub(super) fn warnings(
     object: &Value,
     old: Option<&Value>,
 ) -> Vec<String> {
-    let template = &object["spec"]["template"];
+    let template = object.at("spec").at("template");
     let view = if is_pod(review) && is_significant(review, object, old) {
         object
     } else if template.is_object() && review.target.subresource.is_empty() {
@@ -119,7 +120,7 @@ fn check_policy(
 ) -> serde_json::Result<Option<String>> {
     let namespaces = registry.caches().builtin("", "namespaces").snapshot();
     let namespace = namespaces.get("", &review.target.namespace);
-    let found = namespace.map(|it| policy(&it.value()["metadata"]["labels"], mode));
+    let found = namespace.map(|it| policy(it.value().at("metadata").at("labels"), mode));
     let Some((level, version)) = found.filter(|(level, _)| *level != Level::Privileged) else {
         return Ok(None);
     };
@@ -178,7 +179,7 @@ fn is_significant(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool
     old.is_none_or(|old| {
         ["containers", "initContainers", "ephemeralContainers"]
             .iter()
-            .any(|list| old["spec"][*list] != new["spec"][*list])
+            .any(|list| old.at("spec").at(*list) != new.at("spec").at(*list))
     })
 }
 
@@ -197,8 +198,10 @@ fn check_labels(review: &Review<'_>, new: &Value, old: Option<&Value>) -> Result
             ),
         ] {
             let label = |object: &Value| {
-                object["metadata"]["labels"][&name]
-                    .as_str()
+                object
+                    .at("metadata")
+                    .at("labels")
+                    .opt_text(&name)
                     .map(str::to_owned)
             };
             let Some(text) = label(new) else { continue };

@@ -20,7 +20,7 @@ pub(super) fn add_topology(registry: &Registry, node: &str, object: &mut Value) 
     let node = nodes.and_then(|nodes| nodes.snapshot().get("", node).map(|item| item.value()));
     let Some(node) = node else { return };
     for name in TOPOLOGY {
-        if let Some(value) = node["metadata"]["labels"].get(name) {
+        if let Some(value) = node.at("metadata").at("labels").get(name) {
             object["metadata"]["labels"][name] = value.clone();
         }
     }
@@ -42,8 +42,8 @@ pub(super) fn set_priority(
         let defaults = classes
             .iter()
             .map(|item| item.value())
-            .filter(|class| class["globalDefault"] == true);
-        defaults.min_by_key(|class| class["value"].as_i64().unwrap_or(0))
+            .filter(|class| class.flag("globalDefault"));
+        defaults.min_by_key(|class| class.int("value").unwrap_or(0))
     } else {
         let found = classes.get("", &named).map(|item| item.value());
         Some(found.ok_or_else(|| {
@@ -54,9 +54,9 @@ pub(super) fn set_priority(
     };
     let priority = class
         .as_ref()
-        .and_then(|class| class["value"].as_i64())
+        .and_then(|class| class.int("value"))
         .unwrap_or(0);
-    let given = pod["spec"]["priority"].as_i64();
+    let given = pod.at("spec").int("priority");
     if given.is_some_and(|given| given != priority) {
         return Err(review.target.forbidden(&format!(
             "the integer value of priority ({}) must not be provided in pod spec; priority admission controller computed {priority} from the given PriorityClass name",
@@ -65,17 +65,17 @@ pub(super) fn set_priority(
     }
     let policy = class
         .as_ref()
-        .and_then(|class| class["preemptionPolicy"].as_str())
+        .and_then(|class| class.opt_text("preemptionPolicy"))
         .unwrap_or(PREEMPT_LOWER);
     let policy = policy.to_owned();
     if let Some(name) = class
         .as_ref()
-        .and_then(|class| class["metadata"]["name"].as_str())
+        .and_then(|class| class.at("metadata").opt_text("name"))
     {
         pod["spec"]["priorityClassName"] = name.into();
     }
     pod["spec"]["priority"] = priority.into();
-    match pod["spec"]["preemptionPolicy"].as_str() {
+    match pod.at("spec").opt_text("preemptionPolicy") {
         Some(given) if given != policy => {
             return Err(review.target.forbidden(&format!(
                 "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"

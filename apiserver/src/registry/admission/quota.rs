@@ -92,7 +92,7 @@ fn is_charged(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool {
         Operation::Create => true,
         // Only `activeDeadlineSeconds` can move a pod between quota scopes.
         Operation::Update if review.is("", "pods") => {
-            let has_deadline = |pod: &Value| !pod["spec"]["activeDeadlineSeconds"].is_null();
+            let has_deadline = |pod: &Value| pod.at("spec").has("activeDeadlineSeconds");
             old.is_some_and(|old| has_deadline(old) != has_deadline(new))
         }
         Operation::Update => group.is_empty() && GROWING.contains(&resource),
@@ -121,9 +121,9 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
     let (group, resource) = (descriptor.group(), descriptor.resource());
     let name = quota.at("metadata").text("name");
     let forbidden = |why: String| target.forbidden(&why);
-    let hard = quota::quantities(&quota["status"]["hard"]);
+    let hard = quota::quantities(quota.at("status").at("hard"));
     let usage = |object: &Value| -> Quantities {
-        if !quota::matches_scopes(&quota["spec"], group, resource, object) {
+        if !quota::matches_scopes(quota.at("spec"), group, resource, object) {
             return Quantities::new();
         }
         let all = quota::usage(group, resource, object, now).into_iter();
@@ -132,7 +132,7 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
     let (after, before) = (usage(new), old.map(usage).unwrap_or_default());
     if group.is_empty()
         && resource == "pods"
-        && quota::matches_scopes(&quota["spec"], group, resource, new)
+        && quota::matches_scopes(quota.at("spec"), group, resource, new)
     {
         let missing = quota::missing_in_pod(new, hard.keys());
         if !missing.is_empty() {
@@ -141,7 +141,7 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
             )));
         }
     }
-    let used = quota::quantities(&quota["status"]["used"]);
+    let used = quota::quantities(quota.at("status").at("used"));
     let (mut requested, mut sums) = (Quantities::new(), used.clone());
     let mut unknown = Vec::new();
     for (what, amount) in &after {

@@ -3,6 +3,7 @@
 //!
 //! Behavior and messages follow upstream.
 
+use corten_api::json::Get;
 use corten_api::status::Status;
 use serde_json::{Map, Value};
 
@@ -22,9 +23,9 @@ pub(super) async fn admit(
     let class = class_of(registry, review, pod).await?;
     let overhead = class
         .as_ref()
-        .map_or(&Value::Null, |class| &class["overhead"]["podFixed"]);
+        .map_or(&Value::Null, |class| class.at("overhead").at("podFixed"));
     let forbidden = |message: &str| review.target.forbidden(message);
-    let given = &pod["spec"]["overhead"];
+    let given = pod.at("spec").at("overhead");
     match (overhead.is_null(), is_empty(given)) {
         (true, false) => return Err(forbidden(WITHOUT)),
         (false, false) if !same_quantities(given, overhead) => return Err(forbidden(MISMATCH)),
@@ -32,8 +33,9 @@ pub(super) async fn admit(
         (false, _) => pod["spec"]["overhead"] = overhead.clone(),
     }
     if let Some(class) = &class {
-        select(&class["scheduling"]["nodeSelector"], pod).map_err(|message| forbidden(&message))?;
-        tolerate(&class["scheduling"]["tolerations"], pod);
+        select(class.at("scheduling").at("nodeSelector"), pod)
+            .map_err(|message| forbidden(&message))?;
+        tolerate(class.at("scheduling").at("tolerations"), pod);
     }
     Ok(())
 }
@@ -43,7 +45,7 @@ async fn class_of(
     review: &Review<'_>,
     pod: &Value,
 ) -> Result<Option<Value>, Status> {
-    let Some(name) = pod["spec"]["runtimeClassName"].as_str() else {
+    let Some(name) = pod.at("spec").opt_text("runtimeClassName") else {
         return Ok(None);
     };
     let Ok(target) = Target::of("node.k8s.io", "runtimeclasses", "", name) else {

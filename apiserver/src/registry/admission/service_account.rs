@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::json::Get;
 use corten_api::references::{Referent, references_of};
 use corten_api::rules::keys::MIRROR_POD;
 use corten_api::status::Status;
@@ -32,29 +33,39 @@ pub(super) async fn admit(
     review: &Review<'_>,
     pod: &mut Value,
 ) -> Result<(), Status> {
-    if pod["metadata"]["annotations"].get(MIRROR_POD).is_some() {
+    if pod
+        .at("metadata")
+        .at("annotations")
+        .get(MIRROR_POD)
+        .is_some()
+    {
         return Ok(());
     }
-    if !pod["spec"].is_object() {
+    if !pod.at("spec").is_object() {
         // Validation will say what is missing.
         return Ok(());
     }
-    let name = pod["spec"]["serviceAccountName"]
-        .as_str()
+    let name = pod
+        .at("spec")
+        .opt_text("serviceAccountName")
         .filter(|name| !name.is_empty());
     let name = name.unwrap_or("default").to_owned();
     let account = account(registry, review, &name).await?;
     pod["spec"]["serviceAccountName"] = name.clone().into();
     pod["spec"]["serviceAccount"] = name.into();
-    let automount = pod["spec"]["automountServiceAccountToken"]
+    let automount = pod
+        .at("spec")
+        .at("automountServiceAccountToken")
         .as_bool()
-        .or(account["automountServiceAccountToken"].as_bool())
+        .or(account.at("automountServiceAccountToken").as_bool())
         .unwrap_or(true);
     if automount {
         mount_token(pod);
     }
-    let secrets = &account["imagePullSecrets"];
-    let none = pod["spec"]["imagePullSecrets"]
+    let secrets = account.at("imagePullSecrets");
+    let none = pod
+        .at("spec")
+        .at("imagePullSecrets")
         .as_array()
         .is_none_or(Vec::is_empty);
     if none
@@ -77,18 +88,22 @@ pub(super) async fn validate(
         Operation::Create => review.is("", "pods"),
         _ => review.target.subresource == "ephemeralcontainers",
     };
-    let Some(name) = pod["spec"]["serviceAccountName"]
-        .as_str()
+    let Some(name) = pod
+        .at("spec")
+        .opt_text("serviceAccountName")
         .filter(|name| applies && !name.is_empty())
     else {
         return Ok(());
     };
     let account = Box::pin(account(registry, review, name)).await?;
-    let enforced = account["metadata"]["annotations"][ENFORCE_SECRETS].as_str();
+    let enforced = account
+        .at("metadata")
+        .at("annotations")
+        .opt_text(ENFORCE_SECRETS);
     if !matches!(enforced, Some("1" | "t" | "T" | "true" | "TRUE" | "True")) {
         return Ok(());
     }
-    let mut spec = pod["spec"].clone();
+    let mut spec = pod.at("spec").clone();
     let pulls = json!({"imagePullSecrets": spec["imagePullSecrets"].take()});
     for (part, list) in [(&spec, "secrets"), (&pulls, "imagePullSecrets")] {
         let listed = account[list]
@@ -98,7 +113,7 @@ pub(super) async fn validate(
         let unlisted = references_of(part)
             .into_iter()
             .filter(|(referent, secret)| {
-                *referent == Referent::Secret && !listed.iter().any(|it| it["name"] == *secret)
+                *referent == Referent::Secret && !listed.iter().any(|it| *it.at("name") == *secret)
             });
         if let Some((_, secret)) = unlisted.min() {
             return Err(review.target.forbidden(&format!(
@@ -141,10 +156,10 @@ async fn look_up(registry: &Registry, target: &Target) -> Result<Arc<Item>, Stat
 }
 
 fn mount_token(pod: &mut Value) {
-    let volumes = pod["spec"]["volumes"].as_array();
+    let volumes = pod.at("spec").at("volumes").as_array();
     let present = volumes.into_iter().flatten().find_map(|volume| {
-        let name = volume["name"].as_str()?;
-        (name.starts_with("kube-api-access-") && volume["projected"].is_object())
+        let name = volume.opt_text("name")?;
+        (name.starts_with("kube-api-access-") && volume.at("projected").is_object())
             .then(|| name.to_owned())
     });
     let mut needed = false;
@@ -163,7 +178,10 @@ fn mount_token(pod: &mut Value) {
             let Some(mounts) = mounts.as_array_mut() else {
                 continue;
             };
-            if mounts.iter().any(|mount| mount["mountPath"] == MOUNT_PATH) {
+            if mounts
+                .iter()
+                .any(|mount| mount.text("mountPath") == MOUNT_PATH)
+            {
                 continue;
             }
             mounts.push(json!({"name": volume, "readOnly": true, "mountPath": MOUNT_PATH}));

@@ -32,9 +32,12 @@ pub(super) fn protect(review: &Review<'_>, object: &mut Value) {
 
 /// Gives a new claim that names no class the default one; of several the newest, and of those the first by name.
 pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut Value) {
-    let annotated = !claim["metadata"]["annotations"][STORAGE_CLASS_BETA].is_null();
+    let annotated = claim
+        .at("metadata")
+        .at("annotations")
+        .has(STORAGE_CLASS_BETA);
     // An empty name is a choice too: no class at all.
-    let chosen = !claim["spec"]["storageClassName"].is_null() || annotated;
+    let chosen = claim.at("spec").has("storageClassName") || annotated;
     if !review.is("", "persistentvolumeclaims") || chosen {
         return;
     }
@@ -43,11 +46,11 @@ pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut
         .builtin("storage.k8s.io", "storageclasses");
     let classes = cache.snapshot();
     let defaults = classes.iter().map(|item| item.value()).filter(|class| {
-        let annotations = &class["metadata"]["annotations"];
+        let annotations = class.at("metadata").at("annotations");
         DEFAULT_CLASS.iter().any(|key| annotations[key] == "true")
     });
     let age = |class: &Value| {
-        let created = class["metadata"]["creationTimestamp"].as_str();
+        let created = class.at("metadata").opt_text("creationTimestamp");
         created.unwrap_or_default().to_owned()
     };
     // The snapshot is in order of names, and `reduce` keeps the earlier of two of the same age.
@@ -59,9 +62,9 @@ pub(super) fn choose_class(registry: &Registry, review: &Review<'_>, claim: &mut
         }
     });
     if let Some(class) = newest
-        && claim["spec"].is_object()
+        && claim.at("spec").is_object()
     {
-        claim["spec"]["storageClassName"] = class["metadata"]["name"].clone();
+        claim["spec"]["storageClassName"] = class.at("metadata").at("name").clone();
     }
 }
 
@@ -76,13 +79,20 @@ pub(super) fn validate_expansion(
         return Ok(());
     };
     let asked = |claim: &Value| {
-        Quantity::from_json(&claim["spec"]["resources"]["requests"]["storage"]).ok()
+        Quantity::from_json(
+            claim
+                .at("spec")
+                .at("resources")
+                .at("requests")
+                .at("storage"),
+        )
+        .ok()
     };
     let grows = matches!((asked(new), asked(old)), (Some(new), Some(old)) if new > old);
     if review.operation != Operation::Update || !review.is("", "persistentvolumeclaims") || !grows {
         return Ok(());
     }
-    if old["status"]["phase"] != "Bound" {
+    if old.at("status").text("phase") != "Bound" {
         let why = "Only bound persistent volume claims can be expanded";
         return Err(review.target.forbidden(why));
     }
@@ -90,7 +100,7 @@ pub(super) fn validate_expansion(
     let cache = registry.caches().named("storage.k8s.io", "storageclasses");
     let allowed = cache
         .and_then(|cache| cache.snapshot().get("", class).cloned())
-        .is_some_and(|class| class.value()["allowVolumeExpansion"] == true);
+        .is_some_and(|class| class.value().flag("allowVolumeExpansion"));
     if allowed {
         return Ok(());
     }

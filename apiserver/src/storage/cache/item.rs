@@ -11,6 +11,7 @@ use bytes::Bytes;
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
 use corten_api::selector::Labels;
+use corten_api::strategy::Fields;
 use corten_api::{kinds, meta, schema};
 use serde::Deserialize;
 use serde_json::Value;
@@ -131,7 +132,7 @@ impl Item {
         let custom = descriptor
             .custom()
             .map(|kind| CustomIndex::of(kind, &mut object));
-        let fields = descriptor.strategy().selectable_fields(&object);
+        let fields = Fields::of(descriptor.strategy(), &object);
         let fields = fields
             .iter()
             .map(|(name, value)| (name, value.into()))

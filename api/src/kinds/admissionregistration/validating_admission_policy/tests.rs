@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn policy() -> Value {
     json!({
@@ -116,9 +117,11 @@ fn status_updates_do_not_change_metadata() {
         "typeChecking": {"expressionWarnings": [{"warning": "w"}]},
         "conditions": [{"type": "Ready", "status": "True", "reason": "9", "lastTransitionTime": "x"}],
     });
-    ValidatingAdmissionPolicy.prepare_for_status_update(&mut new, &policy());
+    Operation::Status(&policy()).prepare(&ValidatingAdmissionPolicy, &mut new);
     assert_eq!(new["metadata"].get("labels"), None);
-    let errors = ValidatingAdmissionPolicy.validate_status_update(&new, &policy());
+    let errors = Operation::Status(&policy())
+        .validate(&ValidatingAdmissionPolicy, &new)
+        .finish();
     let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
     assert_eq!(errors.len(), 2, "{errors:?}");
     let expected = "status.typeChecking.expressionWarnings[0].fieldRef: Required value";

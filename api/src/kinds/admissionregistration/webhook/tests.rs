@@ -3,6 +3,7 @@
 use super::super::{mutating_webhook_configuration, validating_webhook_configuration};
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 use crate::strategy::Strategy;
 
 const MUTATING: &dyn Strategy = mutating_webhook_configuration::DESCRIPTOR.strategy;
@@ -128,13 +129,13 @@ fn updates_tolerate_existing_invalid_values() {
 #[test]
 fn generation_follows_the_webhooks() {
     let mut old = configuration();
-    VALIDATING.prepare_for_create(&mut old);
+    Operation::Create.prepare(VALIDATING, &mut old);
     assert_eq!(old["metadata"]["generation"], 1);
     let mut new = with(old.clone(), "/metadata/labels", json!({"a": "b"}));
-    VALIDATING.prepare_for_update(&mut new, &old);
+    Operation::Update(&old).prepare(VALIDATING, &mut new);
     assert_eq!(new["metadata"]["generation"], 1);
     let mut new = with(old.clone(), "/webhooks", json!([]));
-    VALIDATING.prepare_for_update(&mut new, &old);
+    Operation::Update(&old).prepare(VALIDATING, &mut new);
     assert_eq!(new["metadata"]["generation"], 2);
 }
 

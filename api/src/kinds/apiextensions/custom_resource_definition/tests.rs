@@ -3,6 +3,7 @@
 use super::*;
 use crate::custom::tests::{rows, yaml};
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn definition() -> Value {
     yaml("{metadata: {name: as.b.c}, spec: {group: b.c, scope: Cluster, names: {plural: as, kind: A}, versions: [
@@ -11,7 +12,7 @@ fn definition() -> Value {
 
 fn stored(mut definition: Value) -> Value {
     CustomResourceDefinition.default(&mut definition);
-    CustomResourceDefinition.prepare_for_create(&mut definition);
+    Operation::Create.prepare(&CustomResourceDefinition, &mut definition);
     status::accept_names(&mut definition, &[], Timestamp::UNIX_EPOCH);
     definition
 }

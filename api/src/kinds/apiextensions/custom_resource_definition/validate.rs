@@ -3,19 +3,18 @@
 use serde_json::Value;
 
 use super::status::is_true;
-use super::{PROPERTIES, conversion, versions};
-use crate::field::{Errors, FieldError, Path};
+use super::{conversion, versions};
+use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::meta;
-use crate::strategy::{immutable, object_meta};
+use crate::strategy::immutable;
 use crate::validation::names;
 
 /// The annotation that groups of the Kubernetes project need.
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
-/// All errors of a definition. `old` is `None` for a create.
-pub(super) fn definition(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let mut errors = object_meta::validate_extension(new, old, &PROPERTIES);
+/// Checks a definition, apart from its metadata. `old` is `None` for a create.
+pub(super) fn definition(new: &Value, old: Option<&Value>, errors: &mut Errors) {
     let spec = new.at("spec");
     let (name, group) = (meta::name(new), spec.text("group"));
     if old.is_none() && name != format!("{}.{group}", spec.at("names").text("plural")) {
@@ -41,20 +40,19 @@ pub(super) fn definition(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     versions::validate(
         spec,
         old.map_or(&[], |old| old.at("spec").list("versions")),
-        &mut errors,
+        errors,
     );
-    validate_names(spec.at("names"), &mut errors);
-    conversion::validate(spec, old, &mut errors);
+    validate_names(spec.at("names"), errors);
+    conversion::validate(spec, old, errors);
     if let Some(old) = old {
-        validate_change(new, old, &mut errors);
+        validate_change(new, old, errors);
     }
-    validate_stored_versions(new, &mut errors);
-    validate_approval(new, &mut errors);
+    validate_stored_versions(new, errors);
+    validate_approval(new, errors);
     if spec.flag("preserveUnknownFields") {
         let detail = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.invalid(&Path::new("spec.preserveUnknownFields"), true, detail);
     }
-    errors.finish()
 }
 
 /// The approval annotation, possibly empty; `None` if the group needs none.

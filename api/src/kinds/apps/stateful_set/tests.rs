@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn stateful_set() -> Value {
     json!({
@@ -253,7 +254,9 @@ fn objects_with_invalid_stored_templates_can_be_updated() {
 fn status_counts_agree() {
     let status = |status: Value| with(stateful_set(), "/status", status);
     let new = status(json!({"replicas": 2, "readyReplicas": 1, "availableReplicas": 2}));
-    let errors = StatefulSet.validate_status_update(&new, &stateful_set());
+    let errors = Operation::Status(&stateful_set())
+        .validate(&StatefulSet, &new)
+        .finish();
     assert_eq!(errors.len(), 1);
     assert_eq!(
         errors[0].to_string(),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 const V1: &dyn Strategy = v1::DESCRIPTOR.strategy;
 
@@ -247,7 +248,9 @@ fn updates_tolerate_existing_invalid_values() {
     );
     let mut status = stored();
     status["status"]["desiredReplicas"] = json!(-1);
-    let errors = HorizontalPodAutoscaler.validate_status_update(&status, &stored());
+    let errors = Operation::Status(&stored())
+        .validate(&HorizontalPodAutoscaler, &status)
+        .finish();
     let expected = "status.desiredReplicas: Invalid value: -1: must be greater than or equal to 0";
     assert_eq!(errors[0].to_string(), expected);
 }
@@ -374,7 +377,7 @@ fn creating_in_the_older_version() {
     let mut object = autoscaler();
     object["apiVersion"] = json!("autoscaling/v1");
     V1.default(&mut object);
-    V1.prepare_for_create(&mut object);
+    Operation::Create.prepare(V1, &mut object);
     assert_eq!(object["apiVersion"], "autoscaling/v1");
     assert_eq!(object["spec"]["targetCPUUtilizationPercentage"], 80);
     assert_eq!(
@@ -407,7 +410,7 @@ fn creating_in_the_older_version() {
     // Malformed annotations are ignored.
     for broken in ["", "{", "7", "[7]", r#"[{"type": 7}]"#, r#"[{"pods": 1}]"#] {
         let mut object = annotations("metrics", broken);
-        V1.prepare_for_create(&mut object);
+        Operation::Create.prepare(V1, &mut object);
         assert_eq!(
             object["spec"]["targetCPUUtilizationPercentage"], 80,
             "{broken}"
@@ -425,11 +428,11 @@ fn the_older_version_keeps_spec_and_status_apart() {
     new["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/metrics"] = json!("[]");
     new["spec"]["maxReplicas"] = json!(9);
     let mut main = new.clone();
-    V1.prepare_for_update(&mut main, &old);
+    Operation::Update(&old).prepare(V1, &mut main);
     V1.encode_for_storage(&mut main);
     assert_eq!(main["status"], stored()["status"]);
     assert_eq!(main["spec"]["metrics"], json!([cpu_utilization(60.into())]));
-    V1.prepare_for_status_update(&mut new, &old);
+    Operation::Status(&old).prepare(V1, &mut new);
     V1.encode_for_storage(&mut new);
     assert_eq!(new["spec"], stored()["spec"]);
     assert_eq!(new["status"].get("conditions"), None);

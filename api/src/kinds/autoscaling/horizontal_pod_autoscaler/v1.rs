@@ -72,22 +72,8 @@ impl Strategy for HorizontalPodAutoscaler {
         to_v1(object);
     }
 
-    fn prepare_for_create(&self, object: &mut Value) {
-        to_v2(object);
-        V2.strategy.prepare_for_create(object);
-        to_v1(object);
-    }
-
-    fn prepare_for_update(&self, new: &mut Value, old: &Value) {
-        to_v2(new);
-        V2.strategy.prepare_for_update(new, &converted(old));
-        to_v1(new);
-    }
-
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value) {
-        to_v2(new);
-        V2.strategy.prepare_for_status_update(new, &converted(old));
-        to_v1(new);
+    fn prepared_by(&self) -> Option<&'static dyn Strategy> {
+        Some(V2.strategy)
     }
 }
 

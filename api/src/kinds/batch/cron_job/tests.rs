@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn cron_job() -> Value {
     json!({
@@ -20,7 +21,7 @@ fn cron_job() -> Value {
 fn defaults() {
     let mut object = cron_job();
     CronJob.default(&mut object);
-    CronJob.prepare_for_create(&mut object);
+    Operation::Create.prepare(&CronJob, &mut object);
     let spec = &object["spec"];
     assert_eq!(spec["concurrencyPolicy"], "Allow");
     assert_eq!(spec["suspend"], false);

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn job() -> Value {
     json!({
@@ -26,7 +27,7 @@ fn indexed(spec: &Value) -> Value {
 
 fn made(mut object: Value) -> Value {
     Job.default(&mut object);
-    Job.prepare_for_create(&mut object);
+    Operation::Create.prepare(&Job, &mut object);
     object
 }
 
@@ -87,7 +88,12 @@ fn generated_names_reach_the_labels() {
         assert_eq!(labels["job-name"], name);
         assert_eq!(labels["batch.kubernetes.io/job-name"], name);
         assert_eq!(object["metadata"]["labels"]["job-name"], name);
-        assert!(Job.validate_create(&object).is_empty());
+        assert!(
+            Operation::Create
+                .validate(&Job, &object)
+                .finish()
+                .is_empty()
+        );
     }
 }
 
@@ -392,7 +398,9 @@ fn conditions(types: &[&str]) -> Value {
 }
 
 fn status_errors(new: Value, old: Value) -> Vec<String> {
-    let errors = Job.validate_status_update(&status(new), &status(old));
+    let errors = Operation::Status(&status(old))
+        .validate(&Job, &status(new))
+        .finish();
     errors.iter().map(ToString::to_string).collect()
 }
 

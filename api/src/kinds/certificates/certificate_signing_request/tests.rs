@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 /// A request of CN=somebody, signed with its own P-256 key.
 const REQUEST: &str = "\
@@ -61,12 +62,14 @@ fn write(through: &str, new: &Value, old: &Value) -> (Value, Vec<String>) {
     let strategy = CertificateSigningRequest;
     let errors = match through {
         "status" => {
-            strategy.prepare_for_status_update(&mut new, old);
-            strategy.validate_status_update(&new, old)
+            Operation::Status(old).prepare(&strategy, &mut new);
+            Operation::Status(old).validate(&strategy, &new).finish()
         }
         sub => {
-            strategy.prepare_for_subresource_update(sub, &mut new, old);
-            strategy.validate_subresource_update(sub, &new, old)
+            Operation::Subresource(sub, old).prepare(&strategy, &mut new);
+            Operation::Subresource(sub, old)
+                .validate(&strategy, &new)
+                .finish()
         }
     };
     (new, errors.iter().map(ToString::to_string).collect())
@@ -76,7 +79,7 @@ fn write(through: &str, new: &Value, old: &Value) -> (Value, Vec<String>) {
 fn the_server_sets_the_requester() {
     let mut object = decided(&["Approved"]);
     object["spec"]["groups"] = json!(["system:masters"]);
-    CertificateSigningRequest.prepare_for_create(&mut object);
+    Operation::Create.prepare(&CertificateSigningRequest, &mut object);
     assert_eq!(object["status"], json!({}));
     for key in REQUESTER {
         assert_eq!(object["spec"].get(key), None);
@@ -88,7 +91,7 @@ fn the_server_sets_the_requester() {
         groups: &["system:authenticated".to_owned()],
         extra: &[("k".to_owned(), vec!["v".to_owned()])].into(),
     };
-    CertificateSigningRequest.note_request(&mut object, None, &sender);
+    CertificateSigningRequest.record_request(&mut object, None, &sender);
     let spec = &object["spec"];
     assert_eq!(
         (&spec["username"], &spec["uid"]),
@@ -176,7 +179,7 @@ fn the_main_resource_changes_metadata_only() {
     let none: Vec<String> = vec![];
     let errors = update(&CertificateSigningRequest, new.clone(), request());
     assert_eq!(errors, none);
-    CertificateSigningRequest.prepare_for_update(&mut new, &request());
+    Operation::Update(&request()).prepare(&CertificateSigningRequest, &mut new);
     assert_eq!(new["spec"], request()["spec"]);
     assert_eq!(new["status"], json!({}));
     assert_eq!(new["metadata"]["labels"]["a"], "b");
@@ -273,7 +276,7 @@ fn conditions_get_times() {
         groups: &[],
         extra: &std::collections::BTreeMap::new(),
     };
-    CertificateSigningRequest.note_request(&mut new, Some(&old), &sender);
+    CertificateSigningRequest.record_request(&mut new, Some(&old), &sender);
     let conditions = &new["status"]["conditions"];
     assert_eq!(conditions[0]["lastUpdateTime"], "2024-02-02T00:00:00Z");
     assert_eq!(conditions[0]["lastTransitionTime"], "2024-01-01T00:00:00Z");
@@ -304,6 +307,6 @@ fn rows_and_fields() {
     assert_eq!(row(&object)[4], "24h");
     assert_eq!(row(&object)[5], "Approved,Failed,Issued");
     let object = request();
-    let fields = CertificateSigningRequest.selectable_fields(&object);
+    let fields = Fields::of(&CertificateSigningRequest, &object);
     assert_eq!(fields.get("spec.signerName"), Some("example.com/tea"));
 }

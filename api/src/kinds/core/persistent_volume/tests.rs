@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn volume() -> Value {
     json!({
@@ -189,7 +190,7 @@ fn the_volume_source_is_immutable() {
 fn phases_get_times() {
     let at = |time: &str| time.parse::<Timestamp>().expect("a timestamp");
     let mut made = volume();
-    PersistentVolume.prepare_for_create(&mut made);
+    Operation::Create.prepare(&PersistentVolume, &mut made);
     note_transition(&mut made, None, at("2024-01-01T00:00:00Z"));
     let first = json!({"phase": "Pending", "lastPhaseTransitionTime": "2024-01-01T00:00:00Z"});
     assert_eq!(made["status"], first);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn claim() -> Value {
     json!({
@@ -26,7 +27,7 @@ fn defaults() {
     assert_eq!(object["spec"]["volumeMode"], "Filesystem");
     assert_eq!(object["status"], json!({"phase": "Pending"}));
     let mut pushed = bound();
-    PersistentVolumeClaim.prepare_for_create(&mut pushed);
+    Operation::Create.prepare(&PersistentVolumeClaim, &mut pushed);
     assert_eq!(pushed["status"], json!({"phase": "Pending"}));
 }
 

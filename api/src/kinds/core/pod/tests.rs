@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn pod() -> Value {
     json!({
@@ -471,7 +472,7 @@ fn new_pods_are_pending_with_a_class() {
     let mut object = with(pod(), "/status", json!({"phase": "Running"}));
     object["spec"]["schedulingGates"] = json!([{"name": "g"}]);
     Pod.default(&mut object);
-    Pod.prepare_for_create(&mut object);
+    Operation::Create.prepare(&Pod, &mut object);
     assert_eq!(object["status"]["phase"], "Pending");
     assert_eq!(object["status"]["qosClass"], "Burstable");
     assert_eq!(
@@ -583,18 +584,23 @@ fn gates_can_be_removed_but_tolerations_cannot() {
 fn status_updates_leave_the_rest_alone() {
     let mut old = pod();
     Pod.default(&mut old);
-    Pod.prepare_for_create(&mut old);
+    Operation::Create.prepare(&Pod, &mut old);
     let mut new = with(old.clone(), "/spec/nodeName", json!("n2"));
     new["status"] = json!({"phase": "Running"});
     new["metadata"]["ownerReferences"] = json!([{"name": "x"}]);
-    Pod.prepare_for_status_update(&mut new, &old);
+    Operation::Status(&old).prepare(&Pod, &mut new);
     assert_eq!(new["spec"], old["spec"]);
     assert_eq!(new["metadata"].get("ownerReferences"), None);
     assert_eq!(
         new["status"],
         json!({"phase": "Running", "qosClass": "Burstable"})
     );
-    assert!(Pod.validate_status_update(&new, &old).is_empty());
+    assert!(
+        Operation::Status(&old)
+            .validate(&Pod, &new)
+            .finish()
+            .is_empty()
+    );
 }
 
 #[test]
@@ -607,13 +613,17 @@ fn ephemeral_containers_are_only_added() {
         json!([{"name": "e", "image": "x"}]),
     );
     new["spec"]["nodeName"] = json!("elsewhere");
-    Pod.prepare_for_subresource_update("ephemeralcontainers", &mut new, &old);
+    Operation::Subresource("ephemeralcontainers", &old).prepare(&Pod, &mut new);
     assert_eq!(new["spec"].get("nodeName"), None);
     assert!(
-        Pod.validate_subresource_update("ephemeralcontainers", &new, &old)
+        Operation::Subresource("ephemeralcontainers", &old)
+            .validate(&Pod, &new)
+            .finish()
             .is_empty()
     );
-    let errors = Pod.validate_subresource_update("ephemeralcontainers", &old, &new);
+    let errors = Operation::Subresource("ephemeralcontainers", &new)
+        .validate(&Pod, &old)
+        .finish();
     assert_eq!(
         errors[0].to_string(),
         "spec.ephemeralContainers: Forbidden: existing ephemeral containers \"e\" may not be removed\n"
@@ -645,7 +655,7 @@ fn fields_can_be_selected() {
     Pod.default(&mut object);
     object["status"] =
         json!({"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]});
-    let fields = Pod.selectable_fields(&object);
+    let fields = Fields::of(&Pod, &object);
     for (name, expected) in [
         ("metadata.name", "p"),
         ("metadata.namespace", "b"),

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::field::errors::testing::{create, update, with};
 use crate::rules::ip::Family;
+use crate::strategy::Operation;
 
 fn service() -> Value {
     json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"ports": [{"port": 80}], "selector": {"x": "y"}}})
@@ -133,7 +134,7 @@ fn cluster_ips_are_immutable() {
     );
     let mut new = service();
     Service.default(&mut new);
-    Service.prepare_for_update(&mut new, &allocated());
+    Operation::Update(&allocated()).prepare(&Service, &mut new);
     assert_eq!(new["spec"]["clusterIP"], "10.96.0.5");
 }
 
@@ -161,7 +162,7 @@ fn families_are_those_of_the_cluster() {
             object["spec"][key] = value.clone();
         }
         Service.default(&mut object);
-        Service.prepare_for_create(&mut object);
+        Operation::Create.prepare(&Service, &mut object);
         assert!(assign_families(&mut object, None, &[Family::V4]).is_empty());
         let spec = &object["spec"];
         assert_eq!(
@@ -189,7 +190,7 @@ fn families_are_those_of_the_cluster() {
     ];
     for (pointer, value, expected) in refused {
         let mut object = with(service(), pointer, value);
-        Service.prepare_for_create(&mut object);
+        Operation::Create.prepare(&Service, &mut object);
         let errors = assign_families(&mut object, None, &[Family::V4]);
         assert_eq!(
             errors.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -207,7 +208,7 @@ fn a_type_change_drops_fields_of_the_old_type() {
     old["status"] = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}});
     Service.default(&mut old);
     let mut new = with(old.clone(), "/spec/type", json!("ClusterIP"));
-    Service.prepare_for_update(&mut new, &old);
+    Operation::Update(&old).prepare(&Service, &mut new);
     for key in [
         "externalTrafficPolicy",
         "healthCheckNodePort",
@@ -244,7 +245,7 @@ fn node_ports_are_kept_while_the_type_needs_them() {
     old["spec"]["ports"][0]["nodePort"] = json!(30080);
     old["spec"]["externalTrafficPolicy"] = json!("Cluster");
     let mut new = with(allocated(), "/spec/type", json!("NodePort"));
-    Service.prepare_for_update(&mut new, &old);
+    Operation::Update(&old).prepare(&Service, &mut new);
     assert_eq!(new["spec"]["ports"][0]["nodePort"], 30080);
     let back = with(old.clone(), "/spec/type", json!("ClusterIP"));
     let none: Vec<String> = vec![];

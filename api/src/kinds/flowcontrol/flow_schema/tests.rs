@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::field::errors::testing::{create, with};
+use crate::strategy::Operation;
 
 fn schema() -> Value {
     json!({
@@ -154,13 +155,13 @@ fn mandatory_schemas_are_fixed() {
 fn status_is_apart() {
     let mut old = schema();
     FlowSchema.default(&mut old);
-    FlowSchema.prepare_for_create(&mut old);
+    Operation::Create.prepare(&FlowSchema, &mut old);
     assert_eq!(old["status"], json!({}));
     let mut new = with(old.clone(), "/metadata/labels", json!({"a": "b"}));
     new["status"] = json!({"conditions": [{"type": "Dangling"}, {"type": "Dangling"}, {}]});
-    FlowSchema.prepare_for_status_update(&mut new, &old);
+    Operation::Status(&old).prepare(&FlowSchema, &mut new);
     assert_eq!(new["metadata"].get("labels"), None);
-    let errors = FlowSchema.validate_status_update(&new, &old);
+    let errors = Operation::Status(&old).validate(&FlowSchema, &new).finish();
     let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
     assert_eq!(
         errors,

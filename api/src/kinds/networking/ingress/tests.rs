@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn ingress() -> Value {
     json!({
@@ -157,13 +158,13 @@ fn status_is_the_controllers() {
         "/status",
         json!({"loadBalancer": {"ingress": [{}]}}),
     );
-    Ingress.prepare_for_create(&mut object);
+    Operation::Create.prepare(&Ingress, &mut object);
     assert_eq!(object["status"], json!({"loadBalancer": {}}));
     assert_eq!(object["metadata"]["generation"], 1);
     let status = |ingress: Value| {
         let status = json!({"loadBalancer": {"ingress": [ingress]}});
         let new = with(object.clone(), "/status", status);
-        let errors = Ingress.validate_status_update(&new, &object);
+        let errors = Operation::Status(&object).validate(&Ingress, &new).finish();
         errors.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(status(json!({"ip": "10.0.0.1"})), Vec::<String>::new());

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};
+use crate::strategy::Operation;
 
 fn claim(devices: Value) -> Value {
     json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"devices": devices}})
@@ -22,8 +23,10 @@ fn allocated() -> Value {
 
 fn status_update(new: &Value, old: &Value) -> (Value, Vec<String>) {
     let mut new = new.clone();
-    ResourceClaim.prepare_for_status_update(&mut new, old);
-    let errors = ResourceClaim.validate_status_update(&new, old);
+    Operation::Status(old).prepare(&ResourceClaim, &mut new);
+    let errors = Operation::Status(old)
+        .validate(&ResourceClaim, &new)
+        .finish();
     (new, errors.iter().map(ToString::to_string).collect())
 }
 
@@ -37,7 +40,7 @@ fn defaults_and_disabled_fields() {
         "constraints": [{"distinctAttribute": "d/a"}],
     }));
     ResourceClaim.default(&mut object);
-    ResourceClaim.prepare_for_create(&mut object);
+    Operation::Create.prepare(&ResourceClaim, &mut object);
     assert_eq!(
         object["spec"]["devices"],
         json!({

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a rule or mapping that cannot be evaluated refuses the token.
 
+use corten_api::json::Get;
 use corten_cel::{Bindings, Budget, Decl, Env, Program, RUNTIME_BUDGET};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -149,7 +150,7 @@ impl Mapper {
             user.extra.insert(key.clone(), source.strings(claims)?);
         }
         user.extra.retain(|_, values| !values.is_empty());
-        if let Some(id) = claims["jti"].as_str() {
+        if let Some(id) = claims.opt_text("jti") {
             user.extra
                 .insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
         }

@@ -8,6 +8,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use aws_lc_rs::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey};
 use corten_base::tasks::{TaskKind, spawn};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
@@ -23,11 +25,44 @@ const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
+/// The part of a token's JOSE header (RFC 7515) that selects its key.
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
+}
+
+/// A public key. Numbers are in base64url: `n` and `e` for RSA, `x` and `y` for elliptic curves.
+#[derive(Deserialize)]
+struct Jwk {
+    kty: String,
+    kid: Option<String>,
+    alg: Option<String>,
+    #[serde(rename = "use")]
+    usage: Option<String>,
+    n: Option<String>,
+    e: Option<String>,
+    x: Option<String>,
+    y: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Discovery {
+    issuer: String,
+    jwks_uri: String,
+}
+
+/// Keys are decoded one by one, so that an unreadable one does not hide the others.
+#[derive(Deserialize)]
+struct JwkSet {
+    keys: Vec<Value>,
+}
+
 pub(super) struct KeySet {
     issuer: String,
     discovery_url: String,
     trust: Trust,
-    keys: ArcSwap<Vec<Value>>,
+    keys: ArcSwap<Vec<Jwk>>,
     /// When the last fetch ended.
     fetched: parking_lot::Mutex<Option<Instant>>,
     /// Locked during a fetch, so that concurrent requests share it.
@@ -58,6 +93,11 @@ impl KeySet {
         signed: &[u8],
         signature: &[u8],
     ) -> Result<(), String> {
+        // No extension is understood here.
+        if header.get("crit").is_some() {
+            return Err("the token's header has critical extensions".to_owned());
+        }
+        let header = &Header::deserialize(header).map_err(|_| "the token's header is malformed")?;
         let is_valid = || {
             self.keys
                 .load()
@@ -110,24 +150,21 @@ impl KeySet {
         drop(task.await);
     }
 
-    async fn fetch(&self) -> Result<Vec<Value>, String> {
-        let discovery = self.get(&self.discovery_url).await?;
-        if discovery["issuer"] != self.issuer {
+    async fn fetch(&self) -> Result<Vec<Jwk>, String> {
+        let Discovery { issuer, jwks_uri } = self.get(&self.discovery_url).await?;
+        if issuer != self.issuer {
             return Err(format!(
-                "its discovery document names the issuer {}",
-                discovery["issuer"]
+                "its discovery document names the issuer {issuer:?}"
             ));
         }
-        let set = self
-            .get(discovery["jwks_uri"].as_str().ok_or("it has no jwks_uri")?)
-            .await?;
-        Ok(set["keys"]
-            .as_array()
-            .ok_or("its key set has no keys")?
-            .clone())
+        let JwkSet { keys } = self.get(&jwks_uri).await?;
+        Ok(keys
+            .iter()
+            .filter_map(|key| Jwk::deserialize(key).ok())
+            .collect())
     }
 
-    async fn get(&self, url: &str) -> Result<Value, String> {
+    async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, String> {
         let body = async { self.client(url)?.get(TIMEOUT, DOCUMENT_BYTES_MAX).await }.await;
         serde_json::from_slice(&body.map_err(|error| error.to_string())?)
             .map_err(|error| format!("{url}: {error}"))
@@ -144,35 +181,38 @@ impl KeySet {
     }
 }
 
-fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Option<()> {
-    let applies = header.get("kid").is_none_or(|id| key["kid"] == *id)
+fn verify(key: &Jwk, header: &Header, signed: &[u8], signature: &[u8]) -> Option<()> {
+    let applies = (header.kid.is_none() || key.kid == header.kid)
         && key
-            .get("alg")
-            .is_none_or(|algorithm| header["alg"] == *algorithm)
-        && key.get("use").is_none_or(|usage| usage == "sig")
-        && header.get("crit").is_none();
+            .alg
+            .as_ref()
+            .is_none_or(|algorithm| *algorithm == header.alg)
+        && key.usage.as_ref().is_none_or(|usage| usage == "sig");
     if !applies {
         return None;
     }
-    let part = |name: &str| super::decode(key[name].as_str()?);
+    let part = |number: &Option<String>| super::decode(number.as_deref()?);
     let rsa = |parameters| {
         // Some issuers write the modulus with a sign byte.
-        let n: Vec<u8> = part("n")?
+        let n: Vec<u8> = part(&key.n)?
             .into_iter()
             .skip_while(|byte| *byte == 0)
             .collect();
-        RsaPublicKeyComponents { n, e: part("e")? }
-            .verify(parameters, signed, signature)
-            .ok()
+        RsaPublicKeyComponents {
+            n,
+            e: part(&key.e)?,
+        }
+        .verify(parameters, signed, signature)
+        .ok()
     };
     let ecdsa = |algorithm: &'static algorithms::EcdsaVerificationAlgorithm| {
         // SEC 1's uncompressed point.
-        let point = [vec![4], part("x")?, part("y")?].concat();
+        let point = [vec![4], part(&key.x)?, part(&key.y)?].concat();
         UnparsedPublicKey::new(algorithm, point)
             .verify(signed, signature)
             .ok()
     };
-    match (key["kty"].as_str()?, header["alg"].as_str()?) {
+    match (key.kty.as_str(), header.alg.as_str()) {
         ("RSA", "RS256") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA256),
         ("RSA", "RS384") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA384),
         ("RSA", "RS512") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA512),

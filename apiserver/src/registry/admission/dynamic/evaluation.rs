@@ -50,7 +50,11 @@ impl Expression {
 impl MatchConditions {
     pub(super) fn new(compiler: &Compiler, spec: &Value) -> Self {
         let compile = |condition: &Value| {
-            Expression::new(compiler, &condition["expression"], Purpose::MatchCondition)
+            Expression::new(
+                compiler,
+                condition.at("expression"),
+                Purpose::MatchCondition,
+            )
         };
         Self(spec.list("matchConditions").iter().map(compile).collect())
     }

@@ -57,7 +57,7 @@ impl Matcher {
                 "resourceRules"
             }),
             excluded: rules("excludeResourceRules"),
-            equivalent: spec["matchPolicy"] != "Exact",
+            equivalent: spec.text("matchPolicy") != "Exact",
             namespaces: selector("namespaceSelector"),
             objects: selector("objectSelector"),
         }
@@ -83,8 +83,9 @@ impl Matcher {
 
     /// Whether the object selector matches the new or the old object. One without metadata matches no selector.
     pub(super) fn selects(&self, objects: [&Value; 2]) -> bool {
-        let selected =
-            |object: &Value| object["metadata"].is_object() && self.objects.matches_object(object);
+        let selected = |object: &Value| {
+            object.at("metadata").is_object() && self.objects.matches_object(object)
+        };
         self.objects.is_everything() || objects.into_iter().any(selected)
     }
 }

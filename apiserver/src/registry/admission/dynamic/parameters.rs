@@ -45,9 +45,9 @@ impl ParamRef {
         Self {
             namespace: reference.text("namespace").to_owned(),
             name: reference.text("name").to_owned(),
-            selector: LabelSelector::from_json(&reference["selector"])
+            selector: LabelSelector::from_json(reference.at("selector"))
                 .unwrap_or_else(|_| LabelSelector::nothing()),
-            required: reference["parameterNotFoundAction"] == "Deny",
+            required: reference.text("parameterNotFoundAction") == "Deny",
         }
     }
 }
@@ -133,11 +133,11 @@ pub(super) async fn authorize(
     let Review {
         context, target, ..
     } = attributes.review;
-    let spec = &object["spec"];
+    let spec = object.at("spec");
     let unchanged = |old: &Value| {
         ["paramKind", "paramRef", "policyName"]
             .iter()
-            .all(|field| spec[field] == old["spec"][field])
+            .all(|field| spec[field] == *old.at("spec").at(field))
     };
     if target.descriptor.group() != GROUP || attributes.old.is_some_and(unchanged) {
         return Ok(());
@@ -153,7 +153,7 @@ pub(super) async fn authorize(
                 registry.latest(Resource { group: GROUP, name }, "", spec.text("policyName"));
             let kind = policy
                 .await?
-                .and_then(|policy| meta::gvk(policy["spec"].get("paramKind")?));
+                .and_then(|policy| meta::gvk(policy.at("spec").get("paramKind")?));
             (
                 "paramRef",
                 kind,

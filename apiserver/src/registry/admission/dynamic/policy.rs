@@ -117,12 +117,12 @@ impl BoundPolicy {
 
 impl Policy {
     pub(super) fn new(item: &Arc<Item>) -> Self {
-        let spec = &item.value()["spec"];
+        let spec = item.value().at("spec");
         Self {
             item: Arc::clone(item),
-            matcher: Matcher::new(&spec["matchConstraints"]),
-            fails_open: spec["failurePolicy"] == "Ignore",
-            wants_reinvocation: spec["reinvocationPolicy"] == "IfNeeded",
+            matcher: Matcher::new(spec.at("matchConstraints")),
+            fails_open: spec.text("failurePolicy") == "Ignore",
+            wants_reinvocation: spec.text("reinvocationPolicy") == "IfNeeded",
             param_kind: spec.get("paramKind").and_then(meta::gvk),
             compiled: OnceLock::new(),
         }
@@ -134,7 +134,7 @@ impl Policy {
 
     pub(super) fn compiled(&self) -> &Compiled {
         self.compiled
-            .get_or_init(|| Compiled::new(&self.item.value()["spec"]))
+            .get_or_init(|| Compiled::new(self.item.value().at("spec")))
     }
 }
 
@@ -147,7 +147,7 @@ impl Compiled {
         let variables = spec.list("variables").iter().filter_map(variable).collect();
         let compile = |source: &Value, purpose| Expression::new(&compiler, source, purpose);
         let validation = |it: &Value| Validation {
-            expression: compile(&it["expression"], Purpose::Validation),
+            expression: compile(it.at("expression"), Purpose::Validation),
             message_expression: it
                 .get("messageExpression")
                 .map(|source| compile(source, Purpose::Message)),
@@ -155,21 +155,21 @@ impl Compiled {
                 "" => format!("failed expression: {}", it.text("expression").trim()),
                 message => message.to_owned(),
             },
-            reason: it["reason"]
-                .as_str()
+            reason: it
+                .opt_text("reason")
                 .map_or(Reason::Invalid, Reason::from_name),
         };
         let annotation = |it: &Value| {
             (
                 it.text("key").to_owned(),
-                compile(&it["valueExpression"], Purpose::AuditAnnotation),
+                compile(it.at("valueExpression"), Purpose::AuditAnnotation),
             )
         };
         let mutation = |it: &Value| {
             let (_, field, purpose) = PATCH_TYPES
                 .into_iter()
-                .find(|(name, ..)| it["patchType"] == *name)?;
-            Some((purpose, compile(&it[field]["expression"], purpose)))
+                .find(|(name, ..)| *it.at("patchType") == *name)?;
+            Some((purpose, compile(it.at(field).at("expression"), purpose)))
         };
         Self {
             conditions: MatchConditions::new(&compiler, spec),
@@ -201,7 +201,7 @@ impl Compiled {
 
 impl Binding {
     pub(super) fn new(binding: &Value) -> Self {
-        let spec = &binding["spec"];
+        let spec = binding.at("spec");
         let action = |given: &Value| {
             ["Deny", "Warn", "Audit"]
                 .into_iter()

@@ -2,9 +2,12 @@
 //!
 //! Invariant: errors quote nothing of the response, since they are logged and it may hold a Secret's data.
 
+use std::collections::BTreeMap;
+
 use corten_api::decode::{self, Encoding, read_bytes, repair_json};
 use corten_api::json::Get;
 use corten_api::status::Status;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The AdmissionReview version whose responses are checked strictly. For v1beta1, webhooks never had to echo anything.
@@ -12,9 +15,34 @@ pub(super) const V1: &str = "admission.k8s.io/v1";
 
 const UNDECODABLE: &str = "received undecodable patch in webhook response";
 
+/// What a webhook sends. Go decodes null as the zero value, so every field is optional.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AdmissionReview {
+    api_version: Option<String>,
+    kind: Option<String>,
+    response: Option<AdmissionResponse>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AdmissionResponse {
+    uid: Option<String>,
+    allowed: Option<bool>,
+    /// A Status, whose details are passed on as they are.
+    #[serde(default)]
+    status: Value,
+    /// Base64, or a list of bytes.
+    #[serde(default)]
+    patch: Value,
+    patch_type: Option<String>,
+    audit_annotations: Option<BTreeMap<String, Option<String>>>,
+    warnings: Option<Vec<Option<String>>>,
+}
+
 /// A well-formed AdmissionResponse.
 pub(super) struct Response {
-    fields: Value,
+    fields: AdmissionResponse,
     /// A JSON patch with at least one operation.
     pub(super) patch: Option<Value>,
 }
@@ -31,27 +59,29 @@ impl Response {
         let json = serde_json::from_slice::<Value>(&repair_json(body)).ok();
         // Upstream's client also takes YAML, and so JSON after a byte order mark.
         let review = json.or_else(|| decode::parse(body, Encoding::Yaml).ok());
-        let mut review = review.ok_or_else(|| invalid("it is not JSON"))?;
+        let review = review.ok_or_else(|| invalid("it is not JSON"))?;
+        let review = AdmissionReview::deserialize(review)
+            .map_err(|_| invalid("it is not an AdmissionReview, or a field has the wrong type"))?;
         let fields = review
-            .get_mut("response")
-            .map(Value::take)
-            .filter(Value::is_object);
-        let fields = fields.ok_or_else(|| invalid("webhook response was absent"))?;
-        let encoded = read_bytes(&fields["patch"]).ok_or(UNDECODABLE)?;
+            .response
+            .ok_or_else(|| invalid("webhook response was absent"))?;
+        let encoded = read_bytes(&fields.patch).ok_or(UNDECODABLE)?;
         if api_version == V1 {
-            if fields["uid"] != uid {
+            if fields.uid.as_deref() != Some(uid) {
                 return Err(invalid(&format!("expected response.uid={uid:?}")));
             }
-            if review["apiVersion"] != V1 || review["kind"] != "AdmissionReview" {
+            if (review.api_version.as_deref(), review.kind.as_deref())
+                != (Some(V1), Some("AdmissionReview"))
+            {
                 return Err(invalid(&format!(
                     "expected webhook response of {V1}, Kind=AdmissionReview"
                 )));
             }
-            check_patch_type(!encoded.is_empty(), fields["patchType"].as_str(), mutating)
+            check_patch_type(!encoded.is_empty(), fields.patch_type.as_deref(), mutating)
                 .map_err(invalid)?;
         }
         let mut patch = None;
-        if mutating && fields["allowed"] == true && !encoded.is_empty() {
+        if mutating && fields.allowed == Some(true) && !encoded.is_empty() {
             // Go webhooks encode an empty patch as null.
             let operations = serde_json::from_slice::<Option<Vec<Value>>>(&repair_json(&encoded));
             let operations = operations.map_err(|_| UNDECODABLE)?;
@@ -64,34 +94,31 @@ impl Response {
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = &str> {
         self.fields
-            .list("warnings")
+            .warnings
             .iter()
-            .filter_map(Value::as_str)
+            .flatten()
+            .flatten()
+            .map(String::as_str)
     }
 
     pub(super) fn audit_annotations(&self) -> impl Iterator<Item = (&String, &str)> {
-        let annotations = self.fields["auditAnnotations"]
-            .as_object()
-            .into_iter()
-            .flatten();
-        annotations.map(|(key, value)| (key, value.as_str().unwrap_or_default()))
+        let annotations = self.fields.audit_annotations.iter().flatten();
+        annotations.map(|(key, value)| (key, value.as_deref().unwrap_or_default()))
     }
 
     /// The client's error, unless the request was allowed. Its code is at least 400, whatever the webhook says.
     pub(super) fn denial(&self, webhook: &str) -> Option<Status> {
-        if self.fields["allowed"] == true {
+        if self.fields.allowed == Some(true) {
             return None;
         }
-        let given = &self.fields["status"];
+        let given = &self.fields.status;
         let denied = format!("admission webhook {webhook:?} denied the request");
         let message = match (given.text("message"), given.text("reason")) {
             ("", "") => format!("{denied} without explanation"),
             ("", why) | (why, _) => format!("{denied}: {why}"),
         };
-        let code = given["code"]
-            .as_u64()
-            .filter(|code| (400..600).contains(code));
-        let mut status = json!({"kind": "Status", "code": code.unwrap_or(400), "reason": given["reason"], "message": message});
+        let code = given.int("code").filter(|code| (400..600).contains(code));
+        let mut status = json!({"kind": "Status", "code": code.unwrap_or(400), "reason": given.at("reason"), "message": message});
         if let Some(details) = given.get("details") {
             status["details"] = details.clone();
         }
@@ -125,6 +152,21 @@ mod tests {
         let response = Response::parse(body, "admission.k8s.io/v1beta1", "", true).unwrap();
         assert_eq!(response.warnings().next(), Some("cut \u{fffd}"));
         assert_eq!(response.patch, Some(json!([{}])));
+    }
+
+    #[test]
+    fn a_field_of_the_wrong_type_fails_the_call() {
+        let parse = |response| {
+            Response::parse(
+                json!({"response": response}).to_string().as_bytes(),
+                "admission.k8s.io/v1beta1",
+                "",
+                false,
+            )
+        };
+        assert!(parse(json!({"allowed": true, "warnings": null, "status": null})).is_ok());
+        assert!(parse(json!({"allowed": true, "warnings": "one"})).is_err());
+        assert!(parse(json!({"allowed": "true"})).is_err());
     }
 
     #[test]

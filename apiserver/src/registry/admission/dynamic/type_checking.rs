@@ -52,10 +52,10 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: Shutdown) {
 /// Returns whether the status is up to date.
 async fn update(registry: &Registry, mut policy: Value) -> bool {
     let generation = meta::generation(&policy);
-    if policy["status"]["observedGeneration"] == generation {
+    if *policy.at("status").at("observedGeneration") == generation {
         return true;
     }
-    policy["status"]["typeChecking"] = match warnings(&registry.caches, &policy["spec"]) {
+    policy["status"]["typeChecking"] = match warnings(&registry.caches, policy.at("spec")) {
         none if none.is_empty() => json!({}),
         warnings => json!({"expressionWarnings": warnings}),
     };
@@ -100,9 +100,9 @@ fn type_of(caches: &Caches, kind: &Descriptor) -> Option<Decl> {
         .at("spec")
         .list("versions")
         .iter()
-        .find(|version| version["name"] == kind.version())?;
+        .find(|version| *version.at("name") == kind.version())?;
     Some(type_checking::custom_type(
         kind.kind(),
-        &version["schema"]["openAPIV3Schema"],
+        version.at("schema").at("openAPIV3Schema"),
     ))
 }

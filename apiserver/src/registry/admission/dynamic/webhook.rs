@@ -58,7 +58,7 @@ impl Webhook {
         let parse = |spec: &Value| Self {
             name: spec.text("name").to_owned(),
             configuration: meta::name(configuration).to_owned(),
-            mutating: configuration["kind"] == "MutatingWebhookConfiguration",
+            mutating: configuration.text("kind") == "MutatingWebhookConfiguration",
             matcher: Matcher::new(spec),
             conditions: MatchConditions::new(&Compiler::of(spec), spec),
             client: OnceLock::new(),
@@ -73,11 +73,11 @@ impl Webhook {
     }
 
     pub(super) fn wants_reinvocation(&self) -> bool {
-        self.spec["reinvocationPolicy"] == "IfNeeded"
+        self.spec.text("reinvocationPolicy") == "IfNeeded"
     }
 
     fn fails_open(&self) -> bool {
-        self.spec["failurePolicy"] == "Ignore"
+        self.spec.text("failurePolicy") == "Ignore"
     }
 
     /// What to send, if the selectors and match conditions hold.
@@ -140,10 +140,12 @@ impl Webhook {
     }
 
     async fn call(&self, request: &Request<'_>, view: &View) -> Result<Response, String> {
-        let timeout = Duration::from_secs(self.spec["timeoutSeconds"].as_u64().unwrap_or(10));
+        let timeout = Duration::from_secs(self.spec.at("timeoutSeconds").as_u64().unwrap_or(10));
         let client = self.client.get_or_init(|| {
-            let client =
-                Client::for_webhook(&self.spec["clientConfig"], request.registry.caches.clone());
+            let client = Client::for_webhook(
+                self.spec.at("clientConfig"),
+                request.registry.caches.clone(),
+            );
             client.map(|client| client.with_timeout_parameter(timeout))
         });
         let client = client

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::RESIZE;
 use crate::field::errors::testing::{create, update, with};
 use crate::kinds::core::pod::Pod;
+use crate::strategy::Operation;
 use crate::strategy::Strategy;
 
 /// A Burstable pod of a container, a sidecar and a plain init container.
@@ -29,8 +30,10 @@ fn pod() -> Value {
 fn resized(new: &Value, old: &Value) -> (Value, Vec<String>) {
     let mut new = new.clone();
     Pod.default(&mut new);
-    Pod.prepare_for_subresource_update(RESIZE, &mut new, old);
-    let errors = Pod.validate_subresource_update(RESIZE, &new, old);
+    Operation::Subresource(RESIZE, old).prepare(&Pod, &mut new);
+    let errors = Operation::Subresource(RESIZE, old)
+        .validate(&Pod, &new)
+        .finish();
     (new, errors.iter().map(ToString::to_string).collect())
 }
 

@@ -2,13 +2,14 @@
 //! validated.
 
 use super::*;
+use crate::strategy::Operation;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
 fn status_update(new: Value, old: &Value) -> Vec<String> {
     let mut new = new;
-    Pod.prepare_for_status_update(&mut new, old);
-    let errors = Pod.validate_status_update(&new, old);
+    Operation::Status(old).prepare(&Pod, &mut new);
+    let errors = Operation::Status(old).validate(&Pod, &new).finish();
     errors.iter().map(ToString::to_string).collect()
 }
 

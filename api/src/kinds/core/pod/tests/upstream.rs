@@ -1,6 +1,7 @@
 //! Regression tests for pod responses that once differed from upstream's.
 
 use super::*;
+use crate::strategy::Operation;
 
 /// Returns the paths of the validation errors for these `spec` fields.
 fn complained(fields: Value) -> Vec<String> {
@@ -180,7 +181,7 @@ fn match_label_keys_are_merged_into_selectors() {
         "topologyKey": "host", "labelSelector": {"matchLabels": {"app": "x"}},
         "matchLabelKeys": ["version", "absent"], "mismatchLabelKeys": ["zone"],
     }]}});
-    Pod.prepare_for_create(&mut pod);
+    Operation::Create.prepare(&Pod, &mut pod);
     let term = &pod["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
         [0];
     assert_eq!(
@@ -215,7 +216,7 @@ fn a_container_status_always_has_a_last_state() {
     let mut new = old.clone();
     new["status"] = json!({"containerStatuses": [{"name": "c", "state": {"running": {}}}],
         "conditions": [{"type": "Ready", "status": "True"}]});
-    Pod.prepare_for_status_update(&mut new, &old);
+    Operation::Status(&old).prepare(&Pod, &mut new);
     let status = &new["status"];
     assert_eq!(status["containerStatuses"][0]["lastState"], json!({}));
     assert!(

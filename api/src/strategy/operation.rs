@@ -1,0 +1,141 @@
+//! What a write does to an object of any kind, and in which order it calls the hooks of the kind's [`Strategy`].
+
+use serde_json::Value;
+
+use super::disabled::rejects_value_in_use;
+use super::{
+    Generation, MetadataRule, Strategy, keep_but_metadata, keep_system_metadata, object_meta,
+};
+use crate::field::Errors;
+use crate::json::{Get, object_at, remove, same, set};
+
+/// What a request writes. An update has the stored object, in the API version of the request.
+#[derive(Debug, Clone, Copy)]
+pub enum Operation<'a> {
+    /// A new object.
+    Create,
+    /// The main resource.
+    Update(&'a Value),
+    /// The subresource `status`.
+    Status(&'a Value),
+    /// Another subresource whose body is the object itself, by name.
+    Subresource(&'a str, &'a Value),
+}
+
+impl<'a> Operation<'a> {
+    /// The stored object; `None` for a create.
+    pub fn old(self) -> Option<&'a Value> {
+        match self {
+            Self::Create => None,
+            Self::Update(old) | Self::Status(old) | Self::Subresource(_, old) => Some(old),
+        }
+    }
+
+    /// Resets the fields of a defaulted object that this operation may not write, and sets those that the server owns.
+    pub fn prepare(self, strategy: &dyn Strategy, new: &mut Value) {
+        if let Some(stored) = strategy.prepared_by() {
+            let mut old = self.old().cloned().unwrap_or_default();
+            if self.old().is_some() {
+                strategy.encode_for_storage(&mut old);
+            }
+            strategy.encode_for_storage(new);
+            self.with_old(&old).prepare(stored, new);
+            return strategy.decode_from_storage(new);
+        }
+        match self {
+            Self::Create => prepare_create(strategy, new),
+            Self::Update(old) => prepare_update(strategy, new, old),
+            Self::Status(old) => {
+                keep_but_metadata(new, old, &["status"]);
+                keep_system_metadata(new, old);
+                strategy.drop_disabled(new, old);
+                strategy.carry_over_status(new, old);
+            }
+            Self::Subresource(name, old) => strategy.carry_over_subresource(name, new, old),
+        }
+    }
+
+    /// All errors of a prepared object, in upstream's order, and the warnings that validation gives.
+    pub fn validate(self, strategy: &dyn Strategy, new: &Value) -> Errors {
+        let (properties, mut errors) = (strategy.properties(), Errors::new());
+        if matches!(self, Self::Create | Self::Update(_)) {
+            strategy.validate_first(new, self.old(), &mut errors);
+            if !errors.is_empty() {
+                return errors;
+            }
+        }
+        object_meta::validate_write(new, self.old(), properties, &mut errors);
+        match self {
+            Self::Create => {
+                strategy.validate(new, &mut errors);
+                strategy.validate_new(new, &mut errors);
+            }
+            Self::Update(old) => {
+                strategy.validate(new, &mut errors);
+                strategy.validate_change(new, old, &mut errors);
+                if properties.metadata == MetadataRule::BuiltIn {
+                    errors.retain(|error| !rejects_value_in_use(error, old));
+                }
+            }
+            Self::Status(old) => strategy.validate_status(new, old, &mut errors),
+            Self::Subresource(name, old) => {
+                strategy.validate_subresource(name, new, old, &mut errors);
+            }
+        }
+        errors
+    }
+
+    fn with_old(self, old: &'a Value) -> Self {
+        match self {
+            Self::Create => Self::Create,
+            Self::Update(_) => Self::Update(old),
+            Self::Status(_) => Self::Status(old),
+            Self::Subresource(name, _) => Self::Subresource(name, old),
+        }
+    }
+}
+
+fn prepare_create(strategy: &dyn Strategy, object: &mut Value) {
+    let properties = strategy.properties();
+    if properties.status && !properties.status_on_create {
+        remove(object, "status");
+    }
+    if let Some(meta) = object_at(object, "metadata") {
+        remove(meta, "generation");
+        remove(meta, "deletionTimestamp");
+        remove(meta, "deletionGracePeriodSeconds");
+        remove(meta, "selfLink");
+        if properties.generation != Generation::None {
+            set(meta, "generation", 1);
+        }
+    }
+    strategy.drop_disabled(object, &Value::Null);
+    strategy.init(object);
+}
+
+fn prepare_update(strategy: &dyn Strategy, new: &mut Value, old: &Value) {
+    let properties = strategy.properties();
+    keep_system_metadata(new, old);
+    properties.keep_status(new, old);
+    strategy.drop_disabled(new, old);
+    strategy.carry_over(new, old);
+    let changed = match properties.generation {
+        Generation::None | Generation::First => false,
+        Generation::Spec => !same(new.at("spec"), old.at("spec")),
+        Generation::Content => content_changed(new, old),
+    };
+    // Deletion also increments the generation, but the registry does that.
+    if changed && let Some(meta) = object_at(new, "metadata") {
+        let generation = old.at("metadata").int("generation").unwrap_or(0);
+        set(meta, "generation", generation + 1);
+    }
+}
+
+fn content_changed(new: &Value, old: &Value) -> bool {
+    let ignored = |key: &str| matches!(key, "metadata" | "status" | "apiVersion" | "kind");
+    let differs = |a: &Value, b: &Value| {
+        a.as_object()
+            .is_some_and(|map| map.iter().any(|(k, v)| !ignored(k) && !same(v, b.at(k))))
+    };
+    differs(new, old) || differs(old, new)
+}

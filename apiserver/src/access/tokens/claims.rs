@@ -1,0 +1,64 @@
+//! The JWT claims of a bound service account token, as upstream's `pkg/serviceaccount/claims.go` names them.
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// Times are seconds since the epoch.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Claims {
+    #[serde(deserialize_with = "one_or_many")]
+    pub(super) aud: Vec<String>,
+    pub(super) exp: i64,
+    pub(super) iat: i64,
+    pub(super) iss: String,
+    pub(super) jti: Option<String>,
+    #[serde(rename = "kubernetes.io")]
+    pub(super) bound: Bound,
+    pub(super) nbf: i64,
+    pub(super) sub: String,
+}
+
+/// The objects that a token is bound to.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Bound {
+    pub(super) namespace: String,
+    pub(super) serviceaccount: Reference,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) pod: Option<Reference>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) secret: Option<Reference>,
+    /// Beside a pod it only says where that runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) node: Option<Reference>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Reference {
+    pub(super) name: String,
+    pub(super) uid: String,
+}
+
+impl Reference {
+    pub(super) fn to(name: &str, object: &serde_json::Value) -> Self {
+        Self {
+            name: name.to_owned(),
+            uid: corten_api::meta::uid(object).to_owned(),
+        }
+    }
+}
+
+/// RFC 7519 lets a single audience stand without a list.
+fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum Audiences {
+        One(String),
+        Many(Vec<String>),
+    }
+    Ok(match Audiences::deserialize(deserializer)? {
+        Audiences::One(one) => vec![one],
+        Audiences::Many(many) => many,
+    })
+}
