@@ -5,12 +5,13 @@ mod metrics;
 pub(crate) mod targets;
 pub(crate) mod vertical;
 
+use corten_api::rules::conditions;
 use corten_client::Error;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerCondition as Condition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// Sets a condition; both kinds of autoscaler have conditions of this shape. The time changes only with the status.
+/// Sets a condition; both kinds of autoscaler have conditions of this shape.
 fn set_condition(
     conditions: &mut Vec<Condition>,
     kind: &str,
@@ -18,20 +19,14 @@ fn set_condition(
     (reason, message): (&str, &str),
     now: Timestamp,
 ) {
-    let mut new = Condition {
+    let new = Condition {
         type_: kind.to_owned(),
         status: if holds { "True" } else { "False" }.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message.to_owned()),
         last_transition_time: Some(Time(now)),
     };
-    let Some(old) = conditions.iter_mut().find(|old| old.type_ == kind) else {
-        return conditions.push(new);
-    };
-    if old.status == new.status {
-        new.last_transition_time = old.last_transition_time.take();
-    }
-    *old = new;
+    conditions::set(conditions, new);
 }
 
 /// The server's message, for conditions and events.

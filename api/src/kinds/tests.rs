@@ -1,7 +1,7 @@
 //! What must hold of every kind, whatever it is given: no strategy panics on objects that the structural decoder
 //! would have rejected.
 
-use crate::strategy::Operation;
+use crate::strategy::{Fields, Operation};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 

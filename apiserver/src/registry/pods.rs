@@ -9,6 +9,7 @@ use corten_api::json::Get;
 use corten_api::kinds::core::pod::binding::bind as apply;
 use corten_api::kinds::policy::eviction::ignores_budgets;
 use corten_api::meta;
+use corten_api::rules::conditions;
 use corten_api::rules::json::is_ready;
 use corten_api::selector::LabelSelector;
 use corten_api::status::{Reason, Status};
@@ -239,32 +240,15 @@ fn take_disruption(budget: &mut Value, pod: &Value, now: jiff::Timestamp) -> Res
 }
 
 fn set_disruption_target(pod: &mut Value, now: jiff::Timestamp) {
-    let generation = meta::generation(pod);
-    let status = meta::child_mut(
-        pod.as_object_mut().expect("a stored pod is an object"),
-        "status",
-    );
-    let conditions = status.entry("conditions").or_insert_with(|| json!([]));
-    let Some(conditions) = conditions.as_array_mut() else {
-        return;
-    };
-    let is_target = |condition: &Value| condition["type"] == "DisruptionTarget";
-    let known = conditions.iter().find(|condition| is_target(condition));
-    // Keep the transition time if the condition is already true.
-    let since = known
-        .filter(|condition| condition["status"] == "True")
-        .map(|condition| condition["lastTransitionTime"].clone());
     let condition = json!({
         "type": "DisruptionTarget",
         "status": "True",
         "reason": "EvictionByEvictionAPI",
         "message": "Eviction API: evicting",
         "lastProbeTime": null,
-        "lastTransitionTime": since.unwrap_or_else(|| meta::format_time(now).into()),
-        "observedGeneration": generation,
+        "observedGeneration": meta::generation(pod),
     });
-    conditions.retain(|known| !is_target(known));
-    conditions.push(condition);
+    conditions::set_in_status(&mut pod["status"], condition, now);
 }
 
 /// A pod that is not ready takes nothing away from an application that is healthy without it.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::conditions;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -221,7 +222,7 @@ fn pause(
 ) -> Option<DeploymentCondition> {
     deadline(deployment)?;
     let paused = deployment.spec.as_ref()?.paused.unwrap_or(false);
-    let before = old.iter().find(|c| c.type_ == "Progressing");
+    let before = conditions::find(old, "Progressing");
     let (reason, message) = match (paused, before.and_then(|c| c.reason.as_deref())) {
         (true, Some("DeploymentPaused" | "ProgressDeadlineExceeded")) => return None,
         (true, _) => ("DeploymentPaused", "Deployment is paused"),
@@ -245,7 +246,7 @@ fn progressing(
     plan: &mut Plan,
 ) -> Option<DeploymentCondition> {
     let deadline = deadline(deployment)?;
-    let before = old.iter().find(|c| c.type_ == "Progressing");
+    let before = conditions::find(old, "Progressing");
     let was = |reason: &str| before.is_some_and(|c| c.reason.as_deref() == Some(reason));
     let say = |status: &str, reason: &str, message: String, touch: bool| {
         let content = ("Progressing", status, reason, message);
@@ -335,19 +336,19 @@ fn set_condition(
     touch: bool,
     now: Timestamp,
 ) -> DeploymentCondition {
-    let before = old.iter().find(|condition| condition.type_ == kind);
-    let same_status = before.filter(|condition| condition.status == status);
-    let same = same_status
+    let same = conditions::find(old, kind)
+        .filter(|condition| condition.status == status)
         .filter(|c| c.reason.as_deref() == Some(reason) && c.message.as_deref() == Some(&message));
     let fresh = Some(Time(now));
-    DeploymentCondition {
+    let new = DeploymentCondition {
         type_: kind.to_owned(),
         status: status.to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message.clone()),
-        last_transition_time: same_status.map_or(fresh.clone(), |c| c.last_transition_time.clone()),
+        last_transition_time: fresh.clone(),
         last_update_time: same
             .filter(|_| !touch)
             .map_or(fresh, |c| c.last_update_time.clone()),
-    }
+    };
+    conditions::succeed(old, new)
 }

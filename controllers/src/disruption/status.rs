@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corten_api::rules;
 use corten_api::rules::MetaExt;
+use corten_api::rules::conditions;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -137,20 +138,14 @@ fn condition(
 ) -> Vec<Condition> {
     const KIND: &str = "DisruptionAllowed";
     let mut conditions = old.conditions.clone().unwrap_or_default();
-    let before = conditions
-        .iter()
-        .find(|c| c.type_ == KIND && c.status == status);
     let new = Condition {
         type_: KIND.to_owned(),
         status: status.to_owned(),
         reason: reason.to_owned(),
         message,
         observed_generation: generation,
-        last_transition_time: before.map_or(Time(now), |c| c.last_transition_time.clone()),
+        last_transition_time: Time(now),
     };
-    match conditions.iter_mut().find(|c| c.type_ == KIND) {
-        Some(held) => *held = new,
-        None => conditions.push(new),
-    }
+    conditions::set(&mut conditions, new);
     conditions
 }

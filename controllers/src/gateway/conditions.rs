@@ -1,6 +1,7 @@
 //! Conditions and status patches of Gateway API objects. Invariant: an unchanged status causes no write.
 
 use corten_api::meta::format_time;
+use corten_api::rules::conditions;
 use corten_api::rules::gateway::Fault;
 use corten_client::Object;
 use corten_client::runner::{Action, Plan};
@@ -35,15 +36,11 @@ impl<'a> Conditions<'a> {
 
     pub(super) fn with(&self, type_: &str, holds: bool, reason: &str, message: &str) -> Value {
         let status = if holds { "True" } else { "False" };
-        let mut before = self.before.as_array().into_iter().flatten();
-        let since = match before.find(|it| it["type"] == type_ && it["status"] == status) {
-            Some(same) => same["lastTransitionTime"].clone(),
-            None => json!(format_time(self.now)),
-        };
-        json!({
+        let new = json!({
             "type": type_, "status": status, "reason": reason, "message": message,
-            "observedGeneration": self.generation, "lastTransitionTime": since,
-        })
+            "observedGeneration": self.generation, "lastTransitionTime": format_time(self.now),
+        });
+        conditions::succeed(self.before.as_array().into_iter().flatten(), new)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use corten_api::rules::conditions;
 use corten_api::rules::load_balancer::{
     ADDRESS, CANDIDATES, LEASE_LABEL, LEASE_NAMESPACE, LEASE_PREFIX,
 };
@@ -68,11 +69,15 @@ pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now:
         status: status.to_owned(),
         reason: reason.to_owned(),
         message,
-        last_transition_time: before
-            .map_or(Time(now), |before| before.last_transition_time.clone()),
+        last_transition_time: Time(now),
         observed_generation: None,
     };
-    update(plan, service, ingress, Some(condition));
+    update(
+        plan,
+        service,
+        ingress,
+        Some(conditions::succeed(before, condition)),
+    );
     plan.push(event);
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules::conditions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::NamespaceCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -38,15 +39,14 @@ pub(super) fn of(
         .filter(|c| ours.iter().all(|(kind, ..)| c.type_ != *kind));
     let mine = ours.iter().map(|(kind, is_true, reason, message)| {
         let status = if *is_true { "True" } else { "False" };
-        let before = old.iter().find(|c| c.type_ == *kind && c.status == status);
-        NamespaceCondition {
+        let new = NamespaceCondition {
             type_: (*kind).to_owned(),
             status: status.to_owned(),
             reason: Some((*reason).to_owned()),
             message: Some(message.clone()),
-            last_transition_time: before
-                .map_or(Some(Time(now)), |c| c.last_transition_time.clone()),
-        }
+            last_transition_time: Some(Time(now)),
+        };
+        conditions::succeed(old, new)
     });
     mine.chain(foreign.cloned()).collect()
 }

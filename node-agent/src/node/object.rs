@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::rules::conditions;
 use corten_api::rules::keys::{
     LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA,
 };
@@ -53,10 +54,10 @@ fn architecture() -> &'static str {
 }
 
 /// The object to register.
-pub(super) fn node(keeper: &NodeReporter) -> Node {
-    let mut labels = keeper.labels.clone();
+pub(super) fn node(reporter: &NodeReporter) -> Node {
+    let mut labels = reporter.labels.clone();
     for (name, value) in [
-        (LABEL_HOSTNAME, keeper.name.as_str()),
+        (LABEL_HOSTNAME, reporter.name.as_str()),
         (LABEL_OS, "linux"),
         (LABEL_ARCH, architecture()),
         (LABEL_OS_BETA, "linux"),
@@ -69,15 +70,15 @@ pub(super) fn node(keeper: &NodeReporter) -> Node {
     let old = NodeStatus::default();
     Node {
         metadata: ObjectMeta {
-            name: Some(keeper.name.clone()),
+            name: Some(reporter.name.clone()),
             labels: Some(labels),
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
-            taints: (!keeper.taints.is_empty()).then(|| keeper.taints.clone()),
+            taints: (!reporter.taints.is_empty()).then(|| reporter.taints.clone()),
             ..NodeSpec::default()
         }),
-        status: Some(status(keeper, &old, &[], Timestamp::now())),
+        status: Some(status(reporter, &old, &[], Timestamp::now())),
     }
 }
 
@@ -122,7 +123,7 @@ fn quantities(capacity: &host::Capacity) -> BTreeMap<String, Quantity> {
 
 /// The status as it is now; `old` gives the transition times.
 pub(super) fn status(
-    keeper: &NodeReporter,
+    reporter: &NodeReporter,
     old: &NodeStatus,
     images: &[ImageRecord],
     now: Timestamp,
@@ -131,17 +132,17 @@ pub(super) fn status(
         address,
         type_: type_.to_owned(),
     };
-    let mut addresses: Vec<NodeAddress> = keeper
+    let mut addresses: Vec<NodeAddress> = reporter
         .addresses
         .iter()
         .map(|ip| address("InternalIP", ip.to_string()))
         .collect();
-    addresses.push(address("Hostname", keeper.name.clone()));
-    let handlers = keeper.handlers.iter().map(|name| NodeRuntimeHandler {
+    addresses.push(address("Hostname", reporter.name.clone()));
+    let handlers = reporter.handlers.iter().map(|name| NodeRuntimeHandler {
         name: Some(name.clone()),
         features: Some(NodeRuntimeHandlerFeatures {
-            recursive_read_only_mounts: Some(keeper.facts.recursive_read_only),
-            user_namespaces: Some(keeper.facts.user_namespaces),
+            recursive_read_only_mounts: Some(reporter.facts.recursive_read_only),
+            user_namespaces: Some(reporter.facts.user_namespaces),
         }),
     });
     // Extended resources are set by operators and are fully allocatable.
@@ -157,15 +158,15 @@ pub(super) fn status(
     };
     NodeStatus {
         addresses: Some(addresses),
-        capacity: with_extended(&keeper.capacity),
-        allocatable: with_extended(&keeper.allocatable),
-        conditions: Some(conditions(keeper, old, now)),
+        capacity: with_extended(&reporter.capacity),
+        allocatable: with_extended(&reporter.allocatable),
+        conditions: Some(conditions(reporter, old, now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint {
-                port: i32::from(keeper.port),
+                port: i32::from(reporter.port),
             }),
         }),
-        node_info: Some(node_info(keeper)),
+        node_info: Some(node_info(reporter)),
         images: Some(images.iter().take(IMAGES_MAX).map(image).collect()),
         runtime_handlers: Some(handlers.collect()),
         features: Some(NodeFeatures {
@@ -186,14 +187,14 @@ fn image(record: &ImageRecord) -> ContainerImage {
     }
 }
 
-fn node_info(keeper: &NodeReporter) -> NodeSystemInfo {
+fn node_info(reporter: &NodeReporter) -> NodeSystemInfo {
     let (kernel, os) = host::kernel_and_os();
     let (machine, system, boot) = host::machine_ids();
     let version = format!("v1.35.0+corten-{}", corten_base::version::version());
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: boot,
-        container_runtime_version: format!("corten://{}", keeper.runtime),
+        container_runtime_version: format!("corten://{}", reporter.runtime),
         kernel_version: kernel,
         kube_proxy_version: String::new(),
         kubelet_version: version,
@@ -205,24 +206,20 @@ fn node_info(keeper: &NodeReporter) -> NodeSystemInfo {
     }
 }
 
-fn conditions(keeper: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<NodeCondition> {
+fn conditions(reporter: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<NodeCondition> {
     let known = old.conditions.as_deref().unwrap_or(&[]);
     let make = |type_: &str, status: &str, reason: &str, message: String| {
-        let same = known
-            .iter()
-            .find(|c| c.type_ == type_ && c.status == status);
-        NodeCondition {
+        let new = NodeCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
             last_heartbeat_time: Some(Time(now)),
-            last_transition_time: same
-                .and_then(|c| c.last_transition_time.clone())
-                .or(Some(Time(now))),
-        }
+            last_transition_time: Some(Time(now)),
+        };
+        conditions::succeed(known, new)
     };
-    let short = *keeper.pressures.borrow();
+    let short = *reporter.pressures.borrow();
     let pressure = |type_: &str, low: bool, good: &str, bad: &str| {
         let (status, reason) = if low { ("True", bad) } else { ("False", good) };
         let verb = if low { "has" } else { "has no" };
@@ -233,7 +230,7 @@ fn conditions(keeper: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<No
             format!("node agent {verb} {}", words(type_)),
         )
     };
-    let ready = match keeper.network.ready() {
+    let ready = match reporter.network.ready() {
         Ok(()) => make(
             "Ready",
             "True",

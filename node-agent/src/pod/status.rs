@@ -1,6 +1,7 @@
 //! Renders a pod's status from its state machine. Pure. Conditions of other owners (readiness gates, disruption) are
 //! left out.
 
+use corten_api::rules::conditions;
 use corten_api::rules::pod::is_terminal_phase;
 use corten_api::rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{
@@ -367,12 +368,6 @@ fn conditions(machine: &PodMachine, phase: &str, now: Now) -> Vec<PodCondition> 
     let known = &machine.shown;
     let make = |type_: &str, verdict: Result<(), (&str, String)>| {
         let status = if verdict.is_ok() { "True" } else { "False" };
-        let old = known
-            .iter()
-            .find(|c| c.type_ == type_ && c.status == status);
-        let since = old
-            .and_then(|c| c.last_transition_time.clone())
-            .unwrap_or(Time(now.wall));
         let (reason, message) = match verdict {
             Ok(()) => (None, None),
             Err((reason, message)) => (
@@ -380,15 +375,16 @@ fn conditions(machine: &PodMachine, phase: &str, now: Now) -> Vec<PodCondition> 
                 (!message.is_empty()).then_some(message),
             ),
         };
-        PodCondition {
+        let new = PodCondition {
             type_: type_.to_owned(),
             status: status.to_owned(),
             reason,
             message,
             last_probe_time: None,
-            last_transition_time: Some(since),
+            last_transition_time: Some(Time(now.wall)),
             observed_generation: machine.pod.metadata.generation,
-        }
+        };
+        conditions::succeed(known, new)
     };
     let sandbox = if machine.sandbox == SetupState::Ready {
         Ok(())

@@ -8,6 +8,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at, set};
 use crate::kinds::registry;
 use crate::meta;
+use crate::rules::conditions;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
     Column, KindProperties, NameRule, Request, ResourceDescriptor, Strategy, Subresource, duration,
@@ -46,7 +47,7 @@ pub fn set_available(
     message: &str,
     now: Timestamp,
 ) -> bool {
-    let mut condition = json!({
+    let condition = json!({
         "type": "Available",
         "status": if available { "True" } else { "False" },
         "lastTransitionTime": meta::format_time(now),
@@ -54,11 +55,9 @@ pub fn set_available(
         "message": message,
     });
     let known = available_condition(object);
-    if let Some(known) = known.filter(|known| known["status"] == condition["status"]) {
-        condition["lastTransitionTime"] = known["lastTransitionTime"].clone();
-        if *known == condition {
-            return false;
-        }
+    let condition = conditions::succeed(known, condition);
+    if known == Some(&condition) {
+        return false;
     }
     let others = object.at("status").list("conditions").iter();
     let others = others.filter(|known| known["type"] != "Available").cloned();
@@ -68,8 +67,7 @@ pub fn set_available(
 }
 
 fn available_condition(object: &Value) -> Option<&Value> {
-    let mut conditions = object.at("status").list("conditions").iter();
-    conditions.find(|condition| condition["type"] == "Available")
+    conditions::find(object.at("status").list("conditions"), "Available")
 }
 
 struct ApiService;

@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 
 pub use self::contents::{organizations, request_der};
 use self::validate::{WritePath, validate};
-use crate::field::{Errors, FieldError};
+use crate::field::Errors;
 use crate::json::{Get, items_at, keep, object_at, remove, set};
 use crate::meta::format_time;
 use crate::strategy::descriptor::{ALL_VERBS, GET_PATCH_UPDATE};
 use crate::strategy::{
     Column, Fields, KindProperties, NameRule, Request, ResourceDescriptor, Strategy, Subresource,
-    duration, keep_but_metadata, keep_system_metadata, object_meta,
+    duration, keep_but_metadata, keep_system_metadata,
 };
 
 /// `certificatesigningrequests` of certificates.k8s.io/v1.

@@ -5,10 +5,10 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::field::{Errors, FieldError, Path};
+use crate::field::{Errors, Path};
 use crate::json::{Get, keep, object_at, set};
 use crate::strategy::descriptor::{GET_PATCH_UPDATE, NO_COLLECTION_VERBS};
-use crate::strategy::object_meta::{self, validate_finalizer};
+use crate::strategy::object_meta::validate_finalizer;
 use crate::strategy::{
     Column, Fields, KindProperties, NameRule, ResourceDescriptor, Strategy, Subresource, duration,
     keep_but_metadata, keep_system_metadata,

@@ -30,14 +30,14 @@ pub(crate) use validate::{
 };
 pub use warnings::warnings;
 
-use crate::field::{Errors, FieldError, Path};
+use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, keep, object_at, same, set};
 use crate::meta::format_time;
 use crate::rules;
 use crate::strategy::descriptor::{ALL_VERBS, CONNECT, CREATE, GET_PATCH_UPDATE, PROXY};
 use crate::strategy::{
     Column, Fields, Generation, GracefulDelete, KindProperties, Request, ResourceDescriptor,
-    Strategy, Subresource, keep_but_metadata, object_meta,
+    Strategy, Subresource, keep_but_metadata,
 };
 
 /// `pods` of the core group.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::kinds::flowcontrol::GROUP;
-use corten_api::meta::format_time;
+use corten_api::rules::conditions;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use jiff::Timestamp;
@@ -155,27 +155,10 @@ fn stale(schemas: &[Value], classifier: &Classifier, now: Timestamp) -> Vec<Valu
             .dangling()
             .iter()
             .any(|dangling| **dangling == *name);
-        let mut wanted = dangling_condition(level.unwrap_or_default(), !dangles);
-        let conditions = schema["status"]["conditions"].as_array();
-        let mut conditions = conditions.cloned().unwrap_or_default();
-        let is_it = |condition: &&mut Value| condition["type"] == wanted["type"];
-        let present = conditions.iter_mut().find(is_it);
-        let is_current = |condition: &Value| {
-            ["status", "reason", "message"]
-                .iter()
-                .all(|field| condition[*field] == wanted[*field])
-        };
-        if present.as_deref().is_some_and(is_current) {
-            return None;
-        }
-        wanted["lastTransitionTime"] = format_time(now).into();
-        match present {
-            Some(condition) => *condition = wanted,
-            None => conditions.push(wanted),
-        }
-        let mut schema = schema.clone();
-        schema["status"]["conditions"] = conditions.into();
-        Some(schema)
+        let wanted = dangling_condition(level.unwrap_or_default(), !dangles);
+        let mut changed = schema.clone();
+        conditions::set_in_status(&mut changed["status"], wanted, now);
+        (changed != *schema).then_some(changed)
     });
     right.collect()
 }

@@ -10,7 +10,7 @@ use super::Names;
 use super::conversion::has_invalid_bundle;
 use crate::json::{Get, keep, object_at, set};
 use crate::kinds::registry;
-use crate::meta;
+use crate::rules::conditions;
 
 /// How far the deletion of a definition's objects has come.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -183,17 +183,7 @@ fn set_condition(
     (holds, reason, message): (bool, &str, &str),
     now: Timestamp,
 ) {
-    let (value, time) = (if holds { "True" } else { "False" }, meta::format_time(now));
-    let mut new = json!({"type": name, "status": value, "lastTransitionTime": time, "reason": reason, "message": message});
-    let mut conditions = status.list("conditions").to_vec();
-    match conditions.iter_mut().find(|old| old.text("type") == name) {
-        Some(old) => {
-            if old.text("status") == value {
-                keep(&mut new, old, "lastTransitionTime");
-            }
-            *old = new;
-        }
-        None => conditions.push(new),
-    }
-    set(status, "conditions", conditions);
+    let value = if holds { "True" } else { "False" };
+    let new = json!({"type": name, "status": value, "reason": reason, "message": message});
+    conditions::set_in_status(status, new, now);
 }

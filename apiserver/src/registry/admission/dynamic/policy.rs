@@ -117,7 +117,8 @@ impl BoundPolicy {
 
 impl Policy {
     pub(super) fn new(item: &Arc<Item>) -> Self {
-        let spec = item.value().at("spec");
+        let policy = item.value();
+        let spec = policy.at("spec");
         Self {
             item: Arc::clone(item),
             matcher: Matcher::new(spec.at("matchConstraints")),
