@@ -1,4 +1,4 @@
-//! The built-in ingress: an HTTP proxy for Ingresses and the Gateway API, in a process of its own.
+//! The built-in ingress: turns Ingresses and HTTPRoutes into routes for the ingress process, the crate `corten-ingress`.
 //!
 //! ```text
 //!  proxy (root, the node's identity)                        ingress process (nobody, no credentials)
@@ -9,16 +9,12 @@
 //! Invariants: a change swaps a table and closes no connection. The process outlives the proxy, and a newer process
 //! takes over its listening sockets. See docs/decisions/0019.
 
-mod control;
-mod model;
-mod path;
 mod routes;
 mod secrets;
-mod server;
 mod supervisor;
 mod sync;
 #[cfg(test)]
 mod tests;
 
-pub use server::main;
+pub use corten_ingress::main;
 pub(crate) use sync::{Shared, start};

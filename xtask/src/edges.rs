@@ -139,9 +139,16 @@ pub(crate) const TABLE: &[Edges] = &[
         ],
         dev: COMPONENT_TESTS,
     },
+    // It parses the requests of strangers, so never corten-client: docs/decisions/0019.
+    Edges {
+        name: "corten-ingress",
+        normal: &["corten-base", "corten-api"],
+        dev: &[],
+    },
     Edges {
         name: "corten-proxy",
         normal: &[
+            "corten-ingress",
             "corten-base",
             "corten-net",
             "corten-proto",

@@ -16,11 +16,11 @@ use corten_api::rules::gateway::objects::{Gateway, GatewayClass, HttpRoute, Refe
 use corten_api::rules::selector::LabelMap;
 use corten_api::rules::{gateway, ingress};
 use corten_client::ObjectName;
+use corten_ingress::model::{Certificates, Host, HostKey, Ports, Route};
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::Ingress;
 
 use self::backends::ServiceRef;
-use super::model::{Certificates, Host, HostKey, Ports, Route};
 
 /// The inputs of the table, in any order.
 #[derive(Default)]

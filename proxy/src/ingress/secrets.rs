@@ -13,13 +13,12 @@ use corten_base::tls::check_pair;
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::options::ListOptions;
 use corten_client::{Client, ClientConfig, ObjectName};
+use corten_ingress::model::{Certificate, Certificates};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::sync::watch;
 use x509_parser::extensions::GeneralName;
-
-use super::model::{Certificate, Certificates};
 
 /// The API server allows 250 streams on a connection.
 const WATCHES_PER_CONNECTION: usize = 200;

@@ -15,10 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use corten_ingress::control::{self, CURRENT, Counters, NEXT, PORTS_MAX, Request};
+use corten_ingress::model::{Config, Ports};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
-
-use super::control::{self, CURRENT, Counters, NEXT, PORTS_MAX, Request};
-use super::model::{Config, Ports};
 
 /// Works even after the file was replaced or deleted.
 const EXECUTABLE: &str = "/proc/self/exe";

@@ -20,6 +20,7 @@ use corten_client::cache::Cache;
 use corten_client::events::{EventKind, Recorder};
 use corten_client::options::Patch;
 use corten_client::{Client, ObjectName};
+use corten_ingress::model::Config;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
@@ -29,7 +30,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::sources::{Sources, notify};
-use super::model::Config;
 use super::routes::backends::PodNetwork;
 use super::routes::{Need, Routes, Warning};
 use super::secrets::Secrets;

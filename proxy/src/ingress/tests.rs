@@ -12,6 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_ingress::Server;
+use corten_ingress::control;
+use corten_ingress::model::{Certificates, Config};
 use http::{HeaderMap, Request, Response};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -24,11 +27,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::model::{Certificates, Config};
 use super::routes::backends::PodNetwork;
 use super::routes::{Objects, Routes};
-use super::server::Server;
-use super::{control, secrets};
+use super::secrets;
 
 /// A server whose ports 80 and 443 are ephemeral ones, with the Services `a`, `b` and `c`.
 struct Fixture {

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use corten_api::rules::gateway::objects::PathFilter;
 use corten_api::validation::addresses::{meant_ip, sloppy_range};
+use corten_ingress::model::{Limits, Protocol};
 use http::Uri;
 use ipnet::IpNet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-
-use crate::ingress::model::{Limits, Protocol};
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// The ends of regular expressions that stand for "the rest of the path", each with the group that captures it.

@@ -8,13 +8,13 @@ use corten_api::rules::ingress::service_port;
 use corten_api::rules::ip::nth;
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
+use corten_ingress::model::{Backend, Endpoint, Protocol};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{EndpointConditions, EndpointSlice};
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
 
 use super::annotations::protocol;
-use crate::ingress::model::{Backend, Endpoint, Protocol};
 
 /// A port of a Service, as a route uses it.
 pub(crate) struct ServiceRef {

@@ -8,12 +8,12 @@ use corten_api::rules::gateway::{self, Resolved, ResolvedListener, covers};
 use corten_api::rules::ingress::precedence;
 use corten_client::ObjectName;
 use corten_client::object::reference;
+use corten_ingress::model::{Action, Forward, Limits, Match, Route};
 use jiff::SignedDuration;
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
 
 use super::backends::ServiceRef;
 use super::{Builder, Objects, rank};
-use crate::ingress::model::{Action, Forward, Limits, Match, Route};
 
 pub(super) fn add(builder: &mut Builder, objects: &Objects) {
     let gateways = gateway::resolve(&objects.gateway_classes, &objects.gateways, &objects.grants);

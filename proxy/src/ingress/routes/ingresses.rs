@@ -7,12 +7,12 @@ use corten_api::rules::gateway::objects::{PathFilter, UrlFilter};
 use corten_api::rules::ingress::{HTTP_PORT, HTTPS_PORT, precedence};
 use corten_client::ObjectName;
 use corten_client::object::reference;
+use corten_ingress::model::{Action, Certificates, Forward, Match, Route, name_matches};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressRule, IngressSpec};
 
 use super::annotations::Annotations;
 use super::backends::ServiceRef;
 use super::{Builder, Need, Owner, RANK_DEFAULT, rank};
-use crate::ingress::model::{Action, Certificates, Forward, Match, Route, name_matches};
 
 /// A certificate authority fetches this over plain HTTP, before the host has its certificate.
 const ACME_PATH: &str = "/.well-known/acme-challenge";

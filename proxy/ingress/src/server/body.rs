@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::backend::Lease;
 use super::connection::InFlight;
-use crate::ingress::model::Limits;
+use crate::model::Limits;
 
 type NextFrame = Poll<Option<Result<Frame<Bytes>, Failure>>>;
 

@@ -25,7 +25,7 @@ use tokio_rustls::TlsConnector;
 
 use super::body::RequestBody;
 use super::connection::{HEADER_BYTES_MAX, set_options};
-use crate::ingress::model::{self, Protocol};
+use crate::model::{self, Protocol};
 
 /// Shorter than the 5 s after which Node.js and Apache close, so that a request rarely meets a closing connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -12,7 +12,7 @@ use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
 use super::State;
-use crate::ingress::model::{Certificate, name_matches};
+use crate::model::{Certificate, name_matches};
 
 /// The name in the self-signed certificate for hosts that have no other.
 const FALLBACK_NAME: &str = "ingress.corten.invalid";

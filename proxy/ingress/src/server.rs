@@ -36,7 +36,7 @@ use tokio::sync::Semaphore;
 
 use self::connection::Listener;
 use self::table::Table;
-use super::control::{self, CURRENT, Counters, NEXT, Request};
+use crate::control::{self, CURRENT, Counters, NEXT, Request};
 
 /// The user and group `nobody`.
 const NOBODY: u32 = 65534;
@@ -69,7 +69,8 @@ struct Args {
     telemetry: TelemetryConfig,
 }
 
-pub(super) struct Server {
+/// The listeners and the route table of the process.
+pub struct Server {
     state: Arc<State>,
     /// `None` once the process drains.
     listeners: Mutex<Option<BTreeMap<u16, Listener>>>,
@@ -159,7 +160,8 @@ fn drop_privileges(dir: &Path) -> io::Result<()> {
 }
 
 impl Server {
-    pub(super) fn start(connections_max: u32) -> Self {
+    /// Starts without listeners. Call it inside a Tokio runtime.
+    pub fn start(connections_max: u32) -> Self {
         corten_base::tls::install_provider();
         let state = Arc::new(State {
             table: ArcSwap::default(),
@@ -212,7 +214,7 @@ impl Server {
     }
 
     /// Swaps the table, then opens and closes listeners.
-    pub(super) fn apply(&self, request: Request, sockets: Vec<TcpListener>) -> io::Result<()> {
+    pub fn apply(&self, request: Request, sockets: Vec<TcpListener>) -> io::Result<()> {
         let mut listeners = self.listeners.lock();
         let listeners = listeners
             .as_mut()
@@ -231,11 +233,12 @@ impl Server {
     }
 
     /// Stops accepting, and closes each connection when no request would be lost.
-    pub(super) fn drain(&self) {
+    pub fn drain(&self) {
         self.listeners.lock().take();
     }
 
-    pub(super) fn connections(&self) -> u32 {
+    /// The number of open connections of clients.
+    pub fn connections(&self) -> u32 {
         self.connections_max - u32::try_from(self.state.permits.available_permits()).unwrap_or(0)
     }
 }

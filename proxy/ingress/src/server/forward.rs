@@ -23,8 +23,8 @@ use super::body::{Content, RequestBody, ResponseBody};
 use super::connection::{Client, InFlight};
 use super::headers;
 use super::table::Table;
-use crate::ingress::model::{Action, Forward, Protocol};
-use crate::ingress::path;
+use crate::model::{Action, Forward, Protocol};
+use crate::path;
 
 /// The buffer for each direction of a WebSocket. Most are idle, so it is small.
 const TUNNEL_BUFFER_BYTES: usize = 4 << 10;

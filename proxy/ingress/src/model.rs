@@ -12,61 +12,61 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// A port and a host pattern: an exact name, `*.x` for one more label, `.x` for one or more, or empty for any host.
-pub(super) type HostKey = (u16, String);
+pub type HostKey = (u16, String);
 /// Ports, each with whether it has TLS.
-pub(super) type Ports = BTreeMap<u16, bool>;
+pub type Ports = BTreeMap<u16, bool>;
 /// By `namespace/name` of the Secret.
-pub(super) type Certificates = BTreeMap<String, Arc<Certificate>>;
+pub type Certificates = BTreeMap<String, Arc<Certificate>>;
 /// Changed entries; `None` removes one.
-pub(super) type Delta<K, V> = Vec<(K, Option<Arc<V>>)>;
+pub type Delta<K, V> = Vec<(K, Option<Arc<V>>)>;
 
 /// The whole desired state. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Config {
-    pub(super) hosts: Arc<BTreeMap<HostKey, Arc<Host>>>,
-    pub(super) backends: Arc<BTreeMap<String, Arc<Backend>>>,
-    pub(super) certificates: Arc<Certificates>,
+pub struct Config {
+    pub hosts: Arc<BTreeMap<HostKey, Arc<Host>>>,
+    pub backends: Arc<BTreeMap<String, Arc<Backend>>>,
+    pub certificates: Arc<Certificates>,
 }
 
 /// The difference between two states.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Update {
+pub struct Update {
     /// Whether it replaces all hosts and backends.
-    pub(super) is_complete: bool,
-    pub(super) hosts: Delta<HostKey, Host>,
-    pub(super) backends: Delta<String, Backend>,
-    pub(super) certificates: Delta<String, Certificate>,
+    pub is_complete: bool,
+    pub hosts: Delta<HostKey, Host>,
+    pub backends: Delta<String, Backend>,
+    pub certificates: Delta<String, Certificate>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Host {
+pub struct Host {
     /// The first that matches wins.
-    pub(super) routes: Vec<Route>,
+    pub routes: Vec<Route>,
     /// Whether a request that matches no route gets 404. If not, less exact hosts are tried.
-    pub(super) is_exclusive: bool,
-    pub(super) certificate: Option<String>,
+    pub is_exclusive: bool,
+    pub certificate: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Route {
-    pub(super) matches: Match,
+pub struct Route {
+    pub matches: Match,
     /// Other clients get 403. `None` allows all.
-    pub(super) allowed: Option<Vec<IpNet>>,
-    pub(super) action: Action,
+    pub allowed: Option<Vec<IpNet>>,
+    pub action: Action,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Match {
+pub struct Match {
     /// Normalized. A prefix has no trailing slash.
-    pub(super) path: String,
-    pub(super) is_exact: bool,
-    pub(super) method: Option<String>,
-    pub(super) headers: Vec<Field>,
-    pub(super) query: Vec<Field>,
+    pub path: String,
+    pub is_exact: bool,
+    pub method: Option<String>,
+    pub headers: Vec<Field>,
+    pub query: Vec<Field>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Action {
+pub enum Action {
     Forward(Arc<Forward>),
     /// Redirects to a URL that is derived from the request's.
     Redirect(UrlFilter),
@@ -77,58 +77,58 @@ pub(super) enum Action {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Forward {
+pub struct Forward {
     /// Weights and keys of backends. Requests for a key without a backend get 500.
-    pub(super) backends: Vec<(u32, String)>,
-    pub(super) rewrite: UrlFilter,
-    pub(super) request_headers: HeaderFilter,
-    pub(super) response_headers: HeaderFilter,
-    pub(super) limits: Limits,
+    pub backends: Vec<(u32, String)>,
+    pub rewrite: UrlFilter,
+    pub request_headers: HeaderFilter,
+    pub response_headers: HeaderFilter,
+    pub limits: Limits,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Limits {
-    pub(super) body_bytes: u64,
-    pub(super) connect: Duration,
+pub struct Limits {
+    pub body_bytes: u64,
+    pub connect: Duration,
     /// The longest pause in a request's body.
-    pub(super) send: Duration,
+    pub send: Duration,
     /// From the end of the request to the response's headers.
-    pub(super) read: Duration,
+    pub read: Duration,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Backend {
-    pub(super) protocol: Protocol,
-    pub(super) endpoints: Vec<Endpoint>,
+pub struct Backend {
+    pub protocol: Protocol,
+    pub endpoints: Vec<Endpoint>,
     /// Pods of this node whose NetworkPolicies do not admit the ingress. Open streams to them are ended.
-    pub(super) denied: Vec<SocketAddr>,
+    pub denied: Vec<SocketAddr>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Protocol {
-    pub(super) http2: bool,
-    pub(super) tls: bool,
+pub struct Protocol {
+    pub http2: bool,
+    pub tls: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Endpoint {
-    pub(super) address: SocketAddr,
+pub struct Endpoint {
+    pub address: SocketAddr,
     /// The local address by which NetworkPolicies on other nodes recognize the ingress.
-    pub(super) source: Option<IpAddr>,
+    pub source: Option<IpAddr>,
 }
 
 /// A checked key pair, in PEM. Not `Debug`, to keep the key out of logs.
 #[derive(PartialEq, Serialize, Deserialize)]
-pub(super) struct Certificate {
-    pub(super) chain: String,
-    pub(super) key: String,
+pub struct Certificate {
+    pub chain: String,
+    pub key: String,
     /// The DNS names of the leaf, in lower case.
-    pub(super) names: Vec<String>,
+    pub names: Vec<String>,
 }
 
 impl Config {
     /// What a process that has `sent` still needs.
-    pub(super) fn since(&self, sent: Option<&Self>) -> Update {
+    pub fn since(&self, sent: Option<&Self>) -> Update {
         let old = sent.cloned().unwrap_or_default();
         Update {
             is_complete: sent.is_none(),
@@ -140,7 +140,7 @@ impl Config {
 }
 
 impl Update {
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         !self.is_complete
             && self.hosts.is_empty()
             && self.backends.is_empty()
@@ -149,8 +149,8 @@ impl Update {
 }
 
 impl Match {
-    pub(super) fn path(path: &str, is_exact: bool) -> Self {
-        let normalized = super::path::decode(path);
+    pub fn path(path: &str, is_exact: bool) -> Self {
+        let normalized = crate::path::decode(path);
         let normalized = String::from_utf8_lossy(&normalized);
         let path = if is_exact {
             &normalized
@@ -167,7 +167,7 @@ impl Match {
 
 impl Limits {
     /// Stands for "no timeout", and keeps deadlines from overflowing.
-    pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
+    pub const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 }
 
 impl Default for Limits {
@@ -183,7 +183,7 @@ impl Default for Limits {
 }
 
 /// Whether a name of a certificate or Ingress matches `host`. A wildcard stands for exactly one label.
-pub(super) fn name_matches(name: &str, host: &str) -> bool {
+pub fn name_matches(name: &str, host: &str) -> bool {
     name == host
         || host
             .split_once('.')

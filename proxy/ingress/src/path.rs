@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use corten_api::rules::gateway::objects::PathFilter;
 
 /// The path as routes see it.
-pub(super) fn decode(path: &str) -> Cow<'_, [u8]> {
+pub(crate) fn decode(path: &str) -> Cow<'_, [u8]> {
     if !path.contains('%') && !path.contains("//") {
         return Cow::Borrowed(path.as_bytes());
     }
@@ -15,13 +15,13 @@ pub(super) fn decode(path: &str) -> Cow<'_, [u8]> {
 }
 
 /// Whether a decoded path has a segment `.` or `..`. Backslashes and path parameters count as delimiters too.
-pub(super) fn has_dot_segment(path: &[u8]) -> bool {
+pub(crate) fn has_dot_segment(path: &[u8]) -> bool {
     let mut segments = path.split(|byte| matches!(byte, b'/' | b'\\' | b';'));
     segments.any(|segment| matches!(segment, b"." | b".."))
 }
 
 /// Applies `filter` to a path whose first `matched` decoded bytes are the route's prefix. `None` if it changes nothing.
-pub(super) fn rewrite(path: &str, matched: usize, filter: &PathFilter) -> Option<String> {
+pub(crate) fn rewrite(path: &str, matched: usize, filter: &PathFilter) -> Option<String> {
     let rewritten = filter.replace_full_path.clone().or_else(|| {
         let prefix = filter.replace_prefix_match.as_ref()?.trim_end_matches('/');
         let rest = merged(path)
@@ -37,7 +37,7 @@ pub(super) fn rewrite(path: &str, matched: usize, filter: &PathFilter) -> Option
 }
 
 /// Whether the first query parameter with this name has this value.
-pub(super) fn has_parameter(query: &str, name: &str, value: &str) -> bool {
+pub(crate) fn has_parameter(query: &str, name: &str, value: &str) -> bool {
     let equals = |encoded: &str, plain: &str| {
         unescaped(&encoded.replace('+', " "))
             .map(|(_, byte)| byte)

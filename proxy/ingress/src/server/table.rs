@@ -8,8 +8,8 @@ use http::request::Parts;
 
 use super::backend::Backend;
 use super::tls::KeyPair;
-use crate::ingress::model::{Host, Match, Route, Update};
-use crate::ingress::path::has_parameter;
+use crate::model::{Host, Match, Route, Update};
+use crate::path::has_parameter;
 
 #[derive(Clone, Default)]
 pub(super) struct Table {

@@ -16,31 +16,31 @@ use rustix::net::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::model::{Ports, Update};
+use crate::model::{Ports, Update};
 
 /// The socket of the process in service. A process whose socket has neither this name nor the next drains and exits.
-pub(super) const CURRENT: &str = "control.sock";
+pub const CURRENT: &str = "control.sock";
 /// The socket of a process that is starting.
-pub(super) const NEXT: &str = "next.sock";
+pub const NEXT: &str = "next.sock";
 /// Linux passes at most 253 descriptors in one message.
-pub(super) const PORTS_MAX: usize = 250;
+pub const PORTS_MAX: usize = 250;
 
 /// Has one attached socket for each port, in their order.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Request {
-    pub(super) ports: Ports,
-    pub(super) update: Update,
+pub struct Request {
+    pub ports: Ports,
+    pub update: Update,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Counters {
+pub struct Counters {
     /// Responses since the last request, from 1xx to 5xx.
-    pub(super) responses: [u64; 5],
+    pub responses: [u64; 5],
     /// Open connections of clients.
-    pub(super) connections: u32,
+    pub connections: u32,
 }
 
-pub(super) fn send(
+pub fn send(
     mut stream: &UnixStream,
     message: &impl Serialize,
     sockets: &[BorrowedFd<'_>],
@@ -67,7 +67,7 @@ pub(super) fn send(
 }
 
 /// Reads one message of at most `bytes_max` bytes.
-pub(super) fn receive<T: DeserializeOwned>(
+pub fn receive<T: DeserializeOwned>(
     mut stream: &UnixStream,
     bytes_max: u32,
 ) -> io::Result<(T, Vec<TcpListener>)> {

@@ -1,0 +1,19 @@
+//! The ingress process: an HTTP proxy that serves the routes which the node's proxy sends it. See docs/decisions/0019.
+//!
+//! Invariant: it parses the requests of strangers, so it has no API client. `xtask/src/edges.rs` keeps it so.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! server   the process: listeners, connections, forwarding
+//! control  the socket to the proxy
+//! model    routes, endpoints and certificates
+//! path     decoding and rewriting request paths
+//! ```
+
+pub mod control;
+pub mod model;
+mod path;
+mod server;
+
+pub use server::{Server, main};
