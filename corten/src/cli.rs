@@ -1,11 +1,13 @@
 //! The command line: defines the subcommands and dispatches them.
 
+mod backup;
 mod debug;
 mod hosts;
 mod lab;
 mod policy;
+mod recover;
 mod release;
-mod store;
+mod restore;
 mod upgrade;
 
 use std::net::IpAddr;
@@ -29,13 +31,13 @@ use corten_client::ClientConfig;
 #[command(name = "corten", version = corten_base::version::long(), arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
-    command: Verb,
+    command: Subcommands,
     #[command(flatten)]
     telemetry: TelemetryConfig,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Subcommands {
     /// Start a one-machine cluster: every role in one process, state kept over restarts.
     Up {
         #[command(flatten)]
@@ -80,7 +82,7 @@ enum Verb {
         #[command(flatten)]
         paths: Paths,
         #[command(subcommand)]
-        command: ImageVerb,
+        command: ImageSubcommands,
     },
     /// Measure the running one-machine cluster.
     Bench {
@@ -90,13 +92,13 @@ enum Verb {
         options: bench::Options,
     },
     #[command(flatten)]
-    Hosts(hosts::Verb),
+    Hosts(hosts::Subcommands),
     /// Collect diagnostics of an installed host.
     #[command(subcommand)]
-    Debug(debug::Verb),
+    Debug(debug::Subcommands),
     /// Explain what NetworkPolicies allow.
     #[command(subcommand)]
-    Policy(policy::Verb),
+    Policy(policy::Subcommands),
     /// Put a release on this host beside the others. Nothing restarts.
     Stage(release::Stage),
     /// List, switch or remove the releases on this host.
@@ -106,11 +108,11 @@ enum Verb {
     /// A cluster of several hosts on this machine, each a network namespace.
     Lab(lab::Lab),
     /// Take a backup of the store: checksummed, compressed, encrypted when asked, verified; once or on a schedule.
-    Backup(Box<store::Backup>),
+    Backup(Box<backup::Backup>),
     /// Restore a backup into a member's data directory, as a new cluster.
-    Restore(Box<store::Restore>),
+    Restore(Box<restore::Restore>),
     /// Turn a surviving member into a one-member cluster after a permanent loss of quorum.
-    RecoverQuorum(Box<store::RecoverQuorum>),
+    RecoverQuorum(Box<recover::RecoverQuorum>),
     /// Run a role in a pod of the Helm chart.
     Hosted(Box<corten::hosted::Hosted>),
     /// Manage certificates, store members and the join token of a release of the Helm chart.
@@ -126,7 +128,7 @@ enum Verb {
 }
 
 #[derive(Debug, Subcommand)]
-enum ImageVerb {
+enum ImageSubcommands {
     /// Import a Docker or OCI archive. Lab hosts share the images in the default data directory.
     Import {
         /// The archive.
@@ -143,17 +145,17 @@ pub(crate) fn main() -> ExitCode {
     let run = || -> Result<()> {
         match cli.command {
             // These only start and signal processes, so they need no async runtime.
-            Verb::Up {
+            Subcommands::Up {
                 paths,
                 detach: true,
                 ..
             } => up_detached(&paths, &cli.telemetry),
-            Verb::Down {
+            Subcommands::Down {
                 paths,
                 keep_containers,
             } => down(&paths, !keep_containers),
-            Verb::Kubeconfig { paths } => kubeconfig(&paths),
-            Verb::Lab(lab) => lab::run(lab, &cli.telemetry),
+            Subcommands::Kubeconfig { paths } => kubeconfig(&paths),
+            Subcommands::Lab(lab) => lab::run(lab, &cli.telemetry),
             other => {
                 corten_apiserver::runtime()?.block_on(run_async(other, &cli.telemetry, &matches))
             }
@@ -179,37 +181,39 @@ fn exit_code(error: &anyhow::Error) -> ExitCode {
 }
 
 async fn run_async(
-    verb: Verb,
+    subcommand: Subcommands,
     telemetry: &TelemetryConfig,
     given: &clap::ArgMatches,
 ) -> Result<()> {
     // The subcommand's matches distinguish explicit flags from defaults.
     let given = given.subcommand().map_or(given, |(_, given)| given);
-    match verb {
-        Verb::Debug(verb) => Box::pin(verb.run()).await,
-        Verb::Hosts(verb) => Box::pin(verb.run(telemetry)).await,
-        Verb::Policy(verb) => Box::pin(verb.run()).await,
-        Verb::Stage(stage) => stage.run(),
-        Verb::Release(release) => Box::pin(release.run(telemetry)).await,
-        Verb::Upgrade(upgrade) => Box::pin(upgrade.run()).await,
-        Verb::Backup(backup) => Box::pin(backup.run(telemetry)).await,
-        Verb::Restore(restore) => Box::pin(restore.run(given)).await,
-        Verb::RecoverQuorum(recover) => Box::pin(recover.run(given)).await,
-        Verb::Hosted(hosted) => Box::pin(hosted.run(telemetry, given)).await,
-        Verb::Keeper(options) => Box::pin(corten::hosted::keeper::run(*options, telemetry)).await,
-        Verb::Up {
+    match subcommand {
+        Subcommands::Debug(subcommand) => Box::pin(subcommand.run()).await,
+        Subcommands::Hosts(subcommand) => Box::pin(subcommand.run(telemetry)).await,
+        Subcommands::Policy(subcommand) => Box::pin(subcommand.run()).await,
+        Subcommands::Stage(stage) => stage.run(),
+        Subcommands::Release(release) => Box::pin(release.run(telemetry)).await,
+        Subcommands::Upgrade(upgrade) => Box::pin(upgrade.run()).await,
+        Subcommands::Backup(backup) => Box::pin(backup.run(telemetry)).await,
+        Subcommands::Restore(restore) => Box::pin(restore.run(given)).await,
+        Subcommands::RecoverQuorum(recover) => Box::pin(recover.run(given)).await,
+        Subcommands::Hosted(hosted) => Box::pin(hosted.run(telemetry, given)).await,
+        Subcommands::Keeper(options) => {
+            Box::pin(corten::hosted::keeper::run(*options, telemetry)).await
+        }
+        Subcommands::Up {
             paths,
             node_ip,
             networks,
             ..
         } => up_foreground(&paths, node_ip, &networks, telemetry).await,
-        Verb::Role { role, config } => {
+        Subcommands::Role { role, config } => {
             let _guard = telemetry::init(telemetry, role.name())?;
             let shutdown = Shutdown::new();
             shutdown.on_signals()?;
             Box::pin(roles::run(role, &config, shutdown)).await
         }
-        Verb::Status { paths } => {
+        Subcommands::Status { paths } => {
             match detach::running(&paths) {
                 Some(pid) => println!(
                     "running (pid {pid}), log in {}\n",
@@ -220,15 +224,15 @@ async fn run_async(
             print!("{}", status::report(&admin(&paths)).await?);
             Ok(())
         }
-        Verb::Apply { paths, filename } => {
+        Subcommands::Apply { paths, filename } => {
             for line in apply::apply(&admin(&paths), &filename).await? {
                 println!("{line}");
             }
             Ok(())
         }
-        Verb::Image {
+        Subcommands::Image {
             paths,
-            command: ImageVerb::Import { file },
+            command: ImageSubcommands::Import { file },
         } => {
             host::require_root()?;
             let store = paths.image_store();
@@ -237,13 +241,15 @@ async fn run_async(
             }
             Ok(())
         }
-        Verb::Bench { paths, options } => {
+        Subcommands::Bench { paths, options } => {
             for line in bench::run(&admin(&paths), &options).await? {
                 println!("{line}");
             }
             Ok(())
         }
-        Verb::Down { .. } | Verb::Kubeconfig { .. } | Verb::Lab(_) => bail!("handled before"),
+        Subcommands::Down { .. } | Subcommands::Kubeconfig { .. } | Subcommands::Lab(_) => {
+            bail!("handled before")
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use corten::host::layout::Layout;
 use corten::install::bundle;
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Verb {
+pub(super) enum Subcommands {
     /// Collect this host's logs, metrics and state for a bug report, without keys, Secrets or container output.
     Bundle {
         #[command(flatten)]
@@ -24,7 +24,7 @@ pub(super) enum Verb {
     },
 }
 
-impl Verb {
+impl Subcommands {
     pub(super) async fn run(self) -> Result<()> {
         let Self::Bundle {
             layout,

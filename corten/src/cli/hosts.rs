@@ -16,7 +16,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Verb {
+pub(super) enum Subcommands {
     /// Found a cluster with this host as its first server.
     Init(init::Options),
     /// Make this host a server or a worker of an existing cluster.
@@ -28,28 +28,28 @@ pub(super) enum Verb {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        verb: TokenVerb,
+        subcommand: TokenVerb,
     },
     /// List and remove store members, on a server.
     Member {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        verb: MemberVerb,
+        subcommand: MemberVerb,
     },
     /// Show or rotate the key that encrypts Secrets in the store, on a server.
     Encryption {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        verb: EncryptionVerb,
+        subcommand: EncryptionVerb,
     },
-    /// Inspect, start and stop this host's processes; without a verb, run the host daemon.
+    /// Inspect, start and stop this host's processes; without a subcommand, run the host daemon.
     Host {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        verb: Option<HostVerb>,
+        subcommand: Option<HostVerb>,
     },
 }
 
@@ -122,18 +122,20 @@ pub(super) enum HostVerb {
     Exec { role: Role },
 }
 
-impl Verb {
+impl Subcommands {
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
         let progress = |step: &str, outcome: &str| println!("{step:<8}{outcome}");
         match self {
             Self::Init(options) => Box::pin(init::run(&options, &progress)).await,
             Self::Join(options) => Box::pin(join::run(&options, &progress)).await,
             Self::Reset(options) => Box::pin(reset::run(&options, &progress)).await,
-            Self::Token { layout, verb } => Box::pin(verb.run(&server(&layout)?)).await,
-            Self::Member { layout, verb } => Box::pin(verb.run(&server(&layout)?)).await,
-            Self::Encryption { layout, verb } => {
+            Self::Token { layout, subcommand } => Box::pin(subcommand.run(&server(&layout)?)).await,
+            Self::Member { layout, subcommand } => {
+                Box::pin(subcommand.run(&server(&layout)?)).await
+            }
+            Self::Encryption { layout, subcommand } => {
                 let server = server(&layout)?;
-                match verb {
+                match subcommand {
                     EncryptionVerb::Status => {
                         Box::pin(encryption::status(&server, &progress)).await
                     }
@@ -142,11 +144,11 @@ impl Verb {
                     }
                 }
             }
-            Self::Host { layout, verb } => {
+            Self::Host { layout, subcommand } => {
                 let installation = Installation::load(&layout)?;
                 host::require_root()?;
-                if let Some(verb) = verb {
-                    return verb.run(&installation).await;
+                if let Some(subcommand) = subcommand {
+                    return subcommand.run(&installation).await;
                 }
                 let _guard = telemetry::init(telemetry, "host")?;
                 let shutdown = Shutdown::new();

@@ -23,7 +23,7 @@ pub(crate) struct Lab {
     #[arg(long, default_value = "/var/lib/corten-lab", global = true)]
     dir: PathBuf,
     #[command(subcommand)]
-    verb: Option<Verb>,
+    subcommand: Option<Subcommands>,
 }
 
 /// Size flags, accepted before or after `start`.
@@ -70,7 +70,7 @@ struct Which {
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Subcommands {
     /// Start the stopped roles of one host or of all.
     Start {
         /// The host; all by default.
@@ -132,9 +132,9 @@ impl Lab {
     /// The requested size when the whole lab is started; `None` for other subcommands.
     fn size(&self) -> Result<Option<Size>> {
         let before = self.size;
-        let (behind, is_whole) = match &self.verb {
+        let (behind, is_whole) = match &self.subcommand {
             None => (Size::default(), true),
-            Some(Verb::Start { host, size, .. }) => (*size, host.is_none()),
+            Some(Subcommands::Start { host, size, .. }) => (*size, host.is_none()),
             Some(_) => (Size::default(), false),
         };
         let size = Size {
@@ -180,29 +180,29 @@ pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
         };
         return start(&lab);
     }
-    match args.verb {
-        None | Some(Verb::Start { host: None, .. }) => bail!("handled before"),
-        Some(Verb::Start {
+    match args.subcommand {
+        None | Some(Subcommands::Start { host: None, .. }) => bail!("handled before"),
+        Some(Subcommands::Start {
             host: Some(host),
             role,
             ..
         }) => open()?.start_host(&host, role),
-        Some(Verb::Stop(which)) => open()?.stop_host(&which.host, which.role),
-        Some(Verb::Kill(which)) => open()?.kill_host(&which.host, which.role),
-        Some(Verb::Cut { host }) => open()?.cut(&host),
-        Some(Verb::Heal { host }) => open()?.heal(&host),
-        Some(Verb::Logs { host, role, follow }) => {
+        Some(Subcommands::Stop(which)) => open()?.stop_host(&which.host, which.role),
+        Some(Subcommands::Kill(which)) => open()?.kill_host(&which.host, which.role),
+        Some(Subcommands::Cut { host }) => open()?.cut(&host),
+        Some(Subcommands::Heal { host }) => open()?.heal(&host),
+        Some(Subcommands::Logs { host, role, follow }) => {
             detach::tail(&open()?.log_file(&host, role)?, follow, std::io::stdout())
         }
-        Some(Verb::Status) => {
+        Some(Subcommands::Status) => {
             print!("{}", open()?.status());
             Ok(())
         }
-        Some(Verb::Kubectl { args }) => pass(open()?.kubectl().args(args)),
-        Some(Verb::Exec { host, command }) => {
+        Some(Subcommands::Kubectl { args }) => pass(open()?.kubectl().args(args)),
+        Some(Subcommands::Exec { host, command }) => {
             pass(open()?.on_host(&host, &command[0])?.args(&command[1..]))
         }
-        Some(Verb::Delete) => open()?.delete(),
+        Some(Subcommands::Delete) => open()?.delete(),
     }
 }
 
@@ -276,7 +276,7 @@ mod tests {
             assert_eq!(size(line), Some(two), "{line}");
         }
         assert_eq!(size("start"), Some(Size::default()));
-        let status = Line::try_parse_from(["lab", "status"]).expect("a verb");
+        let status = Line::try_parse_from(["lab", "status"]).expect("a subcommand");
         assert_eq!(status.lab.size().expect("no size"), None);
         // Subcommands that create no lab refuse size flags.
         for line in [

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Verb {
+pub(super) enum Subcommands {
     /// Say whether a connection is allowed, and why. Fails if it is refused. Run it on a server.
     Check(Box<Check>),
 }
@@ -46,7 +46,7 @@ struct End {
     namespace_labels: Option<LabelMap>,
 }
 
-impl Verb {
+impl Subcommands {
     pub(super) async fn run(self) -> Result<()> {
         let Self::Check(check) = self;
         let client = check.client()?;

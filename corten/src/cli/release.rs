@@ -37,11 +37,11 @@ pub(super) struct Release {
     #[command(flatten)]
     layout: Layout,
     #[command(subcommand)]
-    verb: Verb,
+    subcommand: Subcommands,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Verb {
+enum Subcommands {
     /// List the staged releases and the units that start from each.
     List,
     /// Restart roles from another staged release, without health gates: for when the API is down.
@@ -65,20 +65,20 @@ enum Verb {
 impl Release {
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
         let layout = &self.layout;
-        match self.verb {
-            Verb::List => {
+        match self.subcommand {
+            Subcommands::List => {
                 for version in release::staged(layout) {
                     println!("{version}\t{}", users(layout, version));
                 }
             }
-            Verb::Use { version, role } => {
+            Subcommands::Use { version, role } => {
                 let installation = Installation::load(layout)?;
                 for unit in role {
                     executor::use_release(&installation, unit, version).await?;
                     println!("{} runs {version}", unit.name());
                 }
             }
-            Verb::Remove { version } => {
+            Subcommands::Remove { version } => {
                 let users = users(layout, version);
                 ensure!(users.is_empty(), "release {version} is in use by: {users}");
                 let dir = layout.release_dir(&version.to_string());
@@ -88,7 +88,7 @@ impl Release {
                     std::fs::remove_dir_all(dir)?;
                 }
             }
-            Verb::RunStep => {
+            Subcommands::RunStep => {
                 let _guard = telemetry::init(telemetry, "upgrade")?;
                 executor::run_step(&Installation::load(layout)?).await?;
             }

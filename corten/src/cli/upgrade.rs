@@ -26,7 +26,7 @@ pub(super) struct Upgrade {
     #[command(flatten)]
     layout: Layout,
     #[command(subcommand)]
-    verb: Option<Verb>,
+    subcommand: Option<Subcommands>,
     /// The release to upgrade to; it must be staged on every host.
     #[arg(required = true)]
     release: Option<Version>,
@@ -51,7 +51,7 @@ pub(super) struct Upgrade {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Subcommand)]
-enum Verb {
+enum Subcommands {
     /// Show the upgrade's phase and the release of every role.
     Status,
     /// Start no further step, and keep the soak from expiring.
@@ -72,7 +72,7 @@ impl Upgrade {
             "run `corten upgrade` on a control-plane host"
         );
         let client = installation.client()?;
-        if self.verb == Some(Verb::Status) {
+        if self.subcommand == Some(Subcommands::Status) {
             return print_status(&client).await;
         }
         let began = Instant::now();
@@ -93,7 +93,7 @@ impl Upgrade {
 
     fn edit(&self, record: &mut Record, hosts: &[Host]) -> Result<()> {
         let current = record.status()?;
-        let status = match (self.release, self.verb, &current) {
+        let status = match (self.release, self.subcommand, &current) {
             (Some(version), None, _) => {
                 // Repeating the command for an upgrade in progress keeps the settings that it does not name.
                 let fresh = current.as_ref().is_none_or(Status::is_finished);
@@ -113,14 +113,14 @@ impl Upgrade {
             }
             (Some(_), Some(_), _) => bail!("give either a release or a subcommand"),
             (_, _, None) => bail!("no upgrade has been started"),
-            (_, Some(Verb::Resume), Some(status)) => plan::resume(status, hosts),
-            (_, Some(Verb::Rollback), Some(status)) => plan::rollback(status)?,
-            (_, Some(Verb::Finalize), Some(status)) => plan::finalize(status, hosts)?,
+            (_, Some(Subcommands::Resume), Some(status)) => plan::resume(status, hosts),
+            (_, Some(Subcommands::Rollback), Some(status)) => plan::rollback(status)?,
+            (_, Some(Subcommands::Finalize), Some(status)) => plan::finalize(status, hosts)?,
             (_, _, Some(status)) => status.clone(),
         };
         record.set(
             "paused",
-            (self.verb == Some(Verb::Pause)).then(|| true.to_string()),
+            (self.subcommand == Some(Subcommands::Pause)).then(|| true.to_string()),
         );
         record.set_status(&status);
         record.request().map(drop)

@@ -1,0 +1,154 @@
+//! Flags and output of `corten restore`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use corten_store::{Config, Refounding};
+use corten_store_backup::Location;
+
+use super::backup::{BucketArgs, SecretArgs, newest};
+
+/// File name suffix of backups.
+const SUFFIX: &str = ".corten";
+
+/// Revision flags of the restored cluster.
+#[derive(Debug, Args)]
+struct BeginArgs {
+    /// Add this to the revision, so that revisions which clients have seen are not reused. The default exceeds a week of
+    /// 1,000 writes a second.
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000_000_000)]
+    bump_revision: u64,
+    /// Keep the backup's history. Only for a store without watching clients, which would miss what the restore has undone.
+    #[arg(long)]
+    keep_history: bool,
+    /// The default; etcdutl's spelling is accepted.
+    #[arg(long, hide = true, conflicts_with = "keep_history")]
+    mark_compacted: bool,
+}
+
+/// `corten restore`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Run it on every host of the new cluster (1, 3 or 5) with the same backup, --initial-cluster and \
+--initial-cluster-token; it prints a revision and a hash that must be the same everywhere. Then start the members with the \
+same flags. Watching clients list again."
+)]
+pub(super) struct Restore {
+    /// The backup: a file, a directory or s3://bucket/prefix/ (its newest valid one), s3://bucket/prefix/NAME, or a
+    /// file from `etcdctl snapshot save`.
+    backup: String,
+    #[command(flatten)]
+    begin: BeginArgs,
+    /// Restore a backup whose manifest is lost, relying on its embedded checksum.
+    #[arg(long)]
+    without_manifest: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
+    #[command(flatten)]
+    bucket: BucketArgs,
+    /// The member's TOML configuration, with keys named like the flags; flags take precedence.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten, next_help_heading = "The member, as it will be started")]
+    member: Config,
+}
+
+impl Restore {
+    pub(super) async fn run(self, given: &clap::ArgMatches) -> Result<()> {
+        let config = member_config(self.config.as_deref(), self.member.clone(), given)?;
+        // Fail before the download.
+        corten_store::check_empty(&config.data_dir)?;
+        let secret = self.secret.secret()?;
+        let how = Refounding {
+            bump_revision: self.begin.bump_revision,
+            mark_compacted: self.begin.mark_compacted || !self.begin.keep_history,
+        };
+        let (location, name) = self.find().await?;
+        let file = match &location {
+            Location::Directory(dir) => Fetched::Here(dir.join(&name)),
+            Location::S3(_) => {
+                let mut path = config.data_dir.clone().into_os_string();
+                path.push(".download");
+                let fetched = Fetched::Temporary(path.into());
+                corten_store_backup::fetch(&location, &name, fetched.path()).await?;
+                fetched
+            }
+        };
+        if name.ends_with(SUFFIX) {
+            let found = corten_store_backup::list(&location).await?;
+            match found.into_iter().find(|kept| kept.manifest.file == name) {
+                Some(kept) => {
+                    corten_store_backup::verify_file(file.path(), &kept.manifest, &secret)
+                        .with_context(|| format!("the backup {name} is not good"))?
+                }
+                None if self.without_manifest => {}
+                None => bail!(
+                    "{name} has no manifest ({name}.json) that can be read beside it: it was never finished, or the manifest \
+                     was lost; --without-manifest restores it on the strength of the checksum within it"
+                ),
+            }
+        }
+        let restored = corten_store::restore(&config, file.path(), &secret, how)?;
+        println!(
+            "restored {} rows at revision {} (hash {:08x}) as member {:x} of cluster {:x}",
+            restored.rows,
+            restored.revision,
+            restored.hash,
+            restored.member_id,
+            restored.cluster_id
+        );
+        Ok(())
+    }
+
+    /// Resolves the argument to a location and a backup name.
+    async fn find(&self) -> Result<(Location, String)> {
+        let text = self.backup.as_str();
+        let whole = if text.starts_with("s3://") {
+            !text.ends_with(SUFFIX)
+        } else {
+            Path::new(text).is_dir()
+        };
+        if whole {
+            let location = self.bucket.location(text)?;
+            let name = newest(&location).await?;
+            return Ok((location, name));
+        }
+        let (dir, name) = text.rsplit_once('/').unwrap_or((".", text));
+        let dir = if dir.is_empty() { "/" } else { dir };
+        Ok((self.bucket.location(dir)?, name.to_owned()))
+    }
+}
+
+/// A backup on this host.
+enum Fetched {
+    Here(PathBuf),
+    Temporary(PathBuf),
+}
+
+impl Fetched {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Here(path) | Self::Temporary(path) => path,
+        }
+    }
+}
+
+impl Drop for Fetched {
+    fn drop(&mut self) {
+        if let Self::Temporary(path) = self {
+            // The file may not exist.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+/// The flags of a store member over its configuration file.
+pub(super) fn member_config(
+    file: Option<&Path>,
+    flags: Config,
+    given: &clap::ArgMatches,
+) -> Result<Config> {
+    let file: Config = corten_base::config::load(file)?;
+    Ok(Config::merge(file, flags, given)?)
+}
