@@ -10,7 +10,11 @@ fn git(args: &[&str]) -> Option<String> {
 }
 
 fn main() {
-    let commit = git(&["rev-parse", "--short=12", "HEAD"]).unwrap_or_else(|| "unknown".to_owned());
+    // `make package` sets the variable, because a cached build keeps the commit of its first run.
+    let commit = std::env::var("CORTEN_GIT_COMMIT")
+        .ok()
+        .or_else(|| git(&["rev-parse", "--short=12", "HEAD"]));
+    let commit = commit.unwrap_or_else(|| "unknown".to_owned());
     println!("cargo:rustc-env=CORTEN_GIT_COMMIT={commit}");
     if let Some(dir) = git(&["rev-parse", "--git-dir"]) {
         // Only HEAD itself: following every ref would rebuild the whole workspace at each commit.

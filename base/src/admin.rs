@@ -1,4 +1,5 @@
-//! The admin port of every process: /livez, /readyz, /healthz, /metrics, /metrics/slis, /version, /debug/loops.
+//! The admin port of every process: /livez, /readyz, /healthz, /metrics, /metrics/slis, /version, /debug/loops,
+//! /debug/pprof/profile.
 //!
 //! Readiness is a set of named checks. `?verbose` lists them, `/readyz/<name>` runs one, `?exclude=<name>` skips one.
 //! Control loops report their state on /debug/loops and as metrics.
@@ -6,6 +7,7 @@
 mod checks;
 mod format;
 mod loops;
+mod profile;
 mod serve;
 mod slis;
 
@@ -22,6 +24,7 @@ use checks::Outcome;
 pub use checks::Readiness;
 use format::Format;
 pub use loops::{LoopLog, LoopReport, Loops};
+pub use profile::profile;
 use slis::Slis;
 
 /// Name of the check that always passes.
@@ -117,9 +120,9 @@ impl AdminServer {
     /// Serves /metrics/slis. Runs the checks first, since no probe may have run them yet.
     fn indicators(&self, format: Format) -> AdminResponse {
         let slis = &self.inner.slis;
-        slis.note("livez", PING, &Ok(()));
+        slis.record("livez", PING, &Ok(()));
         for (check, outcome) in self.inner.readiness.run() {
-            slis.note("readyz", &check, &outcome);
+            slis.record("readyz", &check, &outcome);
         }
         metrics(slis.registry(), format)
     }
@@ -152,7 +155,7 @@ impl AdminServer {
                 body.push_str(&format!("[+]{check} excluded: ok\n"));
                 continue;
             }
-            self.inner.slis.note(page, check, outcome);
+            self.inner.slis.record(page, check, outcome);
             match outcome {
                 Ok(()) => body.push_str(&format!("[+]{check} ok\n")),
                 Err(reason) => {

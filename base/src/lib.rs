@@ -4,7 +4,7 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! admin            the admin port: health, metrics, loops
+//! admin            the admin port: health, metrics, loops, profiles
 //! process          the `main` that all roles share
 //! tls              TLS configurations that reload their files
 //! shutdown         the token that stops a process

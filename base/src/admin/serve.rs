@@ -12,7 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{AdminResponse, AdminServer};
 use crate::shutdown::Shutdown;
@@ -36,7 +36,8 @@ impl AdminServer {
                     let mut listener = TlsListener::start(listener, config, shutdown)?;
                     spawn("admin", TaskKind::Background, async move {
                         while let Some((stream, _)) = listener.next().await {
-                            admin.clone().connection(stream);
+                            let is_local = is_local(stream.get_ref().0);
+                            admin.clone().connection(stream, is_local);
                         }
                     });
                 }
@@ -52,14 +53,19 @@ impl AdminServer {
         })
     }
 
-    fn connection<S>(self, stream: S)
+    fn connection<S>(self, stream: S, is_local: bool)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         spawn("admin-connection", TaskKind::Connection, async move {
             let service = service_fn(move |request: Request<hyper::body::Incoming>| {
                 let admin = self.clone();
-                async move { Ok::<_, Infallible>(admin.answer_or_explain(&request)) }
+                async move {
+                    Ok::<_, Infallible>(match super::profile(request.uri()).filter(|_| is_local) {
+                        Some(profile) => profile.await,
+                        None => admin.answer_or_explain(&request),
+                    })
+                }
             });
             let served = auto::Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(stream), service)
@@ -73,12 +79,17 @@ impl AdminServer {
     fn answer_or_explain<B>(&self, request: &Request<B>) -> AdminResponse {
         self.respond(request).unwrap_or_else(|| {
             let mut missing = Response::new(Full::new(Bytes::from_static(
-                b"not found; try /livez /readyz /healthz /metrics /version /debug/loops\n",
+                b"not found; try /livez /readyz /healthz /metrics /version /debug/loops /debug/pprof/profile\n",
             )));
             *missing.status_mut() = StatusCode::NOT_FOUND;
             missing
         })
     }
+}
+
+/// Whether the client is on this host. The port has no authentication, so only such a client gets a profile.
+fn is_local(stream: &TcpStream) -> bool {
+    matches!((stream.peer_addr(), stream.local_addr()), (Ok(peer), Ok(local)) if peer.ip() == local.ip())
 }
 
 async fn plain_loop(admin: AdminServer, listener: TcpListener, shutdown: Shutdown) {
@@ -87,7 +98,10 @@ async fn plain_loop(admin: AdminServer, listener: TcpListener, shutdown: Shutdow
             biased;
             () = shutdown.wait() => return,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => admin.clone().connection(stream),
+                Ok((stream, _)) => {
+                    let is_local = is_local(&stream);
+                    admin.clone().connection(stream, is_local);
+                }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;

@@ -49,7 +49,7 @@ impl Slis {
         }
     }
 
-    pub(super) fn note(&self, page: &'static str, name: &str, outcome: &Outcome) {
+    pub(super) fn record(&self, page: &'static str, name: &str, outcome: &Outcome) {
         let name = name.to_owned();
         let check = CheckLabels {
             name: name.clone(),

@@ -7,10 +7,15 @@ use anyhow::{Context, Result, ensure};
 
 use crate::host::{output, read};
 
-/// The executable without its symbols.
+/// The executable without debug information. Its symbols stay: they name the functions in backtraces and CPU profiles.
 pub(crate) fn stripped(binary: &Path) -> Result<Vec<u8>> {
     let copy = tempfile::NamedTempFile::new()?;
-    output(Command::new("strip").arg("-o").arg(copy.path()).arg(binary))?;
+    output(
+        Command::new("strip")
+            .args(["--strip-debug", "-o"])
+            .arg(copy.path())
+            .arg(binary),
+    )?;
     read(copy.path())
 }
 

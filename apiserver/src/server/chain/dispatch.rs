@@ -96,6 +96,13 @@ impl FilterChain {
         {
             return Ok(response);
         }
+        if request.method() == Method::GET
+            && let Some(profile) = corten_base::admin::profile(request.uri())
+        {
+            return Ok(profile
+                .await
+                .map(|body| body.map_err(|never| match never {}).boxed_unsync()));
+        }
         self.path(&request)
     }
 
