@@ -1,4 +1,4 @@
-//! Puts the git commit of the tree into the binary, so that `--version` and `/version` can name it. Not a fault when git is absent.
+//! Puts the git commit of the tree into the binary, so that `--version` and `/version` can name it. Not an error when git is absent.
 
 use std::process::Command;
 

@@ -113,8 +113,8 @@ impl Times {
                 let Some(period) = name.strip_prefix("@every ") else {
                     return Err(ScheduleError(format!("unrecognized descriptor: {name}")));
                 };
-                let period = duration::parse(period).map_err(|fault| {
-                    ScheduleError(format!("failed to parse duration {name}: {fault}"))
+                let period = duration::parse(period).map_err(|detail| {
+                    ScheduleError(format!("failed to parse duration {name}: {detail}"))
                 })?;
                 // The minimum interval is one second.
                 return Ok(Self::Every(SignedDuration::from_secs(

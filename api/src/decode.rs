@@ -25,7 +25,7 @@ mod yaml;
 pub use patched::{check_patched, parse_patch, parse_with_duplicates};
 pub use scalar::read_bytes;
 pub use unicode::repair_json;
-use walk::Fault;
+use walk::StrictError;
 use yaml::from_yaml;
 
 /// Bodies larger than this are rejected with 413 by the caller, before they are read.
@@ -145,14 +145,14 @@ fn finish(
     gvk: &GroupVersionKind,
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
-    let (failure, faults) = context.finish();
-    apply_field_validation(result, failure, faults, body, gvk, validation)
+    let (failure, errors) = context.finish();
+    apply_field_validation(result, failure, errors, body, gvk, validation)
 }
 
 fn apply_field_validation(
     result: Result<Value, String>,
     failure: Option<String>,
-    faults: Vec<Fault>,
+    errors: Vec<StrictError>,
     body: Option<&[u8]>,
     gvk: &GroupVersionKind,
     validation: FieldValidation,
@@ -161,16 +161,16 @@ fn apply_field_validation(
         return Err(cannot_be_handled(gvk, gvk, &failure));
     }
     let mut object = result.map_err(|error| unrecognized(gvk, &error, body))?;
-    let faults: Vec<String> = faults.iter().map(Fault::to_string).collect();
+    let errors: Vec<String> = errors.iter().map(StrictError::to_string).collect();
     check_kind(&object, gvk)?;
     meta::set_gvk(&mut object, gvk);
     match validation {
-        FieldValidation::Strict if !faults.is_empty() => {
-            Err(cannot_be_handled(gvk, gvk, &strict_error(&faults)))
+        FieldValidation::Strict if !errors.is_empty() => {
+            Err(cannot_be_handled(gvk, gvk, &strict_error(&errors)))
         }
         FieldValidation::Warn => Ok(Decoded {
             object,
-            warnings: faults,
+            warnings: errors,
         }),
         _ => Ok(Decoded {
             object,
@@ -179,8 +179,8 @@ fn apply_field_validation(
     }
 }
 
-pub(crate) fn strict_error(faults: &[String]) -> String {
-    format!("strict decoding error: {}", faults.join(", "))
+pub(crate) fn strict_error(errors: &[String]) -> String {
+    format!("strict decoding error: {}", errors.join(", "))
 }
 
 pub(crate) fn cannot_be_handled(

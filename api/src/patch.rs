@@ -64,10 +64,12 @@ pub fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
 }
 
 /// The strict decoding errors of a JSON patch: duplicate fields found by [`parse`], and unknown fields.
-pub fn json_patch_faults(patch: &Value, duplicates: Vec<String>) -> Vec<String> {
+pub fn json_patch_errors(patch: &Value, duplicates: Vec<String>) -> Vec<String> {
     let unknown = json::unknown_fields(patch);
-    let faults = duplicates.into_iter().chain(unknown);
-    faults.map(|fault| format!("json patch {fault}")).collect()
+    let errors = duplicates.into_iter().chain(unknown);
+    errors
+        .map(|detail| format!("json patch {detail}"))
+        .collect()
 }
 
 /// Applies a list of operations; all of them, or none.

@@ -112,7 +112,7 @@ impl NameRule {
             Self::Label => names::label(name, prefix),
             Self::Label1035 => names::label_1035(name, prefix),
             Self::PathSegment => names::path_segment(name, prefix),
-            Self::Ip => addresses::ip_faults(name),
+            Self::Ip => addresses::ip_errors(name),
         }
     }
 }

@@ -247,12 +247,14 @@ fn load(checked: &Checked, caches: &Arc<Caches>) -> FlowControl {
 
 /// Binds the port and returns the addresses to advertise.
 async fn listen(checked: &Checked) -> Result<(Listener, Advertised), BuildError> {
-    let fault = |source| BuildError::Listen {
+    let cannot_listen = |source| BuildError::Listen {
         address: checked.listen,
         source,
     };
-    let listener = Listener::bind(checked.listen).await.map_err(fault)?;
-    let port = listener.local_addr().map_err(fault)?.port();
+    let listener = Listener::bind(checked.listen)
+        .await
+        .map_err(cannot_listen)?;
+    let port = listener.local_addr().map_err(cannot_listen)?.port();
     // Stable across restarts, so that a server takes over the lease of its killed predecessor.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let advertised = Advertised {

@@ -159,13 +159,13 @@ pub struct Checked {
 impl Config {
     /// Validates the settings and reports all errors together.
     pub fn check(&self) -> Result<Checked, ConfigError> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let bind = self
             .bind_address
             .unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         let advertise = self.advertise_address.unwrap_or(bind);
         if advertise.is_unspecified() && self.advertise_file.is_none() {
-            faults.push(
+            errors.push(
                 "advertise_address must be set when the server listens on all addresses".to_owned(),
             );
         }
@@ -175,7 +175,7 @@ impl Config {
             &self.tls_private_key_file,
         );
         if serving.is_none() {
-            faults.push(
+            errors.push(
                 "client_ca_file, tls_cert_file and tls_private_key_file must be set".to_owned(),
             );
         }
@@ -190,24 +190,24 @@ impl Config {
                 .iter()
                 .any(|url| url.starts_with("https://"))
         {
-            faults.push("store_cafile, store_certfile and store_keyfile must be set for https store_endpoints".to_owned());
+            errors.push("store_cafile, store_certfile and store_keyfile must be set for https store_endpoints".to_owned());
         }
         let service_cidr = self.service_cluster_ip_range.unwrap_or_else(default_cidr);
         if service_cidr.iter().any(|cidr| ip::size(*cidr) < 4) {
-            faults.push("service_cluster_ip_range must hold at least four addresses".to_owned());
+            errors.push("service_cluster_ip_range must hold at least four addresses".to_owned());
         }
         let ports = self
             .service_node_port_range
             .as_deref()
             .map_or(Ok(PortRange::default()), str::parse);
         let node_ports = ports.unwrap_or_else(|error| {
-            faults.push(format!("service_node_port_range: {error}"));
+            errors.push(format!("service_node_port_range: {error}"));
             PortRange::default()
         });
-        let cache = self.cache_limits(&mut faults);
-        let seats = self.seats(&mut faults);
+        let cache = self.cache_limits(&mut errors);
+        let seats = self.seats(&mut errors);
         match serving {
-            Some(serving) if faults.is_empty() => Ok(Checked {
+            Some(serving) if errors.is_empty() => Ok(Checked {
                 listen: SocketAddr::new(bind, self.secure_port.unwrap_or(PORT)),
                 advertise,
                 advertise_file: self.advertise_file.clone(),
@@ -224,16 +224,16 @@ impl Config {
                 seats,
                 cache,
             }),
-            _ => Err(ConfigError::Invalid(faults)),
+            _ => Err(ConfigError::Invalid(errors)),
         }
     }
 
-    fn cache_limits(&self, faults: &mut Vec<String>) -> cache::Limits {
+    fn cache_limits(&self, errors: &mut Vec<String>) -> cache::Limits {
         match self.watch_cache_budget {
             None => cache::Limits::default(),
             Some(mebibytes) => {
                 if mebibytes < BUDGET_MIN {
-                    faults.push(format!(
+                    errors.push(format!(
                         "watch_cache_budget must be at least {BUDGET_MIN} MiB"
                     ));
                 }
@@ -252,14 +252,14 @@ impl Config {
         }
     }
 
-    fn seats(&self, faults: &mut Vec<String>) -> Option<u32> {
+    fn seats(&self, errors: &mut Vec<String>) -> Option<u32> {
         if self.enable_priority_and_fairness == Some(false) {
             return None;
         }
         let InFlight { reads, writes } = self.inflight();
         let sum = u32::try_from(reads.saturating_add(writes)).unwrap_or(u32::MAX);
         if !(1..=SEATS_MAX).contains(&sum) {
-            faults.push(format!(
+            errors.push(format!(
                 "max_requests_inflight and max_mutating_requests_inflight must add up to 1 to {SEATS_MAX} with enable_priority_and_fairness"
             ));
         }

@@ -179,10 +179,10 @@ fn queries() {
     let fixture = Fixture::new();
     run((any::<usize>(), edits()), |(pick, edits)| {
         let query = escaped(&changed(QUERIES[pick % QUERIES.len()], &edits));
-        let Some(answer) = fixture.get(&format!("{MAPS}?{query}"), b"*/*") else {
+        let Some(reply) = fixture.get(&format!("{MAPS}?{query}"), b"*/*") else {
             return Ok(());
         };
-        check_response(&answer, &query)
+        check_response(&reply, &query)
     });
 }
 
@@ -205,8 +205,8 @@ fn continue_tokens() {
                 false => URL_SAFE_NO_PAD.encode(changed(&inside, &edits)),
             };
             let query = format!("limit={limit}&continue={token}");
-            let answer = fixture.get(&format!("{MAPS}?{query}"), b"*/*");
-            check_response(&answer.expect("a request"), &query)
+            let reply = fixture.get(&format!("{MAPS}?{query}"), b"*/*");
+            check_response(&reply.expect("a request"), &query)
         },
     );
 }
@@ -223,10 +223,10 @@ fn accept_headers() {
     run((any::<usize>(), edits()), |(pick, edits)| {
         let header = changed(HEADERS[pick % HEADERS.len()], &edits);
         for path in [MAPS, "/api/v1/namespaces/default/configmaps/a"] {
-            let Some(answer) = fixture.get(path, &header) else {
+            let Some(reply) = fixture.get(path, &header) else {
                 return Ok(());
             };
-            check_response(&answer, &text(header.clone()))?;
+            check_response(&reply, &text(header.clone()))?;
         }
         let mut headers = HeaderMap::new();
         headers.insert(
@@ -238,12 +238,11 @@ fn accept_headers() {
                 .body(crate::http::request::empty())
                 .expect("a request");
             *request.headers_mut() = headers.clone();
-            let answer = match path {
+            let reply = match path {
                 "/apis" => crate::handlers::discovery::serve(&request),
                 _ => crate::handlers::openapi::serve(&request),
             };
-            let code =
-                answer.map_or_else(|status| status.code(), |answer| answer.status().as_u16());
+            let code = reply.map_or_else(|status| status.code(), |reply| reply.status().as_u16());
             prop_assert!(matches!(code, 200 | 406), "{path}: {code}");
         }
         Ok(())

@@ -69,9 +69,9 @@ async fn garbage(api: &Api) {
         let h2 = n == 5;
         let mut stream = api.tls("jane", h2).await;
         stream.write_all(chunk).await.expect("sent");
-        let mut answer = vec![0; 256];
+        let mut reply = vec![0; 256];
         // The server may respond or wait for more; the connection is dropped either way.
-        let _ = tokio::time::timeout(Duration::from_millis(20), stream.read(&mut answer)).await;
+        let _ = tokio::time::timeout(Duration::from_millis(20), stream.read(&mut reply)).await;
     }
     // Not even TLS.
     let mut plain = tokio::net::TcpStream::connect(api.address)
@@ -104,14 +104,9 @@ async fn refused(api: &Api) {
     ];
     for (media_type, body, code) in bodies {
         let sent = request("POST", MAPS, media_type, full(Bytes::from(body)));
-        let answer = api.send("jane", sent).await;
-        assert_eq!(
-            answer.code,
-            code,
-            "{}",
-            String::from_utf8_lossy(&answer.body)
-        );
-        assert_eq!(answer.json()["kind"], "Status");
+        let reply = api.send("jane", sent).await;
+        assert_eq!(reply.code, code, "{}", String::from_utf8_lossy(&reply.body));
+        assert_eq!(reply.json()["kind"], "Status");
     }
 }
 
@@ -219,6 +214,6 @@ async fn bad_input_and_dropped_watches_leak_nothing() {
         "application/merge-patch+json",
         full(patch.to_string()),
     );
-    let answer = api.send("jane", sent).await;
-    assert_eq!(answer.code, 200, "{before:?} {after:?}");
+    let reply = api.send("jane", sent).await;
+    assert_eq!(reply.code, 200, "{before:?} {after:?}");
 }

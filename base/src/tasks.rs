@@ -68,7 +68,7 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
-/// `EX_SOFTWARE` of sysexits.h: an internal fault.
+/// `EX_SOFTWARE` of sysexits.h: an internal error.
 const EXIT_SOFTWARE: i32 = 70;
 
 fn describe(panic: &(dyn std::any::Any + Send)) -> &str {

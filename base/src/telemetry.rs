@@ -40,7 +40,7 @@ pub struct TelemetryConfig {
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The filter has a syntax fault.
+    /// The filter has a syntax error.
     #[error("log filter {filter:?} is not valid: {reason}")]
     Filter {
         /// What was given.

@@ -19,7 +19,7 @@ pub const TARGET: &str = "corten::span";
 pub const HEADER: &str = "traceparent";
 
 /// The span of a request that was received: `kind` says by whom (`api`, `store`), `path` is without its query, which may
-/// hold secrets. The answer's code is recorded with [`answered`].
+/// hold secrets. The response's code is recorded with [`answered`].
 pub fn request(kind: &'static str, method: &str, path: &str, headers: &HeaderMap) -> Span {
     let span = tracing::debug_span!(
         target: TARGET,

@@ -43,12 +43,12 @@ struct Server {
 
 impl Server {
     fn parse(text: &str) -> Result<Self> {
-        let fault = |why: &str| Error::Config(format!("server {text:?}: {why}"));
-        let uri: http::Uri = text.parse().map_err(|_| fault("not a URL"))?;
+        let invalid = |why: &str| Error::Config(format!("server {text:?}: {why}"));
+        let uri: http::Uri = text.parse().map_err(|_| invalid("not a URL"))?;
         if uri.scheme_str() != Some("https") {
-            return Err(fault("must start with https://"));
+            return Err(invalid("must start with https://"));
         }
-        let host = uri.host().ok_or_else(|| fault("has no host"))?;
+        let host = uri.host().ok_or_else(|| invalid("has no host"))?;
         let host = host
             .trim_start_matches('[')
             .trim_end_matches(']')

@@ -82,7 +82,7 @@ pub struct ValidatedConfig {
 }
 
 impl Config {
-    fn pod_cidrs(&self, faults: &mut Vec<String>) -> Vec<(IpNet, u8)> {
+    fn pod_cidrs(&self, errors: &mut Vec<String>) -> Vec<(IpNet, u8)> {
         let default = PerFamily::single(IpNet::new_assert([10, 244, 0, 0].into(), 16));
         let with_prefix = |cidr: &IpNet| {
             let (name, prefix) = Family::of(*cidr).choose(
@@ -98,7 +98,7 @@ impl Config {
             // A subnet needs two host bits to hold a pod; 16 bits of nodes are more than a cluster can have.
             let longest = (cidr.max_prefix_len() - 2).min(cidr.prefix_len() + 16);
             if !(cidr.prefix_len()..=longest).contains(&prefix) {
-                faults.push(format!("{name} {prefix} does not fit into {cidr}"));
+                errors.push(format!("{name} {prefix} does not fit into {cidr}"));
             }
             (cidr.trunc(), prefix)
         };
@@ -111,33 +111,33 @@ impl Config {
 
     /// Applies defaults and reports all validation errors at once.
     pub fn check(&self) -> Result<ValidatedConfig, ConfigError> {
-        let mut faults = Vec::new();
-        let pod_cidrs = self.pod_cidrs(&mut faults);
+        let mut errors = Vec::new();
+        let pod_cidrs = self.pod_cidrs(&mut errors);
         let grace = self.node_monitor_grace_period.as_deref().unwrap_or("50s");
         let seconds: u64 = grace.trim_end_matches('s').parse().unwrap_or(0);
         if seconds == 0 {
-            faults.push(format!(
+            errors.push(format!(
                 "node_monitor_grace_period {grace:?} is not a number of seconds above 0"
             ));
         }
         if self.cluster_signing_cert_file.is_some() != self.cluster_signing_key_file.is_some() {
-            faults.push(
+            errors.push(
                 "cluster_signing_cert_file and cluster_signing_key_file go together".to_owned(),
             );
         }
         if self.cluster_signing_kubelet_serving_cert_file.is_some()
             != self.cluster_signing_kubelet_serving_key_file.is_some()
         {
-            faults.push("the kubelet serving CA needs both its certificate and its key".to_owned());
+            errors.push("the kubelet serving CA needs both its certificate and its key".to_owned());
         }
         let signing_duration = self
             .cluster_signing_duration
             .map_or(VALID_FOR, Duration::from_secs);
         if signing_duration.is_zero() || signing_duration > 10 * VALID_FOR {
-            faults.push("cluster_signing_duration must be from one second to ten years".to_owned());
+            errors.push("cluster_signing_duration must be from one second to ten years".to_owned());
         }
-        if !faults.is_empty() {
-            return Err(ConfigError::Invalid(faults));
+        if !errors.is_empty() {
+            return Err(ConfigError::Invalid(errors));
         }
         Ok(ValidatedConfig {
             pod_cidrs,
@@ -161,10 +161,10 @@ mod tests {
             cluster_signing_key_file: Some("ca.key".into()),
             ..Config::default()
         };
-        let Err(ConfigError::Invalid(faults)) = config.check() else {
+        let Err(ConfigError::Invalid(errors)) = config.check() else {
             panic!("it must fail")
         };
-        assert_eq!(faults.len(), 3);
+        assert_eq!(errors.len(), 3);
     }
 
     #[test]

@@ -265,8 +265,8 @@ impl Run<'_> {
         }
         match Schedule::parse(text) {
             Ok(schedule) => Some((schedule, zone)),
-            Err(fault) => {
-                let message = format!("unparseable schedule: {} : {fault}", quote(text));
+            Err(detail) => {
+                let message = format!("unparseable schedule: {} : {detail}", quote(text));
                 self.warn("UnparseableSchedule", message);
                 None
             }
@@ -287,8 +287,8 @@ impl Run<'_> {
         };
         let due = match moments.due(self.spec.starting_deadline_seconds) {
             Ok(due) => due,
-            Err(fault) => {
-                let message = format!("invalid schedule: {} : {fault}", self.spec.schedule);
+            Err(detail) => {
+                let message = format!("invalid schedule: {} : {detail}", self.spec.schedule);
                 self.warn("InvalidSchedule", message);
                 return None;
             }

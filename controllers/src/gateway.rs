@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corten_api::rules::gateway::objects::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
-use corten_api::rules::gateway::{self, Fault, GROUP, Resolved, ResolvedListener, fault};
+use corten_api::rules::gateway::{self, GROUP, Rejection, Resolved, ResolvedListener, reject};
 use corten_api::rules::ingress::{CLASS, CONTROLLER, key_pair, service_port};
 use corten_api::rules::keys::SECRET_TYPE_TLS;
 use corten_base::tls::check_pair;
@@ -224,13 +224,13 @@ impl View {
         json!({"parents": entries})
     }
 
-    fn check_backends(&self, route: &HttpRoute) -> Result<(), Fault> {
+    fn check_backends(&self, route: &HttpRoute) -> Result<(), Rejection> {
         for backend in route.spec.rules.iter().flat_map(|rule| &rule.backend_refs) {
             let (namespace, name) = gateway::service_of(route, &backend.reference, &self.grants)?;
             let port = i32::from(backend.reference.port.unwrap_or(0));
             let service = self.referents.services.get(namespace, name);
             if service.is_none_or(|it| service_port(&it, Some(port), None).is_none()) {
-                return fault(
+                return reject(
                     "BackendNotFound",
                     format!("no Service {namespace}/{name} has the TCP port {port}"),
                 );
@@ -254,8 +254,8 @@ impl View {
             let certificate = self.check_certificate(listener);
             let open = addresses(&self.nodes, spec.port);
             let programmed = match listener.accepted.clone().and(certificate.clone()) {
-                Err(error) => fault("Invalid", error.message),
-                Ok(()) if open.is_empty() => fault(
+                Err(error) => reject("Invalid", error.message),
+                Ok(()) if open.is_empty() => reject(
                     "Pending",
                     "no ready node listens on the port; see the events",
                 ),
@@ -298,8 +298,8 @@ impl View {
             conditions.of("Accepted", &resolved.accepted)
         };
         let programmed = match (valid, published.len()) {
-            (0, _) => fault("Invalid", "no listener is accepted"),
-            (_, 0) => fault("Pending", "no listener is programmed"),
+            (0, _) => reject("Invalid", "no listener is accepted"),
+            (_, 0) => reject("Pending", "no listener is programmed"),
             _ => Ok(()),
         };
         let published = published.iter().take(ADDRESSES_MAX);
@@ -309,7 +309,7 @@ impl View {
         json!({"addresses": published, "listeners": listeners, "conditions": [accepted, conditions.of("Programmed", &programmed)]})
     }
 
-    fn check_certificate(&self, listener: &ResolvedListener<'_>) -> Result<(), Fault> {
+    fn check_certificate(&self, listener: &ResolvedListener<'_>) -> Result<(), Rejection> {
         let Some((namespace, name)) = listener.secret.clone()? else {
             return Ok(());
         };
@@ -324,7 +324,7 @@ impl View {
             None => Err(format!("not found, or not of type {SECRET_TYPE_TLS}")),
         };
         checked.or_else(|why| {
-            fault(
+            reject(
                 "InvalidCertificateRef",
                 format!("Secret {namespace}/{name}: {why}"),
             )
@@ -332,10 +332,10 @@ impl View {
     }
 }
 
-fn check_kinds(listener: &ResolvedListener<'_>) -> Result<(), Fault> {
+fn check_kinds(listener: &ResolvedListener<'_>) -> Result<(), Rejection> {
     let mut kinds = listener.spec.allowed_routes.kinds.iter();
     if kinds.all(|kind| kind.is(GROUP, "HTTPRoute")) {
         return Ok(());
     }
-    fault("InvalidRouteKinds", "only HTTPRoute is supported")
+    reject("InvalidRouteKinds", "only HTTPRoute is supported")
 }

@@ -20,16 +20,16 @@ const LIMIT: Duration = Duration::from_secs(120);
 const JOIN: [&str; 3] = ["join", "--token-file", "-"];
 
 #[test]
-fn hosts_are_founded_joined_replaced_and_reset() {
+fn hosts_are_bootstrapped_joined_replaced_and_reset() {
     let cluster = Cluster::bare("install", 6).expect("hosts");
-    found(&cluster).expect("init");
+    bootstrap(&cluster).expect("init");
     refusals::of_tokens(&cluster).expect("bad tokens");
     join_workers(&cluster).expect("workers");
     join_servers(&cluster).expect("servers");
     run_web(&cluster, "h5").expect("a pod");
     restart_units(&cluster).expect("restarts");
     vip::follows_a_ready_server(&cluster).expect("virtual IP");
-    replace_the_founder(&cluster).expect("replacement");
+    replace_the_first_server(&cluster).expect("replacement");
     reset(&cluster).expect("reset");
 }
 
@@ -49,7 +49,7 @@ fn five_servers_outlast_the_loss_of_two() -> Result<()> {
     Ok(())
 }
 
-fn found(cluster: &Cluster) -> Result<()> {
+fn bootstrap(cluster: &Cluster) -> Result<()> {
     refusals::of_init(cluster)?;
     let vip = format!("--vip={}/24", vip::address(cluster));
     kill_after(cluster, "h1", &["init", &vip], "", "keys")?;
@@ -160,7 +160,7 @@ fn restart_units(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn replace_the_founder(cluster: &Cluster) -> Result<()> {
+fn replace_the_first_server(cluster: &Cluster) -> Result<()> {
     step("h1 is lost, and h4 replaces it");
     cluster.lab().kill_host("h1", None)?;
     let token = eventually("a token", || cluster.token("h2", "server"))?;

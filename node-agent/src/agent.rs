@@ -48,7 +48,7 @@ pub struct Agent {
     context: Arc<NodeContext>,
     workers: Workers,
     pods: Cache<Pod>,
-    keeper: NodeReporter,
+    node_reporter: NodeReporter,
     evictor: Evictor,
     node: watch::Receiver<Option<Arc<Node>>>,
     routes: Option<crate::network::RouteReconciler>,
@@ -67,7 +67,7 @@ impl Agent {
                 context,
                 workers,
                 pods,
-                keeper,
+                node_reporter,
                 evictor,
                 node,
                 routes,
@@ -83,8 +83,12 @@ impl Agent {
                 Err("the pods of this node are not known yet".to_owned()),
             );
             let allocator = adopt_all(&context, &workers);
-            let gate = Admission::new(&context, &keeper, &node);
-            tasks::spawn("node", TaskKind::Critical, keeper.run(shutdown.clone()));
+            let gate = Admission::new(&context, &node_reporter, &node);
+            tasks::spawn(
+                "node",
+                TaskKind::Critical,
+                node_reporter.run(shutdown.clone()),
+            );
             tasks::spawn(
                 "pressure",
                 TaskKind::Critical,
@@ -261,7 +265,7 @@ async fn update(
         return;
     }
     // A worker must receive its allocation before the pod spec that requests it.
-    allocator.note(&pod);
+    allocator.record(&pod);
     allocator.settle().await;
     if let Some(worker) = known
         && worker.send(Event::Updated(pod.clone())).await

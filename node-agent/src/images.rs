@@ -188,7 +188,7 @@ impl ImageService for Images {
     ) -> Result<EnsuredImage, ImageError> {
         let _gate = self.gate.read().await;
         let ensured = self.ensure(request, progress).await?;
-        self.note(&ensured.record.id);
+        self.record_use(&ensured.record.id);
         Ok(ensured)
     }
 

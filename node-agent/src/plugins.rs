@@ -178,7 +178,7 @@ async fn register(
             .map(ToString::to_string)
             .unwrap_or_default(),
     };
-    // A registrar exits without an answer when it hears of a failure.
+    // A registrar exits without a response when it hears of a failure.
     let _ = client.notify_registration_status(status).await;
     Ok((result?, plugin))
 }

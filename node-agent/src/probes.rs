@@ -238,12 +238,12 @@ async fn http_probe(
     timeout: Duration,
 ) -> Result<Option<String>, ProbeError> {
     let request = http_request(target, get, "kube-probe")?;
-    let answer = http_within(timeout, &request, http::get(&request)).await?;
-    match answer.status {
+    let response = http_within(timeout, &request, http::get(&request)).await?;
+    match response.status {
         200..300 => Ok(None),
         300..400 => Ok(Some(format!(
             "Probe terminated redirects, Response body: {}",
-            answer.body
+            response.body
         ))),
         status => Err(Failed(format!(
             "HTTP probe failed with statuscode: {status}"

@@ -60,25 +60,25 @@ pub struct Proxy {
 impl Proxy {
     /// Checks the configuration; `client` is given by a launcher that runs several roles in one process.
     pub fn build(config: Config, client: Option<Client>) -> Result<Self, StartError> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let node = config.node_name.clone().unwrap_or_default();
         if node.is_empty() {
-            faults.push("node_name is missing (--node-name)".to_owned());
+            errors.push("node_name is missing (--node-name)".to_owned());
         }
         if config.domain().parse::<Name>().is_err() {
-            faults.push(format!(
+            errors.push(format!(
                 "cluster_domain {:?} is not a domain name",
                 config.domain()
             ));
         }
         if config.pods().families() != config.services().families() {
-            faults.push(
+            errors.push(
                 "cluster_cidr and service_cidr must have the same IP families, in the same order"
                     .to_owned(),
             );
         }
-        if !faults.is_empty() {
-            return Err(ConfigError::Invalid(faults).into());
+        if !errors.is_empty() {
+            return Err(ConfigError::Invalid(errors).into());
         }
         let client = match client {
             Some(client) => client,

@@ -72,23 +72,23 @@ pub struct Flags {
 impl Config {
     /// Validates the configuration and reports all errors together.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         if self.scheduler_name.is_empty() {
-            faults.push("scheduler_name is empty".to_owned());
+            errors.push("scheduler_name is empty".to_owned());
         }
         if self.percentage_of_nodes_to_score > 100 {
-            faults.push("percentage_of_nodes_to_score is above 100".to_owned());
+            errors.push("percentage_of_nodes_to_score is above 100".to_owned());
         }
         if self.binds_at_once == 0 {
-            faults.push("binds_at_once is 0".to_owned());
+            errors.push("binds_at_once is 0".to_owned());
         }
         if self.admin_cert.is_some() != self.admin_key.is_some() {
-            faults.push("admin_cert and admin_key go together".to_owned());
+            errors.push("admin_cert and admin_key go together".to_owned());
         }
-        if faults.is_empty() {
+        if errors.is_empty() {
             Ok(())
         } else {
-            Err(ConfigError::Invalid(faults))
+            Err(ConfigError::Invalid(errors))
         }
     }
 
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_are_reported_together() {
+    fn errors_are_reported_together() {
         let config = Config {
             scheduler_name: String::new(),
             percentage_of_nodes_to_score: 101,

@@ -2,7 +2,7 @@
 //! a check returns upstream's message for each violation, and none for a valid name.
 
 /// Validation messages; empty if the name is valid.
-pub type Faults = Vec<String>;
+pub type Messages = Vec<String>;
 
 /// Longest DNS label.
 pub const DNS_LABEL_MAX: usize = 63;
@@ -82,44 +82,44 @@ fn is_dns_label(text: &str) -> bool {
 }
 
 /// A DNS label as RFC 1123 has it, lower case: names of Services' namespaces, containers, volumes.
-pub fn dns1123_label(name: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn dns1123_label(name: &str) -> Messages {
+    let mut errors = Messages::new();
     if name.len() > DNS_LABEL_MAX {
-        faults.push(max_characters(DNS_LABEL_MAX));
+        errors.push(max_characters(DNS_LABEL_MAX));
     }
     if !is_dns_label(name) && dns1123_subdomain(name).is_empty() {
-        faults.push("must not contain dots".to_owned());
+        errors.push("must not contain dots".to_owned());
     } else if !is_dns_label(name) {
-        faults.push(rule_message(
+        errors.push(rule_message(
             DNS1123_LABEL,
             &["my-name", "123-abc"],
             DNS1123_LABEL_RULE,
         ));
     }
-    faults
+    errors
 }
 
 /// DNS labels joined by dots: the name of most objects.
-pub fn dns1123_subdomain(name: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn dns1123_subdomain(name: &str) -> Messages {
+    let mut errors = Messages::new();
     if name.len() > DNS_SUBDOMAIN_MAX {
-        faults.push(max_characters(DNS_SUBDOMAIN_MAX));
+        errors.push(max_characters(DNS_SUBDOMAIN_MAX));
     }
     if !name.split('.').all(is_dns_label) {
-        faults.push(rule_message(
+        errors.push(rule_message(
             DNS1123_SUBDOMAIN,
             &["example.com"],
             DNS1123_SUBDOMAIN_RULE,
         ));
     }
-    faults
+    errors
 }
 
 /// A DNS search domain: a subdomain whose labels may start with and contain underscores.
-pub fn search_domain(name: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn search_domain(name: &str) -> Messages {
+    let mut errors = Messages::new();
     if name.len() > DNS_SUBDOMAIN_MAX {
-        faults.push(max_characters(DNS_SUBDOMAIN_MAX));
+        errors.push(max_characters(DNS_SUBDOMAIN_MAX));
     }
     let inner = |byte: u8| lower_or_hyphen(byte) || byte == b'_';
     let is_label = |label: &str| {
@@ -133,20 +133,20 @@ pub fn search_domain(name: &str) -> Faults {
         let text = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', \
             and must start and end with an alphanumeric character";
         let rule = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
-        faults.push(rule_message(
+        errors.push(rule_message(
             text,
             &["example.com"],
             &format!(r"{rule}(\.{rule})*"),
         ));
     }
-    faults
+    errors
 }
 
 /// A DNS subdomain whose first label is `*`: hosts of ingresses.
-pub fn wildcard_dns1123_subdomain(name: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn wildcard_dns1123_subdomain(name: &str) -> Messages {
+    let mut errors = Messages::new();
     if name.len() > DNS_SUBDOMAIN_MAX {
-        faults.push(max_characters(DNS_SUBDOMAIN_MAX));
+        errors.push(max_characters(DNS_SUBDOMAIN_MAX));
     }
     if !name
         .strip_prefix("*.")
@@ -154,33 +154,33 @@ pub fn wildcard_dns1123_subdomain(name: &str) -> Faults {
     {
         let text = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must \
             consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character";
-        faults.push(rule_message(
+        errors.push(rule_message(
             text,
             &["*.example.com"],
             &format!(r"\*\.{DNS1123_SUBDOMAIN_RULE}"),
         ));
     }
-    faults
+    errors
 }
 
 /// A DNS label as RFC 1035 has it: no digit first. The name of Services.
-pub fn dns1035_label(name: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn dns1035_label(name: &str) -> Messages {
+    let mut errors = Messages::new();
     if name.len() > DNS_LABEL_MAX {
-        faults.push(max_characters(DNS_LABEL_MAX));
+        errors.push(max_characters(DNS_LABEL_MAX));
     }
     if !is_dns_label(name) || !name.as_bytes()[0].is_ascii_lowercase() {
-        faults.push(rule_message(
+        errors.push(rule_message(
             DNS1035_LABEL,
             &["my-name", "abc-123"],
             "[a-z]([-a-z0-9]*[a-z0-9])?",
         ));
     }
-    faults
+    errors
 }
 
 /// A name that is one segment of a URL path: RBAC objects.
-pub fn path_segment(name: &str) -> Faults {
+pub fn path_segment(name: &str) -> Messages {
     match name {
         "." | ".." => vec![format!("may not be '{name}'")],
         _ => path_segment_prefix(name),
@@ -188,7 +188,7 @@ pub fn path_segment(name: &str) -> Faults {
 }
 
 /// The start of such a name, as in generateName.
-pub fn path_segment_prefix(name: &str) -> Faults {
+pub fn path_segment_prefix(name: &str) -> Messages {
     let forbidden = ['/', '%'].into_iter().filter(|c| name.contains(*c));
     forbidden
         .map(|c| format!("may not contain '{c}'"))
@@ -196,40 +196,40 @@ pub fn path_segment_prefix(name: &str) -> Faults {
 }
 
 /// The key of a label, annotation or taint: an optional DNS subdomain with `/`, and a name.
-pub fn qualified_name(key: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn qualified_name(key: &str) -> Messages {
+    let mut errors = Messages::new();
     let mut parts = key.split('/');
     let name = match (parts.next(), parts.next(), parts.next()) {
         (Some(name), None, _) => name,
         (Some(prefix), Some(name), None) => {
             if prefix.is_empty() {
-                faults.push("prefix part must be non-empty".to_owned());
+                errors.push("prefix part must be non-empty".to_owned());
             } else {
-                faults.extend(
+                errors.extend(
                     dns1123_subdomain(prefix)
                         .into_iter()
-                        .map(|fault| format!("prefix part {fault}")),
+                        .map(|error| format!("prefix part {error}")),
                 );
             }
             name
         }
         _ => {
             let message = qualified_message("a valid label key ");
-            faults.push(format!(
+            errors.push(format!(
                 "{message} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
             ));
-            return faults;
+            return errors;
         }
     };
     if name.is_empty() {
-        faults.push("name part must be non-empty".to_owned());
+        errors.push("name part must be non-empty".to_owned());
     } else if name.len() > LABEL_MAX {
-        faults.push(format!("name part {}", max_bytes(LABEL_MAX)));
+        errors.push(format!("name part {}", max_bytes(LABEL_MAX)));
     }
     if !framed(name, alphanumeric, label_byte) {
-        faults.push(qualified_message("name part "));
+        errors.push(qualified_message("name part "));
     }
-    faults
+    errors
 }
 
 fn qualified_message(subject: &str) -> String {
@@ -241,10 +241,10 @@ fn qualified_message(subject: &str) -> String {
 }
 
 /// The value of a label.
-pub fn label_value(value: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn label_value(value: &str) -> Messages {
+    let mut errors = Messages::new();
     if value.len() > LABEL_MAX {
-        faults.push(max_bytes(LABEL_MAX));
+        errors.push(max_bytes(LABEL_MAX));
     }
     if !value.is_empty() && !framed(value, alphanumeric, label_byte) {
         let text = format!(
@@ -252,70 +252,70 @@ pub fn label_value(value: &str) -> Faults {
             QUALIFIED.trim_start_matches("must ")
         );
         let rule = format!("({QUALIFIED_RULE})?");
-        faults.push(rule_message(
+        errors.push(rule_message(
             &text,
             &["MyValue", "my_value", "12345"],
             &rule,
         ));
     }
-    faults
+    errors
 }
 
 /// A port's name as IANA has it.
-pub fn port_name(name: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn port_name(name: &str) -> Messages {
+    let mut errors = Messages::new();
     if name.len() > PORT_NAME_MAX {
-        faults.push(max_characters(PORT_NAME_MAX));
+        errors.push(max_characters(PORT_NAME_MAX));
     }
     if name.is_empty() || !name.bytes().all(lower_or_hyphen) {
-        faults.push(
+        errors.push(
             "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned(),
         );
     }
     if !name.bytes().any(|byte| byte.is_ascii_lowercase()) {
-        faults.push("must contain at least one letter (a-z)".to_owned());
+        errors.push("must contain at least one letter (a-z)".to_owned());
     }
     if name.contains("--") {
-        faults.push("must not contain consecutive hyphens".to_owned());
+        errors.push("must not contain consecutive hyphens".to_owned());
     }
     if name.starts_with('-') || name.ends_with('-') {
-        faults.push("must not begin or end with a hyphen".to_owned());
+        errors.push("must not begin or end with a hyphen".to_owned());
     }
-    faults
+    errors
 }
 
 /// A port's number.
-pub fn port_number(port: i64) -> Faults {
+pub fn port_number(port: i64) -> Messages {
     in_range(port, 1, 65535)
 }
 
 /// A number within bounds, both included.
-pub fn in_range(value: i64, min: i64, max: i64) -> Faults {
+pub fn in_range(value: i64, min: i64, max: i64) -> Messages {
     if (min..=max).contains(&value) {
-        return Faults::new();
+        return Messages::new();
     }
     vec![format!("must be between {min} and {max}, inclusive")]
 }
 
 /// The strict rule for the name of an environment variable.
-pub fn env_var_name(name: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn env_var_name(name: &str) -> Messages {
+    let mut errors = Messages::new();
     let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     let digit_first = name.as_bytes().first().is_none_or(u8::is_ascii_digit);
     if digit_first || !name.bytes().all(good) {
         let examples = ["my.env-name", "MY_ENV.NAME", "MyEnvName1"];
-        faults.push(rule_message(
+        errors.push(rule_message(
             ENV_VAR,
             &examples,
             "[-._a-zA-Z][-._a-zA-Z0-9]*",
         ));
     }
-    faults.extend(dotted(name));
-    faults
+    errors.extend(dotted(name));
+    errors
 }
 
 /// The rule upstream uses since v1.34: any printable ASCII but `=`.
-pub fn relaxed_env_var_name(name: &str) -> Faults {
+pub fn relaxed_env_var_name(name: &str) -> Messages {
     if name.is_empty() {
         return vec!["environment variable name must not be empty".to_owned()];
     }
@@ -323,27 +323,27 @@ pub fn relaxed_env_var_name(name: &str) -> Faults {
         .bytes()
         .all(|byte| (b' '..=b'~').contains(&byte) && byte != b'=')
     {
-        return Faults::new();
+        return Messages::new();
     }
     vec!["a valid environment variable name must consist only of printable ASCII characters other than '='".to_owned()]
 }
 
 /// A key in the data of ConfigMaps and Secrets.
-pub fn config_key(key: &str) -> Faults {
-    let mut faults = Faults::new();
+pub fn config_key(key: &str) -> Messages {
+    let mut errors = Messages::new();
     if key.len() > DNS_SUBDOMAIN_MAX {
-        faults.push(max_characters(DNS_SUBDOMAIN_MAX));
+        errors.push(max_characters(DNS_SUBDOMAIN_MAX));
     }
     if key.is_empty() || !key.bytes().all(label_byte) {
         let text = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
-        faults.push(rule_message(
+        errors.push(rule_message(
             text,
             &["key.name", "KEY_NAME", "key-name"],
             "[-._a-zA-Z0-9]+",
         ));
     }
-    faults.extend(dotted(key));
-    faults
+    errors.extend(dotted(key));
+    errors
 }
 
 /// Rejects names that could escape a directory.
@@ -356,41 +356,41 @@ fn dotted(name: &str) -> Option<String> {
 }
 
 /// A percentage such as `25%`.
-pub fn percent(text: &str) -> Faults {
+pub fn percent(text: &str) -> Messages {
     let digits = text.strip_suffix('%').filter(|digits| !digits.is_empty());
     if digits.is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit())) {
-        return Faults::new();
+        return Messages::new();
     }
     let rule = "a valid percent string must be a numeric string followed by an ending '%'";
     vec![rule_message(rule, &["1%", "93%"], "[0-9]+%")]
 }
 
 /// The name of an HTTP header.
-pub fn http_header_name(name: &str) -> Faults {
+pub fn http_header_name(name: &str) -> Messages {
     if !name.is_empty()
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     {
-        return Faults::new();
+        return Messages::new();
     }
     let text = "a valid HTTP header must consist of alphanumeric characters or '-'";
     vec![rule_message(text, &["X-Header-Name"], "[-A-Za-z0-9]+")]
 }
 
 /// The path of a URL, or what looks like one.
-pub fn http_path(path: &str) -> Faults {
+pub fn http_path(path: &str) -> Messages {
     const SIGNS: &[u8] = b"/-._~%!$&'()*+,;=:";
     let good = |byte: u8| byte.is_ascii_alphanumeric() || SIGNS.contains(&byte);
     if !path.is_empty() && path.bytes().all(good) {
-        return Faults::new();
+        return Messages::new();
     }
     let rule = r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+";
     vec![rule_message("Invalid path", &[], rule)]
 }
 
 /// The reason of a condition.
-pub fn condition_reason(reason: &str) -> Faults {
+pub fn condition_reason(reason: &str) -> Messages {
     let bytes = reason.as_bytes();
     let inner = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b',' | b':');
     let good = bytes.first().is_some_and(u8::is_ascii_alphabetic)
@@ -399,7 +399,7 @@ pub fn condition_reason(reason: &str) -> Faults {
             .is_some_and(|byte| !matches!(byte, b',' | b':'))
         && bytes.iter().all(inner);
     if good {
-        return Faults::new();
+        return Messages::new();
     }
     let text = "a condition reason must start with alphabetic character, optionally followed by a string of \
         alphanumeric characters or '_,:', and must end with an alphanumeric character or '_'";

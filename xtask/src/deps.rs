@@ -17,18 +17,18 @@ const TEST_PACKAGES_MAX: usize = 42;
 const DUPLICATES_MAX: usize = 25;
 
 pub(crate) fn run(_args: &Args) -> Result<()> {
-    let faults = check()?;
-    if faults.is_empty() {
+    let errors = check()?;
+    if errors.is_empty() {
         return Ok(());
     }
-    bail!("the dependency policy is broken:\n{}", faults.join("\n"))
+    bail!("the dependency policy is broken:\n{}", errors.join("\n"))
 }
 
 fn check() -> Result<Vec<String>> {
     let text = tree("normal,build,dev")?;
     let lines = packages(&text);
     let shipped = packages(&tree("normal,build")?).len();
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let mut versions: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for line in &lines {
         let mut words = line.split(' ');
@@ -48,15 +48,15 @@ fn check() -> Result<Vec<String>> {
         ),
     ] {
         if count > max {
-            faults.push(format!("{count} {what}, at most {max} are allowed"));
+            errors.push(format!("{count} {what}, at most {max} are allowed"));
         }
     }
     if duplicates > DUPLICATES_MAX {
-        faults.push(format!(
+        errors.push(format!(
             "{duplicates} names come in several versions, at most {DUPLICATES_MAX} are allowed"
         ));
     }
-    Ok(faults)
+    Ok(errors)
 }
 
 /// What cargo resolved along these edges, a line for each package.

@@ -23,19 +23,19 @@ pub(crate) struct Args {}
 
 pub(crate) fn run(_args: &Args) -> Result<()> {
     let root = crate::root();
-    let faults = check(&root)?;
-    if faults.is_empty() {
+    let errors = check(&root)?;
+    if errors.is_empty() {
         return Ok(());
     }
     bail!(
         "tidy found {} error(s); the style rules are in CONTRIBUTING.md:\n{}",
-        faults.len(),
-        faults.join("\n")
+        errors.len(),
+        errors.join("\n")
     )
 }
 
 fn check(root: &Path) -> Result<Vec<String>> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let schema = fs::read_to_string(root.join(keys::SCHEMA)).context(keys::SCHEMA)?;
     let known_keys = keys::known(&schema);
     for file in tracked(root)? {
@@ -43,23 +43,23 @@ fn check(root: &Path) -> Result<Vec<String>> {
         let Ok(text) = fs::read_to_string(&path) else {
             continue;
         }; // removed, or not text
-        words::check(&file, &text, &mut faults);
+        words::check(&file, &text, &mut errors);
         if file.ends_with(".rs") && !file.contains("/generated/") {
-            rust_file(&file, &text, &mut faults);
-            keys::check(&file, &text, &known_keys, &mut faults);
+            rust_file(&file, &text, &mut errors);
+            keys::check(&file, &text, &known_keys, &mut errors);
         }
         if file.ends_with("Cargo.toml") && file != "Cargo.toml" {
-            manifest(&file, &text, &mut faults)?;
+            manifest(&file, &text, &mut errors)?;
         }
         if let Some(src) = file.strip_suffix("/lib.rs") {
             let read = |file: &str| fs::read_to_string(root.join(file)).ok();
-            layers::check(src, &read, &mut faults)?;
+            layers::check(src, &read, &mut errors)?;
         }
         if file.ends_with(".md") {
-            links(root, &file, &text, &mut faults);
+            links(root, &file, &text, &mut errors);
         }
     }
-    Ok(faults)
+    Ok(errors)
 }
 
 fn tracked(root: &Path) -> Result<Vec<String>> {
@@ -74,16 +74,16 @@ fn tracked(root: &Path) -> Result<Vec<String>> {
         .collect())
 }
 
-fn rust_file(file: &str, text: &str, faults: &mut Vec<String>) {
+fn rust_file(file: &str, text: &str, errors: &mut Vec<String>) {
     if !text.starts_with("//!") {
-        faults.push(format!("{file}: opens without a `//!` header (style 7)"));
+        errors.push(format!("{file}: opens without a `//!` header (style 7)"));
     }
     if file.ends_with("/mod.rs") {
-        faults.push(format!("{file}: use x.rs beside x/, not mod.rs (style 5)"));
+        errors.push(format!("{file}: use x.rs beside x/, not mod.rs (style 5)"));
     }
     let lines: Vec<&str> = text.lines().collect();
     if lines.len() > LINES_MAX {
-        faults.push(format!(
+        errors.push(format!(
             "{file}: {} lines, the wall is {LINES_MAX} (style 6)",
             lines.len()
         ));
@@ -94,14 +94,14 @@ fn rust_file(file: &str, text: &str, faults: &mut Vec<String>) {
     {
         let length = lines.len() - start;
         if length > INLINE_TEST_LINES_MAX {
-            faults.push(format!(
+            errors.push(format!(
                 "{file}: {length} lines of inline tests; move them to a tests.rs (style 6)"
             ));
         }
     }
 }
 
-fn manifest(file: &str, text: &str, faults: &mut Vec<String>) -> Result<()> {
+fn manifest(file: &str, text: &str, errors: &mut Vec<String>) -> Result<()> {
     let manifest: toml::Table = text.parse().with_context(|| file.to_owned())?;
     let name = manifest
         .get("package")
@@ -114,12 +114,12 @@ fn manifest(file: &str, text: &str, faults: &mut Vec<String>) -> Result<()> {
         .and_then(toml::Value::as_bool)
         != Some(true)
     {
-        faults.push(format!(
+        errors.push(format!(
             "{file}: does not take the workspace's lints (style 4)"
         ));
     }
     let Some(edges) = TABLE.iter().find(|e| e.name == name) else {
-        faults.push(format!("{file}: {name} is not in xtask/src/edges.rs"));
+        errors.push(format!("{file}: {name} is not in xtask/src/edges.rs"));
         return Ok(());
     };
     for (section, dev) in [
@@ -132,12 +132,12 @@ fn manifest(file: &str, text: &str, faults: &mut Vec<String>) -> Result<()> {
         };
         for (dependency, value) in table {
             if value.get("workspace").and_then(toml::Value::as_bool) != Some(true) {
-                faults.push(format!("{file}: {dependency} names its version here; the workspace table is the only place (style 3)"));
+                errors.push(format!("{file}: {dependency} names its version here; the workspace table is the only place (style 3)"));
             }
             let allowed = edges.normal.contains(&dependency.as_str())
                 || (dev && edges.dev.contains(&dependency.as_str()));
             if dependency.starts_with("corten") && !allowed && dependency != name {
-                faults.push(format!(
+                errors.push(format!(
                     "{file}: {name} -> {dependency} is not an edge of the table (style 1)"
                 ));
             }
@@ -147,7 +147,7 @@ fn manifest(file: &str, text: &str, faults: &mut Vec<String>) -> Result<()> {
 }
 
 /// Relative links in docs must lead somewhere.
-fn links(root: &Path, file: &str, text: &str, faults: &mut Vec<String>) {
+fn links(root: &Path, file: &str, text: &str, errors: &mut Vec<String>) {
     let folder = Path::new(file).parent().unwrap_or(Path::new(""));
     for part in text.split("](").skip(1) {
         let Some(target) = part.split(')').next() else {
@@ -158,7 +158,7 @@ fn links(root: &Path, file: &str, text: &str, faults: &mut Vec<String>) {
             continue;
         }
         if !root.join(folder).join(target).exists() {
-            faults.push(format!("{file}: link to {target} leads nowhere"));
+            errors.push(format!("{file}: link to {target} leads nowhere"));
         }
     }
 }
@@ -169,23 +169,23 @@ mod tests {
 
     #[test]
     fn the_tree_is_tidy() {
-        let faults = check(&crate::root()).expect("readable tree");
-        assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+        let errors = check(&crate::root()).expect("readable tree");
+        assert!(errors.is_empty(), "\n{}", errors.join("\n"));
     }
 
     #[test]
     fn a_forbidden_edge_is_seen() {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         let text = "[package]\nname = \"corten-store\"\n[lints]\nworkspace = true\n[dependencies]\ncorten-api.workspace = true\n";
-        manifest("store/Cargo.toml", text, &mut faults).expect("valid");
-        assert_eq!(faults.len(), 1, "{faults:?}");
-        assert!(faults[0].contains("corten-store -> corten-api"));
+        manifest("store/Cargo.toml", text, &mut errors).expect("valid");
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].contains("corten-store -> corten-api"));
     }
 
     #[test]
     fn a_long_or_headless_file_is_seen() {
-        let mut faults = Vec::new();
-        rust_file("a/src/b.rs", &"// x\n".repeat(LINES_MAX + 1), &mut faults);
-        assert_eq!(faults.len(), 2, "{faults:?}");
+        let mut errors = Vec::new();
+        rust_file("a/src/b.rs", &"// x\n".repeat(LINES_MAX + 1), &mut errors);
+        assert_eq!(errors.len(), 2, "{errors:?}");
     }
 }

@@ -62,7 +62,7 @@ impl Field {
     }
 
     fn range(text: &str, bounds: &Bounds) -> Result<Self, ScheduleError> {
-        let fault = |what: String| Err(ScheduleError(format!("{what}: {text}")));
+        let error = |what: String| Err(ScheduleError(format!("{what}: {text}")));
         let parts: Vec<&str> = text.split('/').collect();
         let ends: Vec<&str> = parts[0].split('-').collect();
         let any = matches!(ends[0], "*" | "?");
@@ -76,7 +76,7 @@ impl Field {
                 number_or_name(first, bounds)?,
                 number_or_name(last, bounds)?,
             ),
-            _ => return fault("too many hyphens".to_owned()),
+            _ => return error("too many hyphens".to_owned()),
         };
         let step = match parts.as_slice() {
             [_] => 1,
@@ -87,24 +87,24 @@ impl Field {
                 }
                 number(step)?
             }
-            _ => return fault("too many slashes".to_owned()),
+            _ => return error("too many slashes".to_owned()),
         };
         let (min, max) = (bounds.min, bounds.max);
         if first < min {
-            return fault(format!(
+            return error(format!(
                 "beginning of range ({first}) below minimum ({min})"
             ));
         }
         if last > max {
-            return fault(format!("end of range ({last}) above maximum ({max})"));
+            return error(format!("end of range ({last}) above maximum ({max})"));
         }
         if first > last {
-            return fault(format!(
+            return error(format!(
                 "beginning of range ({first}) beyond end of range ({last})"
             ));
         }
         if step == 0 {
-            return fault("step of range should be a positive number".to_owned());
+            return error("step of range should be a positive number".to_owned());
         }
         let chosen = (first..=last).filter(|number| (number - first) % step == 0);
         Ok(Self {
@@ -126,7 +126,7 @@ fn number_or_name(text: &str, bounds: &Bounds) -> Result<u32, ScheduleError> {
 }
 
 fn number(text: &str) -> Result<u32, ScheduleError> {
-    let fault = |why: &str| {
+    let error = |why: &str| {
         let quoted = crate::quote::quote(text);
         ScheduleError(format!(
             "failed to parse int from {text}: strconv.Atoi: parsing {quoted}: {why}"
@@ -134,10 +134,10 @@ fn number(text: &str) -> Result<u32, ScheduleError> {
     };
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(fault("invalid syntax"));
+        return Err(error("invalid syntax"));
     }
     match text.parse::<i64>() {
-        Err(_) => Err(fault("value out of range")),
+        Err(_) => Err(error("value out of range")),
         Ok(number) if number < 0 => Err(ScheduleError(format!(
             "negative number ({number}) not allowed: {text}"
         ))),

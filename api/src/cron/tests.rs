@@ -117,8 +117,8 @@ fn parse_errors_name_the_cause() {
         ),
     ];
     for (schedule, expected) in cases {
-        let fault = Schedule::parse(schedule).expect_err("a fault");
-        assert_eq!(fault.to_string(), expected, "{schedule}");
+        let error = Schedule::parse(schedule).expect_err("a fault");
+        assert_eq!(error.to_string(), expected, "{schedule}");
     }
 }
 

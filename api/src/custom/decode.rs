@@ -34,20 +34,20 @@ pub fn decode(
     check(object, kind, validation, duplicates)
 }
 
-/// Like [`crate::decode::check`]. `faults` are the duplicate fields that parsing found.
+/// Like [`crate::decode::check`]. `errors` are the duplicate fields that parsing found.
 pub fn check(
     mut object: Value,
     kind: &CustomKind,
     validation: FieldValidation,
-    mut faults: Vec<String>,
+    mut errors: Vec<String>,
 ) -> Result<Decoded, Status> {
     let unknown = coerce(&mut object, kind, Source::Request)?;
-    faults.extend(
+    errors.extend(
         unknown
             .iter()
             .map(|path| format!("unknown field {}", quote(path))),
     );
-    report(object, validation, faults)
+    report(object, validation, errors)
         .map_err(|why| cannot_be_handled(&kind.gvk(), &kind.gvk(), &why))
 }
 
@@ -56,9 +56,9 @@ pub fn check_patched(
     object: Value,
     kind: &CustomKind,
     validation: FieldValidation,
-    faults: Vec<String>,
+    errors: Vec<String>,
 ) -> Result<Decoded, Status> {
-    check(object, kind, FieldValidation::Warn, faults)
+    check(object, kind, FieldValidation::Warn, errors)
         .map_err(|status| status.message)
         .and_then(|decoded| report(decoded.object, validation, decoded.warnings))
         .map_err(|why| refuse_patch(String::new(), why))

@@ -6,7 +6,7 @@ use serde::Deserializer;
 use serde::de::DeserializeSeed;
 use serde_json::Value;
 
-use super::walk::{self, Fault};
+use super::walk::{self, StrictError};
 use super::yaml::from_yaml;
 use super::{Decoded, FieldValidation, apply_field_validation, check_kind, strict_error};
 use crate::field::{FieldError, Path};
@@ -20,8 +20,8 @@ pub fn parse_with_duplicates(bytes: &[u8]) -> Result<(Value, Vec<String>), Statu
         yaml.deserialize_any(walk::AnyVisitor::reporting_duplicates(&context))
     });
     let value = result.map_err(Status::bad_request)?;
-    let (_, faults) = context.finish();
-    Ok((value, faults.iter().map(Fault::to_string).collect()))
+    let (_, errors) = context.finish();
+    Ok((value, errors.iter().map(StrictError::to_string).collect()))
 }
 
 /// Like [`parse_with_duplicates`], but tries JSON first: YAML forbids some characters and long keys that JSON allows.
@@ -33,19 +33,24 @@ pub fn parse_patch(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     match value.and_then(|value| json.end().map(|()| value)) {
         Ok(value) => Ok((
             value,
-            context.finish().1.iter().map(Fault::to_string).collect(),
+            context
+                .finish()
+                .1
+                .iter()
+                .map(StrictError::to_string)
+                .collect(),
         )),
         Err(_) => parse_with_duplicates(bytes),
     }
 }
 
-/// Checks a patched object against the schema. `faults` are the unknown and duplicate fields of the patch itself.
+/// Checks a patched object against the schema. `errors` are the unknown and duplicate fields of the patch itself.
 /// Errors are 422, as upstream.
 pub fn check_patched(
     object: Value,
     gvk: &GroupVersionKind,
     validation: FieldValidation,
-    mut faults: Vec<String>,
+    mut errors: Vec<String>,
 ) -> Result<Decoded, Status> {
     let refuse = |why: String| refuse_patch(object.to_string(), why);
     let context = walk::Context::default();
@@ -57,12 +62,12 @@ pub fn check_patched(
     let mut checked = result.map_err(|error| refuse(error.to_string()))?;
     check_kind(&checked, gvk).map_err(|status| refuse(status.message))?;
     meta::set_gvk(&mut checked, gvk);
-    faults.extend(found.iter().map(Fault::to_string));
+    errors.extend(found.iter().map(StrictError::to_string));
     match validation {
-        FieldValidation::Strict if !faults.is_empty() => Err(refuse(strict_error(&faults))),
+        FieldValidation::Strict if !errors.is_empty() => Err(refuse(strict_error(&errors))),
         FieldValidation::Warn => Ok(Decoded {
             object: checked,
-            warnings: faults,
+            warnings: errors,
         }),
         _ => Ok(Decoded {
             object: checked,
@@ -79,13 +84,13 @@ pub(crate) fn parse_applied(
 ) -> Result<(Decoded, Vec<String>), Status> {
     let context = walk::Context::for_apply();
     let result = from_yaml(bytes, |yaml| walk::root(gvk, &context).deserialize(yaml));
-    let (failure, faults) = context.finish();
-    let (unknown, duplicates): (Vec<_>, Vec<_>) = faults
+    let (failure, errors) = context.finish();
+    let (unknown, duplicates): (Vec<_>, Vec<_>) = errors
         .into_iter()
-        .partition(|fault| fault.what == "unknown");
+        .partition(|error| error.what == "unknown");
     let decoded =
         apply_field_validation(result, failure, duplicates, Some(bytes), gvk, validation)?;
-    let unknown = unknown.into_iter().map(|fault| fault.path).collect();
+    let unknown = unknown.into_iter().map(|error| error.path).collect();
     Ok((decoded, unknown))
 }
 

@@ -201,7 +201,7 @@ fn values_become_canonical() {
 fn unknown_and_duplicate_fields() {
     let body = r#"{"spec":{"foo":1,"replicas":1,"replicas":2,"template":{"spec":{"containers":[{"name":"a","nam":"b"},
         {"x":1,"x":2}]}}},"metadata":{"labels":{"a":"1","a":"2"},"unknownMeta":1},"zzz":{"a":1,"a":2}}"#;
-    let faults = [
+    let errors = [
         "unknown field \"spec.foo\"",
         "duplicate field \"spec.replicas\"",
         "unknown field \"spec.template.spec.containers[0].nam\"",
@@ -211,7 +211,7 @@ fn unknown_and_duplicate_fields() {
         "unknown field \"zzz\"",
     ];
     let warned = json(&DEPLOYMENT, body, FieldValidation::Warn).expect("warnings only");
-    assert_eq!(warned.warnings, faults);
+    assert_eq!(warned.warnings, errors);
     assert_eq!(warned.object["spec"]["replicas"], 2);
     assert_eq!(warned.object["metadata"], json!({"labels": {"a": "2"}}));
     let ignored = json(&DEPLOYMENT, body, FieldValidation::Ignore).expect("nothing is said");

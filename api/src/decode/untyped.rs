@@ -3,7 +3,7 @@
 use serde::de::DeserializeSeed;
 use serde_json::Value;
 
-use super::walk::{self, AnyVisitor, Context, Fault};
+use super::walk::{self, AnyVisitor, Context, StrictError};
 use super::{parse_with_duplicates, repair_json, syntax_error, unrecognized, yaml};
 use crate::meta::GroupVersionKind;
 use crate::schema;
@@ -23,7 +23,12 @@ pub(crate) fn parse_json(
         .map_err(|error| unrecognized(gvk, &syntax_error(&error), Some(bytes)))?;
     Ok((
         object,
-        context.finish().1.iter().map(Fault::to_string).collect(),
+        context
+            .finish()
+            .1
+            .iter()
+            .map(StrictError::to_string)
+            .collect(),
     ))
 }
 
@@ -52,11 +57,11 @@ pub(crate) fn object_meta(
         Context::default()
     };
     let result = walk::typed(schema::object_meta(), &context).deserialize(metadata);
-    let (failure, faults) = context.finish();
+    let (failure, errors) = context.finish();
     let metadata = result.map_err(|error| failure.unwrap_or_else(|| error.to_string()))?;
     Ok((
         metadata,
-        faults.into_iter().map(|fault| fault.path).collect(),
+        errors.into_iter().map(|error| error.path).collect(),
     ))
 }
 

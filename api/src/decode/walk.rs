@@ -12,7 +12,7 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visito
 use serde_json::{Map, Number, Value};
 
 pub(super) use any::{AnyVisitor, whole};
-pub(super) use path::{Context, Fault};
+pub(super) use path::{Context, StrictError};
 use path::{Path, Step};
 
 use super::{DEPTH_MAX, scalar};
@@ -169,7 +169,7 @@ impl Walk<'_> {
                 Ok(field) => field,
                 Err(unknown) => {
                     map.next_value::<IgnoredAny>()?;
-                    self.context.fault("unknown", &self.path, &unknown);
+                    self.context.strict_error("unknown", &self.path, &unknown);
                     continue;
                 }
             };
@@ -183,7 +183,8 @@ impl Walk<'_> {
             special::round_quantities(ty, field, &mut value);
             let earlier = out.get_mut(field.name).map(Value::take);
             if earlier.is_some() || dropped.contains(&field.name) {
-                self.context.fault("duplicate", &self.path, field.name);
+                self.context
+                    .strict_error("duplicate", &self.path, field.name);
             }
             if let Some(earlier) = earlier.filter(|_| !self.context.is_yaml()) {
                 value = special::filled_further(&field.shape, earlier, value);
@@ -217,7 +218,7 @@ impl Walk<'_> {
             })?;
             let value = if value.is_null() { zero(item) } else { value };
             if out.contains_key(&key) {
-                self.context.fault("duplicate", &self.path, &key);
+                self.context.strict_error("duplicate", &self.path, &key);
             }
             out.insert(key, value);
         }

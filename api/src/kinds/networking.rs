@@ -18,8 +18,8 @@ pub const GROUP: &str = "networking.k8s.io";
 /// Checks a reference to an object by group, kind and name.
 fn validate_typed_reference(reference: &Value, path: &Path<'_>, errors: &mut Errors) {
     if let Some(group) = reference.opt_text("apiGroup") {
-        let faults = names::subdomain(group, false);
-        errors.invalid_each(&path.child("apiGroup"), group, faults);
+        let details = names::subdomain(group, false);
+        errors.invalid_each(&path.child("apiGroup"), group, details);
     }
     for key in ["kind", "name"] {
         validate_segment(reference.text(key), &path.child(key), errors);

@@ -54,21 +54,21 @@ fn refuse_untyped(
     repeated: Vec<String>,
 ) -> Result<(), Status> {
     let undeclared = |path| format!(".{path}: field not declared in schema");
-    let faults: Vec<String> = unknown
+    let errors: Vec<String> = unknown
         .into_iter()
         .map(undeclared)
         .chain(repeated)
         .collect();
-    if faults.is_empty() {
+    if errors.is_empty() {
         return Ok(());
     }
-    let faults = match &*faults {
+    let errors = match &*errors {
         [one] => one.clone(),
         several => format!("errors:\n  {}", several.join("\n  ")),
     };
     let (namespace, name) = (meta::namespace(object), meta::name(object));
     let message = format!(
-        "failed to create typed patch object ({namespace}/{name}; {}/{}, Kind={}): {faults}",
+        "failed to create typed patch object ({namespace}/{name}; {}/{}, Kind={}): {errors}",
         gvk.group, gvk.version, gvk.kind
     );
     Err(Status::with_code(500, Reason::Unknown, message))

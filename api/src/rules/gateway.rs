@@ -34,7 +34,7 @@ const FRAMING: [&str; 4] = [
 
 /// Why a condition is false.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct Rejection {
     /// One of the API's reasons, such as `RefNotPermitted`.
     pub reason: &'static str,
     /// An explanation for people.
@@ -47,7 +47,7 @@ pub struct Resolved<'a> {
     /// The object.
     pub gateway: &'a Gateway,
     /// An error if the Gateway is refused as a whole.
-    pub accepted: Result<(), Fault>,
+    pub accepted: Result<(), Rejection>,
     /// In the order of the spec.
     pub listeners: Vec<ResolvedListener<'a>>,
 }
@@ -58,23 +58,23 @@ pub struct ResolvedListener<'a> {
     /// The listener.
     pub spec: &'a Listener,
     /// An error if its protocol or port cannot be served.
-    pub accepted: Result<(), Fault>,
+    pub accepted: Result<(), Rejection>,
     /// Namespace and name of its Secret, which may not exist. `None` without TLS.
-    pub secret: Result<Option<(&'a str, &'a str)>, Fault>,
+    pub secret: Result<Option<(&'a str, &'a str)>, Rejection>,
 }
 
 /// A failed check.
-pub fn fault<T>(reason: &'static str, message: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault {
+pub fn reject<T>(reason: &'static str, message: impl Into<String>) -> Result<T, Rejection> {
+    Err(Rejection {
         reason,
         message: message.into(),
     })
 }
 
 /// `None` for the class of another controller; otherwise whether the class is accepted.
-pub fn check_class(class: &GatewayClass) -> Option<Result<(), Fault>> {
+pub fn check_class(class: &GatewayClass) -> Option<Result<(), Rejection>> {
     (class.spec.controller_name == CONTROLLER).then(|| match class.spec.parameters_ref {
-        Some(_) => fault("InvalidParameters", "parametersRef is not supported"),
+        Some(_) => reject("InvalidParameters", "parametersRef is not supported"),
         None => Ok(()),
     })
 }
@@ -131,7 +131,7 @@ impl<'a> Resolved<'a> {
         route: &HttpRoute,
         parent: &Reference,
         labels: Option<&LabelMap>,
-    ) -> Option<Result<Vec<usize>, Fault>> {
+    ) -> Option<Result<Vec<usize>, Rejection>> {
         let (own, from) = (
             namespace(&self.gateway.metadata),
             namespace(&route.metadata),
@@ -181,7 +181,7 @@ impl<'a> Resolved<'a> {
         ] {
             indexes.retain(|index| holds(self.listeners[*index].spec));
             if indexes.is_empty() {
-                return Some(fault(reason, message));
+                return Some(reject(reason, message));
             }
         }
         Some(
@@ -244,9 +244,9 @@ pub fn service_of<'a>(
     route: &'a HttpRoute,
     backend: &'a Reference,
     grants: &[Arc<ReferenceGrant>],
-) -> Result<(&'a str, &'a str), Fault> {
+) -> Result<(&'a str, &'a str), Rejection> {
     if !backend.is("", "Service") {
-        return fault(
+        return reject(
             "InvalidKind",
             format!("the backend {} is not a Service", backend.name),
         );
@@ -258,13 +258,13 @@ fn secret_of<'a>(
     gateway: &'a Gateway,
     listener: &'a Listener,
     grants: &[Arc<ReferenceGrant>],
-) -> Result<Option<(&'a str, &'a str)>, Fault> {
+) -> Result<Option<(&'a str, &'a str)>, Rejection> {
     match listener.tls.certificate_refs.first() {
         _ if listener.protocol != "HTTPS" => Ok(None),
         Some(secret) if secret.is("", "Secret") => {
             permit(("Gateway", &gateway.metadata), ("Secret", secret), grants).map(Some)
         }
-        _ => fault(
+        _ => reject(
             "InvalidCertificateRef",
             "the first of certificateRefs must be a Secret",
         ),
@@ -275,7 +275,7 @@ fn permit<'a>(
     (from_kind, from): (&str, &'a ObjectMeta),
     (to_kind, to): (&str, &'a Reference),
     grants: &[Arc<ReferenceGrant>],
-) -> Result<(&'a str, &'a str), Fault> {
+) -> Result<(&'a str, &'a str), Rejection> {
     let target = to.namespace.as_deref().unwrap_or(namespace(from));
     let allows = |grant: &Arc<ReferenceGrant>| {
         let (mut sources, mut targets) = (grant.spec.from.iter(), grant.spec.to.iter());
@@ -286,7 +286,7 @@ fn permit<'a>(
     if target == namespace(from) || grants.iter().any(allows) {
         return Ok((target, &to.name));
     }
-    fault(
+    reject(
         "RefNotPermitted",
         format!(
             "no ReferenceGrant allows the {to_kind} {target}/{}",
@@ -295,23 +295,23 @@ fn permit<'a>(
     )
 }
 
-fn check_gateway(gateway: &Gateway) -> Result<(), Fault> {
+fn check_gateway(gateway: &Gateway) -> Result<(), Rejection> {
     let spec = &gateway.spec;
     if spec
         .addresses
         .iter()
         .any(|address| !address["value"].is_null())
     {
-        return fault(
+        return reject(
             "UnsupportedAddress",
             "a Gateway has the addresses of the nodes",
         );
     }
     if !spec.infrastructure["parametersRef"].is_null() {
-        return fault("InvalidParameters", "parametersRef is not supported");
+        return reject("InvalidParameters", "parametersRef is not supported");
     }
     match spec.tls {
-        Some(_) => fault(
+        Some(_) => reject(
             "Invalid",
             "client certificates (spec.tls) are not supported",
         ),
@@ -322,29 +322,29 @@ fn check_gateway(gateway: &Gateway) -> Result<(), Fault> {
 fn claim_port<'a>(
     listener: &'a Listener,
     protocols: &mut BTreeMap<u16, &'a str>,
-) -> Result<(), Fault> {
+) -> Result<(), Rejection> {
     let (port, protocol) = (listener.port, listener.protocol.as_str());
     if !matches!(protocol, "HTTP" | "HTTPS") {
-        return fault("UnsupportedProtocol", "the protocol must be HTTP or HTTPS");
+        return reject("UnsupportedProtocol", "the protocol must be HTTP or HTTPS");
     }
     // Cluster DNS could not bind its address beside a listener on all addresses.
     if is_reserved_port(port) || port == 53 {
-        return fault(
+        return reject(
             "PortUnavailable",
             format!("port {port} is reserved on nodes"),
         );
     }
     match *protocols.entry(port).or_insert(protocol) {
         same if same == protocol => Ok(()),
-        other => fault(
+        other => reject(
             "PortUnavailable",
             format!("port {port} is used for {other}"),
         ),
     }
 }
 
-fn check_rule(rule: &Rule) -> Result<(), Fault> {
-    let unsupported = |what: &str| fault("UnsupportedValue", format!("{what} is not supported"));
+fn check_rule(rule: &Rule) -> Result<(), Rejection> {
+    let unsupported = |what: &str| reject("UnsupportedValue", format!("{what} is not supported"));
     if rule.retry.is_some() {
         return unsupported("retry");
     }
@@ -407,7 +407,7 @@ mod tests {
             json!({"retry": {"attempts": 2}}),
             json!({"sessionPersistence": {}}),
         ] {
-            assert!(check(rule).is_err_and(|fault| fault.reason == "UnsupportedValue"));
+            assert!(check(rule).is_err_and(|rejection| rejection.reason == "UnsupportedValue"));
         }
     }
 }

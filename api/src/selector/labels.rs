@@ -115,9 +115,9 @@ impl Operator {
 impl Requirement {
     /// A checked requirement: key and values are well formed and fit the operator.
     pub fn new(key: &str, operator: Operator, values: Vec<String>) -> Result<Self, SelectorError> {
-        if let Some(fault) = names::qualified_name(key).first() {
+        if let Some(error) = names::qualified_name(key).first() {
             return Err(SelectorError(format!(
-                "<nil>: Invalid value: {}: {fault}",
+                "<nil>: Invalid value: {}: {error}",
                 quote(key)
             )));
         }
@@ -151,9 +151,9 @@ impl Requirement {
             _ => {}
         }
         for (index, value) in values.iter().enumerate() {
-            if let Some(fault) = names::label_value(value).first() {
+            if let Some(error) = names::label_value(value).first() {
                 let message = format!(
-                    "values[{index}][{key}]: Invalid value: {}: {fault}",
+                    "values[{index}][{key}]: Invalid value: {}: {error}",
                     quote(value)
                 );
                 return Err(SelectorError(message));

@@ -184,7 +184,7 @@ impl Node<'_> {
                 self.check_junctor(check)
             }
             (_, Value::Number(number)) => {
-                if let Some(detail) = number_fault(check, number) {
+                if let Some(detail) = number_error(check, number) {
                     self.invalid(self.value, &detail);
                 }
             }
@@ -276,7 +276,7 @@ impl Node<'_> {
     }
 }
 
-fn number_fault(check: &Check, number: &Number) -> Option<String> {
+fn number_error(check: &Check, number: &Number) -> Option<String> {
     let (limit, exclusive, side, word) = match check {
         Check::Minimum { limit, exclusive } => (limit, *exclusive, Ordering::Greater, "greater"),
         Check::Maximum { limit, exclusive } => (limit, *exclusive, Ordering::Less, "less"),
@@ -311,7 +311,7 @@ fn embedded_resource(object: &Value, path: &Path<'_>, errors: &mut Errors) {
             errors.required(&path.child(key), "");
             continue;
         };
-        let fault = match value.as_str() {
+        let message = match value.as_str() {
             None => Some("must be a string".to_owned()),
             Some("") => Some("must not be empty".to_owned()),
             Some(kind) if key == "kind" => names::kind(kind),
@@ -319,8 +319,8 @@ fn embedded_resource(object: &Value, path: &Path<'_>, errors: &mut Errors) {
                 .is_none()
                 .then(|| format!("unexpected GroupVersion string: {text}")),
         };
-        if let Some(fault) = fault {
-            errors.invalid(&path.child(key), value, fault);
+        if let Some(message) = message {
+            errors.invalid(&path.child(key), value, message);
         }
     }
     let metadata = object.at("metadata");

@@ -65,7 +65,7 @@ fn is_mapped(address: IpAddr) -> bool {
 }
 
 /// The reasons why a string is not a canonical IP address.
-pub fn ip_faults(text: &str) -> Vec<String> {
+pub fn ip_errors(text: &str) -> Vec<String> {
     let Some(address) = sloppy_ip(text) else {
         return vec![NOT_AN_IP.to_owned()];
     };
@@ -80,7 +80,7 @@ pub fn ip_faults(text: &str) -> Vec<String> {
 
 /// Validates a CIDR in canonical form.
 pub fn validate_range(text: &str, path: &Path<'_>, errors: &mut Errors) {
-    let faults = match (sloppy_range(text), strict_range(text)) {
+    let details = match (sloppy_range(text), strict_range(text)) {
         (None, _) => vec![NOT_A_CIDR.to_owned()],
         (Some(_), None) => vec!["must not have leading 0s in IP or prefix length".to_owned()],
         (_, Some(range)) if is_mapped(range.addr()) => {
@@ -91,7 +91,7 @@ pub fn validate_range(text: &str, path: &Path<'_>, errors: &mut Errors) {
         }
         (_, Some(range)) => canonical(text, &range.to_string()),
     };
-    errors.invalid_each(path, text, faults);
+    errors.invalid_each(path, text, details);
 }
 
 fn canonical(text: &str, form: &str) -> Vec<String> {
@@ -171,7 +171,7 @@ mod tests {
             ("2001:DB8::1", "must be in canonical form (\"2001:db8::1\")"),
         ];
         for (text, expected) in cases {
-            assert_eq!(ip_faults(text).join(";"), expected, "{text}");
+            assert_eq!(ip_errors(text).join(";"), expected, "{text}");
         }
     }
 

@@ -81,9 +81,9 @@ pub fn env_var(name: &str) -> Vec<String> {
 
 /// What is wrong with the name of a kind.
 pub fn kind(name: &str) -> Option<String> {
-    let faults = rules::dns1035_label(&name.to_lowercase()).join(",");
-    (!faults.is_empty())
-        .then(|| format!("may have mixed case, but should otherwise match: {faults}"))
+    let errors = rules::dns1035_label(&name.to_lowercase()).join(",");
+    (!errors.is_empty())
+        .then(|| format!("may have mixed case, but should otherwise match: {errors}"))
 }
 
 #[cfg(test)]

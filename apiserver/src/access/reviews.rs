@@ -84,7 +84,13 @@ impl Reviewer<'_> {
         };
         review["kind"] = kind.into();
         review["apiVersion"] = format!("{group}/v1").into();
-        meta::metadata_mut(&mut review);
+        let metadata = meta::metadata_mut(&mut review);
+        if kind == "SelfSubjectReview" {
+            metadata.insert(
+                "creationTimestamp".into(),
+                meta::format_time(jiff::Timestamp::now()).into(),
+            );
+        }
         review["status"] = status;
         Ok(review)
     }

@@ -46,7 +46,7 @@ impl ReviewWebhook {
         }
     }
 
-    /// The `status` of the answer, which is cached for `ttl` of it. `None`, and a warning, if the call fails.
+    /// The `status` of the response, which is cached for `ttl` of it. `None`, and a warning, if the call fails.
     pub(super) async fn ask(
         &self,
         review: &Value,
@@ -90,13 +90,13 @@ impl ReviewWebhook {
     async fn call(&self, body: String) -> Result<Value, String> {
         let permit = tokio::time::timeout(TIMEOUT, self.calls.acquire()).await;
         let _permit = permit.map_err(|_| "too many calls are in flight")?;
-        let answer = self
+        let response = self
             .client
             .post_json(body.into(), TIMEOUT, RESPONSE_BYTES_MAX)
             .await;
-        let answer: Value =
-            serde_json::from_slice(&answer.map_err(|error| error.to_string())?).unwrap_or_default();
-        Ok(answer
+        let response: Value = serde_json::from_slice(&response.map_err(|error| error.to_string())?)
+            .unwrap_or_default();
+        Ok(response
             .get("status")
             .ok_or("the response is not a review")?
             .clone())

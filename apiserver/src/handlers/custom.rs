@@ -70,7 +70,7 @@ impl Publisher {
             .all()
             .any(|kind| Some(kind.group) == group);
         if !is_built_in && published(&catalog, group, version).is_empty() {
-            // Clients remember what discovery lacks, so the answer must not come from a cache that lags.
+            // Clients remember what discovery lacks, so the response must not come from a cache that lags.
             self.caches
                 .wait_for(Revision::ZERO)
                 .await

@@ -176,30 +176,30 @@ async fn forward(
         outgoing.headers_mut().insert(HOST, host);
     }
     let answered = connection.sender.send_request(outgoing).await;
-    let mut answer = answered.map_err(|error| {
+    let mut reply = answered.map_err(|error| {
         Status::internal(format!(
             "error communicating with the node agent at {}: {error}",
             connection.host
         ))
     })?;
-    let switched = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+    let switched = reply.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let (true, Some(client_side)) = (switched, client_side) {
-        let agent_side = hyper::upgrade::on(&mut answer);
+        let agent_side = hyper::upgrade::on(&mut reply);
         spawn(
             "stream",
             TaskKind::Connection,
             pipe(client_side, agent_side),
         );
-        let (head, _) = answer.into_parts();
+        let (head, _) = reply.into_parts();
         let mut response = Response::new(empty());
         *response.status_mut() = head.status;
         *response.headers_mut() = head.headers;
         return Ok(response);
     }
-    if !upgrade && !answer.status().is_success() {
-        return Err(refusal(answer).await);
+    if !upgrade && !reply.status().is_success() {
+        return Err(refusal(reply).await);
     }
-    let (mut head, body) = answer.into_parts();
+    let (mut head, body) = reply.into_parts();
     for name in [CONNECTION, TRANSFER_ENCODING] {
         head.headers.remove(name);
     }
@@ -210,9 +210,9 @@ async fn forward(
 }
 
 /// Converts the agent's plain-text error into a Status.
-async fn refusal(answer: Response<Incoming>) -> Status {
-    let code = answer.status().as_u16();
-    let body = Limited::new(answer.into_body(), REFUSAL_BYTES_MAX)
+async fn refusal(reply: Response<Incoming>) -> Status {
+    let code = reply.status().as_u16();
+    let body = Limited::new(reply.into_body(), REFUSAL_BYTES_MAX)
         .collect()
         .await;
     let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).trim().to_owned());

@@ -38,9 +38,9 @@ impl Registry {
         if kind == PatchKind::Apply {
             return self.apply(context, target, patch).await;
         }
-        let (patch, mut faults) = patch::parse(patch)?;
+        let (patch, mut errors) = patch::parse(patch)?;
         if kind == PatchKind::Json {
-            faults = patch::json_patch_faults(&patch, faults);
+            errors = patch::json_patch_errors(&patch, errors);
         }
         let unconverted = match kind {
             PatchKind::Merge if target.descriptor.is_custom() => {
@@ -53,10 +53,10 @@ impl Registry {
         let target_gvk = target.gvk();
         let mut compute = |old: &Value| {
             let patched = apply(kind, &target_gvk, old, &patch)?;
-            let (validation, faults) = (context.validation, faults.clone());
+            let (validation, errors) = (context.validation, errors.clone());
             let patched = match target.custom_kind() {
-                Some(custom) => custom::decode::check_patched(patched, custom, validation, faults)?,
-                None => decode::check_patched(patched, &target_gvk, validation, faults)?,
+                Some(custom) => custom::decode::check_patched(patched, custom, validation, errors)?,
+                None => decode::check_patched(patched, &target_gvk, validation, errors)?,
             };
             warnings = patched.warnings;
             check_identity(target, &patched.object)?;

@@ -214,10 +214,10 @@ async fn a_head_response_has_no_body() {
     let (mut sender, connection) = handshake.await.expect("h2");
     spawn("test-client", TaskKind::Connection, connection);
     let request = Request::head("https://kubernetes/api/v1/pods").body(empty());
-    let answer = sender.send_request(request.expect("a request")).await;
-    let answer = answer.expect("an answer");
-    assert!(answer.headers().contains_key("content-length"));
-    let body = answer.into_body().collect().await;
+    let reply = sender.send_request(request.expect("a request")).await;
+    let reply = reply.expect("an answer");
+    assert!(reply.headers().contains_key("content-length"));
+    let body = reply.into_body().collect().await;
     assert!(body.expect("a whole answer").to_bytes().is_empty());
     shutdown.trigger();
 }
@@ -234,8 +234,8 @@ async fn idle_connections_stay_open_until_the_idle_timeout() {
     for idle in [0, 80, 80] {
         tokio::time::sleep(Duration::from_secs(idle)).await;
         let request = Request::get("/api/v1/pods").body(empty());
-        let answer = sender.send_request(request.expect("a request")).await;
-        let body = answer.expect("an answer").into_body().collect().await;
+        let reply = sender.send_request(request.expect("a request")).await;
+        let body = reply.expect("an answer").into_body().collect().await;
         assert!(!body.expect("a body").to_bytes().is_empty());
     }
     tokio::time::sleep(IDLE_TIMEOUT + Duration::from_secs(1)).await;

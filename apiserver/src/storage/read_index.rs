@@ -54,7 +54,7 @@ impl ReadIndex {
         });
         // The previous request may use its whole timeout; a reader must not wait for two.
         match tokio::time::timeout(RETRY_TIMEOUT, answered).await {
-            Ok(answer) => Ok(answer.clone()?),
+            Ok(reply) => Ok(reply.clone()?),
             Err(_) => Err(Error::Unavailable {
                 source: tonic::Status::deadline_exceeded("no store member answered in time"),
             }),

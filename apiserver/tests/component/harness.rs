@@ -115,8 +115,8 @@ impl Api {
     /// Waits for readiness, and for jane's role to arrive.
     pub(crate) async fn ready(&self) {
         until("the server is ready", async || {
-            let answer = self.admin.handle("/readyz", None)?;
-            (answer.status() == 200).then_some(())
+            let reply = self.admin.handle("/readyz", None)?;
+            (reply.status() == 200).then_some(())
         })
         .await;
         let binding = json!({"metadata": {"name": "jane"},
@@ -126,8 +126,8 @@ impl Api {
         let made = self.rest("admin", "POST", path, Some(&binding)).await;
         assert_eq!(made.code, 201, "{:?}", made.json());
         until("jane's role has arrived", async || {
-            let answer = self.rest("jane", "GET", "/api/v1/nodes", None).await;
-            (answer.code == 200).then_some(())
+            let reply = self.rest("jane", "GET", "/api/v1/nodes", None).await;
+            (reply.code == 200).then_some(())
         })
         .await;
     }
@@ -253,8 +253,8 @@ pub(crate) fn request(method: &str, path: &str, media_type: &str, body: Body) ->
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let asked = async {
         loop {
-            if let Some(answer) = ask().await {
-                return answer;
+            if let Some(reply) = ask().await {
+                return reply;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -148,15 +148,20 @@ async fn requests_fail_in_time_during_a_store_outage() {
     };
     let ((answers, took), waited) = futures::future::join(answered, late).await;
     assert!(took < DEADLINE && waited < DEADLINE, "{took:?} {waited:?}");
-    for (n, answer) in answers.iter().enumerate() {
-        let retry_after = answer.headers.get("retry-after").map(|it| it.as_bytes());
+    for (n, response) in answers.iter().enumerate() {
+        let retry_after = response.headers.get("retry-after").map(|it| it.as_bytes());
         // A write that was sent may still take effect, so nobody may repeat it unasked.
         let expected = if n % 4 < 2 {
             (503, Some(&b"1"[..]))
         } else {
             (504, None)
         };
-        assert_eq!((answer.code, retry_after), expected, "{}", answer.json());
+        assert_eq!(
+            (response.code, retry_after),
+            expected,
+            "{}",
+            response.json()
+        );
     }
     // Reads that allow stale data are still served from the cache.
     let cached = format!("{MAPS}?resourceVersion=0");

@@ -26,10 +26,10 @@ fn slow_body() -> (mpsc::Sender<Bytes>, Body) {
     (sender, StreamBody::new(frames).boxed_unsync())
 }
 
-fn assert_refused(answer: &Reply) {
-    assert_eq!(answer.code, 429);
-    assert_eq!(answer.headers["retry-after"], "1");
-    let status = answer.json();
+fn assert_refused(reply: &Reply) {
+    assert_eq!(reply.code, 429);
+    assert_eq!(reply.headers["retry-after"], "1");
+    let status = reply.json();
     assert_eq!(status["kind"], "Status");
     assert_eq!(status["reason"], "TooManyRequests");
     assert_eq!(status["code"], 429);
@@ -111,10 +111,10 @@ async fn a_level_that_is_full_refuses_its_own_requests_only() {
     })
     .await;
     let uid = narrow_for_jane(&api).await;
-    let answer = api.rest("jane", "GET", MAPS, None).await;
-    assert_eq!(answer.code, 200);
+    let reply = api.rest("jane", "GET", MAPS, None).await;
+    assert_eq!(reply.code, 200);
     assert_eq!(
-        answer.headers["x-kubernetes-pf-flowschema-uid"],
+        reply.headers["x-kubernetes-pf-flowschema-uid"],
         uid.as_str()
     );
     // Established watches hold no seats.
@@ -194,8 +194,8 @@ async fn excess_requests_get_retry_after() {
     // Four requests wait briefly and the others fail at once; all are rejected eventually.
     let map = config_map("refused", 1);
     let more = (0..12).map(|_| api.rest("jane", "POST", MAPS, Some(&map)));
-    for answer in join_all(more).await {
-        assert_refused(&answer);
+    for reply in join_all(more).await {
+        assert_refused(&reply);
     }
     assert!(api.metric(REJECTED).await >= 12.0);
     let refused = api
@@ -285,9 +285,9 @@ async fn responses_identify_the_flow_schema_and_priority_level() {
         })
         .await;
         until("the gate knows them", async || {
-            let answer = api.rest("jane", "GET", MAPS, None).await;
-            assert_eq!(answer.code, 200);
-            (answer.headers.get(header)? == uid.as_str()).then_some(())
+            let reply = api.rest("jane", "GET", MAPS, None).await;
+            assert_eq!(reply.code, 200);
+            (reply.headers.get(header)? == uid.as_str()).then_some(())
         })
         .await;
     }

@@ -50,14 +50,14 @@ impl<'a> Placement<'a> {
         if !is_named(spec, node) || !self.affinity.matches_node(node) {
             return Verdict::MustDelete;
         }
-        let borne = |effects: &[&str]| {
+        let tolerated = |effects: &[&str]| {
             taints(node)
                 .filter(|taint| effects.contains(&taint.effect.as_str()))
                 .all(|taint| is_tolerated(&self.tolerations, taint))
         };
-        if borne(&["NoSchedule", "NoExecute"]) {
+        if tolerated(&["NoSchedule", "NoExecute"]) {
             Verdict::ShouldRun
-        } else if borne(&["NoExecute"]) {
+        } else if tolerated(&["NoExecute"]) {
             Verdict::MayRemain
         } else {
             Verdict::MustDelete

@@ -2,7 +2,7 @@
 
 use corten_api::meta::format_time;
 use corten_api::rules::conditions;
-use corten_api::rules::gateway::Fault;
+use corten_api::rules::gateway::Rejection;
 use corten_client::Object;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -27,10 +27,10 @@ impl<'a> Conditions<'a> {
     }
 
     /// The condition for the result of a check. A true one has its type as reason.
-    pub(super) fn of<T>(&self, type_: &str, result: &Result<T, Fault>) -> Value {
+    pub(super) fn of<T>(&self, type_: &str, result: &Result<T, Rejection>) -> Value {
         match result {
             Ok(_) => self.with(type_, true, type_, ""),
-            Err(fault) => self.with(type_, false, fault.reason, &fault.message),
+            Err(rejection) => self.with(type_, false, rejection.reason, &rejection.message),
         }
     }
 

@@ -84,7 +84,7 @@ impl Attacher {
     }
 
     /// Records the nodes that have the volume attached without a pod, and returns for how long each has.
-    fn note_unneeded(
+    fn record_unneeded(
         &self,
         volume: &str,
         nodes: impl Iterator<Item = String>,
@@ -165,7 +165,7 @@ impl Controller for Attacher {
         let nodes = attachments.iter().map(|it| it.spec.node_name.clone());
         View {
             name: name.clone(),
-            unneeded: self.note_unneeded(name, nodes.filter(|node| !users.contains_key(node))),
+            unneeded: self.record_unneeded(name, nodes.filter(|node| !users.contains_key(node))),
             users,
             attachments: attachments
                 .iter()

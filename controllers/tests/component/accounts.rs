@@ -10,8 +10,8 @@ use crate::harness::{Cluster, start, until};
 
 async fn review(cluster: &Cluster, token: &str) -> TokenReviewStatus {
     let review = json!({"metadata": {}, "spec": {"token": token}});
-    let answer: TokenReview = cluster.create(review).await;
-    answer.status.expect("a status")
+    let response: TokenReview = cluster.create(review).await;
+    response.status.expect("a status")
 }
 
 async fn token(cluster: &Cluster) -> String {

@@ -98,8 +98,8 @@ pub(crate) async fn start_without_controllers() -> Cluster {
     let (admin, shutdown) = (server.admin().clone(), Shutdown::new());
     spawn("server", TaskKind::Background, server.run(shutdown.clone()));
     until("the server is ready", async || {
-        let answer = admin.handle("/readyz", None)?;
-        (answer.status() == 200).then_some(())
+        let response = admin.handle("/readyz", None)?;
+        (response.status() == 200).then_some(())
     })
     .await;
     Cluster {
@@ -115,8 +115,8 @@ pub(crate) async fn start_without_controllers() -> Cluster {
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let asked = async {
         loop {
-            if let Some(answer) = ask().await {
-                return answer;
+            if let Some(response) = ask().await {
+                return response;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

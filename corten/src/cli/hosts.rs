@@ -17,7 +17,7 @@ use corten_base::telemetry::{self, TelemetryConfig};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Subcommands {
-    /// Found a cluster with this host as its first server.
+    /// Bootstrap a cluster with this host as its first server.
     Init(init::Options),
     /// Make this host a server or a worker of an existing cluster.
     Join(join::Options),
@@ -28,33 +28,33 @@ pub(super) enum Subcommands {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        subcommand: TokenVerb,
+        subcommand: TokenSubcommands,
     },
     /// List and remove store members, on a server.
     Member {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        subcommand: MemberVerb,
+        subcommand: MemberSubcommands,
     },
     /// Show or rotate the key that encrypts Secrets in the store, on a server.
     Encryption {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        subcommand: EncryptionVerb,
+        subcommand: EncryptionSubcommands,
     },
     /// Inspect, start and stop this host's processes; without a subcommand, run the host daemon.
     Host {
         #[command(flatten)]
         layout: Layout,
         #[command(subcommand)]
-        subcommand: Option<HostVerb>,
+        subcommand: Option<HostSubcommands>,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum TokenVerb {
+pub(super) enum TokenSubcommands {
     /// Print a new token: for one server, or for any number of workers.
     Create {
         /// What joins with it.
@@ -73,7 +73,7 @@ pub(super) enum TokenVerb {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum MemberVerb {
+pub(super) enum MemberSubcommands {
     /// List the members and their state.
     List,
     /// Remove a member whose host is lost, and its Node.
@@ -84,7 +84,7 @@ pub(super) enum MemberVerb {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum EncryptionVerb {
+pub(super) enum EncryptionSubcommands {
     /// Show each server's key, and how many Secrets each key encrypts.
     Status,
     /// Give all servers a new key, and encrypt all Secrets with it. Nothing restarts.
@@ -92,7 +92,7 @@ pub(super) enum EncryptionVerb {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum HostVerb {
+pub(super) enum HostSubcommands {
     /// Show each unit's release and readiness; exits with 1 unless all are ready.
     Status,
     /// Show when each certificate expires.
@@ -136,10 +136,10 @@ impl Subcommands {
             Self::Encryption { layout, subcommand } => {
                 let server = server(&layout)?;
                 match subcommand {
-                    EncryptionVerb::Status => {
+                    EncryptionSubcommands::Status => {
                         Box::pin(encryption::status(&server, &progress)).await
                     }
-                    EncryptionVerb::Rotate => {
+                    EncryptionSubcommands::Rotate => {
                         Box::pin(encryption::rotate(&server, &progress)).await
                     }
                 }
@@ -168,7 +168,7 @@ fn server(layout: &Layout) -> Result<Installation> {
     Ok(installation)
 }
 
-impl TokenVerb {
+impl TokenSubcommands {
     async fn run(self, installation: &Installation) -> Result<()> {
         match self {
             Self::Create { kind, ttl } => {
@@ -192,7 +192,7 @@ impl TokenVerb {
     }
 }
 
-impl MemberVerb {
+impl MemberSubcommands {
     async fn run(self, installation: &Installation) -> Result<()> {
         match self {
             Self::List => println!("{}", member::list(installation).await?),
@@ -205,7 +205,7 @@ impl MemberVerb {
     }
 }
 
-impl HostVerb {
+impl HostSubcommands {
     async fn run(self, installation: &Installation) -> Result<()> {
         let units = installation.units();
         let selected = |unit: Option<Unit>| {

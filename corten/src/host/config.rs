@@ -206,9 +206,9 @@ pub struct HostConfig {
     pub stage: Stage,
     /// Whether the Node registers with the control-plane taint.
     pub tainted: bool,
-    /// URLs of the API servers in the join token; empty on the founder.
+    /// URLs of the API servers in the join token; empty on the first server.
     pub servers: Vec<String>,
-    /// The random `initial-cluster-token` of the store; only the founder has one.
+    /// The random `initial-cluster-token` of the store; only the first server has one.
     pub cluster_token: Option<String>,
     /// Hexadecimal ID of the store member that an unfinished `join --replace` has yet to remove.
     pub replaces: Option<String>,
@@ -238,8 +238,9 @@ pub enum Manager {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// `init` has begun. Only in this stage may the store found a cluster.
-    Founding,
+    /// `init` has begun. Only in this stage may the store bootstrap a cluster.
+    #[serde(rename = "founding")]
+    Bootstrapping,
     /// `join` is writing credentials. Nothing runs, and the membership is unchanged.
     Enrolling,
     /// The host has its credentials, and its roles are starting.
@@ -405,7 +406,7 @@ impl Installation {
         )
     }
 
-    /// A founding server below `root`, with nothing on disk yet.
+    /// A first server below `root`, with nothing on disk yet.
     #[cfg(test)]
     pub(crate) fn example(root: &std::path::Path) -> Self {
         let host = "name = 'h1'\nip = '192.0.2.1'\nkind = 'server'\nmanager = 'children'\nstage = 'founding'\n\

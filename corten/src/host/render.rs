@@ -92,9 +92,9 @@ pub(super) fn settings(installation: &Installation) -> HostSettings {
 
 fn store(installation: &Installation, settings: &HostSettings) -> corten_store::Config {
     let mut config = settings.store();
-    // A member that lost its data, the founder included, must not come back as a second, empty cluster.
+    // A member that lost its data, the first server included, must not come back as a second, empty cluster.
     config.initial_cluster_state = match installation.host.stage {
-        Stage::Founding => ClusterState::New,
+        Stage::Bootstrapping => ClusterState::New,
         _ => ClusterState::Existing,
     };
     config.initial_cluster_token = installation.host.cluster_token.clone().unwrap_or_default();
@@ -125,7 +125,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut installation = Installation::example(dir.path());
         for (stage, state) in [
-            (Stage::Founding, "new"),
+            (Stage::Bootstrapping, "new"),
             (Stage::Starting, "existing"),
             (Stage::Installed, "existing"),
         ] {

@@ -10,7 +10,7 @@ use super::{ADVERTISE, ControlPlane, PKI_DIR, secret_file};
 use crate::cluster::pki::Pki;
 use crate::cluster::{ports, settings};
 
-/// A member that founds a cluster alone, unless its data directory holds one.
+/// A member that bootstraps a cluster alone, unless its data directory holds one.
 pub(super) fn store(plane: &ControlPlane, ordinal: u8) -> corten_store::Config {
     let name = plane.store_pod(ordinal);
     corten_store::Config {

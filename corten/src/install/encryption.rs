@@ -134,9 +134,9 @@ async fn call(
             .body(body.to_owned().into())?;
         let response =
             tokio::time::timeout(TIMEOUT, https::send(request, Some(tls.into()))).await??;
-        let answer: Value = serde_json::from_slice(response.body())?;
-        ensure!(response.status().is_success(), "{}", answer["message"]);
-        Ok(answer)
+        let reply: Value = serde_json::from_slice(response.body())?;
+        ensure!(response.status().is_success(), "{}", reply["message"]);
+        Ok(reply)
     };
     Box::pin(exchange).await.with_context(|| {
         format!(

@@ -1,6 +1,6 @@
-//! `corten init`: founds a cluster with this host as its first server.
+//! `corten init`: bootstraps a cluster with this host as its first server.
 //!
-//! Invariant: a host founds at most one cluster between two resets.
+//! Invariant: a host bootstraps at most one cluster between two resets.
 
 use std::time::Instant;
 
@@ -35,11 +35,11 @@ pub struct Options {
     host: HostOptions,
 }
 
-/// Founds the cluster, or continues an interrupted run. Returns when the node is Ready.
+/// Bootstraps the cluster, or continues an interrupted run. Returns when the node is Ready.
 pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     let _lock = super::lock(&options.host.layout)?;
     let mut installation = prepare(options)?;
-    Box::pin(found(&mut installation, progress))
+    Box::pin(bootstrap(&mut installation, progress))
         .await
         .with_context(|| super::interrupted("init"))?;
     progress(
@@ -62,7 +62,9 @@ fn prepare(options: &Options) -> Result<Installation> {
     let earlier = HostConfig::load(layout)?;
     if let Some(host) = &earlier {
         match (host.stage, &host.cluster_token) {
-            (Stage::Founding | Stage::Starting, Some(_)) => options.host.check_unchanged(host)?,
+            (Stage::Bootstrapping | Stage::Starting, Some(_)) => {
+                options.host.check_unchanged(host)?
+            }
             (Stage::Leaving, _) => bail!("`corten reset` was interrupted; run it again first"),
             (Stage::Installed, _) => bail!(
                 "this host already belongs to a cluster; see `corten host status`, or leave it with `corten reset`"
@@ -97,7 +99,7 @@ fn prepare(options: &Options) -> Result<Installation> {
         || {
             options
                 .host
-                .host(Kind::Server, Stage::Founding, &cluster.networks)
+                .host(Kind::Server, Stage::Bootstrapping, &cluster.networks)
         },
         Ok,
     )?;
@@ -109,7 +111,7 @@ fn prepare(options: &Options) -> Result<Installation> {
     if is_new {
         preflight::check(&installation)?;
         installation.host.cluster_token = Some(format!("{:032x}", rand::random::<u128>()));
-        installation.advance(Stage::Founding)?;
+        installation.advance(Stage::Bootstrapping)?;
     }
     // An unchanged file keeps the operator's comments.
     if saved.as_ref() != Some(&installation.cluster) {
@@ -118,7 +120,7 @@ fn prepare(options: &Options) -> Result<Installation> {
     Ok(installation)
 }
 
-async fn found(installation: &mut Installation, progress: Progress<'_>) -> Result<()> {
+async fn bootstrap(installation: &mut Installation, progress: Progress<'_>) -> Result<()> {
     let begin = Instant::now();
     let pki_dir = installation.layout.pki_dir();
     Pki::ensure(&pki_dir)?;

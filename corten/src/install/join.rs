@@ -47,8 +47,10 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     let mut installation = match HostConfig::load(layout)?.map(|host| host.stage) {
         None | Some(Stage::Enrolling) => Box::pin(enroll(options, &token)).await?,
         Some(Stage::Starting | Stage::Installed) => Box::pin(resume(options, &token)).await?,
-        Some(Stage::Founding) => {
-            bail!("this host is founding a cluster; run `corten init` again, or `corten reset`")
+        Some(Stage::Bootstrapping) => {
+            bail!(
+                "this host is bootstrapping a cluster; run `corten init` again, or `corten reset`"
+            )
         }
         Some(Stage::Leaving) => bail!("`corten reset` was interrupted; run it again first"),
     };

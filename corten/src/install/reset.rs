@@ -53,7 +53,10 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     };
     refuse_to_delete_backups(&installation)?;
     // Until it is enrolled, the host's name may be another node's.
-    let mut may_have_node = !matches!(installation.host.stage, Stage::Founding | Stage::Enrolling);
+    let mut may_have_node = !matches!(
+        installation.host.stage,
+        Stage::Bootstrapping | Stage::Enrolling
+    );
     if installation.is_server()
         && matches!(installation.host.stage, Stage::Starting | Stage::Installed)
     {

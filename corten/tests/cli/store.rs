@@ -95,7 +95,7 @@ impl Store {
         let until = Instant::now() + DEADLINE;
         loop {
             match self.kv().put(request.clone()).await {
-                Ok(answer) => return answer.into_inner().header.expect("a header").revision,
+                Ok(response) => return response.into_inner().header.expect("a header").revision,
                 Err(error) => assert!(Instant::now() < until, "{error}"),
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -112,7 +112,7 @@ impl Store {
         let until = Instant::now() + DEADLINE;
         loop {
             match self.kv().range(request.clone()).await {
-                Ok(answer) => return answer.into_inner().count,
+                Ok(response) => return response.into_inner().count,
                 Err(error) => assert!(Instant::now() < until, "{error}"),
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -268,9 +268,9 @@ async fn scheduled_backups_are_counted_and_old_ones_pruned() {
         let mut stream = tokio::net::TcpStream::connect(&address).await.ok()?;
         let ask = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
         stream.write_all(ask.as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.ok()?;
-        Some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        Some(response)
     };
     let until = Instant::now() + DEADLINE;
     let metrics = loop {
@@ -295,7 +295,7 @@ async fn scheduled_backups_are_counted_and_old_ones_pruned() {
     assert!(
         get("/readyz")
             .await
-            .is_some_and(|answer| answer.contains("200 OK"))
+            .is_some_and(|response| response.contains("200 OK"))
     );
     running.0.kill().expect("killed");
     loop {

@@ -62,14 +62,14 @@ pub(super) struct Admission {
 impl Admission {
     pub(super) fn new(
         context: &Arc<NodeContext>,
-        keeper: &NodeReporter,
+        node_reporter: &NodeReporter,
         node: &watch::Receiver<Option<Arc<Node>>>,
     ) -> Self {
         Self {
             context: context.clone(),
-            client: keeper.client.clone(),
+            client: node_reporter.client.clone(),
             node: node.clone(),
-            pressures: keeper.pressures.clone(),
+            pressures: node_reporter.pressures.clone(),
         }
     }
 

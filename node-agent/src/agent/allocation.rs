@@ -75,7 +75,7 @@ impl Allocator {
     }
 
     /// Records a new version of an admitted pod. The next [`Allocator::settle`] evaluates its resize.
-    pub(super) fn note(&mut self, pod: &Arc<Pod>) {
+    pub(super) fn record(&mut self, pod: &Arc<Pod>) {
         if let Some(admitted) = self.admitted.get_mut(&PodRef::of(pod).uid) {
             if !admitted.needs_resize() {
                 admitted.since = self.context.now().mono;

@@ -125,7 +125,7 @@ impl Agent {
                 .then(|| routes(&config, &client, &name, &addresses, &caches))
                 .flatten();
             let (evictor, pressures) = evictor(&config, &context, &workers, collector.clone());
-            let keeper = NodeReporter {
+            let node_reporter = NodeReporter {
                 client,
                 name,
                 labels: config.node_labels.clone(),
@@ -143,13 +143,13 @@ impl Agent {
                 network: services.network,
                 seen,
             };
-            keeper.introduce();
+            node_reporter.introduce();
             Ok(Self {
                 config,
                 context,
                 workers,
                 pods,
-                keeper,
+                node_reporter,
                 evictor,
                 node,
                 routes,

@@ -1,6 +1,6 @@
 //! The last known value of each object that pods here refer to, so that containers restart while the API is away.
 //!
-//! Invariant: an outdated value is used only if the API does not answer. A refusal is an answer.
+//! Invariant: an outdated value is used only if the API does not answer. A refusal is a response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::traits::SourceError;
 
 /// How long a value is used without asking, so that a crash loop does not become a load on the API server. After a read
-/// without an answer, this holds for all last values.
+/// without a response, this holds for all last values.
 const FRESH: Duration = Duration::from_secs(5);
 /// How long a read waits for the API if there is a last value.
 const API_WAIT: Duration = Duration::from_secs(2);
@@ -110,10 +110,12 @@ impl<K: Send + Sync + 'static> Objects<K> {
             None => work.await,
             Some((last, true)) => Ok(last),
             Some((last, false)) => {
-                // The task outlives the wait, so that the answer of a slow API serves the next read.
+                // The task outlives the wait, so that the response of a slow API serves the next read.
                 let task = tasks::spawn("object-read", TaskKind::Background, work);
                 match tokio::time::timeout(API_WAIT, task).await {
-                    Ok(Ok(answer)) if !answer.as_ref().is_err_and(Error::is_retryable) => answer,
+                    Ok(Ok(response)) if !response.as_ref().is_err_and(Error::is_retryable) => {
+                        response
+                    }
                     _ => {
                         self.state.lock().unanswered_at = Some(Instant::now());
                         Ok(last)
@@ -164,12 +166,12 @@ mod tests {
         objects: &Arc<Objects<u32>>,
         name: &str,
         delay: u64,
-        answer: Answer,
+        response: Answer,
     ) -> (String, u64) {
         let begun = Instant::now();
         let read = async move {
             sleep(Duration::from_secs(delay)).await;
-            answer
+            response
         };
         let found = objects.get(key(name), read).await;
         let text = match found {
@@ -184,7 +186,7 @@ mod tests {
     async fn the_last_value_is_used_while_the_api_does_not_answer() {
         let down = || Err(Error::Unavailable(Box::default()));
         let objects = Objects::new("secret");
-        for (what, delay, answer, wanted) in [
+        for (what, delay, response, wanted) in [
             ("never read", 0, down(), ("error", 0)),
             ("no last value to hurry for", 9, Ok(Some(1)), ("1", 9)),
             ("down", 0, down(), ("1", 0)),
@@ -200,7 +202,7 @@ mod tests {
             ("deleted", 0, Ok(None), ("absent", 0)),
             ("down after the deletion", 0, down(), ("absent", 0)),
         ] {
-            let (value, seconds) = get(&objects, "a", delay, answer).await;
+            let (value, seconds) = get(&objects, "a", delay, response).await;
             assert_eq!((value.as_str(), seconds), wanted, "{what}");
             sleep(Duration::from_secs(60)).await;
         }

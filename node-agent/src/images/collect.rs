@@ -127,7 +127,7 @@ impl Images {
             return Ok(Vec::new());
         };
         let images: Vec<String> = self.store.list().into_iter().map(|r| r.id).collect();
-        let last_used = self.note_all(&images, now);
+        let last_used = self.record_all(&images, now);
         if thresholds.high >= 100 || used_percent().map_err(asked)? < thresholds.high {
             return Ok(Vec::new());
         }
@@ -144,7 +144,7 @@ impl Images {
     }
 
     /// Takes note of images that are new to this process, and forgets those that are gone.
-    fn note_all(&self, images: &[String], now: Instant) -> HashMap<String, Instant> {
+    fn record_all(&self, images: &[String], now: Instant) -> HashMap<String, Instant> {
         let mut used = self.last_used.lock();
         used.retain(|id, _| images.contains(id));
         for id in images {
@@ -154,7 +154,7 @@ impl Images {
     }
 
     /// Takes note that an image was asked for.
-    pub(super) fn note(&self, id: &str) {
+    pub(super) fn record_use(&self, id: &str) {
         self.last_used.lock().insert(id.to_owned(), Instant::now());
     }
 }

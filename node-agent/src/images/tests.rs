@@ -355,7 +355,7 @@ async fn a_full_disk_removes_only_unused_images() {
     drop(pulling);
     let unknown = || Err(std::io::Error::other("unreadable"));
     assert!(images.collect(thresholds, &unknown, full, later).is_err());
-    images.note(&ids[1]);
+    images.record_use(&ids[1]);
     images.last_used.lock().insert(ids[1].clone(), later); // asked for just now
     let mut gone = images
         .collect(thresholds, &in_use, full, later)

@@ -22,7 +22,7 @@ pub struct ProbeCounts(Mutex<BTreeMap<Key, u64>>);
 
 impl ProbeCounts {
     /// Counts one probe result.
-    pub fn note(&self, pod: &PodRef, container: &str, kind: ProbeKind, healthy: bool) {
+    pub fn record(&self, pod: &PodRef, container: &str, kind: ProbeKind, healthy: bool) {
         let key = Key {
             pod: pod.clone(),
             container: container.to_owned(),
@@ -78,7 +78,7 @@ mod tests {
         };
         let counts = ProbeCounts::default();
         for healthy in [true, true, false] {
-            counts.note(&pod, "c", ProbeKind::Liveness, healthy);
+            counts.record(&pod, "c", ProbeKind::Liveness, healthy);
         }
         let page = counts.page();
         let line = "prober_probe_total{container=\"c\",namespace=\"d\",pod=\"p\",pod_uid=\"u\",probe_type=\"Liveness\",result=\"successful\"} 2";

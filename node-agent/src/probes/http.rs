@@ -100,14 +100,14 @@ impl Request {
 pub(super) async fn get(request: &Request) -> Result<HttpResponse, Failure> {
     let mut current = request.clone();
     for _ in 0..REDIRECTS_MAX {
-        let answer = fetch(&current).await?;
-        let next = answer
+        let response = fetch(&current).await?;
+        let next = response
             .location
             .as_deref()
             .and_then(|location| current.redirected(location));
         match next.filter(|next| next.host == request.host) {
             Some(next) => current = next,
-            None => return Ok(answer),
+            None => return Ok(response),
         }
     }
     Err(format!("stopped after {REDIRECTS_MAX} redirects").into())
@@ -179,28 +179,28 @@ where
     for (name, value) in &request.headers {
         builder = builder.header(name.as_str(), value.as_str());
     }
-    let answer = match sender
+    let response = match sender
         .send_request(builder.body(Empty::<Bytes>::new())?)
         .await
     {
-        Ok(answer) => read(answer).await,
+        Ok(response) => read(response).await,
         Err(error) => Err(error.into()),
     };
     driver.abort();
-    answer
+    response
 }
 
-async fn read(answer: http::Response<Incoming>) -> Result<HttpResponse, Failure> {
-    let status = answer.status().as_u16();
+async fn read(response: http::Response<Incoming>) -> Result<HttpResponse, Failure> {
+    let status = response.status().as_u16();
     if !matches!(status, 301 | 302 | 303 | 307 | 308) {
         return Ok(HttpResponse {
             status,
             ..HttpResponse::default()
         });
     }
-    let location = answer.headers().get("location");
+    let location = response.headers().get("location");
     let location = location.and_then(|value| Some(value.to_str().ok()?.to_owned()));
-    let mut body = answer.into_body();
+    let mut body = response.into_body();
     let mut text = Vec::new();
     while text.len() < super::OUTPUT_MAX {
         match body.frame().await {
@@ -271,8 +271,8 @@ mod tests {
                 received.resize(4096, 0);
                 let length = client.read(&mut received).await.expect("a request");
                 received.truncate(length);
-                let answer = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n";
-                client.write_all(answer).await.expect("an answer");
+                let response = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n";
+                client.write_all(response).await.expect("an answer");
             }
             String::from_utf8_lossy(&received).to_lowercase()
         };

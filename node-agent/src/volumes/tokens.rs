@@ -52,10 +52,10 @@ impl Tokens {
         let seconds = projection
             .expiration_seconds
             .unwrap_or(EXPIRATION_DEFAULT_SECONDS);
-        let answer = source
+        let response = source
             .service_account_token(&request.pod_ref, account, &audiences, seconds)
             .await?;
-        let status = answer.status.ok_or_else(|| {
+        let status = response.status.ok_or_else(|| {
             SetupError::Invalid("the API server answered without a token".to_owned())
         })?;
         let life = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());

@@ -462,7 +462,7 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
             Action::Probe { kind, probe, .. } => {
                 let result = probes::probe(&target, &probe).await;
                 let counts = &worker.context.probes;
-                counts.note(&worker.pod_ref, &name, kind, result.is_ok());
+                counts.record(&worker.pod_ref, &name, kind, result.is_ok());
                 Event::Probed {
                     container: name,
                     attempt,

@@ -40,7 +40,7 @@ enum Outcome {
     None,
     Written {
         status: Box<PodStatus>,
-        /// The API's answer. Comparing with it ignores what defaults and admission made of the status.
+        /// The API's response. Comparing with it ignores what defaults and admission made of the status.
         stored: Box<Pod>,
         at: Instant,
     },

@@ -217,14 +217,14 @@ impl Drop for Cluster {
 pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let asked = async {
         loop {
-            if let Some(answer) = ask().await {
-                return answer;
+            if let Some(response) = ask().await {
+                return response;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let answer = tokio::time::timeout(Duration::from_secs(60), asked).await;
-    answer.unwrap_or_else(|_| panic!("never: {what}"))
+    let response = tokio::time::timeout(Duration::from_secs(60), asked).await;
+    response.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 fn settings(config: &Config) -> OciSettings {

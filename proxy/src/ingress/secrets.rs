@@ -38,7 +38,7 @@ struct Watched {
     /// The version that was parsed last.
     seen: Option<Arc<Secret>>,
     valid: Option<Arc<Certificate>>,
-    fault: Option<String>,
+    failure: Option<String>,
 }
 
 impl Secrets {
@@ -72,13 +72,18 @@ impl Secrets {
 
     /// The usable certificates, and what is wrong with the present version of the others. Both by `namespace/name`.
     pub(super) fn read(&mut self) -> (Certificates, BTreeMap<String, String>) {
-        let (mut certificates, mut faults) = (BTreeMap::new(), BTreeMap::new());
+        let (mut certificates, mut errors) = (BTreeMap::new(), BTreeMap::new());
         for (name, watched) in &mut self.watched {
             watched.refresh(name);
             certificates.extend(watched.valid.clone().map(|valid| (name.to_string(), valid)));
-            faults.extend(watched.fault.clone().map(|fault| (name.to_string(), fault)));
+            errors.extend(
+                watched
+                    .failure
+                    .clone()
+                    .map(|failure| (name.to_string(), failure)),
+            );
         }
-        (certificates, faults)
+        (certificates, errors)
     }
 
     fn client(&mut self) -> corten_client::Result<Arc<Client>> {
@@ -129,14 +134,15 @@ impl Watched {
             _client: client,
             seen: None,
             valid: None,
-            fault: None,
+            failure: None,
         }
     }
 
     fn refresh(&mut self, name: &ObjectName) {
         let is_synced = self.cache.is_synced();
         let Some(secret) = self.cache.get_named(name) else {
-            self.fault = is_synced.then(|| format!("not found, or not of type {SECRET_TYPE_TLS}"));
+            self.failure =
+                is_synced.then(|| format!("not found, or not of type {SECRET_TYPE_TLS}"));
             return;
         };
         if !self
@@ -146,8 +152,8 @@ impl Watched {
         {
             let [chain, key] = key_pair(&secret);
             match parse(chain, key) {
-                Ok(certificate) => (self.valid, self.fault) = (Some(Arc::new(certificate)), None),
-                Err(fault) => self.fault = Some(fault),
+                Ok(certificate) => (self.valid, self.failure) = (Some(Arc::new(certificate)), None),
+                Err(failure) => self.failure = Some(failure),
             }
             self.seen = Some(secret);
         }

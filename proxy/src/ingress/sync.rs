@@ -63,7 +63,7 @@ struct Sync {
     routes: Routes,
     config: Config,
     /// By the keys in [`Need`].
-    secret_faults: BTreeMap<String, String>,
+    secret_errors: BTreeMap<String, String>,
     missing_services: HashSet<String>,
     /// The ports that LoadBalancer Services hold on this node, each with the explanation.
     held_ports: BTreeMap<u16, String>,
@@ -96,7 +96,7 @@ pub(crate) fn start(
         supervisor: Arc::new(Mutex::new(Supervisor::new(dir, threads))),
         routes: Routes::default(),
         config: Config::default(),
-        secret_faults: BTreeMap::new(),
+        secret_errors: BTreeMap::new(),
         missing_services: HashSet::new(),
         held_ports: BTreeMap::new(),
         recorded: HashSet::new(),
@@ -191,9 +191,9 @@ impl Sync {
         if let Err(error) = self.secrets.watch(&objects.secrets()) {
             tracing::error!(%error, "cannot watch the ingress's Secrets");
         }
-        let (certificates, faults) = self.secrets.read();
+        let (certificates, errors) = self.secrets.read();
         self.routes = objects.build(&certificates);
-        self.secret_faults = faults;
+        self.secret_errors = errors;
         self.config.hosts = Arc::clone(&self.routes.hosts);
         self.config.certificates = Arc::new(certificates);
     }
@@ -258,7 +258,7 @@ impl Sync {
                     ("PortUnavailable", format!("node {node} does not serve port {port}: {why}"))
                 }
                 _ if !is_reporter => return None,
-                Need::Secret(key) => ("InvalidCertificate", format!("Secret {key}: {}", self.secret_faults.get(key)?)),
+                Need::Secret(key) => ("InvalidCertificate", format!("Secret {key}: {}", self.secret_errors.get(key)?)),
                 Need::Service(key) => {
                     let service = self.routes.services.get(self.missing_services.get(key)?)?;
                     let (name, port) = (&service.name, service.port_name());

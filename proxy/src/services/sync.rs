@@ -138,7 +138,7 @@ impl Sync {
                 () = shutdown.wait() => return,
                 () = tokio::time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
                 change = services.next() => match change {
-                    Some(change) => note(&mut state.dirty, &change, named),
+                    Some(change) => mark_dirty(&mut state.dirty, &change, named),
                     None => return, // the cache has stopped: so does the process
                 },
                 change = nodes.next() => match change {
@@ -149,7 +149,7 @@ impl Sync {
                     None => return,
                 },
                 change = slices.next() => match change {
-                    Some(change) => note(&mut state.dirty, &change, owner),
+                    Some(change) => mark_dirty(&mut state.dirty, &change, owner),
                     None => return,
                 },
                 () = self.rebuild_due(&mut rebuild, &mut checks) => for table in state.tables.values_mut() {
@@ -350,7 +350,7 @@ fn owner(slice: &EndpointSlice) -> Vec<ObjectName> {
     service_of(slice).into_iter().filter_map(split).collect()
 }
 
-fn note<T: Cached>(
+fn mark_dirty<T: Cached>(
     dirty: &mut BTreeSet<ObjectName>,
     change: &Change<T>,
     names: fn(&T) -> Vec<ObjectName>,
@@ -367,6 +367,6 @@ fn drain<T: Cached>(
     names: fn(&T) -> Vec<ObjectName>,
 ) {
     while let Some(change) = changes.try_next() {
-        note(dirty, &change, names);
+        mark_dirty(dirty, &change, names);
     }
 }

@@ -86,13 +86,13 @@ async fn apply(applied: Option<&Ruleset>, model: &Model) -> Ruleset {
 async fn serve_udp(port: u16) {
     let socket = UdpSocket::bind((IpAddr::from([10, 244, 0, 1]), port)).await;
     let socket = socket.expect("bind");
-    let answer = async move {
+    let response = async move {
         let mut buffer = [0; 16];
         while let Ok((_, peer)) = socket.recv_from(&mut buffer).await {
             let _ = socket.send_to(&port.to_be_bytes(), peer).await;
         }
     };
-    corten_base::tasks::spawn("udp", corten_base::tasks::TaskKind::Background, answer);
+    corten_base::tasks::spawn("udp", corten_base::tasks::TaskKind::Background, response);
 }
 
 /// A client that keeps its port, and so its flow.
@@ -108,13 +108,13 @@ impl Client {
     /// The port of the server that answers now.
     async fn ask(&self) -> u16 {
         self.0.send(b"?").await.expect("sent");
-        let mut answer = [0; 2];
-        let received = tokio::time::timeout(Duration::from_secs(10), self.0.recv(&mut answer));
+        let mut response = [0; 2];
+        let received = tokio::time::timeout(Duration::from_secs(10), self.0.recv(&mut response));
         received
             .await
             .expect("an answer in time")
             .expect("an answer");
-        u16::from_be_bytes(answer)
+        u16::from_be_bytes(response)
     }
 }
 

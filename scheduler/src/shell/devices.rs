@@ -120,7 +120,7 @@ async fn reserve(
             break;
         }
         tokio::time::sleep(RETRY_PAUSE * attempt).await;
-        // This also tells whether a write that got no answer was stored.
+        // This also tells whether a write that got no response was stored.
         if let Ok(current) = client
             .get(&pod.namespace, &ObjectName::of(latest).name)
             .await
@@ -157,7 +157,7 @@ async fn deallocate(
     pod: &PodInfo,
     claims: &[Arc<ResourceClaim>],
 ) -> Result<(), Error> {
-    // A binding that got no answer may have been stored.
+    // A binding that got no response may have been stored.
     let live: Pod = client.get(&pod.namespace, &pod.name).await?;
     if live.spec.and_then(|spec| spec.node_name).is_none() {
         for claim in claims {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-type Rule = fn(&str) -> Faults;
+type Rule = fn(&str) -> Messages;
 
 #[test]
 fn good_names_pass() {
@@ -22,7 +22,7 @@ fn good_names_pass() {
     ];
     for (rule, names) in cases {
         for name in *names {
-            assert_eq!(rule(name), Faults::new(), "{name}");
+            assert_eq!(rule(name), Messages::new(), "{name}");
         }
     }
 }
@@ -52,7 +52,7 @@ fn bad_names_are_refused() {
     ];
     for (rule, names) in cases {
         for name in *names {
-            assert_ne!(rule(name), Faults::new(), "{name}");
+            assert_ne!(rule(name), Messages::new(), "{name}");
         }
     }
 }
@@ -87,8 +87,8 @@ fn messages_are_upstreams() {
         ),
         (port_number(0), "must be between 1 and 65535, inclusive"),
     ];
-    for (faults, want) in cases {
-        assert_eq!(faults, [want]);
+    for (errors, want) in cases {
+        assert_eq!(errors, [want]);
     }
     assert_eq!(qualified_name("/").len(), 3);
 }

@@ -22,6 +22,8 @@ const RETIRED: &[(&[&str], &str)] = &[
     (&["bell", "rope", "desk"], "ready list, waker, router"),
     (&["shelf", "spares"], "encoding cache"),
     (&["laws"], "properties"),
+    (&["borne"], "tolerated"),
+    (&["unshown"], "without value"),
     (&["in words"], "with an error message"),
 ];
 /// This list itself, and the page that is generated from upstream's test names.
@@ -29,8 +31,8 @@ const EXEMPT: [&str; 2] = ["xtask/src/tidy/words.rs", "docs/conformance.md"];
 const CHECKED_SUFFIXES: [&str; 5] = [".rs", ".md", ".sh", ".proto", "Makefile"];
 const CELL_CHARS_MAX: usize = 120;
 
-/// Adds a fault for each retired word in the path or text of `file`, and for each overlong table cell.
-pub(super) fn check(file: &str, text: &str, faults: &mut Vec<String>) {
+/// Adds an error for each retired word in the path or text of `file`, and for each overlong table cell.
+pub(super) fn check(file: &str, text: &str, errors: &mut Vec<String>) {
     let checked = CHECKED_SUFFIXES.iter().any(|suffix| file.ends_with(suffix));
     if !checked || EXEMPT.contains(&file) || file.contains("/generated/") {
         return;
@@ -40,7 +42,7 @@ pub(super) fn check(file: &str, text: &str, faults: &mut Vec<String>) {
     for (retired, term) in RETIRED {
         for word in *retired {
             if words.contains(&format!(" {word} ")) {
-                faults.push(format!(
+                errors.push(format!(
                     "{file}: \"{word}\" is retired; use: {term} (style 8)"
                 ));
             }
@@ -50,7 +52,7 @@ pub(super) fn check(file: &str, text: &str, faults: &mut Vec<String>) {
         for (number, line) in (1..).zip(text.lines()) {
             let too_long = |cell: &str| cell.trim().chars().count() > CELL_CHARS_MAX;
             if line.starts_with('|') && line.split('|').any(too_long) {
-                faults.push(format!(
+                errors.push(format!(
                     "{file}:{number}: a table cell has over {CELL_CHARS_MAX} characters (style 11)"
                 ));
             }
@@ -80,9 +82,9 @@ mod tests {
     use super::*;
 
     fn count(file: &str, text: &str) -> usize {
-        let mut faults = Vec::new();
-        check(file, text, &mut faults);
-        faults.len()
+        let mut errors = Vec::new();
+        check(file, text, &mut errors);
+        errors.len()
     }
 
     #[test]

@@ -106,7 +106,7 @@ impl<'de> Visitor<'de> for AnyVisitor<'_> {
             if let Some((context, path)) = &self.at
                 && out.contains_key(&key)
             {
-                context.fault("duplicate", path, &key);
+                context.strict_error("duplicate", path, &key);
             }
             out.insert(key, value);
         }

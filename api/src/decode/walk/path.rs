@@ -11,17 +11,17 @@ use crate::quote::quote;
 use crate::schema::{Field, Type};
 
 /// The maximum number of unknown and duplicate fields reported.
-const FAULTS_MAX: usize = 100;
+const ERRORS_MAX: usize = 100;
 
 /// An unknown or duplicate field.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::decode) struct Fault {
+pub(in crate::decode) struct StrictError {
     /// `unknown` or `duplicate`.
     pub(in crate::decode) what: &'static str,
     pub(in crate::decode) path: String,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for StrictError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} field {}", self.what, quote(&self.path))
     }
@@ -40,7 +40,7 @@ pub(in crate::decode) struct Context {
 #[derive(Default)]
 struct Findings {
     failure: Option<String>,
-    faults: Vec<Fault>,
+    errors: Vec<StrictError>,
 }
 
 impl Context {
@@ -68,9 +68,9 @@ impl Context {
         !self.keeps_empty
     }
 
-    pub(in crate::decode) fn finish(self) -> (Option<String>, Vec<Fault>) {
+    pub(in crate::decode) fn finish(self) -> (Option<String>, Vec<StrictError>) {
         let found = self.found.into_inner();
-        (found.failure, found.faults)
+        (found.failure, found.errors)
     }
 
     pub(super) fn fail<E: Error>(&self, message: String) -> E {
@@ -78,18 +78,18 @@ impl Context {
         E::custom("refused")
     }
 
-    pub(super) fn fault(&self, what: &'static str, path: &Path<'_>, key: &str) {
-        let faults = &mut self.found.borrow_mut().faults;
-        if faults.len() < FAULTS_MAX {
+    pub(super) fn strict_error(&self, what: &'static str, path: &Path<'_>, key: &str) {
+        let errors = &mut self.found.borrow_mut().errors;
+        if errors.len() < ERRORS_MAX {
             let mut text = String::new();
             path.write_steps(&mut text);
             if !text.is_empty() {
                 text.push('.');
             }
             text.push_str(key);
-            let fault = Fault { what, path: text };
-            if !faults.contains(&fault) {
-                faults.push(fault);
+            let strict_error = StrictError { what, path: text };
+            if !errors.contains(&strict_error) {
+                errors.push(strict_error);
             }
         }
     }

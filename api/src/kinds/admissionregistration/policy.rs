@@ -89,12 +89,12 @@ fn validate_param_kind(param: &Value, path: &Path<'_>, errors: &mut Errors) {
     validate_api_version(param.text("apiVersion"), &path.child("apiVersion"), errors);
     let kind = param.text("kind");
     let at = path.child("kind");
-    let faults = names::label_1035(&kind.to_lowercase(), false);
+    let details = names::label_1035(&kind.to_lowercase(), false);
     if kind.is_empty() {
         errors.required(&at, "");
-    } else if !faults.is_empty() {
-        let faults = faults.join(",");
-        let detail = format!("may have mixed case, but should otherwise match: {faults}");
+    } else if !details.is_empty() {
+        let details = details.join(",");
+        let detail = format!("may have mixed case, but should otherwise match: {details}");
         errors.invalid(&at, kind, detail);
     }
 }
@@ -110,15 +110,15 @@ fn validate_api_version(text: &str, path: &Path<'_>, errors: &mut Errors) {
         return;
     }
     let (group, version) = text.split_once('/').unwrap_or(("", text));
-    let faults = names::subdomain(group, false);
-    if !group.is_empty() && !faults.is_empty() {
-        errors.invalid(path, group, faults.join(","));
+    let details = names::subdomain(group, false);
+    if !group.is_empty() && !details.is_empty() {
+        errors.invalid(path, group, details.join(","));
     }
-    let faults = names::label_1035(version, false);
+    let details = names::label_1035(version, false);
     if version.is_empty() {
         errors.invalid(path, text, "version must be specified");
-    } else if !faults.is_empty() {
-        errors.invalid(path, version, faults.join(","));
+    } else if !details.is_empty() {
+        errors.invalid(path, version, details.join(","));
     }
 }
 

@@ -195,11 +195,11 @@ fn validate_selectors(hook: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 /// Names must be domain names, so that vendors do not collide.
 fn validate_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
-    let faults = names::subdomain(name, false);
+    let details = names::subdomain(name, false);
     if name.is_empty() {
         errors.required(path, "");
-    } else if !faults.is_empty() {
-        errors.invalid(path, name, faults.join(","));
+    } else if !details.is_empty() {
+        errors.invalid(path, name, details.join(","));
     } else if name.split('.').count() < 3 {
         let detail = "should be a domain with at least three segments separated by dots";
         errors.invalid(path, name, detail);

@@ -38,9 +38,9 @@ struct Url<'a> {
 
 /// Parses a URL like Go, with the same error messages.
 fn parse(text: &str) -> Result<Url<'_>, String> {
-    let fault = |why: String| Err(format!("parse {}: {why}", quote(text)));
+    let error = |why: String| Err(format!("parse {}: {why}", quote(text)));
     if text.contains(|c: char| c.is_ascii_control()) {
-        return fault("net/url: invalid control character in URL".to_owned());
+        return error("net/url: invalid control character in URL".to_owned());
     }
     let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -51,10 +51,10 @@ fn parse(text: &str) -> Result<Url<'_>, String> {
                 .all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'))
     };
     let (scheme, rest) = match rest.split_once(':') {
-        Some(("", _)) => return fault("missing protocol scheme".to_owned()),
+        Some(("", _)) => return error("missing protocol scheme".to_owned()),
         Some((scheme, rest)) if is_scheme(scheme) => (scheme, rest),
         Some((first, _)) if !first.contains('/') => {
-            return fault("first path segment in URL cannot contain colon".to_owned());
+            return error("first path segment in URL cannot contain colon".to_owned());
         }
         _ => ("", rest),
     };
@@ -65,14 +65,14 @@ fn parse(text: &str) -> Result<Url<'_>, String> {
         None => (None, authority),
     };
     if host.contains(' ') {
-        return fault("invalid character \" \" in host name".to_owned());
+        return error("invalid character \" \" in host name".to_owned());
     }
     // Colons inside brackets belong to an IPv6 address.
     let after_address = host.rsplit(']').next().unwrap_or(host);
     if let Some((_, port)) = after_address.split_once(':')
         && !port.bytes().all(|byte| byte.is_ascii_digit())
     {
-        return fault(format!(
+        return error(format!(
             "invalid port {} after host",
             quote(&format!(":{port}"))
         ));
@@ -121,9 +121,9 @@ fn validate_service(service: &Value, path: &Path<'_>, errors: &mut Errors) {
         }
     }
     let port = service.int("port").unwrap_or(0);
-    let faults = names::port(port);
-    if !faults.is_empty() {
-        let detail = format!("port is not valid: {}", faults.join(", "));
+    let details = names::port(port);
+    if !details.is_empty() {
+        let detail = format!("port is not valid: {}", details.join(", "));
         errors.invalid(&path.child("port"), port, detail);
     }
     let at = path.child("path");
@@ -153,8 +153,8 @@ fn validate_service(service: &Value, path: &Path<'_>, errors: &mut Errors) {
             errors.invalid(&at, text, format!("segment[{i}] may not be empty"));
             continue;
         }
-        for fault in names::subdomain(segment, false) {
-            errors.invalid(&at, text, format!("segment[{i}]: {fault}"));
+        for error in names::subdomain(segment, false) {
+            errors.invalid(&at, text, format!("segment[{i}]: {error}"));
         }
     }
 }

@@ -152,9 +152,9 @@ pub(crate) fn validate_int_or_percent(
 ) {
     match value {
         Value::String(text) => {
-            let faults = crate::names::percent(text);
-            let malformed = !faults.is_empty();
-            errors.invalid_each(path, text, faults);
+            let details = crate::names::percent(text);
+            let malformed = !details.is_empty();
+            errors.invalid_each(path, text, details);
             if !malformed && bounded && percent(value).is_some_and(|p| p > 100) {
                 errors.invalid(path, value, "must not be greater than 100%");
             }
@@ -178,13 +178,13 @@ pub(crate) fn is_zero(value: &Value) -> bool {
 /// The warning for a workload name that would give its pods hostnames that are not DNS labels.
 pub(crate) fn pod_name_warning(object: &Value) -> Option<String> {
     let name = object.at("metadata").text("name");
-    let faults = crate::names::dns1123_label(name);
+    let details = crate::names::dns1123_label(name);
     // A name that the server is to generate is not known yet.
-    (!name.is_empty() && !faults.is_empty()).then(|| {
+    (!name.is_empty() && !details.is_empty()).then(|| {
         format!(
             "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS \
              label is recommended: [{}]",
-            faults.join(" ")
+            details.join(" ")
         )
     })
 }

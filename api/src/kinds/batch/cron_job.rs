@@ -167,8 +167,8 @@ fn validate_schedule(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors:
         errors.required(path, "");
         return;
     }
-    if let Err(fault) = Schedule::parse(schedule) {
-        errors.invalid(path, schedule, fault.to_string());
+    if let Err(error) = Schedule::parse(schedule) {
+        errors.invalid(path, schedule, error.to_string());
     }
     let names_zone = |schedule: &str| schedule.contains("TZ");
     let allowed = old.is_some_and(|old| names_zone(old.text("schedule")));

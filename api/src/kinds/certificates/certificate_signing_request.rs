@@ -83,7 +83,7 @@ impl Strategy for CertificateSigningRequest {
     fn record_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
         match old {
             None => record_requester(new, request),
-            Some(old) => note_times(new, old, request.now),
+            Some(old) => record_times(new, old, request.now),
         }
     }
 
@@ -181,7 +181,7 @@ fn record_requester(object: &mut Value, request: &Request<'_>) {
 }
 
 /// Fills in missing condition times: now if the status changed, otherwise the previous time.
-fn note_times(new: &mut Value, old: &Value, now: Timestamp) {
+fn record_times(new: &mut Value, old: &Value, now: Timestamp) {
     let now = format_time(now);
     let Some(status) = new.get_mut("status") else {
         return;

@@ -121,7 +121,7 @@ impl Strategy for PersistentVolume {
     }
 
     fn record_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
-        note_transition(new, old, request.now);
+        record_transition(new, old, request.now);
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {
@@ -167,7 +167,7 @@ impl Strategy for PersistentVolume {
 }
 
 /// Records the time of a phase change, unless the client set it.
-fn note_transition(new: &mut Value, old: Option<&Value>, now: Timestamp) {
+fn record_transition(new: &mut Value, old: Option<&Value>, now: Timestamp) {
     let nothing = Value::Null;
     let before = old.map_or(&nothing, |old| old.at("status"));
     let changed = old.is_none() || before.text("phase") != new.at("status").text("phase");

@@ -230,7 +230,7 @@ fn validate_endpoint(endpoint: &Value, kind: &str, path: &Path<'_>, errors: &mut
 fn validate_hints(
     hints: &[Value],
     path: &Path<'_>,
-    faults: impl Fn(&str) -> Vec<String>,
+    details: impl Fn(&str) -> Vec<String>,
     errors: &mut Errors,
 ) {
     if hints.len() > HINTS_MAX {
@@ -244,7 +244,7 @@ fn validate_hints(
         if hints[..i].iter().any(|before| before.text("name") == name) {
             errors.duplicate(&at, name);
         }
-        errors.invalid_each(&at, name, faults(name));
+        errors.invalid_each(&at, name, details(name));
     }
 }
 

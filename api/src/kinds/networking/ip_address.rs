@@ -57,8 +57,8 @@ impl Strategy for IpAddress {
             validate_segment(parent.text(key), &path.child(key), errors);
         }
         let namespace = parent.text("namespace");
-        let faults = names::path_segment(namespace, false);
-        errors.invalid_each(&path.child("namespace"), namespace, faults);
+        let details = names::path_segment(namespace, false);
+        errors.invalid_each(&path.child("namespace"), namespace, details);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {

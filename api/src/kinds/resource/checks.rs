@@ -173,13 +173,13 @@ mod tests {
 
     #[test]
     fn names_of_pools_and_attributes() {
-        let faults = |check: fn(&str, &Path<'_>, &mut Errors), name: &str| {
+        let details = |check: fn(&str, &Path<'_>, &mut Errors), name: &str| {
             let mut errors = Errors::new();
             check(name, &Path::new("x"), &mut errors);
             errors.len()
         };
         for (name, expected) in [("a", 0), ("a/b.c", 0), ("", 1), ("a/", 1), ("A", 1)] {
-            assert_eq!(faults(pool_name, name), expected, "{name}");
+            assert_eq!(details(pool_name, name), expected, "{name}");
         }
         for (name, expected) in [
             ("model", 0),
@@ -189,8 +189,8 @@ mod tests {
             ("1a", 1),
             ("a-b", 1),
         ] {
-            assert_eq!(faults(qualified_name, name), expected, "{name}");
+            assert_eq!(details(qualified_name, name), expected, "{name}");
         }
-        assert_eq!(faults(fully_qualified_name, "model"), 1);
+        assert_eq!(details(fully_qualified_name, "model"), 1);
     }
 }

@@ -15,7 +15,7 @@ use crate::access::webhook::ReviewWebhook;
 /// Upstream's default.
 const TTL: Duration = Duration::from_secs(120);
 
-/// An answer without audiences is valid for the API server's `own`.
+/// A response without audiences is valid for the API server's `own`.
 pub(super) async fn verify(
     webhook: &ReviewWebhook,
     token: &str,

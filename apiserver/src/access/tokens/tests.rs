@@ -75,12 +75,12 @@ fn bound_to_pod(uid: &str) -> Value {
 }
 
 async fn issue(fixture: &Fixture, request: Value) -> String {
-    let answer = fixture
+    let response = fixture
         .tokens
         .request(&node("n1"), "a", "sa", request)
         .await
         .expect("issued");
-    answer["status"]["token"]
+    response["status"]["token"]
         .as_str()
         .expect("a token")
         .to_owned()
@@ -96,18 +96,18 @@ async fn verify(fixture: &Fixture, token: &str) -> Result<Verified, TokenError> 
 #[tokio::test]
 async fn a_pods_token_names_everything_it_is_bound_to() {
     let fixture = fixture();
-    let answer = fixture
+    let response = fixture
         .tokens
         .request(&node("n1"), "a", "sa", bound_to_pod("pod-uid"))
         .await
         .expect("issued");
-    assert_eq!(answer["spec"]["expirationSeconds"], 3600);
-    assert_eq!(answer["spec"]["audiences"], json!([ISSUER]));
+    assert_eq!(response["spec"]["expirationSeconds"], 3600);
+    assert_eq!(response["spec"]["audiences"], json!([ISSUER]));
     assert_eq!(
-        answer["status"]["expirationTimestamp"],
+        response["status"]["expirationTimestamp"],
         "2023-11-14T23:13:20Z"
     );
-    let token = answer["status"]["token"].as_str().expect("a token");
+    let token = response["status"]["token"].as_str().expect("a token");
     let user = verify(&fixture, token).await.expect("good").user;
     assert_eq!(user.name, "system:serviceaccount:a:sa");
     assert_eq!(user.uid, "sa-uid");

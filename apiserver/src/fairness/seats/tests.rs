@@ -160,8 +160,8 @@ async fn status_of(response: Response<Body>) -> (u16, HeaderMap, Value) {
 }
 
 fn metrics(chain: &FilterChain) -> String {
-    let answer = chain.admin.handle("/metrics", None).expect("metrics");
-    let body = answer.into_body().collect().now_or_never().expect("whole");
+    let reply = chain.admin.handle("/metrics", None).expect("metrics");
+    let body = reply.into_body().collect().now_or_never().expect("whole");
     String::from_utf8(body.expect("a body").to_bytes().into()).expect("text")
 }
 
@@ -181,7 +181,7 @@ async fn a_flood_of_one_user_leaves_another_fast() {
     }
     assert!(usage(&chain).1 > 0, "the flood still waits");
     let answers = flood.await.expect("no panic");
-    assert!(answers.iter().all(|answer| answer.status() == 200));
+    assert!(answers.iter().all(|reply| reply.status() == 200));
     assert_eq!(usage(&chain), (0, 0));
 }
 
@@ -191,9 +191,9 @@ async fn administrators_and_streams_are_not_queued() {
     let mut holder = stuck(&chain);
     assert!(futures::poll!(&mut holder).is_pending());
     let path = format!("{PODS}/p");
-    let answer = send(&chain, User::apiserver(), &path).await;
-    assert_eq!(answer.status(), 200);
-    let headers = answer.headers();
+    let reply = send(&chain, User::apiserver(), &path).await;
+    assert_eq!(reply.status(), 200);
+    let headers = reply.headers();
     assert!(headers.contains_key("x-kubernetes-pf-prioritylevel-uid"));
     // There is no agent to stream from; the point is that the request is not queued.
     let log = send(&chain, user("jane"), &format!("{path}/log")).await;

@@ -166,7 +166,7 @@ mod tests {
     async fn a_half_closed_client_gets_the_response() {
         let (mut program, far_side) = duplex(100);
         let (client, mut client_side) = duplex(100);
-        let answer = async {
+        let response = async {
             let mut question = String::new();
             program.read_to_string(&mut question).await.expect("text");
             tokio::time::sleep(LINGER * 6).await;
@@ -179,11 +179,14 @@ mod tests {
         let ask = async {
             client_side.write_all(b"well").await.expect("taken");
             client_side.shutdown().await.expect("half closed");
-            let mut answer = String::new();
-            client_side.read_to_string(&mut answer).await.expect("text");
-            answer
+            let mut response = String::new();
+            client_side
+                .read_to_string(&mut response)
+                .await
+                .expect("text");
+            response
         };
-        let ((), (), answer) = tokio::join!(join(client, far_side), answer, ask);
-        assert_eq!(answer, "WELL");
+        let ((), (), response) = tokio::join!(join(client, far_side), response, ask);
+        assert_eq!(response, "WELL");
     }
 }

@@ -217,24 +217,24 @@ async fn pass_on(
     let host = HeaderValue::from_str(&connection.host).map_err(Status::internal)?;
     outgoing.headers_mut().insert(HOST, host);
     let answered = connection.sender.send_request(outgoing).await;
-    let mut answer = answered.map_err(|error| {
+    let mut reply = answered.map_err(|error| {
         Status::service_unavailable(format!("error trying to reach service: {error}"))
     })?;
-    if let (StatusCode::SWITCHING_PROTOCOLS, Some(client_side)) = (answer.status(), client_side) {
-        let far_side = hyper::upgrade::on(&mut answer);
+    if let (StatusCode::SWITCHING_PROTOCOLS, Some(client_side)) = (reply.status(), client_side) {
+        let far_side = hyper::upgrade::on(&mut reply);
         spawn("stream", TaskKind::Connection, pipe(client_side, far_side));
-        let (head, _) = answer.into_parts();
+        let (head, _) = reply.into_parts();
         return Ok(Response::from_parts(head, empty()));
     }
-    back(answer, prefix, &connection.host).await
+    back(reply, prefix, &connection.host).await
 }
 
 async fn back(
-    answer: Response<Incoming>,
+    reply: Response<Incoming>,
     prefix: &str,
     host: &str,
 ) -> Result<Response<Body>, Status> {
-    let (mut head, body) = answer.into_parts();
+    let (mut head, body) = reply.into_parts();
     head.headers.remove(CONNECTION);
     head.headers.remove(TRANSFER_ENCODING);
     if let Some(location) = head

@@ -42,11 +42,11 @@ pub(super) fn validate(
         return Ok(());
     }
     for range in ranges(registry, review) {
-        let faults = limit_range::violations(&range, resource, new);
-        match &faults[..] {
+        let errors = limit_range::violations(&range, resource, new);
+        match &errors[..] {
             [] => {}
-            [fault] => return Err(review.target.forbidden(fault)),
-            faults => return Err(review.target.forbidden(&format!("[{}]", faults.join(", ")))),
+            [error] => return Err(review.target.forbidden(error)),
+            errors => return Err(review.target.forbidden(&format!("[{}]", errors.join(", ")))),
         }
     }
     Ok(())

@@ -179,7 +179,7 @@ fn is_significant(review: &Review<'_>, new: &Value, old: Option<&Value>) -> bool
     old.is_none_or(|old| {
         ["containers", "initContainers", "ephemeralContainers"]
             .iter()
-            .any(|list| old.at("spec").at(*list) != new.at("spec").at(*list))
+            .any(|list| old.at("spec").at(list) != new.at("spec").at(list))
     })
 }
 

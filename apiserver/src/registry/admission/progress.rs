@@ -58,7 +58,7 @@ impl Progress {
         }
     }
 
-    pub(super) fn note_call(&self, webhook: &str, took: Duration) {
+    pub(super) fn record_call(&self, webhook: &str, took: Duration) {
         *self.calls.lock().entry(webhook.to_owned()).or_default() += took;
     }
 

@@ -224,9 +224,9 @@ async fn an_endless_body_does_not_block_the_response() {
     };
     let request = Request::put("/api/v1/namespaces/default/pods").body(endless.boxed_unsync());
     let chain = chain();
-    let answer = chain.handle(&peer, request.expect("a request"));
-    let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;
-    assert_eq!(answer.expect("in time").status(), 200);
+    let reply = chain.handle(&peer, request.expect("a request"));
+    let reply = tokio::time::timeout(Duration::from_secs(10), reply).await;
+    assert_eq!(reply.expect("in time").status(), 200);
 }
 
 #[tokio::test]

@@ -22,19 +22,19 @@ pub struct Heartbeats(Mutex<HashMap<String, LastHeartbeat>>);
 impl Heartbeats {
     /// Records the renew time of a node's lease.
     pub(super) fn lease(&self, name: &str, renewed: Option<Timestamp>) {
-        self.note(name, |last| {
+        self.record(name, |last| {
             std::mem::replace(&mut last.lease, renewed) != renewed
         });
     }
 
     /// Records the heartbeat time in a node's status.
     pub(super) fn node(&self, name: &str, heartbeat: Option<Timestamp>) {
-        self.note(name, |last| {
+        self.record(name, |last| {
             std::mem::replace(&mut last.node, heartbeat) != heartbeat
         });
     }
 
-    fn note(&self, name: &str, has_changed: impl FnOnce(&mut LastHeartbeat) -> bool) {
+    fn record(&self, name: &str, has_changed: impl FnOnce(&mut LastHeartbeat) -> bool) {
         let now = Instant::now();
         let mut all = self.0.lock();
         let last = all.entry(name.to_owned()).or_insert(LastHeartbeat {

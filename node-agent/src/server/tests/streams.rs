@@ -155,7 +155,7 @@ async fn ports_are_forwarded_over_channels() {
             refusal.contains("failed to connect to localhost:1 "),
             "{refusal}"
         );
-        for (channel, sent, answer) in [
+        for (channel, sent, reply) in [
             (2, "second", "SECOND"),
             (0, "bye", "BYE"),
             (2, "bye", "BYE"),
@@ -169,7 +169,7 @@ async fn ports_are_forwarded_over_channels() {
                 false => Message::binary([&[channel], sent.as_bytes()].concat()),
             };
             client.send(message).await.expect("sent");
-            assert_eq!(next(&mut client, protocol).await, (channel, answer.into()));
+            assert_eq!(next(&mut client, protocol).await, (channel, reply.into()));
         }
         // All connections are over, and so is the socket.
         let last = client.next().await.expect("a word").expect("in order");

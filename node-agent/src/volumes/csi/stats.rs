@@ -96,7 +96,7 @@ impl Storage {
             volume_path: dir.target(),
             staging_target_path: self.staging_target(&driver, record),
         };
-        let Ok(Ok(answer)) =
+        let Ok(Ok(response)) =
             tokio::time::timeout(TIMEOUT, driver.node().node_get_volume_stats(call)).await
         else {
             return self.stats.forget(dir);
@@ -105,7 +105,7 @@ impl Storage {
         self.stats
             .0
             .lock()
-            .insert(dir.path.clone(), (claim, answer.into_inner().usage));
+            .insert(dir.path.clone(), (claim, response.into_inner().usage));
     }
 }
 

@@ -90,13 +90,13 @@ impl Storage {
             volume_id: record.volume_handle.clone(),
             target_path: dir.target(),
         };
-        let answer = self
+        let response = self
             .drivers
             .get(&record.driver_name)?
             .node()
             .node_unpublish_volume(call)
             .await;
-        done_or_gone(answer).map_err(SetupError::plugin("NodeUnpublishVolume"))?;
+        done_or_gone(response).map_err(SetupError::plugin("NodeUnpublishVolume"))?;
         let mut others = self.layout.uses();
         others.retain(|(other, _)| *other != dir);
         if !may_be_used(&staging, &others) {
@@ -148,8 +148,8 @@ fn may_be_used(staging: &VolumeDir, uses: &[(VolumeDir, Option<std::path::PathBu
 }
 
 /// A volume that no longer exists must not keep its pod from being deleted.
-fn done_or_gone<T>(answer: tonic::Result<T>) -> tonic::Result<()> {
-    match answer {
+fn done_or_gone<T>(response: tonic::Result<T>) -> tonic::Result<()> {
+    match response {
         Err(status) if status.code() != tonic::Code::NotFound => Err(status),
         _ => Ok(()),
     }

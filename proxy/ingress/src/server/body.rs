@@ -29,7 +29,7 @@ pub(super) struct Upload {
     /// Moves on with each frame.
     pub(super) deadline: Instant,
     /// The status for the client, if the request failed through its fault.
-    pub(super) fault: Option<StatusCode>,
+    pub(super) error: Option<StatusCode>,
 }
 
 pub(super) struct ResponseBody {
@@ -47,7 +47,7 @@ impl RequestBody {
         let upload = || Upload {
             limits,
             deadline: Instant::now() + limits.send,
-            fault: None,
+            error: None,
         };
         Self((!body.is_end_stream()).then(|| (body, Arc::new(Mutex::new(upload())))))
     }
@@ -69,14 +69,14 @@ impl Body for RequestBody {
         let mut upload = upload.lock();
         // Trailers are dropped: they have not passed the checks of headers.
         let frame = frame
-            .inspect_err(|_| upload.fault = Some(StatusCode::BAD_REQUEST))?
+            .inspect_err(|_| upload.error = Some(StatusCode::BAD_REQUEST))?
             .filter(Frame::is_data);
         let length = frame
             .as_ref()
             .and_then(Frame::data_ref)
             .map_or(0, Bytes::len);
         let Some(left) = upload.limits.body_bytes.checked_sub(length as u64) else {
-            upload.fault = Some(StatusCode::PAYLOAD_TOO_LARGE);
+            upload.error = Some(StatusCode::PAYLOAD_TOO_LARGE);
             return Poll::Ready(Some(Err("the body is too large".into())));
         };
         upload.limits.body_bytes = left;

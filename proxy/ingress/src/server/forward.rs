@@ -236,7 +236,7 @@ impl Exchange {
         let (mut response, lease) = loop {
             if let Ok(result) = timeout_at(deadline, &mut sending).await {
                 break result
-                    .map_err(|status| upload.and_then(|it| it.lock().fault).unwrap_or(status))?;
+                    .map_err(|status| upload.and_then(|it| it.lock().error).unwrap_or(status))?;
             }
             let moved = upload
                 .as_ref()

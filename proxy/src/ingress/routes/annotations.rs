@@ -32,7 +32,7 @@ pub(super) struct Annotations<'a> {
     /// Whether all requests get 503.
     pub(super) is_closed: bool,
     /// Messages about annotations that are unknown or invalid.
-    pub(super) faults: Vec<String>,
+    pub(super) errors: Vec<String>,
 }
 
 impl<'a> Annotations<'a> {
@@ -43,7 +43,7 @@ impl<'a> Annotations<'a> {
                 .strip_prefix(PREFIX)
                 .is_some_and(|name| parsed.set(name, value.trim()).is_none())
             {
-                parsed.faults.push(format!("{key} has an invalid value"));
+                parsed.errors.push(format!("{key} has an invalid value"));
             }
         }
         parsed
@@ -117,12 +117,12 @@ impl<'a> Annotations<'a> {
             }
             "auth-type" | "auth-url" | "auth-tls-secret" | "denylist-source-range" => {
                 self.is_closed = true;
-                self.faults.push(format!(
+                self.errors.push(format!(
                     "{PREFIX}{name} is not supported, so all requests get 503"
                 ));
             }
             _ => self
-                .faults
+                .errors
                 .push(format!("{PREFIX}{name} is not supported and is ignored")),
         }
         Some(())

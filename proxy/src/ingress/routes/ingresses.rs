@@ -46,10 +46,10 @@ pub(super) fn add(builder: &mut Builder, ingresses: &[Arc<Ingress>], certificate
     for source in &sources {
         merge.builder.port(&source.owner, HTTP_PORT, false);
         merge.builder.port(&source.owner, HTTPS_PORT, true);
-        for fault in &source.annotations.faults {
+        for error in &source.annotations.errors {
             merge
                 .builder
-                .warn(&source.owner, "UnsupportedAnnotation", fault.clone());
+                .warn(&source.owner, "UnsupportedAnnotation", error.clone());
         }
         for rule in source.spec.rules.iter().flatten() {
             merge.add_rule(source, rule);

@@ -48,11 +48,11 @@ pub(super) fn validate(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     }
     let mut seen = std::collections::HashSet::new();
     for (index, version) in versions.iter().filter_map(Value::as_str).enumerate() {
-        let faults = match seen.insert(version) {
+        let details = match seen.insert(version) {
             true => names::label_1035(version, false),
             false => vec!["duplicate version".to_owned()],
         };
-        errors.invalid_each(&versions_path.index(index), version, faults);
+        errors.invalid_each(&versions_path.index(index), version, details);
     }
     if versions.is_empty() {
         errors.required(&versions_path, "");

@@ -24,11 +24,11 @@ pub(super) fn definition(new: &Value, old: Option<&Value>, errors: &mut Errors) 
             r#"must be spec.names.plural+"."+spec.group"#,
         );
     }
-    let (path, faults) = (Path::new("spec.group"), names::subdomain(group, false));
+    let (path, details) = (Path::new("spec.group"), names::subdomain(group, false));
     if group.is_empty() {
         errors.required(&path, "");
-    } else if !faults.is_empty() {
-        errors.invalid(&path, group, faults.join(","));
+    } else if !details.is_empty() {
+        errors.invalid(&path, group, details.join(","));
     } else if !group.contains('.') {
         errors.invalid(&path, group, "should be a domain with at least one dot");
     }
@@ -62,11 +62,11 @@ pub(super) fn approval(definition: &Value) -> Option<&str> {
     protected.then(|| meta::annotation(definition, APPROVAL).unwrap_or_default())
 }
 
-/// Checks an RFC 1035 label, with all faults in one error.
+/// Checks an RFC 1035 label, with all messages in one error.
 pub(super) fn label(name: &str, path: &Path<'_>, errors: &mut Errors) {
-    let faults = names::label_1035(name, false);
-    if !faults.is_empty() {
-        errors.invalid(path, name, faults.join(","));
+    let details = names::label_1035(name, false);
+    if !details.is_empty() {
+        errors.invalid(path, name, details.join(","));
     }
 }
 

@@ -145,7 +145,7 @@ fn validate_selectable(fields: &[Value], root: &Value, path: &Path<'_>, errors: 
     for (index, field) in fields.iter().enumerate() {
         let (text, item) = (field.text("jsonPath"), path.index(index));
         let path = item.child("jsonPath");
-        match selectable_fault(text, root) {
+        match selectable_error(text, root) {
             _ if text.is_empty() => errors.required(&path, ""),
             Some(detail) => errors.invalid(&path, text, detail),
             None if seen.insert(text) => {}
@@ -157,7 +157,7 @@ fn validate_selectable(fields: &[Value], root: &Value, path: &Path<'_>, errors: 
     }
 }
 
-fn selectable_fault(path: &str, root: &Value) -> Option<&'static str> {
+fn selectable_error(path: &str, root: &Value) -> Option<&'static str> {
     let node = path.strip_prefix('.').and_then(|path| {
         path.split('.').try_fold(root, |node, name| {
             node.at("properties")

@@ -121,12 +121,12 @@ fn data_source(source: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.invalid(path, kind, detail);
     }
     if !group.is_empty() {
-        let faults = names::subdomain(group, false);
-        errors.invalid_each(&path.child("apiGroup"), group, faults);
+        let details = names::subdomain(group, false);
+        errors.invalid_each(&path.child("apiGroup"), group, details);
     }
     let namespace = source.text("namespace");
     if !namespace.is_empty() {
-        let faults = names::label(namespace, false);
-        errors.invalid_each(&path.child("namespace"), namespace, faults);
+        let details = names::label(namespace, false);
+        errors.invalid_each(&path.child("namespace"), namespace, details);
     }
 }

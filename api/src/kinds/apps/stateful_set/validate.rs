@@ -82,8 +82,8 @@ pub(super) fn spec(spec: &Value, depth: Depth, errors: &mut Errors) {
     errors.non_negative(&path.child("ordinals.start"), start);
     let service = spec.text("serviceName");
     if depth == Depth::New && !service.is_empty() {
-        let faults = names::label(service, false);
-        errors.invalid_each(&path.child("serviceName"), service, faults);
+        let details = names::label(service, false);
+        errors.invalid_each(&path.child("serviceName"), service, details);
     }
     validate_selector(spec, "statefulset", errors);
     validate_selector_matches(spec, errors);

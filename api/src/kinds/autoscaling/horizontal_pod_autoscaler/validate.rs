@@ -67,7 +67,7 @@ impl Options {
                 let version = metric.at("object").at("describedObject").text("apiVersion");
                 metric.text("type") == "Object"
                     && metric.has("object")
-                    && api_version_fault(version, ApiVersion::Any).is_some()
+                    && api_version_error(version, ApiVersion::Any).is_some()
             };
             old.list("metrics").iter().any(described)
         });
@@ -139,8 +139,8 @@ fn reference(reference: &Value, rule: ApiVersion, path: &Path<'_>, errors: &mut 
         segment(reference.text(key), "", &path.child(key), errors);
     }
     let version = reference.text("apiVersion");
-    if let Some(fault) = api_version_fault(version, rule) {
-        errors.invalid(&path.child("apiVersion"), version, fault);
+    if let Some(error) = api_version_error(version, rule) {
+        errors.invalid(&path.child("apiVersion"), version, error);
     }
 }
 
@@ -152,7 +152,7 @@ fn segment(name: &str, missing: &str, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-fn api_version_fault(version: &str, rule: ApiVersion) -> Option<String> {
+fn api_version_error(version: &str, rule: ApiVersion) -> Option<String> {
     let group = match (rule, version.matches('/').count()) {
         (ApiVersion::Unchecked, _) => return None,
         (_, 0) => "",

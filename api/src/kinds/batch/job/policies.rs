@@ -178,8 +178,8 @@ fn success_rule(rule: &Value, completions: i64, path: &Path<'_>, errors: &mut Er
         }
         match indexes::parse(text, completions) {
             Ok(intervals) => indexes::count(&intervals),
-            Err(fault) => {
-                let detail = format!("error parsing succeededIndexes: {fault}");
+            Err(error) => {
+                let detail = format!("error parsing succeededIndexes: {error}");
                 errors.invalid(&at, text, detail);
                 0
             }

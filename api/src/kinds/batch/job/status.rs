@@ -193,17 +193,17 @@ impl Update<'_> {
         let per_index = self.spec.has("backoffLimitPerIndex");
         if completed_changed
             && let Some(max) = completions
-            && let Err(fault) = indexes::parse(completed, max)
+            && let Err(error) = indexes::parse(completed, max)
         {
-            let detail = format!("error parsing completedIndexes: {fault}");
+            let detail = format!("error parsing completedIndexes: {error}");
             errors.invalid(&at_completed, completed, detail);
         }
         if failed_changed
             && per_index
             && let (Some(failed), Some(max)) = (failed, completions)
-            && let Err(fault) = indexes::parse(failed, max)
+            && let Err(error) = indexes::parse(failed, max)
         {
-            let detail = format!("error parsing failedIndexes: {fault}");
+            let detail = format!("error parsing failedIndexes: {error}");
             errors.invalid(&at_failed, failed, detail);
         }
         if completed_changed && !completed.is_empty() && !self.is_indexed() {

@@ -9,7 +9,7 @@ use x509_parser::prelude::{FromDer, parse_x509_certificate};
 use super::super::pem;
 
 /// Validates a PKCS#10 request, including its signature, which proves possession of the key.
-pub(super) fn request_fault(encoded: &str) -> Option<String> {
+pub(super) fn request_error(encoded: &str) -> Option<String> {
     let text = decoded(encoded);
     let block = pem::blocks(&text).next();
     let Some(block) = block.filter(|block| block.label == "CERTIFICATE REQUEST") else {
@@ -40,7 +40,7 @@ fn unverified(algorithm: &str) -> &'static str {
 }
 
 /// Validates a certificate chain. An empty one is valid.
-pub(super) fn certificate_fault(encoded: &str) -> Option<String> {
+pub(super) fn certificate_error(encoded: &str) -> Option<String> {
     if encoded.is_empty() {
         return None;
     }
@@ -49,8 +49,8 @@ pub(super) fn certificate_fault(encoded: &str) -> Option<String> {
     for block in pem::blocks(&text) {
         if block.label != "CERTIFICATE" {
             let label = crate::quote::quote(block.label);
-            let fault = format!("only CERTIFICATE PEM blocks are allowed, found {label}");
-            return Some(fault);
+            let detail = format!("only CERTIFICATE PEM blocks are allowed, found {label}");
+            return Some(detail);
         }
         if block.has_headers {
             return Some("no PEM block headers are permitted".to_owned());

@@ -252,14 +252,14 @@ fn status_sets_the_certificate_but_cannot_approve() {
             "no PEM block headers are permitted",
         ),
     ];
-    for (certificate, fault) in faulty {
+    for (certificate, error) in faulty {
         let new = with(
             approved.clone(),
             "/status/certificate",
             encoded(certificate),
         );
         let expected =
-            format!("status.certificate: Invalid value: \"<certificate data>\": {fault}");
+            format!("status.certificate: Invalid value: \"<certificate data>\": {error}");
         assert_eq!(write("status", &new, &approved).1, [expected]);
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::DECISIONS;
-use super::contents::{certificate_fault, request_fault};
+use super::contents::{certificate_error, request_error};
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};
 use crate::names::{DNS_LABEL_MAX, DNS_SUBDOMAIN_MAX, dns1123_label, dns1123_subdomain};
@@ -62,12 +62,12 @@ pub(super) fn validate(new: &Value, old: Option<&Value>, through: WritePath, err
     validate_conditions(status, old_status, errors);
     let certificate = status.text("certificate");
     let path = Path::new("status.certificate");
-    let borne = old_status.is_some_and(|old| {
+    let tolerated = old_status.is_some_and(|old| {
         let before = old.text("certificate");
-        before == certificate || certificate_fault(before).is_some()
+        before == certificate || certificate_error(before).is_some()
     });
-    if let Some(fault) = certificate_fault(certificate).filter(|_| !borne) {
-        errors.invalid(&path, "<certificate data>", fault);
+    if let Some(error) = certificate_error(certificate).filter(|_| !tolerated) {
+        errors.invalid(&path, "<certificate data>", error);
     }
     let Some(old) = old_status else {
         return;
@@ -84,8 +84,8 @@ pub(super) fn validate(new: &Value, old: Option<&Value>, through: WritePath, err
 
 fn validate_spec(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
     let path = Path::new("spec");
-    if let Some(fault) = request_fault(spec.text("request")) {
-        errors.invalid(&path.child("request"), spec.text("request"), fault);
+    if let Some(error) = request_error(spec.text("request")) {
+        errors.invalid(&path.child("request"), spec.text("request"), error);
     }
     validate_usages(spec, old, &path.child("usages"), errors);
     let signer = spec.text("signerName");
@@ -166,14 +166,14 @@ fn validate_signer_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
 
 fn first_bad_label(
     text: &str,
-    rule: fn(&str) -> crate::names::Faults,
+    rule: fn(&str) -> crate::names::Messages,
     path: &Path<'_>,
     errors: &mut Errors,
 ) {
     let mut labels = text.split('.').map(|label| (label, rule(label)));
-    if let Some((label, faults)) = labels.find(|(_, faults)| !faults.is_empty()) {
-        for fault in faults {
-            let detail = format!("validating label {}: {fault}", quote(label));
+    if let Some((label, details)) = labels.find(|(_, details)| !details.is_empty()) {
+        for error in details {
+            let detail = format!("validating label {}: {error}", quote(label));
             errors.invalid(path, text, detail);
         }
     }

@@ -191,12 +191,12 @@ fn phases_get_times() {
     let at = |time: &str| time.parse::<Timestamp>().expect("a timestamp");
     let mut made = volume();
     Operation::Create.prepare(&PersistentVolume, &mut made);
-    note_transition(&mut made, None, at("2024-01-01T00:00:00Z"));
+    record_transition(&mut made, None, at("2024-01-01T00:00:00Z"));
     let first = json!({"phase": "Pending", "lastPhaseTransitionTime": "2024-01-01T00:00:00Z"});
     assert_eq!(made["status"], first);
     let mut bound = made.clone();
     bound["status"]["phase"] = json!("Bound");
-    note_transition(&mut bound, Some(&made), at("2024-01-02T00:00:00Z"));
+    record_transition(&mut bound, Some(&made), at("2024-01-02T00:00:00Z"));
     assert_eq!(
         bound["status"]["lastPhaseTransitionTime"],
         "2024-01-02T00:00:00Z"
@@ -206,7 +206,7 @@ fn phases_get_times() {
         "/status/lastPhaseTransitionTime",
         Value::Null,
     );
-    note_transition(&mut again, Some(&bound), at("2024-01-03T00:00:00Z"));
+    record_transition(&mut again, Some(&bound), at("2024-01-03T00:00:00Z"));
     assert_eq!(again, bound);
 }
 

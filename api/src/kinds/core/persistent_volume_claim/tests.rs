@@ -205,7 +205,7 @@ fn applied_attributes_stay_named() {
 
 #[test]
 fn statuses_are_checked() {
-    let faults = |status: Value| {
+    let details = |status: Value| {
         let mut errors = Errors::new();
         validate_status(&status, &mut errors);
         let errors = errors.finish();
@@ -213,9 +213,9 @@ fn statuses_are_checked() {
     };
     let good = json!({"capacity": {"storage": "1Gi"}, "allocatedResources": {"storage": "2Gi"},
                       "allocatedResourceStatuses": {"storage": "NodeResizePending"}});
-    assert!(faults(good).is_empty());
+    assert!(details(good).is_empty());
     assert_eq!(
-        faults(json!({"capacity": {"storage": "-1"}, "allocatedResources": {"cpu": "1"}})),
+        details(json!({"capacity": {"storage": "-1"}, "allocatedResources": {"cpu": "1"}})),
         [
             "status.capacity[storage]: Invalid value: -1: must be a valid resource quantity",
             "status.allocatedResources: Unsupported value: \"cpu\": supported values: \"storage\"",

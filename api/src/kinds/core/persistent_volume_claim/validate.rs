@@ -88,13 +88,13 @@ fn data_sources(spec: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors)
             errors.invalid(&at, kind, detail);
         }
         if !group.is_empty() && !grouped {
-            let faults = names::subdomain(group, false);
-            errors.invalid_each(&at.child("apiGroup"), group, faults);
+            let details = names::subdomain(group, false);
+            errors.invalid_each(&at.child("apiGroup"), group, details);
         }
         let namespace = source.text("namespace");
         if !namespace.is_empty() {
-            let faults = names::label(namespace, false);
-            errors.invalid_each(&at.child("namespace"), namespace, faults);
+            let details = names::label(namespace, false);
+            errors.invalid_each(&at.child("namespace"), namespace, details);
         }
     }
     let (Some(source), Some(reference)) = (spec.opt(keys[0]), spec.opt(keys[1])) else {
@@ -241,9 +241,9 @@ fn not_below_zero(quantity: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 /// `storage` is the only native resource of a claim.
 fn resource_key(name: &str, path: &Path<'_>, errors: &mut Errors) -> bool {
-    let faults = names::qualified_name(name);
-    if !faults.is_empty() {
-        errors.invalid_each(path, name, faults);
+    let details = names::qualified_name(name);
+    if !details.is_empty() {
+        errors.invalid_each(path, name, details);
         return false;
     }
     let native = !name.contains('/') || name.contains("kubernetes.io/");

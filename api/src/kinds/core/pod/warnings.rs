@@ -101,12 +101,12 @@ pub fn warnings(pod: &Value, path: &Path<'_>) -> Vec<String> {
 /// The warning for a pod name that is not a DNS label and so makes a poor hostname.
 pub(super) fn of_name(pod: &Value) -> Option<String> {
     let name = pod.at("metadata").text("name");
-    let faults = dns1123_label(name);
-    (!name.is_empty() && !faults.is_empty()).then(|| {
+    let errors = dns1123_label(name);
+    (!name.is_empty() && !errors.is_empty()).then(|| {
         format!(
             "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is \
              recommended: [{}]",
-            faults.join(" ")
+            errors.join(" ")
         )
     })
 }

@@ -184,9 +184,9 @@ fn validate_resource_rule(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
         let at = path.child("namespaces");
         for (i, namespace) in rule.list("namespaces").iter().enumerate() {
             let namespace = namespace.as_str().unwrap_or("");
-            for fault in names::label(namespace, false) {
+            for error in names::label(namespace, false) {
                 let detail =
-                    format!("each member of this list must be '*' or a DNS-1123 label; {fault}");
+                    format!("each member of this list must be '*' or a DNS-1123 label; {error}");
                 errors.invalid(&at.index(i), namespace, detail);
             }
         }
@@ -201,14 +201,14 @@ fn validate_other_rule(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
         let at = path.child(key);
         for (i, url) in rule.list(key).iter().enumerate() {
             let url = url.as_str().unwrap_or("");
-            if let Some(fault) = url_fault(url) {
-                errors.invalid(&at.index(i), url, fault);
+            if let Some(error) = url_error(url) {
+                errors.invalid(&at.index(i), url, error);
             }
         }
     }
 }
 
-fn url_fault(url: &str) -> Option<&'static str> {
+fn url_error(url: &str) -> Option<&'static str> {
     let stars = url.matches('*').count();
     match url {
         "" => Some("must not be empty"),

@@ -37,8 +37,8 @@ pub(super) fn validate_spec(spec: &Value, relaxed: bool, errors: &mut Errors) {
         validate_tls(tls, &at.index(i), errors);
     }
     if let Some(class) = spec.opt_text("ingressClassName") {
-        let faults = names::subdomain(class, false);
-        errors.invalid_each(&path.child("ingressClassName"), class, faults);
+        let details = names::subdomain(class, false);
+        errors.invalid_each(&path.child("ingressClassName"), class, details);
     }
 }
 
@@ -69,12 +69,12 @@ pub(super) fn relaxed_names(spec: &Value) -> bool {
 }
 
 fn validate_host(host: &str, path: &Path<'_>, errors: &mut Errors) {
-    let faults = if host.contains('*') {
+    let details = if host.contains('*') {
         wildcard_dns1123_subdomain(host)
     } else {
         names::subdomain(host, false)
     };
-    errors.invalid_each(path, host, faults);
+    errors.invalid_each(path, host, details);
 }
 
 fn validate_tls(tls: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -84,8 +84,8 @@ fn validate_tls(tls: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
     let secret = tls.text("secretName");
     if !secret.is_empty() {
-        let faults = names::subdomain(secret, false);
-        errors.invalid_each(&path.child("secretName"), secret, faults);
+        let details = names::subdomain(secret, false);
+        errors.invalid_each(&path.child("secretName"), secret, details);
     }
 }
 
@@ -159,12 +159,12 @@ fn validate_service(service: &Value, relaxed: bool, path: &Path<'_>, errors: &mu
     if name.is_empty() {
         errors.required(&at.child("name"), "");
     } else {
-        let faults = if relaxed {
+        let details = if relaxed {
             names::label(name, false)
         } else {
             names::label_1035(name, false)
         };
-        errors.invalid_each(&at.child("name"), name, faults);
+        errors.invalid_each(&at.child("name"), name, details);
     }
     let port = service.at("port");
     let at = at.child("port");

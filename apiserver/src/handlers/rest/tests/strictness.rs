@@ -105,8 +105,8 @@ async fn field_validation_covers_patches() {
             message.starts_with(" \"\" is invalid: patch: Invalid value: "),
             "{message}"
         );
-        let faults = format!("strict decoding error: {double}, unknown field \"nonsense\"");
-        assert!(message.ends_with(&faults), "{message}");
+        let errors = format!("strict decoding error: {double}, unknown field \"nonsense\"");
+        assert!(message.ends_with(&errors), "{message}");
         let (code, _, warnings) = write(&api, way.clone(), "dryRun=All", body).await;
         let double = double.replace('"', "\\\"");
         let expected = [

@@ -64,8 +64,8 @@ async fn invalid_delete_options_delete_nothing() {
             200,
         ),
     ] {
-        let answer = ask(&api, Method::DELETE, &path, options).await;
-        assert_eq!((answer.0, is_there(&api).await), (code, true), "{answer:?}");
+        let reply = ask(&api, Method::DELETE, &path, options).await;
+        assert_eq!((reply.0, is_there(&api).await), (code, true), "{reply:?}");
     }
     // An empty dryRun may be meant as a dry run.
     let path = format!("{MAPS}/a?dryRun=");

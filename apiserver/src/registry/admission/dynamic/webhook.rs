@@ -112,7 +112,7 @@ impl Webhook {
         }
         let started = Instant::now();
         let response = self.call(request, view).await;
-        context.admission.note_call(name, started.elapsed());
+        context.admission.record_call(name, started.elapsed());
         let (code, outcome) = match response {
             Ok(response) => {
                 response

@@ -79,9 +79,9 @@ fn pod_term(term: &Value, path: &Path<'_>, errors: &mut Errors) {
     );
     for namespace in term.list("namespaces") {
         let namespace = namespace.as_str().unwrap_or("");
-        let faults = names::label(namespace, false);
+        let details = names::label(namespace, false);
         // Upstream's path has no index.
-        errors.invalid_each(&path.child("namespace"), namespace, faults);
+        errors.invalid_each(&path.child("namespace"), namespace, details);
     }
     let (key, at) = (term.text("topologyKey"), path.child("topologyKey"));
     if key.is_empty() {

@@ -262,9 +262,9 @@ fn ports(ports: &[Value], path: &Path<'_>, errors: &mut Errors) {
         let at = path.index(i);
         let name = port.text("name");
         if !name.is_empty() {
-            let faults = names::port_name(name);
-            let good = faults.is_empty();
-            errors.invalid_each(&at.child("name"), name, faults);
+            let details = names::port_name(name);
+            let good = details.is_empty();
+            errors.invalid_each(&at.child("name"), name, details);
             if good && ports[..i].iter().any(|p| p.text("name") == name) {
                 errors.duplicate(&at.child("name"), name);
             }

@@ -110,8 +110,8 @@ pub(super) fn host_aliases(aliases: &[Value], path: &Path<'_>, errors: &mut Erro
         let list = at.child("hostnames");
         for (i, hostname) in alias.list("hostnames").iter().enumerate() {
             let hostname = hostname.as_str().unwrap_or("");
-            let faults = names::subdomain(hostname, false);
-            errors.invalid_each(&list.index(i), hostname, faults);
+            let details = names::subdomain(hostname, false);
+            errors.invalid_each(&list.index(i), hostname, details);
         }
     }
 }

@@ -101,9 +101,9 @@ fn may_overcommit(name: &str) -> bool {
 
 /// Checks the name of a resource that containers may ask for.
 pub(crate) fn resource_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
-    let faults = names::qualified_name(name);
-    if !faults.is_empty() {
-        errors.invalid_each(path, name, faults);
+    let details = names::qualified_name(name);
+    if !details.is_empty() {
+        errors.invalid_each(path, name, details);
     } else if !name.contains('/') {
         let standard =
             matches!(name, "cpu" | "memory" | "ephemeral-storage") || name.starts_with(HUGE_PAGES);

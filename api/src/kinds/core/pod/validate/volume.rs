@@ -245,8 +245,8 @@ pub(crate) fn of_pod(pod: &Value, errors: &mut Errors) {
         let volume_name = volume.text("name");
         if volume.has("ephemeral") && !name.is_empty() && !volume_name.is_empty() {
             let claim = format!("{name}-{volume_name}");
-            for fault in names::subdomain(&claim, false) {
-                let detail = format!("PVC name {}: {fault}", quote(&claim));
+            for error in names::subdomain(&claim, false) {
+                let detail = format!("PVC name {}: {error}", quote(&claim));
                 errors.invalid(&at.child("name"), volume_name, detail);
             }
         }
