@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::rules;
 use corten_api::rules::keys::TAINT_OUT_OF_SERVICE;
 use corten_api::rules::pod::EVICTED;
+use corten_api::rules::{self, MetaExt};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::options::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
@@ -78,6 +78,10 @@ impl PodCollector {
 
     /// Enqueues the single key when a node is deleted.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<()> {
+        // A node may come back and go again between two reconciles. Its quarantine then begins anew.
+        let (Change::Added(node) | Change::Updated { new: node, .. } | Change::Deleted(node)) =
+            change;
+        self.missing.lock().remove(node.metadata.name());
         if matches!(change, Change::Deleted(_)) {
             vec![()]
         } else {
@@ -247,6 +251,20 @@ mod tests {
                 "delete pods d/b"
             ]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_is_deleted_again_gets_a_new_quarantine() {
+        let controller = controller(vec![pod("b", "away", "Running", json!({}))]);
+        assert!(summarize(&controller).is_empty());
+        tokio::time::advance(Duration::from_secs(41)).await;
+        let node: Arc<Node> =
+            serde_json::from_value(json!({"metadata": {"name": "away"}})).unwrap();
+        controller.of_node(&Change::Added(Arc::clone(&node)));
+        controller.of_node(&Change::Deleted(node));
+        assert!(summarize(&controller).is_empty());
+        tokio::time::advance(Duration::from_secs(41)).await;
+        assert_eq!(summarize(&controller).len(), 3);
     }
 
     #[test]
