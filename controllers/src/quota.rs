@@ -2,7 +2,9 @@
 //! the metadata of all other counted kinds; writes `resourcequotas/status`.
 //!
 //! Admission only adds usage; this controller releases it for deleted objects and failed creates. Invariant: a plan
-//! writes all of `hard` and `used`, with a resourceVersion precondition.
+//! writes all of `hard` and `used`, with a resourceVersion precondition, and keeps the charges of creates in flight.
+
+mod charges;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +14,6 @@ use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::MetaExt;
 use corten_api::rules::quota::{self, Quantities};
-use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
 use corten_client::runner::{Action, Controller, Plan};
@@ -24,16 +25,14 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use self::charges::{IN_FLIGHT, RecentCharges};
 use crate::garbage::Graph;
 use crate::starter::Starter;
 
 /// Period of the full recount, which releases charges for objects that were never stored. Upstream uses five minutes.
 const RECOUNT: Duration = Duration::from_secs(60);
-/// A count can undo the charge of an object that the caches do not show yet, so one that writes is repeated after this.
-const CONFIRM: Duration = Duration::from_millis(500);
-/// A quota is counted again once it has not changed for this long. By then the objects of its last charges are stored, or never will be.
-const QUIET: Duration = Duration::from_secs(2);
 
 /// The controller and the caches that it reads.
 pub struct Quotas {
@@ -49,6 +48,7 @@ pub struct Quotas {
     pub device_claims: Cache<ResourceClaim>,
     /// The metadata of all kinds.
     pub graph: Graph,
+    charges: RecentCharges,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -60,10 +60,10 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         claims: caches.of(),
         device_claims: caches.of(),
         graph: graph.clone(),
+        charges: RecentCharges::default(),
     };
     let mut runner = starter
         .runner(controller)
-        .watch(&caches.of::<ResourceQuota>(), Quotas::of_quota)
         .watch(&caches.of::<Pod>(), Quotas::of_pod)
         .watch(&caches.of::<Service>(), Quotas::of_service)
         .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim)
@@ -75,18 +75,10 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     }
     let queue = runner.queue();
     runner = runner.watch(&caches.of::<ResourceQuota>(), move |controller, change| {
-        let (queue, quotas) = (queue.clone(), controller.quotas.clone());
-        let key = ObjectName::of(&**change.object());
-        let version = change.object().metadata.resource_version.clone();
-        // A count that saw an object go before it saw the object's charge would otherwise stand until the periodic one.
-        spawn("quota-quiet", TaskKind::Background, async move {
-            tokio::time::sleep(QUIET).await;
-            let now = quotas.get_named(&key);
-            if now.is_some_and(|now| now.metadata.resource_version == version) {
-                queue.add(key);
-            }
-        });
-        Vec::new()
+        controller.charges.record(change, Instant::now());
+        // This count releases the charges of creates that have failed.
+        queue.add_after(ObjectName::of(&**change.object()), IN_FLIGHT);
+        controller.of_quota(change)
     });
     let (queue, quotas) = (runner.queue(), caches.of::<ResourceQuota>());
     graph.custom.listen(move |kind, change| {
@@ -117,6 +109,11 @@ pub struct View {
     pub objects: Vec<(&'static str, &'static str, Value)>,
     /// Object counts of all other kinds, by quota resource name.
     pub counts: BTreeMap<String, i64>,
+    /// The part of the quota's usage whose objects the caches may not show yet.
+    pub in_flight: Quantities,
+    /// Whether the pod cache is older than a charge that is no longer in flight. Other caches are assumed to keep up with
+    /// this busiest one, since a refresh for each release would reopen the watches of all kinds.
+    pub may_lag: bool,
 }
 
 fn value(object: &impl Serialize) -> Value {
@@ -162,8 +159,7 @@ fn is_resized(old: &Pod, new: &Pod) -> bool {
 }
 
 impl Quotas {
-    /// Enqueues a quota if it is new, its limits changed or its usage lost a name. A recount on every charge would
-    /// release the charges of objects that are still being stored.
+    /// Enqueues a quota if it is new, its limits changed or its usage lost a name.
     pub fn of_quota(&self, change: &Change<ResourceQuota>) -> Vec<ObjectName> {
         let quota = change.object();
         let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
@@ -266,6 +262,9 @@ impl Controller for Quotas {
             return View::default();
         };
         let hard = hard_of(&quota);
+        // This comes first, so that no charge expires between the listing of the objects and the plan.
+        let (in_flight, charged_at) = self.charges.sum(&quota, Instant::now());
+        let may_lag = self.pods.revision() < charged_at;
         let pods = self.pods.list_namespace(&key.namespace);
         let services = self.services.list_namespace(&key.namespace);
         let pods = pods.iter().map(|pod| ("", "pods", value(&**pod)));
@@ -283,6 +282,8 @@ impl Controller for Quotas {
         View {
             objects: pods.chain(services).chain(claims).chain(devices).collect(),
             counts: self.counts(&key.namespace, &hard),
+            in_flight,
+            may_lag,
             quota: Some(quota),
         }
     }
@@ -304,7 +305,16 @@ impl Controller for Quotas {
         let (hard, before) = (hard_of(quota), value(&quota.status));
         // A name that nothing counts keeps its last value, or stays absent, which shows that the limit has no effect.
         let mut all = quota::quantities(&before["used"]);
-        all.extend(used(&value(&quota.spec), &hard, view, now));
+        for (name, mut amount) in used(&value(&quota.spec), &hard, view, now) {
+            if let Some(charged) = all.get(&name).filter(|charged| **charged > amount) {
+                if let Some(in_flight) = view.in_flight.get(&name) {
+                    amount = amount.plus(*in_flight).min(*charged);
+                    plan.requeue(IN_FLIGHT);
+                }
+                plan.needs_fresh_caches |= view.may_lag && amount < *charged;
+            }
+            all.insert(name, amount);
+        }
         all.retain(|name, _| hard.contains_key(name));
         let status = json!({"hard": quota::to_json(&hard), "used": quota::to_json(&all)});
         let same =
@@ -313,7 +323,6 @@ impl Controller for Quotas {
             let mut changed = (**quota).clone();
             changed.status = serde_json::from_value(status).ok();
             plan.push(Action::update_status(&changed));
-            plan.requeue(CONFIRM);
         }
         plan
     }
@@ -351,168 +360,4 @@ fn used(spec: &Value, hard: &Quantities, view: &View, now: Timestamp) -> Quantit
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn plan(
-        quota: Value,
-        objects: Vec<(&'static str, &'static str, Value)>,
-        counts: &[(&str, i64)],
-    ) -> Plan {
-        let controller = Quotas {
-            quotas: Cache::fixed([], corten_client::cache::CacheOptions::all()),
-            pods: Cache::fixed([], corten_client::cache::CacheOptions::all()),
-            services: Cache::fixed([], corten_client::cache::CacheOptions::all()),
-            claims: Cache::fixed([], corten_client::cache::CacheOptions::all()),
-            device_claims: Cache::fixed([], corten_client::cache::CacheOptions::all()),
-            graph: Graph::default(),
-        };
-        let view = View {
-            quota: Some(Arc::new(serde_json::from_value(quota).expect("quota"))),
-            objects,
-            counts: counts
-                .iter()
-                .map(|(name, count)| ((*name).to_owned(), *count))
-                .collect(),
-        };
-        controller.plan(&view, Timestamp::UNIX_EPOCH)
-    }
-
-    fn quota(status: Value) -> Value {
-        json!({
-            "metadata": {"name": "q", "namespace": "d"},
-            "spec": {"hard": {"pods": "5", "cpu": "2", "secrets": "3", "count/jobs.batch": "1"}},
-            "status": status,
-        })
-    }
-
-    fn pod(cpu: &str, phase: &str) -> (&'static str, &'static str, Value) {
-        let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
-        (
-            "",
-            "pods",
-            json!({"spec": {"containers": [container]}, "status": {"phase": phase}}),
-        )
-    }
-
-    #[test]
-    fn usage_is_counted_and_written_once() {
-        let objects = || {
-            vec![
-                pod("500m", "Running"),
-                pod("1", "Pending"),
-                pod("1", "Failed"),
-            ]
-        };
-        let counts = [("secrets", 2), ("count/jobs.batch", 0)];
-        let first = plan(quota(json!({})), objects(), &counts);
-        let [Action::Update { object, .. }] = &first.actions[..] else {
-            panic!("{first:?}")
-        };
-        let hard = json!({"pods": "5", "cpu": "2", "secrets": "3", "count/jobs.batch": "1"});
-        let used = json!({"pods": "2", "cpu": "1500m", "secrets": "2", "count/jobs.batch": "0"});
-        assert_eq!(object["status"], json!({"hard": hard, "used": used}));
-        assert_eq!(first.requeue_after, Some(CONFIRM));
-        let settled = plan(
-            quota(json!({"hard": hard, "used": used})),
-            objects(),
-            &counts,
-        );
-        assert!(settled.actions.is_empty(), "{settled:?}");
-        assert_eq!(settled.requeue_after, Some(RECOUNT));
-    }
-
-    fn written_usage(plan: &Plan) -> &Value {
-        let [Action::Update { object, .. }] = &plan.actions[..] else {
-            panic!("{plan:?}")
-        };
-        &object["status"]["used"]
-    }
-
-    #[test]
-    fn a_pod_that_stays_terminating_is_released_on_time() {
-        let deleted = |deadline: &str| {
-            let mut pod = pod("1", "Running");
-            pod.2["metadata"] =
-                json!({"deletionTimestamp": deadline, "deletionGracePeriodSeconds": 10});
-            pod
-        };
-        let pods = vec![
-            deleted("1969-12-31T23:59:49Z"),
-            deleted("1969-12-31T23:59:57Z"),
-        ];
-        let first = plan(quota(json!({})), pods.clone(), &[]);
-        assert_eq!(written_usage(&first)["pods"], "1");
-        let [Action::Update { object, .. }] = &first.actions[..] else {
-            panic!("{first:?}")
-        };
-        let second = plan(quota(object["status"].clone()), pods, &[]);
-        assert_eq!(second.requeue_after, Some(Duration::from_secs(7)));
-        let mut terminating = Pod::default();
-        terminating.metadata.deletion_timestamp =
-            serde_json::from_value(json!("1970-01-01T00:00:00Z")).expect("a time");
-        assert!(usage_changed(&Pod::default(), &terminating));
-    }
-
-    #[test]
-    fn names_that_nothing_counts_have_no_usage() {
-        let hard = json!({"limits.nvidia.com/gpu": "1", "count/typo": "1", "count/unsynced.example.com": "3"});
-        let used = json!({"count/unsynced.example.com": "2"});
-        let mut stored = quota(json!({"used": used}));
-        stored["spec"]["hard"] = hard.clone();
-        assert_eq!(written_usage(&plan(stored.clone(), Vec::new(), &[])), &used);
-        stored["status"] = json!({"hard": hard});
-        assert!(plan(stored, Vec::new(), &[]).actions.is_empty());
-    }
-
-    #[test]
-    fn scopes_leave_everything_but_their_pods_out() {
-        let mut scoped = quota(json!({}));
-        scoped["spec"]["scopes"] = json!(["BestEffort"]);
-        let best_effort = ("", "pods", json!({"spec": {"containers": [{"name": "c"}]}}));
-        let plan = plan(
-            scoped,
-            vec![pod("1", "Running"), best_effort],
-            &[("secrets", 2)],
-        );
-        let [Action::Update { object, .. }] = &plan.actions[..] else {
-            panic!("{plan:?}")
-        };
-        assert_eq!(object["status"]["used"]["pods"], "1");
-        assert_eq!(object["status"]["used"]["secrets"], "0");
-    }
-
-    #[test]
-    fn storage_that_claims_ask_for_is_counted() {
-        let mut stored = quota(json!({}));
-        stored["spec"]["hard"] = json!({"requests.storage": "5Gi", "persistentvolumeclaims": "2"});
-        let claim = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
-        let claims = vec![("", "persistentvolumeclaims", claim)];
-        let plan = plan(stored, claims, &[]);
-        let [Action::Update { object, .. }] = &plan.actions[..] else {
-            panic!("{plan:?}")
-        };
-        let used = json!({"requests.storage": "2Gi", "persistentvolumeclaims": "1"});
-        assert_eq!(object["status"]["used"], used);
-    }
-
-    #[test]
-    fn a_pod_that_moves_between_quotas_or_was_resized_is_counted_again() {
-        let pod = |deadline: Value, cpu: &str| -> Pod {
-            let resources = json!({"requests": {"cpu": cpu}});
-            let container = json!({
-                "name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0, "resources": resources,
-            });
-            let pod = json!({
-                "spec": {"containers": [], "activeDeadlineSeconds": deadline}, "status": {"containerStatuses": [container]},
-            });
-            serde_json::from_value(pod).expect("a pod")
-        };
-        let before = pod(Value::Null, "1");
-        assert!(!usage_changed(&before, &before));
-        assert!(usage_changed(&before, &pod(json!(3000), "1")));
-        assert!(usage_changed(&before, &pod(Value::Null, "500m")));
-        let unsized_yet = Pod::default();
-        assert!(!usage_changed(&unsized_yet, &before));
-    }
-}
+mod tests;
