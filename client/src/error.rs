@@ -170,7 +170,8 @@ impl Error {
             .is_some_and(|failure| failure.causes.iter().any(|cause| cause.reason == reason))
     }
 
-    pub(crate) fn timeout(what: impl std::fmt::Display) -> Self {
+    /// The error for `what`, such as "a refresh of the caches", which took too long.
+    pub fn timeout(what: impl std::fmt::Display) -> Self {
         Self::Timeout(Box::new(Failure {
             code: 504,
             reason: "Timeout".to_owned(),

@@ -42,6 +42,8 @@ pub(crate) const ORPHAN: &str = "orphan";
 const ABSENT_MAX: usize = 16_384;
 /// How long the caches may need to show dependents that were made before their owner was deleted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a worker waits for all caches to be refreshed. The owner is then retried with back-off.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The collector.
 pub struct GarbageCollector {
@@ -235,6 +237,10 @@ impl GarbageCollector {
         self.graph
             .catch_up(&object.metadata, CATCH_UP_TIMEOUT)
             .await;
+        // A dependent that a stalled watch hides would keep its reference, and be collected once the owner is gone.
+        if !self.graph.refresh(REFRESH_TIMEOUT).await {
+            return Err(Error::timeout("a refresh of the caches"));
+        }
         for (dependent, held) in self.graph.dependents(object) {
             let all = held.metadata.owner_references.iter().flatten();
             let kept: Vec<OwnerReference> = all

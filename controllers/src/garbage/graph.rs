@@ -209,6 +209,13 @@ impl Graph {
         futures::future::join_all(waits).await;
     }
 
+    /// Whether all caches, those of custom kinds too, come to hold every acknowledged write within `limit`.
+    pub(super) async fn refresh(&self, limit: Duration) -> bool {
+        let kinds: Vec<_> = self.kinds().collect();
+        let refreshes = kinds.iter().map(|kind| kind.cache.refresh(limit));
+        !futures::future::join_all(refreshes).await.contains(&false)
+    }
+
     /// The objects to enqueue after a change in the cache of the kind with this ID.
     pub fn affected_keys(&self, kind: usize, change: &Change<PartialObject>) -> Vec<Node> {
         let object = change.object();

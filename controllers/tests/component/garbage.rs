@@ -1,11 +1,21 @@
 //! Garbage collection with background, foreground and orphan deletion.
 
+use corten_base::admin::Loops;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_client::ObjectName;
+use corten_client::cache::Caches;
+use corten_client::events::Recorder;
 use corten_client::options::{DeleteOptions, Propagation};
+use corten_client::runner::Runner;
+use corten_controllers::Controllers;
+use corten_controllers::custom_kinds::CustomKinds;
+use corten_controllers::garbage::{GarbageCollector, Graph, Node};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod};
 use serde_json::json;
 
-use crate::harness::{Cluster, start, until, web};
+use crate::harness::{Cluster, start, start_without_controllers, until, web};
 
 async fn with_deployment() -> Cluster {
     let cluster = start(|_| {}).await;
@@ -101,6 +111,61 @@ async fn orphans_stay_and_are_adopted_again() {
         })
         .await;
     assert_eq!(left(&cluster).await.2, 3, "no pod was made or lost");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dependent_that_a_stalled_watch_hides_is_orphaned_too() {
+    let cluster = start_without_controllers().await;
+    let (client, shutdown) = (&cluster.client, &cluster.shutdown);
+    let owner = json!({"metadata": {"namespace": "default", "name": "owner"}});
+    let owner: ConfigMap = cluster.create(owner).await;
+    cluster
+        .delete::<ConfigMap>("default", "owner", &how(Propagation::Orphan))
+        .await;
+
+    let stall = Shutdown::new();
+    let caches = Caches::new(client, &stall);
+    let graph = Graph::new(&caches);
+    let is_synced = || caches.check_synced().is_ok() && CustomKinds::of(&caches).is_synced();
+    until("the caches sync", async || is_synced().then_some(())).await;
+    stall.trigger();
+    let owners = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid}]);
+    let kept =
+        json!({"metadata": {"namespace": "default", "name": "kept", "ownerReferences": owners}});
+    cluster.create::<ConfigMap>(kept).await;
+
+    let maps = graph.kinds().find(|kind| kind.kind == "ConfigMap");
+    let (recorder, loops) = (
+        Recorder::start(client, "test", "", shutdown),
+        Loops::default(),
+    );
+    let collector = GarbageCollector::new(client.clone(), graph, recorder);
+    let stalled = Runner::new(collector, client).loops(&loops);
+    stalled.queue().add(Node {
+        kind: maps.expect("it is collected").id,
+        name: ObjectName::of(&owner),
+    });
+    spawn(
+        "collector",
+        TaskKind::Background,
+        stalled.run(shutdown.clone()),
+    );
+    until("the stalled collector has tried", async || {
+        (loops.reports().first()?.1.runs > 0).then_some(())
+    })
+    .await;
+
+    let healthy = Controllers::build(cluster.config(), Some(cluster.managers[0].clone()));
+    spawn(
+        "controllers",
+        TaskKind::Background,
+        healthy.expect("controllers").run(shutdown.clone()),
+    );
+    until("the reference goes", async || {
+        let kept: ConfigMap = client.get("default", "kept").await.expect("it stays");
+        kept.metadata.owner_references.is_none().then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
