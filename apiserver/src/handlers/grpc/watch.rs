@@ -48,7 +48,7 @@ pub(super) async fn open(
                 let reply = reply(&registry, &target, &delivery);
                 Some((Ok(reply), Some((watch, registry, target))))
             }
-            None => Some((Ok(cut(&watch)), None)),
+            None => Some((Ok(cut(&mut watch)), None)),
         }
     });
     Ok(Box::pin(replies))
@@ -109,9 +109,17 @@ fn reply(registry: &Registry, target: &Target, delivery: &Delivery) -> pb::Watch
     }
 }
 
-fn cut(watch: &Watch) -> pb::WatchReply {
-    let status =
-        Status::expired("the watch was too slow or the server started over; resume or list again");
+fn cut(watch: &mut Watch) -> pb::WatchReply {
+    // A new list gets a client past an event that cannot be converted. If the list fails too, the client must learn why.
+    let is_listing = watch.revision() == Revision::default();
+    let status = watch
+        .take_failure()
+        .filter(|_| is_listing)
+        .unwrap_or_else(|| {
+            Status::expired(
+                "the watch was too slow or the server started over; resume or list again",
+            )
+        });
     pb::WatchReply {
         r#type: Type::Error.into(),
         object: Bytes::from(status.to_json().to_string()),

@@ -73,12 +73,14 @@ impl Registry {
             let Some(view) = view.map(Arc::new) else {
                 return Ok(watch);
             };
-            // One review for all initial objects, and an error that the client sees.
-            self.converter
+            // One review converts all initial objects. Its failure ends the watch like that of any later one.
+            let initial = self
+                .converter
                 .items(&mut watch.initial_items(), &view.kind)
-                .await?;
-            Ok(watch.converted(Box::new(move |delivery| {
-                Arc::clone(&view).deliver(delivery).boxed()
+                .await;
+            Ok(watch.converted(Box::new(move |delivery| match &initial {
+                Ok(()) => Arc::clone(&view).deliver(delivery).boxed(),
+                Err(status) => std::future::ready(Err(status.clone())).boxed(),
             })))
         })
         .await

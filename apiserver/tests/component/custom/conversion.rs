@@ -276,16 +276,11 @@ async fn a_failed_conversion_ends_a_watch_with_an_error_event() {
     let since = get(&api, V2).await["metadata"]["resourceVersion"].take();
     *fault.lock() = Some(("/result", json!({"message": "no way"})));
     call(&api, "POST", WIDGETS, widget("b", json!({})), 201).await;
-    let event = get(
-        &api,
-        &format!(
-            "{V2}?watch=1&resourceVersion={}",
-            since.as_str().expect("text")
-        ),
-    )
-    .await;
-    assert_eq!(
-        json!([event["type"], event["object"]["code"]]),
-        json!(["ERROR", 500])
-    );
+    for since in [since.as_str().expect("text"), ""] {
+        let event = get(&api, &format!("{V2}?watch=1&resourceVersion={since}")).await;
+        assert_eq!(
+            json!([event["type"], event["object"]["code"]]),
+            json!(["ERROR", 500])
+        );
+    }
 }
