@@ -80,7 +80,7 @@ impl Streaming {
         let agents = self.agents.as_ref().ok_or_else(|| {
             Status::service_unavailable("this server has no certificate to reach node agents with")
         })?;
-        let connection = agents.connect(node_name, &node).await?;
+        let connection = agents.connect(node_name, &node, None).await?;
         forward(connection, request, location, upgrade).await
     }
 

@@ -67,7 +67,7 @@ impl Agents {
         path: &str,
         limit: usize,
     ) -> Result<Bytes, Status> {
-        let Connection { mut sender, host } = self.connect(name, node).await?;
+        let Connection { mut sender, host } = self.connect(name, node, None).await?;
         let request = http::Request::get(path).header(http::header::HOST, host);
         let request = request.body(empty()).map_err(Status::internal)?;
         let response = sender
@@ -81,7 +81,13 @@ impl Agents {
         Ok(body.map_err(Status::internal)?.to_bytes())
     }
 
-    pub(super) async fn connect(&self, name: &str, node: &Value) -> Result<Connection, Status> {
+    /// Connects to the node's agent. A caller that has checked what the node's host name resolves to passes that as `resolved`.
+    pub(super) async fn connect(
+        &self,
+        name: &str,
+        node: &Value,
+        resolved: Option<IpAddr>,
+    ) -> Result<Connection, Status> {
         let (address, port) = endpoint(node).ok_or_else(|| {
             Status::internal(format!(
                 "node {name} has no address of type {}",
@@ -92,7 +98,9 @@ impl Agents {
             Ok(IpAddr::V6(ip)) => format!("[{ip}]:{port}"),
             _ => format!("{address}:{port}"),
         };
-        let dialled = tokio::time::timeout(CONNECT_TIMEOUT, self.dial(name, &address, port)).await;
+        let to = resolved.map_or_else(|| address.clone(), |ip| ip.to_string());
+        let dialled =
+            tokio::time::timeout(CONNECT_TIMEOUT, self.dial(name, &address, (&to, port))).await;
         let stream = dialled
             .map_err(|_| "no answer in time".to_owned())
             .and_then(|outcome| outcome.map_err(|error| error.to_string()))
@@ -115,14 +123,14 @@ impl Agents {
         &self,
         name: &str,
         address: &str,
-        port: u16,
+        to: (&str, u16),
     ) -> std::io::Result<TlsStream<TcpStream>> {
         let by_name = ServerName::try_from(name.to_owned());
         let by_address = ServerName::try_from(address.to_owned());
         let mut last =
             std::io::Error::other("neither the node's name nor its address can be verified");
         for server_name in [by_name, by_address].into_iter().flatten() {
-            let stream = TcpStream::connect((address, port)).await?;
+            let stream = TcpStream::connect(to).await?;
             stream.set_nodelay(true)?;
             match self.connector.connect(server_name, stream).await {
                 Ok(stream) => return Ok(stream),

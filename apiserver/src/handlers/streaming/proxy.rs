@@ -104,7 +104,9 @@ impl Streaming {
                     "this server has no certificate to reach node agents with",
                 )
             })?;
-            return agents.connect(name.name, &node).await;
+            return agents
+                .connect(name.name, &node, Some(to.address.ip()))
+                .await;
         }
         dial(&to).await
     }
