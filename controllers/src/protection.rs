@@ -259,6 +259,9 @@ mod tests {
         };
         let view = controller.view(&name);
         let plan = controller.plan(&view, Timestamp::UNIX_EPOCH);
+        let is_deleted = view.is_some_and(|view| view.object.metadata.deletion_timestamp.is_some());
+        let releases = is_deleted && !plan.actions.is_empty();
+        assert_eq!(plan.needs_fresh_caches, releases);
         plan.actions.iter().map(ToString::to_string).collect()
     }
 

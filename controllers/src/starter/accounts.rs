@@ -79,3 +79,14 @@ pub(super) fn of(controller: &'static str) -> Option<&'static str> {
     let account = listed.map_or(controller, |(account, _)| account);
     (controller != WITHOUT_ACCOUNT).then_some(account)
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_garbage_collector_has_the_account_that_webhooks_exempt() {
+        assert_eq!(
+            super::of(crate::garbage::NAME),
+            Some("generic-garbage-collector")
+        );
+    }
+}

@@ -13,6 +13,8 @@ async fn a_container_restarts_with_its_last_inputs_while_the_api_hangs() {
     let metadata = json!({"name": "o", "namespace": "default"});
     let secret = json!({"metadata": metadata, "stringData": {"SECRET": "s"}});
     cluster.create::<Secret>(secret).await;
+    let other = json!({"metadata": {"name": "other", "namespace": metadata["namespace"]}, "stringData": {"key": "t"}});
+    cluster.create::<Secret>(other).await;
     let map = json!({"metadata": metadata, "data": {"key": "m"}});
     cluster.create::<ConfigMap>(map).await;
     let handler = cluster.config.resolved_runtimes().into_keys().next_back();
@@ -21,14 +23,14 @@ async fn a_container_restarts_with_its_last_inputs_while_the_api_hangs() {
     let out = cluster.dir.join("out");
     let container = |name: &str| {
         let line = format!(
-            "test -s /in/token && echo $SECRET $KEY $(cat /in/key) ${{KUBERNETES_SERVICE_HOST:+k}} >> /out/{name}; \
+            "test -s /in/token && echo $SECRET $OTHER $KEY $(cat /in/key) ${{KUBERNETES_SERVICE_HOST:+k}} >> /out/{name}; \
              until rm /out/{name}.exit 2> /dev/null; do sleep 0.1; done; exit 1"
         );
         let mut container = shell(name, &line);
         container["envFrom"] = json!([{"secretRef": {"name": "o"}},
             {"secretRef": {"name": "absent", "optional": true}}]);
-        container["env"] =
-            json!([{"name": "KEY", "valueFrom": {"configMapKeyRef": {"name": "o", "key": "key"}}}]);
+        container["env"] = json!([{"name": "KEY", "valueFrom": {"configMapKeyRef": {"name": "o", "key": "key"}}},
+            {"name": "OTHER", "valueFrom": {"secretKeyRef": {"name": "other", "key": "key"}}}]);
         container["volumeMounts"] =
             json!([{"name": "in", "mountPath": "/in"}, {"name": "out", "mountPath": "/out"}]);
         container
@@ -52,7 +54,7 @@ async fn a_container_restarts_with_its_last_inputs_while_the_api_hangs() {
             let runs = std::fs::read_to_string(out.join(name)).ok();
             runs.filter(|it| it.lines().count() == 2)
         });
-        assert_eq!(runs.await, "s m m k\ns m m k\n", "{name}");
+        assert_eq!(runs.await, "s t m m k\ns t m m k\n", "{name}");
     }
     drop(hang);
     cluster.delete_pod().await;

@@ -67,6 +67,18 @@ async fn a_stored_pod_is_pruned_and_defaulted_so_that_it_can_be_updated() {
 }
 
 #[tokio::test]
+async fn a_field_of_a_later_release_does_not_fail_a_strict_write() {
+    let api = TestApi::start().await;
+    let target = Target::of("storage.k8s.io", "csidrivers", "", "d").unwrap();
+    let driver = json!({"metadata": {"name": "d"}, "spec": {}});
+    let change = json!({"spec": {"preventPodSchedulingIfMissing": true}});
+    let read = store(&api, &target, driver, change).await;
+    for driver in [read.clone(), relabel(&api, &target, read).await] {
+        assert_eq!(driver["spec"].get("preventPodSchedulingIfMissing"), None);
+    }
+}
+
+#[tokio::test]
 async fn an_object_stored_in_an_unknown_version_is_served_in_the_known_one() {
     let api = TestApi::start().await;
     let (group, resource) = (

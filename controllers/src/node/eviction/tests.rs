@@ -87,6 +87,11 @@ fn the_first_matching_toleration_applies() {
 }
 
 #[test]
+fn an_eviction_needs_fresh_caches() {
+    assert!(plan(json!([]), 1, 1).needs_fresh_caches);
+}
+
+#[test]
 fn an_evicted_pod_says_why() {
     let plan = plan(json!([]), 1, 1);
     let words: Vec<String> = plan.actions.iter().map(ToString::to_string).collect();
