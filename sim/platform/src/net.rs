@@ -37,6 +37,8 @@ struct State {
     rng: StdRng,
     now: Duration,
     pipes: BTreeMap<u64, Pipe>,
+    /// The pipes that may have something to deliver, or have lost an end. Most are idle, and a step skips those.
+    active: BTreeSet<u64>,
     next_pipe: u64,
     listening: BTreeMap<(HostId, u16), mpsc::Sender<(Stream, SocketAddr)>>,
     dials: Vec<Pending>,
@@ -86,6 +88,7 @@ impl Net {
             rng: StdRng::seed_from_u64(seed),
             now: Duration::ZERO,
             pipes: BTreeMap::new(),
+            active: BTreeSet::new(),
             next_pipe: 0,
             listening: BTreeMap::new(),
             dials: Vec::new(),
@@ -207,9 +210,9 @@ impl Net {
     pub fn next_arrival(&self) -> Option<Duration> {
         let state = self.0.lock();
         let data = state
-            .pipes
-            .values()
-            .filter_map(|pipe| Some(pipe.in_flight.front()?.0));
+            .active
+            .iter()
+            .filter_map(|id| Some(state.pipes.get(id)?.in_flight.front()?.0));
         let dials = state.dials.iter().map(|dial| dial.at);
         data.chain(dials).filter(|at| *at > state.now).min()
     }
@@ -261,17 +264,15 @@ impl State {
     }
 
     fn deliver(&mut self, wake: &mut Vec<Waker>) {
-        self.pipes
-            .retain(|_, pipe| !pipe.reader_gone || !pipe.writer_gone);
         let (now, held, dark) = (self.now, &self.held, &self.dark);
-        for (id, pipe) in &mut self.pipes {
-            let idle = pipe.in_flight.is_empty() && pipe.ends.is_none();
-            if idle
-                || pipe.stalled
-                || held.contains(&(pipe.from, pipe.to))
-                || dark.contains(&pipe.to)
-            {
-                continue;
+        self.active.retain(|id| {
+            let is_open = |pipe: &&mut Pipe| !pipe.reader_gone || !pipe.writer_gone;
+            let Some(pipe) = self.pipes.get_mut(id).filter(is_open) else {
+                self.pipes.remove(id);
+                return false;
+            };
+            if pipe.stalled || held.contains(&(pipe.from, pipe.to)) || dark.contains(&pipe.to) {
+                return true;
             }
             let mut news = 0;
             while pipe.in_flight.front().is_some_and(|(at, _)| *at <= now) {
@@ -293,7 +294,8 @@ impl State {
                 wake.extend(pipe.reader.take());
                 wake.extend(pipe.writer.take());
             }
-        }
+            !pipe.in_flight.is_empty() || (pipe.ends.is_some() && !pipe.ended)
+        });
     }
 
     /// Completes the dials that are due. Returns the endpoints that nobody has taken.
@@ -460,6 +462,7 @@ impl AsyncWrite for Endpoint {
         pipe.last = at;
         pipe.bytes += buf.len();
         pipe.in_flight.push_back((at, buf.to_vec()));
+        state.active.insert(self.write);
         Poll::Ready(Ok(buf.len()))
     }
 
@@ -472,6 +475,7 @@ impl AsyncWrite for Endpoint {
         let now = state.now;
         if let Some(pipe) = state.pipes.get_mut(&self.write) {
             pipe.ends = Some(pipe.last.max(now));
+            state.active.insert(self.write);
         }
         Poll::Ready(Ok(()))
     }
@@ -480,6 +484,7 @@ impl AsyncWrite for Endpoint {
 impl Drop for Endpoint {
     fn drop(&mut self) {
         let mut state = self.net.0.lock();
+        state.active.extend([self.read, self.write]);
         let State {
             now, pipes, dark, ..
         } = &mut *state;
