@@ -148,7 +148,7 @@ async fn change(client: &Client, features: Features, step: u32) -> Result<(), Er
     let scale = Patch::Merge(json!({"spec": {"replicas": rand::random_range(1..=4)}}));
     let annotations = json!({"metadata": {"annotations": {"step": step.to_string()}}});
     let roll = Patch::Merge(json!({"spec": {"template": annotations}}));
-    match rand::random_range(0..11) {
+    match rand::random_range(0..13) {
         0 => client.patch_raw(&web, &scale).await.map(drop),
         1 => client.patch_raw(&db, &scale).await.map(drop),
         2 => client.patch_raw(&web, &roll).await.map(drop),
@@ -175,19 +175,33 @@ async fn change(client: &Client, features: Features, step: u32) -> Result<(), Er
             let logs = apps("daemonsets").named("logs");
             client.patch_raw(&logs, &roll).await.map(drop)
         }
+        10 | 11 => mark_a_pod_unready(client).await,
         _ => use_a_namespace(client, features, &format!("temporary-{step}")).await,
     }
 }
 
+async fn choose_a_pod(client: &Client) -> Result<Option<String>, Error> {
+    let pods = client.list::<Pod>(&ListOptions::namespace(APP)).await?;
+    let chosen = pods.items.choose(&mut rand::rng());
+    Ok(chosen.and_then(|pod| pod.metadata.name.clone()))
+}
+
+/// Changes a status behind its agent. The node controller does so too, but few runs lose a node for long enough.
+async fn mark_a_pod_unready(client: &Client) -> Result<(), Error> {
+    let Some(name) = choose_a_pod(client).await? else {
+        return Ok(());
+    };
+    let status = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
+    client
+        .patch_status::<Pod>(APP, &name, &Patch::Strategic(status))
+        .await
+        .map(drop)
+}
+
 async fn delete_a_pod(client: &Client) -> Result<(), Error> {
-    let pods = client
-        .list::<Pod>(&ListOptions::namespace(APP))
-        .await?
-        .items;
-    let name = pods
-        .choose(&mut rand::rng())
-        .and_then(|pod| pod.metadata.name.clone());
-    let Some(name) = name else { return Ok(()) };
+    let Some(name) = choose_a_pod(client).await? else {
+        return Ok(());
+    };
     client
         .delete::<Pod>(APP, &name, &DeleteOptions::default())
         .await
