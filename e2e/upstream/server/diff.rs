@@ -33,7 +33,7 @@ pub(crate) fn normalize(value: &mut Value) {
                     manager.remove("time");
                 }
                 managers.sort_by_cached_key(|one| {
-                    ["operation", "manager", "subresource"]
+                    ["operation", "manager", "apiVersion", "subresource"]
                         .map(|name| one.get(name).map(Value::to_string))
                 });
             }
