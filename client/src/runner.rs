@@ -17,6 +17,7 @@ mod reconciler;
 mod workers;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use corten_base::admin::{LoopLog, Loops};
@@ -62,6 +63,7 @@ impl<C: Reconciler> Runner<C> {
             executor: Executor::new(client.clone()),
             leadership: Leadership::always(),
             term: parking_lot::Mutex::default(),
+            relists: AtomicU64::default(),
             count: WORKERS,
             resync: RESYNC,
             metrics: Metrics::default().controller(controller.name()),

@@ -104,6 +104,8 @@ impl Reflector {
                 Err(Error::Gone(_)) => {
                     tracing::info!(%target, "revision is gone, listing again");
                     self.resume = None;
+                    let progress = &self.cache.tracker.progress;
+                    progress.send_modify(|progress| progress.relists += 1);
                     // Only a list that fails itself needs a back-off.
                     if resumed || advanced {
                         continue;

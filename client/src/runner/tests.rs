@@ -51,21 +51,24 @@ impl Controller for Copier {
     }
 }
 
-fn run(client: &Client, cache: &Cache<ConfigMap>, leadership: Leadership) -> Shutdown {
-    let shutdown = Shutdown::new();
-    let runner = Runner::new(
+fn runner(client: &Client, cache: &Cache<ConfigMap>) -> Runner<Copier> {
+    Runner::new(
         Copier {
             cache: cache.clone(),
         },
         client,
     )
-    .leader(leadership)
     .watch(cache, |_, change| {
         vec![ObjectName::of(&**change.object())]
             .into_iter()
             .filter(|name| !name.name.starts_with("copy-of-"))
             .collect()
-    });
+    })
+}
+
+fn run(client: &Client, cache: &Cache<ConfigMap>, leadership: Leadership) -> Shutdown {
+    let shutdown = Shutdown::new();
+    let runner = runner(client, cache).leader(leadership);
     spawn("runner", TaskKind::Background, runner.run(shutdown.clone()));
     shutdown
 }
@@ -131,6 +134,32 @@ async fn a_key_is_not_planned_while_its_writes_cannot_be_seen() {
         assert_eq!(creates(&script), 1, "{refusal:?}");
         shutdown.trigger();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_relist_of_one_cache_no_plan_reads_the_old_state_of_another() {
+    // Only a new watch learns that the copy exists, and that there is another original.
+    let added = |name| testing::Step::added(serde_json::json!(config_map(name, "5")));
+    let fresh = vec![
+        added("copy-of-one"),
+        added("two"),
+        bookmark(5, false),
+        testing::Step::Hang,
+    ];
+    let script = watches(vec![fresh; 10]);
+    let (client, stop) = start(script.clone()).await;
+    let cache = Cache::start(&client, CacheOptions::all(), &stop);
+    let expired = Script::new(vec![vec![bookmark(1, true), testing::Step::Fail(410)]]);
+    let (other_client, other_stop) = start(expired).await;
+    let relisted = Cache::<ConfigMap>::start(&other_client, CacheOptions::all(), &other_stop);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let runner = runner(&client, &cache).wait_for(&relisted);
+    spawn("runner", TaskKind::Background, runner.run(stop.clone()));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(creates(&script), 1);
+    let copy = client.get::<ConfigMap>("a", "copy-of-two").await;
+    copy.expect("the plan was made from the new state");
+    stop.trigger();
 }
 
 /// A [`Copier`] whose plans need fresh caches. It counts the restarts of its timers.

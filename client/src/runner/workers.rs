@@ -1,6 +1,7 @@
 //! The workers of one controller, without the controller's type: they are compiled once for each type of key.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use corten_base::admin::{LoopLog, LoopReport, Loops};
@@ -87,6 +88,8 @@ pub(super) struct Workers<K> {
     pub(super) leadership: Leadership,
     /// The term of the latest reconcile.
     pub(super) term: parking_lot::Mutex<Option<u64>>,
+    /// How many relists the sources had begun before their last refresh.
+    pub(super) relists: AtomicU64,
     pub(super) count: usize,
     pub(super) resync: Duration,
     pub(super) metrics: ControllerMetrics,
@@ -197,16 +200,21 @@ impl<K: Key> Workers<K> {
             let error = Error::timeout("the watch for earlier writes");
             return self.finish(taken, Err(error));
         }
-        if !self.enter_term() {
-            return self.queue.add(key);
-        }
-        let begin = tokio::time::Instant::now();
         let run = Run {
             key: &key,
             executor: &self.executor,
             leadership: &self.leadership,
             own_writes: &self.own_writes,
         };
+        if let Err(error) = self.refresh_after_relists(&run).await {
+            self.metrics.stale();
+            self.controller.restart_timers();
+            return self.finish(taken, Err(error));
+        }
+        if !self.enter_term() {
+            return self.queue.add(key);
+        }
+        let begin = tokio::time::Instant::now();
         let step = self.controller.step(key.clone(), &run).await;
         let errors = match &step {
             Ok(Step::Failed { actions, .. }) => actions.len(),
@@ -219,6 +227,20 @@ impl<K: Key> Workers<K> {
             self.queue.add(key);
         }
         self.finish(taken, step);
+    }
+
+    /// Refreshes all sources if one has begun a relist. A 410 may mean that the store was restored, and a plan must not
+    /// combine restored objects with ones that the restore has undone.
+    async fn refresh_after_relists(&self, run: &Run<'_, K>) -> Result<(), Error> {
+        loop {
+            let begun = |source: &Source<K>| source.cache.tracker.progress.borrow().relists;
+            let relists = self.sources.iter().map(begun).sum();
+            if relists <= self.relists.load(Ordering::Acquire) {
+                return Ok(());
+            }
+            run.refresh_caches().await?;
+            self.relists.fetch_max(relists, Ordering::Release);
+        }
     }
 
     /// Whether this process leads. The first call in a term restarts the controller's timers.

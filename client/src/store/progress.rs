@@ -15,6 +15,8 @@ pub(crate) struct Progress {
     pub(crate) revision: Revision,
     /// The number of the last refresh request that was served.
     pub(crate) refreshed: u64,
+    /// How many relists after a 410 have begun.
+    pub(crate) relists: u64,
     /// Whether the watch has ended for good.
     pub(crate) stopped: bool,
 }
