@@ -431,7 +431,7 @@ async fn the_gateway_works_over_http2_and_tls() {
 /// Regression: the server sent no WINDOW_UPDATE for a partly received message, so the client blocked forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_larger_than_the_flow_control_window_is_received() {
-    let (cluster, _) = one().await;
+    let (mut cluster, _) = one().await;
     let value = vec![7; 1_400_000];
     let puts = (0..4).map(|number| {
         let request = etcd::PutRequest {
@@ -457,6 +457,7 @@ async fn a_message_larger_than_the_flow_control_window_is_received() {
     assert_eq!(refused, tonic::Code::OutOfRange);
     let (read, _) = get(cluster.member(0), "long/3").await.expect("there");
     assert_eq!(read, value);
+    cluster.stop_all().await;
 }
 
 const TRIES: usize = 8;
@@ -485,7 +486,7 @@ async fn faults(port: u16) -> BTreeSet<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_port_passes_h2spec() {
     // A low limit, so that h2spec does not need thousands of requests to exceed it.
-    let (cluster, port) = one_with(|config| config.max_concurrent_streams = 4).await;
+    let (mut cluster, port) = one_with(|config| config.max_concurrent_streams = 4).await;
     let mut always = faults(port).await;
     for _ in 0..TRIES {
         if always.len() > 1 {
@@ -495,7 +496,7 @@ async fn the_client_port_passes_h2spec() {
     }
     let excepted = BTreeSet::from([EXCEPTED.to_owned()]);
     assert_eq!(always, excepted);
-    drop(cluster);
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -61,6 +61,7 @@ async fn every_addition_is_answered_with_the_member() {
         let removed = removed.unwrap_or_else(|why| panic!("turn {turn}: {why}"));
         assert_eq!(removed.into_inner().members.len(), 1, "turn {turn}");
     }
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
