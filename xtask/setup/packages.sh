@@ -8,7 +8,7 @@ for group in "$@"; do
         build) want+=(build-essential clang libclang-dev pkg-config git ca-certificates make) ;;
         check) want+=(shellcheck) ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
-        test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus zstd socat) ;;
+        test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus python3 zstd socat) ;;
         network) want+=(haproxy) ;;
         ecosystem) want+=(redis-tools) ;;
         node) want+=(conmon) ;;
