@@ -25,7 +25,7 @@ use crate::users::Phase;
 const SECOND: Duration = Duration::from_secs(1);
 /// For statuses and proxies to be right again after the last fault.
 const CONSISTENT_WITHIN: Duration = Duration::from_secs(60);
-/// For workloads to reach their spec after that. A rollout can wait for a crashed container's back-off.
+/// For workloads to reach their spec after that, and after the last back-off.
 const SETTLED_WITHIN: Duration = Duration::from_secs(180);
 /// Writes that follow from the last change, such as a status, may take this long. Then it must stay quiet for the second.
 const QUIET: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(25));
@@ -88,7 +88,8 @@ impl World {
         self.enter(Phase::Recovery);
         self.until(CONSISTENT_WITHIN, convergence::is_consistent)?;
         self.wait(QUIET.0)?;
-        self.until(SETTLED_WITHIN, convergence::has_settled)?;
+        let limit = self.containers.back_off_left() + SETTLED_WITHIN;
+        self.until(limit, convergence::has_settled)?;
         self.exclusive.get_or_insert_default();
         self.wait(QUIET.0)?;
         let settled = self.checked;

@@ -1,6 +1,6 @@
 //! Rules over the nodes' containers:
 //!
-//! - A container stops only if it has crashed, has finished, is fenced, or its pod is being deleted.
+//! - A container stops only if it has crashed, has finished, is fenced, or its pod is being deleted or has left the node.
 //! - A crashed container restarts after its back-off, with or without the API.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use corten_sim_platform::net::HostId;
 use super::{Verdict, require};
 use crate::cluster::Cluster;
 use crate::history::{History, is_terminating};
-use crate::log;
+use crate::{log, roles};
 
 /// The first back-off; it doubles with each restart.
 const BACK_OFF: Duration = Duration::from_secs(10);
@@ -33,7 +33,18 @@ struct Served {
     down: Option<Duration>,
 }
 
+fn back_off(attempt: u32) -> Duration {
+    BACK_OFF * (1 << attempt.min(DOUBLINGS_MAX))
+}
+
 impl Containers {
+    /// The time until the back-off of every crashed container has ended.
+    pub(crate) fn back_off_left(&self) -> Duration {
+        let end = |served: &Served| Some(served.down? + back_off(served.attempt));
+        let last = self.0.values().filter_map(end).max();
+        last.unwrap_or_default().saturating_sub(log::now())
+    }
+
     /// The container of this pod has been made to crash.
     pub(crate) fn crashed(&mut self, uid: &str) {
         if let Some(served) = self.0.get_mut(uid) {
@@ -45,7 +56,10 @@ impl Containers {
     pub(crate) fn check(&mut self, cluster: &Cluster, history: &History) -> Verdict {
         let serving = self.sample(cluster);
         self.0.retain(|uid, served| {
-            let pod = history.get(&served.pod);
+            // A restore can bring a pod back from before its binding.
+            let pod = history
+                .get(&served.pod)
+                .filter(|pod| pod["spec"]["nodeName"] == *roles::name(served.node));
             pod.is_some_and(|pod| pod["metadata"]["uid"] == **uid && !is_terminating(pod))
                 && cluster.environment.kernels[&served.node].lock().boots == served.boot
         });
@@ -66,7 +80,7 @@ impl Containers {
             if agent.is_none_or(|since| since > served.started && !reaches()) {
                 *down = log::now();
             }
-            let limit = BACK_OFF * (1 << served.attempt.min(DOUBLINGS_MAX)) + SLACK;
+            let limit = back_off(served.attempt) + SLACK;
             require(log::now() <= *down + limit, || {
                 format!("{pod} has not restarted within {limit:?}")
             })?;
