@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::codec::Encode;
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::MetaExt;
@@ -23,7 +24,6 @@ use k8s_openapi::api::core::v1::{
     ContainerStatus, PersistentVolumeClaim, Pod, ResourceQuota, Service,
 };
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -114,10 +114,6 @@ pub struct View {
     /// Whether the pod cache is older than a charge that is no longer in flight. Other caches are assumed to keep up with
     /// this busiest one, since a refresh for each release would reopen the watches of all kinds.
     pub may_lag: bool,
-}
-
-fn value(object: &impl Serialize) -> Value {
-    serde_json::to_value(object).unwrap_or_default()
 }
 
 /// Whether usage depends on the content of a kind's objects. Other kinds are only counted.
@@ -267,18 +263,18 @@ impl Controller for Quotas {
         let may_lag = self.pods.revision() < charged_at;
         let pods = self.pods.list_namespace(&key.namespace);
         let services = self.services.list_namespace(&key.namespace);
-        let pods = pods.iter().map(|pod| ("", "pods", value(&**pod)));
+        let pods = pods.iter().map(|pod| ("", "pods", pod.to_value()));
         let services = services
             .iter()
-            .map(|service| ("", "services", value(&**service)));
+            .map(|service| ("", "services", service.to_value()));
         let claims = self.claims.list_namespace(&key.namespace);
         let claims = claims
             .iter()
-            .map(|claim| ("", "persistentvolumeclaims", value(&**claim)));
+            .map(|claim| ("", "persistentvolumeclaims", claim.to_value()));
         let devices = self.device_claims.list_namespace(&key.namespace);
         let devices = devices
             .iter()
-            .map(|claim| ("resource.k8s.io", "resourceclaims", value(&**claim)));
+            .map(|claim| ("resource.k8s.io", "resourceclaims", claim.to_value()));
         View {
             objects: pods.chain(services).chain(claims).chain(devices).collect(),
             counts: self.counts(&key.namespace, &hard),
@@ -302,10 +298,10 @@ impl Controller for Quotas {
         if let Some(next) = releases.filter(|time| *time > now).min() {
             plan.requeue(next.duration_since(now).unsigned_abs());
         }
-        let (hard, before) = (hard_of(quota), value(&quota.status));
+        let (hard, before) = (hard_of(quota), json!(quota.status));
         // A name that nothing counts keeps its last value, or stays absent, which shows that the limit has no effect.
         let mut all = quota::quantities(&before["used"]);
-        for (name, mut amount) in used(&value(&quota.spec), &hard, view, now) {
+        for (name, mut amount) in used(&json!(quota.spec), &hard, view, now) {
             if let Some(charged) = all.get(&name).filter(|charged| **charged > amount) {
                 if let Some(in_flight) = view.in_flight.get(&name) {
                     amount = amount.plus(*in_flight).min(*charged);
@@ -329,7 +325,7 @@ impl Controller for Quotas {
 }
 
 fn hard_of(quota: &ResourceQuota) -> Quantities {
-    quota::quantities(&value(&quota.spec)["hard"])
+    quota::quantities(&json!(quota.spec)["hard"])
 }
 
 fn used(spec: &Value, hard: &Quantities, view: &View, now: Timestamp) -> Quantities {

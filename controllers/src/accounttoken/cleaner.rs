@@ -12,6 +12,7 @@ use std::time::Duration;
 use corten_api::account_token::{
     self, ACCOUNT_UID, INVALID_SINCE, LAST_USED, SECRET_TYPE, TRACKED_SINCE,
 };
+use corten_api::codec::Encode;
 use corten_api::references::{Referent, references_of};
 use corten_api::rules::MetaExt;
 use corten_client::cache::{Cache, Caches};
@@ -89,9 +90,7 @@ impl Cleaner {
     /// The names of the Secrets that pods of a namespace use.
     fn used(&self, namespace: &str) -> HashSet<String> {
         let pods = self.pods.list_namespace(namespace);
-        let specs = pods
-            .iter()
-            .filter_map(|pod| serde_json::to_value(pod.spec.as_ref()?).ok());
+        let specs = pods.iter().map(|pod| pod.to_value()["spec"].take());
         specs
             .flat_map(|spec| {
                 let found = references_of(&spec).into_iter();

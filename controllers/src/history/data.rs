@@ -1,6 +1,7 @@
 //! What a revision records: a strategic merge patch that puts the owner's template back. `kubectl rollout undo` sends it as
 //! it is, so its shape is upstream's. Pure.
 
+use corten_api::codec::{Decode, Encode};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
@@ -11,8 +12,7 @@ const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContain
 /// The patch for a template. Keys are sorted, and containers have `resources` even if empty: so kubectl, which makes the
 /// same patch of the live object to see whether there is anything to undo, gets the same bytes.
 pub(crate) fn of(template: &PodTemplateSpec) -> Value {
-    let mut template =
-        serde_json::to_value(template).expect("templates have string keys and finite numbers only");
+    let mut template = template.to_value();
     for list in CONTAINERS {
         let containers = template["spec"]
             .get_mut(list)
@@ -32,7 +32,7 @@ pub(crate) fn of(template: &PodTemplateSpec) -> Value {
 /// The template that a revision puts back.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
-    serde_json::from_value(template.clone()).ok()
+    PodTemplateSpec::from_value(template).ok()
 }
 
 /// Whether a revision records this patch. Compared as templates, because another writer may omit empty fields.

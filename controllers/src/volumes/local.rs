@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::codec::Decode;
 use corten_api::rules::MetaExt;
 use corten_api::rules::keys::LABEL_HOSTNAME;
 use corten_api::rules::storage::{self, PROVISIONED_BY, claim, format_size, local, volume};
@@ -153,7 +154,7 @@ fn new_volume(
             "volumeMode": mode,
         },
     });
-    serde_json::from_value(volume).expect("the literal has the shape of a volume")
+    PersistentVolume::from_value(&volume).expect("the literal has the shape of a volume")
 }
 
 /// Grows a local volume to its claim's request, then hands over to the node. Other volumes have their own resizers.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use corten_api::codec::Decode;
 use corten_api::rules::MetaExt;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Change};
@@ -118,7 +119,7 @@ async fn pods(client: &Client, options: &Options) -> Result<Vec<Duration>> {
 }
 
 fn pod(name: &str, image: &str) -> Result<Pod> {
-    Ok(serde_json::from_value(json!({
+    Ok(Pod::from_value(&json!({
         "metadata": {"name": name, "namespace": "default", "labels": {LABEL: "1"}},
         "spec": {"terminationGracePeriodSeconds": 1, "containers": [
             {"name": "c", "image": image, "imagePullPolicy": "IfNotPresent"}]},

@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_api::codec::Decode;
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, PodStatus, ResourceRequirements};
 use serde::{Deserialize, Serialize};
 
@@ -127,7 +128,7 @@ pub(super) fn write_record(shared: &Shared, pod: &Pod) {
 
 /// The object that an earlier agent kept.
 pub fn read_record(pod_dir: &Path) -> Option<Pod> {
-    read_json(&pod_dir.join("pod.json")).ok()
+    Pod::from_json(&std::fs::read(pod_dir.join("pod.json")).ok()?).ok()
 }
 
 /// Checkpoints a pod's allocation durably, because the stored pod may request more than was granted.
