@@ -13,7 +13,7 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CORTEN_CACHE/target}"
 locked_version() { grep -A1 "^name = \"$1\"" "$CORTEN_ROOT/Cargo.lock" | sed -n 's/^version = "\(.*\)"/\1/p'; }
 # The version of the bindings decides which library fits them.
 rocksdb_sys_version="$(locked_version librocksdb-sys)"
-rocksdb_recipe=2
+rocksdb_recipe=3
 export ROCKSDB_LIB_DIR="$CORTEN_CACHE/rocksdb-$rocksdb_sys_version-$rocksdb_recipe"
 export ROCKSDB_INCLUDE_DIR="$ROCKSDB_LIB_DIR/include"
 export ROCKSDB_STATIC=1

@@ -25,6 +25,8 @@ flags=(-std=c++20 -O3 -fPIC -w -ffunction-sections -fdata-sections -include cstd
     "-I$sys/rocksdb/include" "-I$sys/rocksdb" "-I$sys" "-I$lz4" "-I$zstd" -DLZ4=1 -DZSTD=1 -DNDEBUG=1
     -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
     -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
+# A Rust program exits without waiting for its threads, so RocksDB's global objects must outlive `main`.
+flags+=(-fno-c++-static-destructors)
 
 # Neighbours in the list stay together, with the same number of bytes in each unit. The checksums are compiled apart.
 grep -vxF -e util/build_version.cc -e util/crc32c.cc -e '' "$sys/rocksdb_lib_sources.txt" | while read -r file; do
