@@ -58,11 +58,17 @@ pub(crate) fn build(release: &Release, files: &[u8], glibc_minor: u32) -> Result
         tar::Archive::new(archive).unpack(&root)?;
     }
     std::fs::set_permissions(&root, std::fs::Permissions::from_mode(0o755))?;
+    // The binaries share most of their code. The largest dictionary of xz, 64 MiB, reaches from one into the next.
+    let compression = if release.fast {
+        ["-Zzstd", "-z1"]
+    } else {
+        ["-Zxz", "-z9"]
+    };
     output(
         Command::new("dpkg-deb")
             .env("SOURCE_DATE_EPOCH", release.mtime.to_string())
-            .args(["--root-owner-group", "--threads-max=1", "-Zzstd"])
-            .arg(format!("-z{}", release.zstd_level()))
+            .args(["--root-owner-group", "--threads-max=1"])
+            .args(compression)
             .arg("--build")
             .args([&root, &package]),
     )?;

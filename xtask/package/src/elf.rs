@@ -12,6 +12,8 @@ pub(crate) fn stripped(binary: &Path) -> Result<Vec<u8>> {
     let copy = tempfile::NamedTempFile::new()?;
     output(
         Command::new("strip")
+            // These symbols name unwind tables, not functions.
+            .args(["--wildcard", "--strip-symbol=GCC_except_table*"])
             .args(["--strip-debug", "-o"])
             .arg(copy.path())
             .arg(binary),

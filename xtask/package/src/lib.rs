@@ -52,7 +52,7 @@ impl Release {
             ),
             (
                 format!("corten-{version}-linux-{arch}-glibc2.{glibc}.tar.zst"),
-                zstd::encode_all(&files[..], self.zstd_level())?,
+                self.zstd(&files)?,
             ),
             (
                 format!("corten-{version}-linux-{arch}.oci.tar"),
@@ -111,7 +111,12 @@ impl Release {
         Ok(encoder.finish()?)
     }
 
-    fn zstd_level(&self) -> i32 {
-        if self.fast { 1 } else { 19 }
+    fn zstd(&self, bytes: &[u8]) -> Result<Vec<u8>> {
+        let mut encoder = zstd::Encoder::new(Vec::new(), if self.fast { 1 } else { 19 })?;
+        // It finds the code that the binaries share. Its window of 128 MiB is the largest that decoders accept by default.
+        encoder.long_distance_matching(true)?;
+        encoder.include_checksum(true)?;
+        encoder.write_all(bytes)?;
+        Ok(encoder.finish()?)
     }
 }
