@@ -105,10 +105,24 @@ impl ProxyCaches {
     }
 }
 
+/// A CA whose certificate has the same size in each run. AWS-LC's randomness does not come from the seed, and an ECDSA
+/// signature has one of several lengths. The certificate is stored in ConfigMaps, where four bytes changed a seed's course.
+fn authority() -> Result<Authority> {
+    let mut longest = Authority::create("simulation")?;
+    // One signature in four has the greatest length.
+    for _ in 0..100 {
+        let next = Authority::create("simulation")?;
+        if next.cert_pem().len() > longest.cert_pem().len() {
+            longest = next;
+        }
+    }
+    Ok(longest)
+}
+
 impl Environment {
     /// Writes a CA and every host's certificate into `dir`.
     pub(crate) fn new(dir: &Path, features: Features) -> Result<Self> {
-        let authority = Authority::create("simulation")?;
+        let authority = authority()?;
         authority.write(dir, "ca")?;
         for host in API_SERVERS.start..ALL.end {
             let (common_name, group) = match host {
@@ -329,4 +343,13 @@ impl Environment {
 /// The agent's host for itself or for the proxy of its node.
 fn node_of(host: HostId) -> HostId {
     AGENTS.start + (host - AGENTS.start) % AGENTS.len()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_ca_certificate_has_the_same_size_in_each_run() {
+        let sizes = [(); 30].map(|()| super::authority().expect("a CA").cert_pem().len());
+        assert_eq!(sizes, [sizes[0]; 30]);
+    }
 }

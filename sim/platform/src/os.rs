@@ -1,6 +1,7 @@
 //! Overrides libc's clock and randomness on simulation threads.
 //!
-//! No crate on such a thread can see real time or real random numbers, whether for hash maps, jitter or deadlines.
+//! No crate on such a thread can see real time or real random numbers, whether for hash maps, jitter or deadlines. Keys and
+//! signatures are the exception: AWS-LC has its own entropy.
 //! Other threads get the kernel's. Invariant: every value depends only on the seed and the simulated time.
 
 use std::cell::Cell;
