@@ -2,6 +2,7 @@
 # Implements `make bench`: builds Corten, installs a suite's peers, and measures both in turns. Nothing here passes or fails.
 # usage: run.sh SUITE [ARGUMENT...]; `--help` lists a suite's arguments, as in `run.sh store --members 3 --only put`.
 # Without arguments, the results replace those in docs/plots. PROFILE=dev tries a suite with the tests' build.
+# PROFILE=release leaves out link-time optimization.
 . "$(dirname "$0")/../xtask/setup/env.sh"
 cd "$CORTEN_ROOT"
 suite="${1:-}" profile="${PROFILE:-dist}" tools=xtask/setup/tools.sh
