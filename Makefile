@@ -42,6 +42,9 @@ setup-test: root setup-build ## Install the programs that `make test` needs
 	@xtask/setup/tools.sh cargo-nextest kubectl helm-4 etcd-3.6 etcdctl-3.5 etcdctl-3.6 etcdutl-3.6 h2spec
 	@xtask/setup/gateway-api.sh >/dev/null
 
+# Otherwise make would expand the `$` of a regular expression.
+override ONLY := $(value ONLY)
+export ONLY
 test: setup-test ## Unit, component and end-to-end tests; ONLY=regex selects by name
 	@xtask/test.sh short "$${ONLY:-}"
 
