@@ -99,7 +99,8 @@ fn full_disk_and_partition(cluster: &Cluster) -> Result<()> {
 
 /// Returns how long the bad release took from the command to being gone, and the longest write.
 fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Duration)> {
-    let (old, new) = install(cluster, &HOSTS, !options.is_empty())?;
+    // The load needs over a second to use each pooled connection once, so the API servers keep their default shutdown delay.
+    let (old, new) = install(cluster, &HOSTS, false)?;
     let upgrade = [&["upgrade", &new.version], options].concat();
     let workload = Workload::start(cluster)?;
     let load = Load::start(cluster, SERVERS)?;

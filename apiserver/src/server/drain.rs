@@ -7,9 +7,12 @@
 //! ```
 //!
 //! The first half lets load balancers and server lists notice; the spread keeps clients from all reconnecting at once.
+//! An idle HTTP/1.1 connection outlasts the port, because only a response can tell its client to leave.
 //! Invariant: a watch is closed between two events, so its client resumes elsewhere without a relist.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -49,6 +52,8 @@ pub(super) struct Drain {
     pub(super) closed: Shutdown,
     /// Whether the store is unreachable; `None` for connections within the process, which have no other server.
     store_lost: Option<watch::Receiver<bool>>,
+    /// Whether a close cannot race with the connection's next request: it is HTTP/2, or its last response is a watch.
+    closes_safely: Arc<AtomicBool>,
 }
 
 impl Drain {
@@ -62,6 +67,7 @@ impl Drain {
             stopping,
             closed: Shutdown::new(),
             store_lost: Some(store_lost),
+            closes_safely: Arc::default(),
         }
     }
 
@@ -69,6 +75,7 @@ impl Drain {
     pub(super) fn for_connection(&self) -> Self {
         Self {
             stopping: self.stopping.child(),
+            closes_safely: Arc::default(),
             ..self.clone()
         }
     }
@@ -116,10 +123,11 @@ impl Drain {
     async fn stopped(&self) {
         self.stopping.wait().await;
         let spread = self.delay.mul_f64(rand::random_range(0.5..1.0));
+        let early = sleep(spread).map(|()| self.closes_safely.load(Ordering::Relaxed));
         tokio::select! {
             biased;
             () = self.closed.wait() => sleep(self.delay.min(FIRST_REQUEST_GRACE)).await,
-            () = sleep(spread) => {}
+            true = early => {}
         }
     }
 
@@ -131,6 +139,9 @@ impl Drain {
         goaway: &Shutdown,
     ) -> Response<Body> {
         let watch = response.extensions().get::<WatchResponse>().copied();
+        if version >= Version::HTTP_2 || watch.is_some() {
+            self.closes_safely.store(true, Ordering::Relaxed);
+        }
         // HTTP/1.1 has no GOAWAY, and closing a connection between two requests would race with the second. A watch
         // may be ended by a stop long after its headers were sent.
         if version < Version::HTTP_2

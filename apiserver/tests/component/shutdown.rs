@@ -1,5 +1,7 @@
 //! A graceful stop: the server turns unready, serves through the delay, and closes watches without an error.
 
+use std::time::{Duration, Instant};
+
 use corten_apiserver::http::request::empty;
 use http_body_util::BodyExt;
 use tokio::net::TcpStream;
@@ -46,4 +48,28 @@ async fn a_stop_closes_watches_without_an_error_and_then_the_port() {
         TcpStream::connect(api.address).await.err()
     })
     .await;
+}
+
+/// Closing one races with its client's next request, so the client gets the whole delay to be told `Connection: close`.
+#[tokio::test]
+async fn idle_http1_connections_stay_open_for_the_whole_delay() {
+    let api = Api::start(|config| config.shutdown_delay_seconds = Some(2)).await;
+    let mut pool = Vec::new();
+    for _ in 0..8 {
+        let mut connection = api.h1("admin").await;
+        let list = request("GET", MAPS, "application/json", empty());
+        let listed = connection.send_request(list).await.unwrap();
+        listed.into_body().collect().await.unwrap();
+        pool.push(connection);
+    }
+    let stopped = Instant::now();
+    api.shutdown.trigger();
+    until("a connection is closed", async || {
+        pool.iter()
+            .find(|connection| connection.is_closed())
+            .map(drop)
+    })
+    .await;
+    let took = stopped.elapsed();
+    assert!(took >= Duration::from_secs(2), "{took:?}");
 }

@@ -16,7 +16,7 @@ use crate::config::Config;
 /// Runs the pods bound to this node on an OCI runtime (crun, runc) and reports their status. Stopping or killing it
 /// leaves the containers running; the next start adopts them.
 #[derive(Parser, Debug, serde::Serialize)]
-#[command(name = "corten-node-agent", version = corten_base::version::version())]
+#[command(name = "corten-node-agent", version = corten_base::version::long())]
 pub struct Args {
     /// Configuration file (TOML); flags win over it.
     #[arg(long, env = "CORTEN_NODE_CONFIG")]
