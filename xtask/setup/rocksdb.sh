@@ -5,7 +5,7 @@
 . "$(dirname "$0")/env.sh"
 [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ] && exit 0
 units=8
-step "building RocksDB once (3 minutes on two cores), kept in $ROCKSDB_LIB_DIR"
+step "building RocksDB once (4 minutes on two cores), kept in $ROCKSDB_LIB_DIR"
 began=$SECONDS
 (cd "$CORTEN_ROOT" && cargo fetch --locked)
 crate() { find "${CARGO_HOME:-$HOME/.cargo}/registry/src" -maxdepth 2 -type d -name "$1" | head -n 1; }
