@@ -156,6 +156,7 @@ TXT
 if [ -n "$out" ]; then
     mkdir -p "$out"
     printf '# Supervisor memory per container\nload\tside\tfailed\tdirty KiB\tPSS KiB\tpage tables KiB\n%s' "$rows" > "$out/node.tsv"
+    optimize_rocksdb
     cargo build --release --locked --workspace --bin corten-bench
     "$CARGO_TARGET_DIR/release/corten-bench" plot "$out/node.tsv"
 fi

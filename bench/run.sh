@@ -12,6 +12,7 @@ args=("${@:2}")
 [ $# -gt 1 ] || [ "$profile" = dev ] || args=(--out docs/plots)
 
 build() {
+    [ "$profile" = dev ] || optimize_rocksdb
     step "building ($profile)"
     local targets=(--bin=corten-bench "${@/#/--bin=}")
     # A test target makes cargo choose the features of the tests' build.

@@ -2,6 +2,7 @@
 # `make conformance`: FOCUS and SKIP are regular expressions of names, CONTENT is protobuf or json, PROCS tests run at the same
 # time, LOOK=1 leaves the table as it is. LABELS is a Ginkgo label filter. Other flags go through ARGS.
 . "$(dirname "$0")/setup/env.sh"
+optimize_rocksdb
 step "building (release)"
 cargo build --release --locked --workspace --bin corten --bin conformance
 read -ra args <<<"${ARGS:-}"

@@ -32,6 +32,15 @@ use current::{current, set_current, state_path};
 use live::{Live, View};
 pub(crate) use options::RocksOptions;
 
+// The library is linked from a cache, whatever the profile. A slow one would go unnoticed in a package or a benchmark.
+#[cfg(not(debug_assertions))]
+const _: () = if let Some(level) = option_env!("CORTEN_ROCKSDB_OPT_LEVEL") {
+    assert!(
+        !matches!(level.as_bytes(), b"0"),
+        "this RocksDB is not optimized: call `optimize_rocksdb` of xtask/setup/env.sh before a release build"
+    );
+};
+
 /// The open engine.
 pub(crate) struct Rocks {
     dir: PathBuf,

@@ -14,9 +14,19 @@ locked_version() { grep -A1 "^name = \"$1\"" "$CORTEN_ROOT/Cargo.lock" | sed -n 
 # The version of the bindings decides which library fits them.
 rocksdb_sys_version="$(locked_version librocksdb-sys)"
 rocksdb_recipe=3
-export ROCKSDB_LIB_DIR="$CORTEN_CACHE/rocksdb-$rocksdb_sys_version-$rocksdb_recipe"
-export ROCKSDB_INCLUDE_DIR="$ROCKSDB_LIB_DIR/include"
-export ROCKSDB_STATIC=1
+# usage: use_rocksdb LEVEL; chooses the library by its optimization level. 0 compiles in a quarter of the time of 3.
+use_rocksdb() {
+    export CORTEN_ROCKSDB_OPT_LEVEL="$1"
+    export ROCKSDB_LIB_DIR="$CORTEN_CACHE/rocksdb-$rocksdb_sys_version-$rocksdb_recipe-O$1"
+    export ROCKSDB_INCLUDE_DIR="$ROCKSDB_LIB_DIR/include"
+    export ROCKSDB_STATIC=1
+}
+use_rocksdb "${CORTEN_ROCKSDB_OPT_LEVEL:-0}"
+# Release builds call this first. The store does not compile for release against the other library.
+optimize_rocksdb() {
+    use_rocksdb 3
+    "$CORTEN_ROOT/xtask/setup/rocksdb.sh"
+}
 # Announces a long step. The Makefile sets CORTEN_BEGAN; `times` then prints the duration of each step.
 step() {
     [ -z "${CORTEN_BEGAN:-}" ] || echo "$(date +%s) $*" >> "$CORTEN_CACHE/steps-$CORTEN_BEGAN"

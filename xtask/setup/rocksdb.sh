@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds RocksDB once as a static library into the cache, so that every profile, test and CI run links the same one.
+# Builds RocksDB once as a static library into the cache, where builds, tests and CI share it. env.sh chooses the optimization level.
 # Its sources are joined into a few translation units: one by one they read the same headers 340 times, which took six times as long.
 # What is built changes with this script: raise `rocksdb_recipe` in env.sh then, so that nobody keeps the old library.
 . "$(dirname "$0")/env.sh"
 [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ] && exit 0
 units=8
-step "building RocksDB once (4 minutes on two cores), kept in $ROCKSDB_LIB_DIR"
+step "building RocksDB once, kept in $ROCKSDB_LIB_DIR"
 began=$SECONDS
 (cd "$CORTEN_ROOT" && cargo fetch --locked)
 crate() { find "${CARGO_HOME:-$HOME/.cargo}/registry/src" -maxdepth 2 -type d -name "$1" | head -n 1; }
@@ -21,7 +21,7 @@ rm -rf "$work"
 mkdir -p "$work"
 cd "$work"
 # What the crate's own build script passes on Linux.
-flags=(-std=c++20 -O3 -fPIC -w -ffunction-sections -fdata-sections -include cstdint
+flags=(-std=c++20 -fPIC -w -ffunction-sections -fdata-sections -include cstdint
     "-I$sys/rocksdb/include" "-I$sys/rocksdb" "-I$sys" "-I$lz4" "-I$zstd" -DLZ4=1 -DZSTD=1 -DNDEBUG=1
     -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
     -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
@@ -78,7 +78,10 @@ else
 fi
 
 compile() {
-    clang++ "${flags[@]}" -c "$1" -o "${1%.cc}.o.new"
+    local level="$CORTEN_ROCKSDB_OPT_LEVEL"
+    # Every byte passes through the checksums, and they compile in seconds.
+    [[ "$1" != crc32c* ]] || level=3
+    clang++ "${flags[@]}" "-O$level" -c "$1" -o "${1%.cc}.o.new"
     mv "${1%.cc}.o.new" "${1%.cc}.o"
     echo "    RocksDB: $(find . -name '*.o' | wc -l) of $(find . -name '*.cc' | wc -l) parts compiled, $((SECONDS - began)) s" >&2
 }
