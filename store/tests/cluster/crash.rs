@@ -9,14 +9,18 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_proto::etcd::etcdserverpb as etcd;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::harness::{on_time, try_put, wait_for};
+use super::harness::{DEADLINE, is_alone, on_time, retry, try_put};
 use super::history::{Change, Followers, History};
 use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
 
 const WRITERS: usize = 8;
+/// With more unread acknowledgements than this, the test is waiting for something other than writes.
+const BACKLOG: usize = 50;
+/// The pause after each write while there is a backlog.
+const THINK_TIME: Duration = Duration::from_millis(100);
 /// Twice the target for a dedicated machine, since this build is not optimized.
 const RESUME_MAX: Duration = Duration::from_secs(3);
 
@@ -27,6 +31,9 @@ pub(crate) struct Acknowledged {
 }
 
 /// Writers that continue through failures. Each key is written once, so an unknown outcome is harmless.
+///
+/// They run at full speed while the test waits in [`Load::until`], and always under `make test-long`. Otherwise they slow down, so
+/// that a test which waits for an election does not occupy a core.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     writers: Vec<JoinHandle<()>>,
@@ -58,8 +65,15 @@ impl Load {
                                 at: Instant::now(),
                             };
                             sender.send(entry).await.expect("the test listens");
+                            if sender.max_capacity() - sender.capacity() > BACKLOG && !is_alone() {
+                                sleep(THINK_TIME).await;
+                            }
                         }
-                        _ => member = (member + 1) % channels.len(),
+                        _ => {
+                            member = (member + 1) % channels.len();
+                            // A member that is down refuses at once, and the writers would spin.
+                            sleep(Duration::from_millis(10)).await;
+                        }
                     }
                 }
             })
@@ -75,7 +89,7 @@ impl Load {
     pub(crate) async fn until(&mut self, count: usize) -> Vec<Acknowledged> {
         let mut got = Vec::new();
         while got.len() < count {
-            let entry = timeout(super::harness::DEADLINE, self.acknowledged.recv()).await;
+            let entry = timeout(DEADLINE, self.acknowledged.recv()).await;
             got.push(entry.expect("writes go on").expect("writers run"));
         }
         got
@@ -102,12 +116,15 @@ pub(crate) async fn check(processes: &Processes, member: usize, acknowledged: &[
         range_end: vec![0].into(),
         ..Default::default()
     };
-    let stored = wait_for("a linearizable read", async || {
+    let what = format!(
+        "a linearizable read of {} keys at m{member}",
+        acknowledged.len()
+    );
+    let stored = retry(&what, async || {
         let mut kv = processes.kv(member).max_decoding_message_size(usize::MAX);
-        timeout(Duration::from_secs(5), kv.range(request.clone()))
-            .await
-            .ok()?
-            .ok()
+        // The read takes longer the more was written, so a shorter limit could cut off every attempt.
+        let response = timeout(DEADLINE, kv.range(request.clone())).await;
+        response.map_err(|_| tonic::Status::deadline_exceeded("no response"))?
     })
     .await
     .into_inner()

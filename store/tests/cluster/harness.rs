@@ -1,6 +1,7 @@
 //! In-process members: starting, stopping and querying them.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -26,22 +27,34 @@ const LOOK: Duration = Duration::from_millis(10);
 
 /// Waits until `look` finds something.
 pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    retry(what, async || look().await.ok_or("none yet")).await
+}
+
+/// Repeats `attempt` until it succeeds. At the deadline the test fails with the last error.
+pub(crate) async fn retry<T, E: Display>(
+    what: &str,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
     let until = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look().await {
-            return found;
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < until, "waited in vain for {what}: {error}"),
         }
-        assert!(Instant::now() < until, "waited in vain for {what}");
         sleep(LOOK).await;
     }
 }
 
-/// Checks a target for speed under `make test-long`, which has the machine to itself. `make test` only prints the time.
+/// Whether the test runs under `make test-long`, which has the machine to itself.
+pub(crate) fn is_alone() -> bool {
+    std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "long")
+}
+
+/// Checks a target for speed under `make test-long`. `make test` only prints the time.
 #[track_caller]
 pub(crate) fn on_time(what: &str, took: Duration, target: Duration) {
     eprintln!("{what}: {took:?}; the target is {target:?}");
-    let is_alone = std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "long");
-    assert!(!is_alone || took < target, "{what}: {took:?}");
+    assert!(!is_alone() || took < target, "{what}: {took:?}");
 }
 
 /// Sends the members' logs to stderr, which the test runner shows if the test fails. `CORTEN_LOG` changes the filter.
@@ -225,8 +238,8 @@ impl Cluster {
 
 /// Puts until it is acknowledged; for set-up, not for checking what an acknowledgement means.
 pub(crate) async fn put(member: &Running, key: &str, value: &[u8]) -> i64 {
-    wait_for("an acknowledged put", async || {
-        try_put(member.kv(), key, value).await.ok()
+    retry("an acknowledged put", async || {
+        try_put(member.kv(), key, value).await
     })
     .await
 }
@@ -260,8 +273,8 @@ pub(crate) async fn get_with(
         serializable,
         ..Default::default()
     };
-    let answer = wait_for("a range answer", async || {
-        member.kv().range(request.clone()).await.ok()
+    let answer = retry("a range response", async || {
+        member.kv().range(request.clone()).await
     })
     .await;
     answer
@@ -282,8 +295,8 @@ pub(crate) async fn keys(member: &Running, prefix: &str) -> BTreeMap<String, i64
         keys_only: true,
         ..Default::default()
     };
-    let answer = wait_for("a range answer", async || {
-        member.kv().range(request.clone()).await.ok()
+    let answer = retry("a range response", async || {
+        member.kv().range(request.clone()).await
     })
     .await;
     let pair = |kv: corten_proto::etcd::mvccpb::KeyValue| {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::crash::{Load, check};
+use super::crash::{Acknowledged, Load, check};
 use super::disk_faults::{FAULTY, joins_in, start};
 use super::faulty_disk::FaultyDisk;
 use super::harness::wait_for;
@@ -25,15 +25,18 @@ async fn figure(processes: &Processes, member: usize, name: &str) -> Option<u64>
     text.lines().find_map(value)
 }
 
-/// Writes until both other members have purged the next entry that this one needs.
-async fn loses_its_place(processes: &Processes, seen: u64) {
+/// Writes until both other members have purged the next entry that this one needs, and returns those writes.
+async fn loses_its_place(processes: &Processes, load: &mut Load, seen: u64) -> Vec<Acknowledged> {
+    let mut acknowledged = Vec::new();
     for other in (0..3).filter(|member| *member != FAULTY) {
         wait_for("the member's place in the log to go", async || {
+            acknowledged.extend(load.until(50).await);
             let purged = figure(processes, other, "corten_store_raft_purged_index ").await?;
             (purged > seen).then_some(())
         })
         .await;
     }
+    acknowledged
 }
 
 /// The generation of the table directory; each received snapshot increments it.
@@ -49,13 +52,14 @@ async fn etcd_22340_renames_survive_a_power_loss() {
     joins_in(&processes, FAULTY).await;
     // The identity, marker files, and the WAL and table directories were just created.
     lose_power(&disk, &mut processes).await;
-    let load = Load::start(&processes, "load");
+    let mut load = Load::start(&processes, "load");
+    let mut acknowledged = Vec::new();
     for round in 0..4 {
         processes.kill(FAULTY);
         let before = tables(&processes).expect("a number");
         let committed = "etcd_server_proposals_committed_total ";
         let seen = figure(&processes, 1, committed).await.expect("an index");
-        loses_its_place(&processes, seen).await;
+        acknowledged.extend(loses_its_place(&processes, &mut load, seen).await);
         processes.spawn(FAULTY);
         wait_for("a snapshot to be received", async || {
             tables(&processes).filter(|number| *number > before)
@@ -70,6 +74,6 @@ async fn etcd_22340_renames_survive_a_power_loss() {
         }
         lose_power(&disk, &mut processes).await;
     }
-    let acknowledged = load.finish().await;
+    acknowledged.extend(load.finish().await);
     check(&processes, FAULTY, &acknowledged).await;
 }

@@ -181,6 +181,8 @@ fn write_on(cluster: &Cluster, by: usize) -> (Arc<AtomicUsize>, JoinHandle<()>) 
             {
                 count.store(next + 1, Ordering::SeqCst);
             }
+            // The test mostly waits for files to be reloaded.
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
     (acknowledged, writer)

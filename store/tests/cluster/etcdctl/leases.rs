@@ -1,5 +1,7 @@
 //! Leases, and what is built on them: locks and elections.
 
+use std::time::Duration;
+
 use super::command::{Etcdctl, RunningCommand};
 use super::start;
 use crate::harness::wait_for;
@@ -75,6 +77,8 @@ async fn a_lease_lives_as_long_as_etcdctl_renews_it() {
         etcdctl.prints(&["get", &key], &[&key, "v"]).await;
         drop(renewing);
         wait_for("the key to go with its lease", async || {
+            // Each poll starts a process, and the lease lives for seconds.
+            tokio::time::sleep(Duration::from_millis(300)).await;
             etcdctl.ok(&["get", &key]).await.is_empty().then_some(())
         })
         .await;
