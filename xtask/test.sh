@@ -79,14 +79,15 @@ case "${1:-}" in
         step "running the tests"
         # The same sources must give the same result. `PROPTEST_RNG_SEED=N make test` tries other cases.
         export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
-        # Tests wait about as long as they compute.
-        leaves_nothing nextest run --test-threads "$((2 * $(nproc)))" -E "test(/${2:-.}/)" ;;
+        # Go's garbage collector takes a third of a short kubectl call.
+        export GOGC=400
+        leaves_nothing nextest run --test-threads "$((4 * $(nproc)))" -E "test(/${2:-.}/)" ;;
     suite) one_by_one /dev/null --run-ignored all -E "$(suite_filter "${2:-}")" ;;
     long)
         sources="$({ git rev-parse 'HEAD^{tree}' && git diff HEAD; } | sha256sum | cut -c1-12)"
         one_by_one "$CORTEN_CACHE/passed-$sources" --run-ignored only
-        # These have targets for speed that only hold on an idle machine.
-        one_by_one "$CORTEN_CACHE/passed-$sources" -E 'binary(=cluster) & test(/^(crash|disk_faults)::/)'
+        # These have targets for speed that only hold on an idle machine, where their load also runs at full speed.
+        one_by_one "$CORTEN_CACHE/passed-$sources" -E 'binary(=cluster) & test(/^(crash|cuts|disk_faults|power)::/)'
         echo "All long tests have passed at $(git describe --always --dirty). Record that in docs/testing.md." ;;
     *) echo "usage: test.sh short [REGEX] | long | suite NAME" >&2; exit 2 ;;
 esac
