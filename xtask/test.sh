@@ -84,7 +84,9 @@ case "${1:-}" in
         leaves_nothing nextest run --test-threads "$((4 * $(nproc)))" -E "test(/${2:-.}/)" ;;
     suite) one_by_one /dev/null --run-ignored all -E "$(suite_filter "${2:-}")" ;;
     long)
-        sources="$({ git rev-parse 'HEAD^{tree}' && git diff HEAD; } | sha256sum | cut -c1-12)"
+        # No test reads these pages, and the result is recorded in one of them. Tests do run the guides and runbooks.
+        paths=(. ':(exclude,glob)*.md' ':(exclude,glob)docs/*.md')
+        sources="$({ git ls-files --stage -- "${paths[@]}" && git diff -- "${paths[@]}"; } | sha256sum | cut -c1-12)"
         one_by_one "$CORTEN_CACHE/passed-$sources" --run-ignored only
         # These have targets for speed that only hold on an idle machine, where their load also runs at full speed.
         one_by_one "$CORTEN_CACHE/passed-$sources" -E 'binary(=cluster) & test(/^(crash|cuts|disk_faults|power)::/)'
