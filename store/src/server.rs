@@ -10,7 +10,6 @@ pub(crate) mod peers;
 pub(crate) mod start;
 mod threads;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::config::{Config, ConfigError, Listen, Settings};
+use crate::config::{Config, ConfigError, Settings};
 use crate::metrics::Metrics;
 use crate::raft::member::Member;
 use crate::raft::replica::RaftReplica;
@@ -84,10 +83,9 @@ const IN_PROCESS_BACKLOG: usize = 16;
 /// Buffer of an in-process connection, each way.
 const IN_PROCESS_BUFFER: usize = 256 << 10;
 
-/// A member with its sockets bound, not yet running.
+/// A member with its peer sockets bound, not yet running.
 pub struct Store {
     settings: Settings,
-    clients: Vec<BoundSocket>,
     peers: Vec<BoundSocket>,
     in_process: (mpsc::Sender<DuplexStream>, mpsc::Receiver<DuplexStream>),
     admin: AdminServer,
@@ -102,10 +100,12 @@ impl Store {
     pub async fn build(config: Config) -> Result<Store, StoreError> {
         corten_base::tls::install_provider();
         let settings = config.check()?;
-        let bind = |all: &[Listen]| all.iter().map(listen::bind).collect::<Result<Vec<_>, _>>();
+        let peers = listen::bind_all(&settings.listen_peer)?;
+        // A taken port is reported at once. It then stays closed until the member serves, because a refused connection sends
+        // a client to another member, whereas one in the backlog holds its request.
+        drop(listen::bind_all(&settings.listen_client)?);
         Ok(Store {
-            clients: bind(&settings.listen_client)?,
-            peers: bind(&settings.listen_peer)?,
+            peers,
             settings,
             in_process: mpsc::channel(IN_PROCESS_BACKLOG),
             admin: AdminServer::new("corten-store"),
@@ -136,20 +136,11 @@ impl Store {
         self.admin.clone()
     }
 
-    /// Addresses of the client port, as bound.
-    pub fn client_addresses(&self) -> Vec<SocketAddr> {
-        self.clients
-            .iter()
-            .filter_map(BoundSocket::address)
-            .collect()
-    }
-
     /// Runs until `shutdown`, or until the storage fails.
     pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), StoreError>> {
         Box::pin(async move {
             let Store {
                 settings,
-                clients,
                 peers,
                 in_process,
                 admin,
@@ -190,6 +181,7 @@ impl Store {
                 Some(tls) => Some(listen::client_tls(tls)?),
                 None => None,
             };
+            let clients = listen::bind_all(&settings.listen_client)?;
             let serving = listen::serve_clients(clients, in_process.1, tls, router, &clients_stop)?;
             tracing::info!(member = %started.member.id(), cluster = started.member.cluster_id(), "store is up");
             let result = tokio::select! {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use corten_base::clock::{Clock as _, SystemClock};
 use corten_proto::corten::store::v1 as pb;
-use futures::{Stream, StreamExt};
+use futures::channel::oneshot;
+use futures::{FutureExt, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -135,6 +136,9 @@ impl NetStreamAppend<TypeConfig> for Link {
             // The first request always goes out: one that only carries the commit index looks the same.
             let input =
                 input.take_while(move |request| std::future::ready(!is_stuck(&log, request)));
+            // openraft ends its back-off when it sees a response. A request that is asked for earlier waits out another one.
+            let (probing, probed) = oneshot::channel::<()>();
+            let input = probed.map(|_| input).flatten_stream();
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
             let requests =
                 requests.take_while(move |_| std::future::ready(!quorum_pause.is_active()));
@@ -144,10 +148,24 @@ impl NetStreamAppend<TypeConfig> for Link {
                 Ok(message) => codec::append_result(&message).map_err(|error| network(&error)),
                 Err(status) => Err(failed(&status)),
             });
-            let results: BoxStream<'s, _> = Box::pin(results);
+            let results: BoxStream<'s, _> = Box::pin(drop_after_first(results, probing));
             Ok(results)
         })
     }
+}
+
+/// Drops `guard` once the first item has been handled, which is when the second is asked for.
+fn drop_after_first<S: Stream + Unpin>(
+    mut stream: S,
+    guard: impl Sized,
+) -> impl Stream<Item = S::Item> {
+    let (mut guard, mut has_yielded) = (Some(guard), false);
+    futures::stream::poll_fn(move |context| {
+        guard.take_if(|_| has_yielded);
+        let polled = stream.poll_next_unpin(context);
+        has_yielded |= polled.is_ready();
+        polled
+    })
 }
 
 /// Whether a stream is at an entry that has been purged. It would send empty requests for ever, and openraft takes up its next

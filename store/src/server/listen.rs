@@ -3,7 +3,6 @@
 //! Knows nothing of what is served. Invariant: a slow TLS handshake holds up nobody else.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -53,16 +52,11 @@ pub(super) enum BoundSocket {
     },
 }
 
-impl BoundSocket {
-    pub(super) fn address(&self) -> Option<SocketAddr> {
-        match self {
-            BoundSocket::Tcp { listener, .. } => listener.local_addr().ok(),
-            BoundSocket::Unix { .. } => None,
-        }
-    }
+pub(super) fn bind_all(all: &[Listen]) -> Result<Vec<BoundSocket>, StoreError> {
+    all.iter().map(bind).collect()
 }
 
-pub(super) fn bind(listen: &Listen) -> Result<BoundSocket, StoreError> {
+fn bind(listen: &Listen) -> Result<BoundSocket, StoreError> {
     let bound = match listen {
         Listen::Tcp { tls, host, port } => bind_tcp(host, *port).map(|listener| BoundSocket::Tcp {
             listener,

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::harness::{DEADLINE, is_alone, on_time, retry, try_put};
+use super::harness::{Cluster, DEADLINE, is_alone, on_time, put, retry, try_put};
 use super::history::{Change, Followers, History};
 use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
@@ -242,4 +242,29 @@ async fn a_member_that_lost_its_data_does_not_come_back_as_itself() {
     acknowledged.extend(load.finish().await);
     let leader = processes.leader().await;
     check(&processes, leader, &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_follower_waits_for_one_backoff_at_most() {
+    let mut cluster = Cluster::configure(3);
+    cluster.start_all().await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    put(cluster.member(follower), "key", b"before").await;
+    cluster.stop(follower).await;
+    let kv = cluster.member(leader).kv();
+    let writer = spawn("writer", TaskKind::Background, async move {
+        loop {
+            drop(try_put(kv.clone(), "key", b"meanwhile").await);
+            sleep(THINK_TIME).await;
+        }
+    });
+    // The leader's backoff grows to its maximum of a second.
+    sleep(Duration::from_secs(2)).await;
+    let began = Instant::now();
+    cluster.start(follower).await;
+    put(cluster.member(follower), "key", b"after").await;
+    on_time("a write", began.elapsed(), Duration::from_millis(1200));
+    writer.abort();
+    cluster.stop_all().await;
 }

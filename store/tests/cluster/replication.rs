@@ -1,6 +1,11 @@
 //! Three members: agreement, forwarding, reads, a leader that stops, a member that lags.
 
-use super::harness::{Cluster, get, get_with, keys, put, wait_for};
+use std::io::ErrorKind;
+
+use corten_base::ports::free_port;
+use tokio::net::TcpStream;
+
+use super::harness::{Cluster, get, get_with, keys, put, retry, wait_for};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_through_any_member_is_read_through_every_member() {
@@ -128,5 +133,22 @@ async fn the_leadership_is_handed_over_on_request() {
     })
     .await;
     put(cluster.member(leader), "after", b"2").await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_refuses_client_connections_until_it_can_serve_them() {
+    let mut cluster = Cluster::configure(3);
+    let address = format!("127.0.0.1:{}", free_port());
+    cluster.configs[0].listen_client_urls = vec![format!("http://{address}")];
+    cluster.start(0).await;
+    let refused = TcpStream::connect(&address).await.expect_err("no quorum");
+    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
+    cluster.start(1).await;
+    cluster.start(2).await;
+    retry("the client port", async || {
+        TcpStream::connect(&address).await
+    })
+    .await;
     cluster.stop_all().await;
 }
