@@ -41,22 +41,21 @@ install_for() {
     esac
 }
 
-# usage: one_by_one RECORD LIST_FLAGS...; skips the tests that are named in the file RECORD, and adds those that pass.
-one_by_one() {
-    local tests test failed=()
-    mapfile -t tests < <(nextest list --profile long --message-format oneline "${@:2}")
+# usage: run_long RECORD only|all FILTER RUN_FLAGS...; runs only the ignored tests that match, or all that do.
+# It skips the tests that are named in the file RECORD, and adds each one as it passes.
+run_long() {
+    local tests test rest=""
+    mapfile -t tests < <(nextest list --profile long --message-format oneline --run-ignored "$2" -E "$3")
     [ "${#tests[@]}" -gt 0 ] || { echo "no test matches" >&2; exit 2; }
     for test in "${tests[@]}"; do
         grep -qxF "$test" "$1" 2>/dev/null && continue
         install_for "$test"
-        step "${test#* }"
-        if leaves_nothing nextest run --profile long --run-ignored all --no-capture -E "binary_id(=${test% *}) & test(=${test#* })"; then
-            echo "$test" >> "$1"
-        else
-            failed+=("$test")
-        fi
+        rest+="${rest:+ | }binary_id(=${test% *}) & test(=${test#* })"
     done
-    [ "${#failed[@]}" = 0 ] || { printf 'failed: %s\n' "${failed[@]}" >&2; exit 1; }
+    [ -n "$rest" ] || return 0
+    step "running the tests"
+    leaves_nothing nextest run --profile long --run-ignored all --color never -E "$rest" "${@:4}" 2>&1 |
+        tee >(sed -unE 's/^ +PASS \[[^]]*\] \([^)]*\) //p' >> "$1")
 }
 
 suite_filter() {
@@ -82,14 +81,14 @@ case "${1:-}" in
         # Go's garbage collector takes a third of a short kubectl call.
         export GOGC=400
         leaves_nothing nextest run --test-threads "$((4 * $(nproc)))" -E "test(/${2:-.}/)" ;;
-    suite) one_by_one /dev/null --run-ignored all -E "$(suite_filter "${2:-}")" ;;
+    suite) run_long /dev/null all "$(suite_filter "${2:-}")" --no-capture ;;
     long)
         # No test reads these pages, and the result is recorded in one of them. Tests do run the guides and runbooks.
         paths=(. ':(exclude,glob)*.md' ':(exclude,glob)docs/*.md')
         sources="$({ git ls-files --stage -- "${paths[@]}" && git diff -- "${paths[@]}"; } | sha256sum | cut -c1-12)"
-        one_by_one "$CORTEN_CACHE/passed-$sources" --run-ignored only
+        run_long "$CORTEN_CACHE/passed-$sources" only 'all()' --test-threads 6
         # These have targets for speed that only hold on an idle machine, where their load also runs at full speed.
-        one_by_one "$CORTEN_CACHE/passed-$sources" -E 'binary(=cluster) & test(/^(crash|cuts|disk_faults|power)::/)'
+        run_long "$CORTEN_CACHE/passed-$sources" all 'binary(=cluster) & test(/^(crash|cuts|disk_faults|power)::/)' --test-threads 1
         echo "All long tests have passed at $(git describe --always --dirty). Record that in docs/testing.md." ;;
     *) echo "usage: test.sh short [REGEX] | long | suite NAME" >&2; exit 2 ;;
 esac
