@@ -44,7 +44,7 @@ install_for() {
 # usage: run_long RECORD only|all FILTER RUN_FLAGS...; runs only the ignored tests that match, or all that do.
 # It skips the tests that are named in the file RECORD, and adds each one as it passes.
 run_long() {
-    local tests test rest=""
+    local tests test rest="" status=0
     mapfile -t tests < <(nextest list --profile long --message-format oneline --run-ignored "$2" -E "$3")
     [ "${#tests[@]}" -gt 0 ] || { echo "no test matches" >&2; exit 2; }
     for test in "${tests[@]}"; do
@@ -55,7 +55,10 @@ run_long() {
     [ -n "$rest" ] || return 0
     step "running the tests"
     leaves_nothing nextest run --profile long --run-ignored all --color never -E "$rest" "${@:4}" 2>&1 |
-        tee >(sed -unE 's/^ +PASS \[[^]]*\] \([^)]*\) //p' >> "$1")
+        tee >(sed -unE 's/^ +PASS \[[^]]*\] \([^)]*\) //p' >> "$1") || status=$?
+    # Failed tests give status 100, and leftovers 1. Any test that passed may have left them, so none counts.
+    if [ "$status" = 1 ] && [ -f "$1" ]; then rm "$1"; fi
+    return "$status"
 }
 
 suite_filter() {
