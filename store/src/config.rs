@@ -86,7 +86,8 @@ pub struct Config {
     /// Milliseconds between heartbeats.
     #[arg(long, default_value_t = 100)]
     pub heartbeat_interval: u64,
-    /// Election timeout in milliseconds. Writes resume one to two timeouts after the leader is lost.
+    /// Election timeout in milliseconds. Writes resume one to two timeouts after the leader is lost. It must be
+    /// at least three round trips between members.
     #[arg(long, default_value_t = 600)]
     pub election_timeout: u64,
     /// Log entries between snapshots.

@@ -4,7 +4,6 @@
 //! never a guess; pre-votes in particular are asked, not assumed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use corten_base::clock::{Clock as _, SystemClock};
 use corten_proto::corten::store::v1 as pb;
@@ -30,9 +29,6 @@ use super::types::{MemberId, Node, TypeConfig, Vote};
 use crate::metrics::Metrics;
 use crate::raft::transport::connect::{Client, PeerChannel, Peers};
 use crate::raft::transport::transfer;
-
-/// Minimum timeout of small RPCs. A slower peer counts as unreachable for this election.
-const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -280,12 +276,12 @@ fn vote_response(message: &pb::VoteResponse) -> Rpc<VoteResponse<TypeConfig>> {
     Ok(VoteResponse::new(vote, last, message.granted))
 }
 
-/// Runs one call with a deadline.
+/// Runs one call with openraft's deadline, which is half an election timeout.
 async fn call<T>(
     option: &RPCOption,
     future: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Rpc<T> {
-    let deadline = option.soft_ttl().max(CALL_TIMEOUT_MIN);
+    let deadline = option.hard_ttl();
     match tokio::time::timeout(deadline, future).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(failed(&status)),

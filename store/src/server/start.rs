@@ -23,6 +23,7 @@ use super::{Serving, StoreError};
 use crate::config::{ClusterState, Settings};
 use crate::metrics::Metrics;
 use crate::raft::applied::AppliedIndex;
+use crate::raft::heartbeat;
 use crate::raft::identity::{self, Identity};
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::Machine;
@@ -211,7 +212,12 @@ pub(crate) async fn agree(
     log: LogStore,
     handles: Handles,
 ) -> Result<Arc<Member>, StoreError> {
-    let peers = Arc::new(Peers::new(identity, dialer, metrics.clone()));
+    let peers = Arc::new(Peers::new(
+        identity,
+        dialer,
+        settings.election,
+        metrics.clone(),
+    ));
     let config = Arc::new(
         raft_config(settings)
             .validate()
@@ -249,7 +255,9 @@ fn raft_config(settings: &Settings) -> openraft::Config {
     let election = millis(settings.election);
     openraft::Config {
         cluster_name: settings.config.initial_cluster_token.clone(),
-        heartbeat_interval: millis(settings.heartbeat),
+        // `heartbeat::run` sends the heartbeats. This is their deadline, and the longest that openraft accepts.
+        heartbeat_interval: election / 2 - 1,
+        enable_heartbeat: false,
         // A follower stands for election after the leader's lease (the maximum) and a random time in this range.
         election_timeout_min: election / 2,
         election_timeout_max: election,
@@ -305,13 +313,7 @@ pub(crate) fn spawn_background(
         TaskKind::Critical,
         member::promote_learners(Arc::clone(member), stop.clone()),
     );
-    let quorum_pause = quorum_pause::run(
-        Arc::clone(member),
-        member.quorum_pause().clone(),
-        settings.election,
-        stop.clone(),
-    );
-    spawn("silence", TaskKind::Critical, quorum_pause);
+    spawn_raft_timers(settings, member, stop);
     let every = settings.corruption_check;
     spawn(
         "compare-members",
@@ -362,6 +364,19 @@ pub(crate) fn spawn_background(
         TaskKind::Background,
         watch_log_size(Arc::clone(member), wal, limit, stop.clone()),
     );
+}
+
+/// Starts the timers that decide when a leader sends.
+fn spawn_raft_timers(settings: &Settings, member: &Arc<Member>, stop: &Shutdown) {
+    let heartbeats = heartbeat::run(member.raft().clone(), settings.heartbeat, stop.clone());
+    spawn("heartbeat", TaskKind::Critical, heartbeats);
+    let quorum_pause = quorum_pause::run(
+        Arc::clone(member),
+        member.quorum_pause().clone(),
+        settings.election,
+        stop.clone(),
+    );
+    spawn("quorum-pause", TaskKind::Critical, quorum_pause);
 }
 
 /// Asks for a snapshot when the log has grown by `limit` bytes, so that large values do not fill the disk with log.

@@ -37,7 +37,7 @@ async fn led_without(processes: &Processes, member: usize) {
 }
 
 async fn cut_under_load(how: Cut) {
-    let processes = Processes::start_wired(3).await;
+    let processes = Processes::start_wired(3, &[]).await;
     processes.leader().await;
     let followers = Followers::start(&processes);
     let mut load = Load::start(&processes, "load");

@@ -20,6 +20,7 @@ mod disk_faults;
 mod disk_full;
 mod etcdctl;
 mod http;
+mod latency;
 mod leases;
 mod level;
 mod limits;

@@ -37,10 +37,10 @@ impl Processes {
     }
 
     /// Starts members that connect through proxies, so that they can be partitioned.
-    pub(crate) async fn start_wired(size: usize) -> Processes {
+    pub(crate) async fn start_wired(size: usize, args: &[&str]) -> Processes {
         let peer_ports: Vec<_> = (0..size).map(|_| free_port()).collect();
         let wires = Wires::start(&peer_ports).await;
-        let mut processes = Self::unborn(size, &[]);
+        let mut processes = Self::unborn(size, args);
         (processes.peer_ports, processes.wires) = (peer_ports, Some(wires));
         for i in 0..size {
             processes.spawn(i);

@@ -1,17 +1,19 @@
 //! TCP proxies between member processes that simulate one-way or two-way partitions: bytes are held back and
-//! connections stay open.
+//! connections stay open. They can also add latency.
 //!
 //! Invariant: when the partition heals, the held bytes arrive complete and in order, as TCP would deliver them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_base::tasks::{TaskKind, spawn};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
 
 /// Source and destination member.
 type Way = (usize, usize);
@@ -27,10 +29,18 @@ pub(crate) enum Cut {
     Mute,
 }
 
+/// What the network does to the members' traffic.
+#[derive(Default)]
+struct Faults {
+    blocked: BTreeSet<Way>,
+    /// The latency of each direction.
+    delay: Duration,
+}
+
 /// The proxies between all members of a cluster.
 pub(crate) struct Wires {
     ports: Vec<u16>,
-    cut: watch::Sender<BTreeSet<Way>>,
+    faults: watch::Sender<Faults>,
     /// The members' PIDs.
     pids: Arc<Mutex<Vec<Option<u32>>>>,
 }
@@ -38,17 +48,21 @@ pub(crate) struct Wires {
 impl Wires {
     /// Starts a proxy in front of each peer port.
     pub(crate) async fn start(peer_ports: &[u16]) -> Wires {
-        let (cut, _) = watch::channel(BTreeSet::new());
+        let (faults, _) = watch::channel(Faults::default());
         let pids = Arc::new(Mutex::new(vec![None; peer_ports.len()]));
         let mut ports = Vec::new();
         for (to, target) in peer_ports.iter().enumerate() {
             let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bound");
             ports.push(listener.local_addr().expect("an address").port());
-            let (cut, pids) = (cut.subscribe(), Arc::clone(&pids));
-            let accept = accept(listener, to, *target, cut, pids);
+            let (faults, pids) = (faults.subscribe(), Arc::clone(&pids));
+            let accept = accept(listener, to, *target, faults, pids);
             spawn("wire", TaskKind::Background, accept);
         }
-        Wires { ports, cut, pids }
+        Wires {
+            ports,
+            faults,
+            pids,
+        }
     }
 
     /// Where others reach a member.
@@ -64,13 +78,13 @@ impl Wires {
     /// Cuts a member off from all others.
     pub(crate) fn cut(&self, member: usize, how: Cut) {
         let others = (0..self.ports.len()).filter(|other| *other != member);
-        self.cut.send_modify(|ways| {
+        self.faults.send_modify(|faults| {
             for other in others {
                 if how != Cut::Mute {
-                    ways.insert((other, member));
+                    faults.blocked.insert((other, member));
                 }
                 if how != Cut::Deaf {
-                    ways.insert((member, other));
+                    faults.blocked.insert((member, other));
                 }
             }
         });
@@ -78,17 +92,20 @@ impl Wires {
 
     /// Heals all partitions.
     pub(crate) fn heal(&self) {
-        self.cut.send_modify(BTreeSet::clear);
+        self.faults.send_modify(|faults| faults.blocked.clear());
+    }
+
+    /// Adds latency between all members.
+    pub(crate) fn set_round_trip(&self, time: Duration) {
+        self.faults.send_modify(|faults| faults.delay = time / 2);
     }
 }
-
-type Cuts = watch::Receiver<BTreeSet<Way>>;
 
 async fn accept(
     listener: TcpListener,
     to: usize,
     target: u16,
-    cut: Cuts,
+    faults: watch::Receiver<Faults>,
     pids: Arc<Mutex<Vec<Option<u32>>>>,
 ) {
     let own = listener.local_addr().expect("an address").port();
@@ -97,8 +114,10 @@ async fn accept(
             return;
         };
         let all = pids.lock().clone();
+        // Listing all sockets is slow, and would delay the traffic of the other connections.
+        let from = tokio::task::spawn_blocking(move || owner(address.port(), own, &all));
         // The connecting process may have exited since.
-        let Some(from) = owner(address.port(), own, &all) else {
+        let Ok(Some(from)) = from.await else {
             continue;
         };
         let Ok(callee) = TcpStream::connect(("127.0.0.1", target)).await else {
@@ -109,8 +128,8 @@ async fn accept(
         }
         let (hears, says) = caller.into_split();
         let (heard, said) = callee.into_split();
-        let there = carry(hears, said, (from, to), cut.clone());
-        let back = carry(heard, says, (to, from), cut.clone());
+        let there = carry(hears, said, (from, to), faults.clone());
+        let back = carry(heard, says, (to, from), faults.clone());
         spawn("wire-there", TaskKind::Background, there);
         spawn("wire-back", TaskKind::Background, back);
     }
@@ -121,21 +140,35 @@ async fn carry(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     way: Way,
-    mut cut: Cuts,
+    mut faults: watch::Receiver<Faults>,
 ) {
-    let mut bytes = vec![0; 64 << 10];
-    loop {
-        let read = from.read(&mut bytes).await.unwrap_or(0);
-        // A partition holds back EOF too. If the sender of `cut` is dropped, the test is over.
-        if cut.wait_for(|ways| !ways.contains(&way)).await.is_err() {
-            return;
+    let (sender, mut in_flight) = mpsc::channel(16);
+    let current = faults.clone();
+    let receive = async move {
+        let mut bytes = vec![0; 64 << 10];
+        loop {
+            let read = from.read(&mut bytes).await.unwrap_or(0);
+            let due = Instant::now() + current.borrow().delay;
+            if sender.send((due, bytes[..read].to_vec())).await.is_err() || read == 0 {
+                return;
+            }
         }
-        if read == 0 || to.write_all(&bytes[..read]).await.is_err() {
-            // It may be gone already.
-            let _ = to.shutdown().await;
-            return;
+    };
+    let deliver = async move {
+        while let Some((due, bytes)) = in_flight.recv().await {
+            if due > Instant::now() {
+                sleep_until(due).await;
+            }
+            // A partition holds back EOF too. If the sender of `faults` is dropped, the test is over.
+            let open = faults.wait_for(|faults| !faults.blocked.contains(&way));
+            if open.await.is_err() || bytes.is_empty() || to.write_all(&bytes).await.is_err() {
+                break;
+            }
         }
-    }
+        // It may be gone already.
+        let _ = to.shutdown().await;
+    };
+    tokio::join!(receive, deliver);
 }
 
 /// Which of these processes has the connection from one port to another.

@@ -22,9 +22,6 @@ use crate::raft::read::{ReadError, ReadIndex};
 use crate::raft::transport::connect::{PeerChannel, Peers};
 use crate::raft::types::{LogId, MemberId, Vote};
 
-/// Timeout of one ReadIndex request, after which it is retried.
-const READ_ATTEMPT: Duration = Duration::from_secs(1);
-
 /// The vote of a follower at the time of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FollowerVote {
@@ -139,8 +136,10 @@ impl ReadSource {
 impl ReadIndex for ReadSource {
     /// Retries until a leader responds; the gate sets the deadline. The request is idempotent.
     async fn read_index(&self) -> Result<u64, ReadError> {
+        // An attempt can take three round trips: to the leader, for a heartbeat in flight, and for its own heartbeat.
+        let attempt = 3 * Duration::from_millis(self.raft.config().election_timeout_min);
         loop {
-            match timeout(READ_ATTEMPT, self.ask()).await {
+            match timeout(attempt, self.ask()).await {
                 Ok(Err(ReadError::NoLeader)) => leader_may_change(&self.raft).await,
                 Ok(result) => return result,
                 Err(_) => {}

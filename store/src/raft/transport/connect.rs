@@ -30,9 +30,9 @@ pub(crate) const TARGET_KEY: &str = "corten-to";
 /// Metadata key of the calling member. Used only for metrics, and absent before it has an id.
 pub(crate) const SOURCE_KEY: &str = "corten-from";
 
-/// Longer than any round trip that Raft can work with; shorter than an election timeout.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A silent connection is probed this often, and given up after as long again.
+/// The connect and ping timeout of clients outside consensus. Those of [`Peers`] have the election timeout.
+const UNSHARED_TIMEOUT: Duration = Duration::from_millis(500);
+/// A silent connection is pinged this often.
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// Log entries in flight to one follower; with a 10 ms round trip this sustains 400 MB/s.
 const WINDOW_BYTES: u32 = 4 << 20;
@@ -93,6 +93,8 @@ impl Interceptor for Addressing {
 pub(crate) struct Peers {
     me: Identity,
     dialer: Arc<dyn Dial>,
+    /// The time that a peer has to accept a connection or to respond to a ping.
+    timeout: Duration,
     metrics: Metrics,
     clients: Mutex<HashMap<(MemberId, PeerChannel), CachedClient>>,
 }
@@ -101,10 +103,16 @@ pub(crate) struct Peers {
 type CachedClient = (Vec<String>, Client);
 
 impl Peers {
-    pub(crate) fn new(me: Identity, dialer: Arc<dyn Dial>, metrics: Metrics) -> Self {
+    pub(crate) fn new(
+        me: Identity,
+        dialer: Arc<dyn Dial>,
+        timeout: Duration,
+        metrics: Metrics,
+    ) -> Self {
         Self {
             me,
             dialer,
+            timeout,
             metrics,
             clients: Mutex::default(),
         }
@@ -126,7 +134,7 @@ impl Peers {
         let traffic = self.metrics.traffic_with(&target);
         let dialer = Arc::new(Metering::new(Arc::clone(&self.dialer), traffic));
         let stamp = Addressing::new(self.me.cluster, target, Some(self.me.member));
-        let client = stamped(stamp, &node.peer_urls, dialer);
+        let client = stamped(stamp, &node.peer_urls, dialer, self.timeout);
         clients.insert(
             (target, peer_channel),
             (node.peer_urls.clone(), client.clone()),
@@ -142,22 +150,23 @@ pub(crate) fn client(
     urls: &[String],
     dialer: Arc<dyn Dial>,
 ) -> Client {
-    stamped(Addressing::new(cluster, target, None), urls, dialer)
+    let stamp = Addressing::new(cluster, target, None);
+    stamped(stamp, urls, dialer, UNSHARED_TIMEOUT)
 }
 
-fn stamped(stamp: Addressing, urls: &[String], dialer: Arc<dyn Dial>) -> Client {
-    PeerClient::with_interceptor(channel(urls, dialer), stamp)
+fn stamped(stamp: Addressing, urls: &[String], dialer: Arc<dyn Dial>, timeout: Duration) -> Client {
+    PeerClient::with_interceptor(channel(urls, dialer, timeout), stamp)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn channel(urls: &[String], dialer: Arc<dyn Dial>) -> Channel {
+fn channel(urls: &[String], dialer: Arc<dyn Dial>, timeout: Duration) -> Channel {
     let urls: Arc<[String]> = urls.into();
     // The name is never resolved: the connector below dials the member's own addresses.
     Endpoint::from_static("http://peer.invalid")
-        .connect_timeout(CONNECT_TIMEOUT)
+        .connect_timeout(timeout)
         .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
+        .keep_alive_timeout(timeout)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
