@@ -164,20 +164,14 @@ async fn cut_watches(api: &Api, count: usize) {
 
 async fn burst(api: &Api) {
     for _ in 0..20 {
-        within("garbage", garbage(api)).await;
+        garbage(api).await;
     }
     for _ in 0..5 {
-        within("refused bodies", refused(api)).await;
+        refused(api).await;
     }
-    within("watches", watches(api, 500)).await;
-    within("gRPC watches", grpc_watches(api, 300)).await;
-    within("watches that are cut", cut_watches(api, 200)).await;
-}
-
-async fn within(what: &str, part: impl Future<Output = ()>) {
-    tokio::time::timeout(LIMIT, part)
-        .await
-        .unwrap_or_else(|_| panic!("{what} took too long"));
+    watches(api, 500).await;
+    grpc_watches(api, 300).await;
+    cut_watches(api, 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 pub struct Load {
     child: Child,
     results: PathBuf,
+    errors: PathBuf,
 }
 
 /// Request counts.
@@ -24,10 +25,12 @@ impl Load {
     /// Requests `url` from `shell`, a command that starts sh, for at most ten minutes.
     pub fn start(mut shell: Command, url: &str, dir: &Path) -> Result<Self> {
         let results = dir.join("load.results");
+        let errors = dir.join("load.errors");
+        // The kernel accepts a connection at once, also on a busy machine. The response waits for a process.
         let script = format!(
             "i=0; while [ $i -lt 12000 ]; do i=$((i+1)); \
-             if curl -fsS -m 3 -o /dev/null {url} 2>>{log}; then echo ok; else echo failed; fi; sleep 0.05; done > {out}",
-            log = dir.join("load.errors").display(),
+             if curl -fsS --connect-timeout 3 -m 30 -o /dev/null {url} 2>>{log}; then echo ok; else echo failed; fi; sleep 0.05; done > {out}",
+            log = errors.display(),
             out = results.display()
         );
         let child = shell
@@ -36,7 +39,11 @@ impl Load {
             .stdin(Stdio::null())
             .spawn()
             .context("cannot start the load")?;
-        Ok(Self { child, results })
+        Ok(Self {
+            child,
+            results,
+            errors,
+        })
     }
 
     /// The counts so far.
@@ -48,10 +55,14 @@ impl Load {
         }
     }
 
-    /// Stops the load and returns the counts.
+    /// Stops the load, prints why requests failed, and returns the counts.
     pub fn stop(mut self) -> Outcome {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        eprint!(
+            "{}",
+            std::fs::read_to_string(&self.errors).unwrap_or_default()
+        );
         self.so_far()
     }
 }

@@ -19,9 +19,14 @@ use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const HOST: &str = "shop.example.org";
-/// Answers each of its paths with `$NAME`, and serves on for a moment after SIGTERM.
-const SERVE: &str = "#!/bin/sh\nfor page in index.html cart search; do echo $NAME > /srv/$page; done\n\
-                     trap 'sleep 3; exit 0' TERM\nhttpd -p 8080 -h /srv\nwhile :; do sleep 60 & wait $!; done\n";
+/// Answers each of its paths with `$NAME`. After SIGTERM it serves on until no request has come for 3 s.
+const SERVE: &str = r#"#!/bin/sh
+for page in index.html cart search; do echo $NAME > /srv/$page; done
+served() { grep -c url: /srv/log; }
+trap 'until [ "$before" = "$(served)" ]; do before=$(served); sleep 3; done; exit 0' TERM
+httpd -f -vv -p 8080 -h /srv 2>> /srv/log &
+while :; do sleep 60 & wait $!; done
+"#;
 /// A response that goes on until the client leaves.
 const STREAM: &str = "#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\n'\nwhile echo tick; do sleep 0.2; done\n";
 

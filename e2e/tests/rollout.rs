@@ -1,9 +1,10 @@
 //! A Deployment over three nodes, reached from everywhere, rolled forward and back under load; a bad image harms nobody.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::web;
 use corten_e2e::load::Load;
@@ -11,7 +12,9 @@ use corten_e2e::wait::until;
 
 const ROLLOUT: Duration = Duration::from_secs(180);
 
-fn manifest(version: &str) -> String {
+/// A deleted pod keeps serving until `dir` has the file `drained`.
+fn manifest(dir: &Path) -> String {
+    let dir = dir.display();
     format!(
         "apiVersion: apps/v1
 kind: Deployment
@@ -23,10 +26,13 @@ spec:
   template:
     metadata: {{labels: {{app: web}}}}
     spec:
-      terminationGracePeriodSeconds: 10
+      terminationGracePeriodSeconds: 600
+      volumes: [{{name: test, hostPath: {{path: {dir}}}}}]
       containers:
       - name: web
-        image: registry.test/web:{version}
+        image: registry.test/web:1
+        volumeMounts: [{{name: test, mountPath: /test, readOnly: true}}]
+        lifecycle: {{preStop: {{exec: {{command: [sh, -c, 'until [ -e /test/drained ]; do sleep 1; done']}}}}}}
         ports: [{{containerPort: 8080}}]
         readinessProbe: {{httpGet: {{path: /, port: 8080}}, periodSeconds: 1}}
         resources: {{requests: {{cpu: 10m, memory: 8Mi}}, limits: {{memory: 64Mi}}}}
@@ -52,7 +58,7 @@ fn run(cluster: &Cluster) -> Result<()> {
     for version in ["1", "2"] {
         cluster.push(&web(version), &format!("web:{version}"))?;
     }
-    cluster.apply(&manifest("1"))?;
+    cluster.apply(&manifest(cluster.dir()))?;
     cluster.rolled_out("deployment/web", ROLLOUT)?;
     let pods = cluster.list("pods", "app=web")?;
     let nodes: BTreeSet<_> = pods
@@ -71,7 +77,7 @@ fn run(cluster: &Cluster) -> Result<()> {
         .to_owned();
     let node_port = service["spec"]["ports"][0]["nodePort"].to_string();
     reach(cluster, &ip, &node_port, &pods)?;
-    update_under_load(cluster, &ip)?;
+    update_under_load(cluster, &ip, &pods)?;
     undo(cluster)?;
     bad_image(cluster, &ip)
 }
@@ -102,29 +108,24 @@ fn reach(cluster: &Cluster, ip: &str, node_port: &str, pods: &[serde_json::Value
     Ok(())
 }
 
-fn update_under_load(cluster: &Cluster, ip: &str) -> Result<()> {
+fn update_under_load(cluster: &Cluster, ip: &str, old: &[serde_json::Value]) -> Result<()> {
     step("a rolling update under continuous requests");
     let load = Load::start(
         cluster.lab().on_host("h1", "sh")?,
         &format!("http://{ip}/"),
         cluster.dir(),
     )?;
-    until("the load runs", Duration::from_secs(10), || {
-        if load.so_far().answered > 10 {
-            Ok(())
-        } else {
-            Err("starting".into())
-        }
-    })?;
+    more_responses(&load)?;
     cluster.kubectl(&["set", "image", "deployment/web", "web=registry.test/web:2"])?;
     cluster.rolled_out("deployment/web", ROLLOUT)?;
-    std::thread::sleep(Duration::from_secs(5)); // until the last old pod has drained
+    drain(cluster, old)?;
+    more_responses(&load)?;
     let outcome = load.stop();
     step(&format!(
         "{} requests answered, {} failed",
         outcome.answered, outcome.failed
     ));
-    ensure!(outcome.failed == 0 && outcome.answered > 50, "{outcome:?}");
+    ensure!(outcome.failed == 0, "{outcome:?}");
     ensure!(
         cluster
             .curl("h2", &format!("http://{ip}/"))?
@@ -132,6 +133,39 @@ fn update_under_load(cluster: &Cluster, ip: &str) -> Result<()> {
         "the new version answers"
     );
     Ok(())
+}
+
+fn more_responses(load: &Load) -> Result<()> {
+    let enough = load.so_far().answered + 25;
+    until("requests succeed", ROLLOUT, || match load.so_far() {
+        outcome if outcome.answered >= enough => Ok(()),
+        outcome => Err(format!("{outcome:?}")),
+    })
+}
+
+/// Lets terminating pods exit once the client's host no longer sends them connections. Kubernetes does not order the
+/// two, so any fixed delay would be a race.
+fn drain(cluster: &Cluster, pods: &[serde_json::Value]) -> Result<()> {
+    for pod in pods {
+        let ip = pod["status"]["podIP"].as_str().context("no pod IP")?;
+        until(
+            "a terminating pod leaves the Service",
+            ROLLOUT,
+            || match cluster.on("h1", &["nft", "list", "table", "ip", "corten"]) {
+                Ok(rules) if rules.contains(":8080") && !rules.contains(&format!("{ip}:8080")) => {
+                    Ok(())
+                }
+                other => Err(format!("{ip}: {other:?}")),
+            },
+        )?;
+    }
+    std::fs::write(cluster.dir().join("drained"), "")?;
+    until("the old pods are gone", ROLLOUT, || {
+        match cluster.list("pods", "app=web").map(|left| left.len()) {
+            Ok(count) if count == pods.len() => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
 }
 
 fn undo(cluster: &Cluster) -> Result<()> {

@@ -14,10 +14,7 @@ pub(crate) fn no_request_fails(shop: &Shop) -> Result<()> {
     let (cluster, node) = (&shop.cluster, shop.nodes[1]);
     expect("cart", || shop.fetch(node, 443, "/cart"))?;
     // Each round sends five requests on a new connection.
-    let requests = format!(
-        "-m 20 --fail-early {}",
-        shop.request(node, 443, "/cart?[1-5]")
-    );
+    let requests = format!("--fail-early {}", shop.request(node, 443, "/cart?[1-5]"));
     let load = Load::start(cluster.lab().beside("sh"), &requests, cluster.dir())?;
     step("a rolling update under load");
     shop.kubectl("set env deployment/cart NAME=cart2")?;
@@ -28,8 +25,7 @@ pub(crate) fn no_request_fails(shop: &Shop) -> Result<()> {
     expect("cart2", || shop.fetch(node, 443, "/cart"))?;
     let pid = hand_over(shop, &load)?;
     let outcome = load.stop();
-    let errors = std::fs::read_to_string(cluster.dir().join("load.errors"))?;
-    ensure!(outcome.failed == 0, "{outcome:?}: {errors}");
+    ensure!(outcome.failed == 0, "{outcome:?}");
 
     step("the process has no privileges, and when it dies clients wait for the next one");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
