@@ -18,10 +18,10 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 use crate::cluster;
 
-/// Time limit of a read, connecting included.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time limit of a change: longer than the store's own.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time limit of a TCP connection or a status request. Callers ask member after member, also those that are down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit of other requests. It is longer than the store's own, so that a slow store does not count as unreachable.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The next endpoint is tried in parallel when one has not responded by then.
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
 
@@ -51,7 +51,7 @@ impl StoreAdmin {
                 read(&self.tls.key)?,
             ));
         let endpoint = Endpoint::from_shared(endpoint.to_owned())?.tls_config(tls)?;
-        Ok(endpoint.connect_timeout(READ_TIMEOUT).connect_lazy())
+        Ok(endpoint.connect_timeout(PROBE_TIMEOUT).connect_lazy())
     }
 
     /// The members by a linearizable read. Fails without a quorum.
@@ -67,7 +67,7 @@ impl StoreAdmin {
     /// The status of the member at a client URL.
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse> {
         let mut client = MaintenanceClient::new(self.channel(endpoint)?);
-        call(READ_TIMEOUT, client.status(StatusRequest {})).await
+        call(PROBE_TIMEOUT, client.status(StatusRequest {})).await
     }
 
     /// The status of a listed member. Fails when it has never started or does not respond.
@@ -90,7 +90,7 @@ impl StoreAdmin {
             is_learner: false,
         };
         let added = call(
-            CHANGE_TIMEOUT,
+            REQUEST_TIMEOUT,
             ClusterClient::new(channel).member_add(request),
         )
         .await?;
@@ -102,7 +102,7 @@ impl StoreAdmin {
         let (channel, members) = self.list(true).await?;
         if members.iter().any(|member| member.id == id) {
             call(
-                CHANGE_TIMEOUT,
+                REQUEST_TIMEOUT,
                 ClusterClient::new(channel).member_remove(MemberRemoveRequest { id }),
             )
             .await?;
@@ -114,7 +114,7 @@ impl StoreAdmin {
     pub async fn move_leader(&self, to: u64) -> Result<()> {
         let (channel, members) = self.list(true).await?;
         let status = call(
-            READ_TIMEOUT,
+            REQUEST_TIMEOUT,
             MaintenanceClient::new(channel).status(StatusRequest {}),
         )
         .await?;
@@ -127,7 +127,7 @@ impl StoreAdmin {
             .context("the store has no leader")?;
         let mut client = MaintenanceClient::new(self.channel(endpoint)?);
         call(
-            CHANGE_TIMEOUT,
+            REQUEST_TIMEOUT,
             client.move_leader(MoveLeaderRequest { target_id: to }),
         )
         .await
@@ -147,7 +147,7 @@ impl StoreAdmin {
                 let channel = self.channel(endpoint)?;
                 let mut client = ClusterClient::new(channel.clone());
                 let listed = call(
-                    READ_TIMEOUT,
+                    REQUEST_TIMEOUT,
                     client.member_list(MemberListRequest { linearizable }),
                 )
                 .await;
