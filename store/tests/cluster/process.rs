@@ -247,6 +247,13 @@ impl Processes {
         KvClient::new(self.channel(i))
     }
 
+    /// Waits until every member serves clients. There can be a leader while a follower still refuses connections.
+    pub(crate) async fn serving(&self) {
+        for i in 0..self.children.len() {
+            self.member_id(i).await;
+        }
+    }
+
     pub(crate) async fn leader(&self) -> usize {
         wait_for("a leader", async || {
             for (i, child) in self.children.iter().enumerate() {

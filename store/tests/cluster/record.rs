@@ -189,6 +189,7 @@ async fn keep_alive(processes: &Processes, i: usize, id: i64) -> Option<i64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_20615_a_lease_is_not_renewed_once_it_is_revoked() {
     let processes = Processes::start(3);
+    processes.serving().await;
     let leader = processes.leader().await;
     for id in 1..=10 {
         wait_for("a lease", async || {
