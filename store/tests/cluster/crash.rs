@@ -154,7 +154,7 @@ pub(crate) async fn check(processes: &Processes, member: usize, acknowledged: &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_costs_no_acknowledged_write_and_little_time() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     let followers = Followers::start(&processes);
     let clients = Clients::start(&processes);
     let mut acknowledged = Vec::new();
@@ -197,7 +197,7 @@ pub(crate) fn check_history(history: History, acknowledged: &[Acknowledged]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_killed_all_at_once_lose_nothing_acknowledged() {
     for size in [1, 3] {
-        let mut processes = Processes::start(size);
+        let mut processes = Processes::start(size).await;
         let followers = Followers::start(&processes);
         let clients = Clients::start(&processes);
         let mut acknowledged = Vec::new();
@@ -226,7 +226,7 @@ async fn members_killed_all_at_once_lose_nothing_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_does_not_come_back_as_itself() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     let leader = processes.leader().await;
     let mut load = Load::start(&processes, "wipe");
     let mut acknowledged = load.until(100).await;

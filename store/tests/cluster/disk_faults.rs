@@ -31,13 +31,14 @@ const fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-pub(super) fn start(args: &[&str]) -> (FaultyDisk, Processes) {
+pub(super) async fn start(args: &[&str]) -> (FaultyDisk, Processes) {
     let disk = RefCell::new(None);
     let processes = Processes::start_in(3, args, |dir| {
         if dir.ends_with(format!("m{FAULTY}")) {
             disk.replace(Some(FaultyDisk::mount(dir)));
         }
-    });
+    })
+    .await;
     (disk.into_inner().expect("mounted"), processes)
 }
 
@@ -116,7 +117,7 @@ struct Trial {
 
 impl Trial {
     async fn start(args: &[&str], leader: usize) -> Trial {
-        let (disk, processes) = start(args);
+        let (disk, processes) = start(args).await;
         lead(&processes, leader).await;
         let followers = Followers::start(&processes);
         let load = Load::start(&processes, "load");
@@ -240,7 +241,7 @@ async fn slow_syncs_of_the_leader_are_reported_and_do_not_delay_writes() {
 async fn puts_that_wait_together_share_a_sync() {
     const CLIENTS: usize = 32;
     const EACH: usize = 10;
-    let (disk, processes) = start(&[]);
+    let (disk, processes) = start(&[]).await;
     lead(&processes, FAULTY).await;
     put(&processes, FAULTY, "k", b"v").await;
     disk.make(Operation::Sync, InjectedFault::Slow(millis(20)));
@@ -387,7 +388,7 @@ async fn a_member_that_cannot_write_its_log_exits_with_the_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_read_after_a_failed_sync_are_made_durable() {
-    let (disk, mut processes) = start(&[]);
+    let (disk, mut processes) = start(&[]).await;
     lead(&processes, 2).await;
     put(&processes, 2, "before", b"v").await;
     processes.kill(1);
@@ -427,7 +428,7 @@ fn news(processes: &Processes, member: usize, since: usize) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn read_errors_are_reported_and_never_treated_as_missing_keys() {
-    let (disk, mut processes) = start(&["--block-cache-bytes=1"]);
+    let (disk, mut processes) = start(&["--block-cache-bytes=1"]).await;
     lead(&processes, 1).await;
     // Write enough to flush tables, then reopen them so that nothing is cached.
     let mut load = Load::start(&processes, "load");

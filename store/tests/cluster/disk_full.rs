@@ -147,7 +147,8 @@ async fn a_full_disk_rejects_only_puts_until_space_is_freed() {
     ];
     let mut processes = Processes::start_in(1, &args, |dir| {
         disks.borrow_mut().push(Disk::mount(dir));
-    });
+    })
+    .await;
     let disk = disks.borrow_mut().pop().expect("mounted");
     processes.leader().await;
     try_put(processes.kv(0), "kept", b"value")

@@ -18,7 +18,7 @@ const ELECTION: &str = "--election-timeout=3000";
 
 /// Three members that have a leader.
 async fn start() -> Processes {
-    let processes = Processes::start_with(3, &[ELECTION, "--bcrypt-cost=4"]);
+    let processes = Processes::start_with(3, &[ELECTION, "--bcrypt-cost=4"]).await;
     processes.leader().await;
     processes
 }

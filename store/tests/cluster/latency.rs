@@ -32,7 +32,6 @@ async fn put_and_get(processes: &Processes, member: usize) -> u64 {
 async fn round_trips_longer_than_the_heartbeat_interval_cause_no_election() {
     let timing = ["--heartbeat-interval=100", "--election-timeout=4000"];
     let processes = Processes::start_wired(3, &timing).await;
-    processes.serving().await;
     let term = put_and_get(&processes, processes.leader().await).await;
     processes.wires().set_round_trip(Duration::from_millis(600));
     // These eight round trips together outlast the leader's lease.

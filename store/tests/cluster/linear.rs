@@ -62,7 +62,7 @@ struct Found {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operations_through_kills_and_pauses_are_linearizable() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     processes.leader().await;
     let followers = Followers::start(&processes);
     let clients = Clients::start(&processes);

@@ -208,7 +208,7 @@ async fn listed(processes: &Processes, i: usize) -> Option<Vec<etcd::Member>> {
 
 /// Starts three members for a removal. Returns the leader, the member that stays, the one to remove, and its ID.
 async fn before_a_parting() -> (Processes, [usize; 3], u64) {
-    let processes = Processes::start(3);
+    let processes = Processes::start(3).await;
     let leader = processes.leader().await;
     let (stays, goes) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = processes.member_id(goes).await;

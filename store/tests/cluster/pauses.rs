@@ -26,7 +26,7 @@ async fn write(processes: &Processes, member: usize, value: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_paused_gives_no_stale_linearizable_read() {
-    let processes = Processes::start(3);
+    let processes = Processes::start(3).await;
     let followers = Followers::start(&processes);
     let clients = Clients::start(&processes);
     for round in 0..3 {
@@ -71,7 +71,7 @@ async fn a_leader_that_was_paused_gives_no_stale_linearizable_read() {
 /// Regression: it claimed leadership for as long as the others were unreachable, and kept its watchers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_a_quorum_reports_no_leader() {
-    let processes = Processes::start(3);
+    let processes = Processes::start(3).await;
     let leader = processes.leader().await;
     write(&processes, leader, "before").await;
     let seen = async || {

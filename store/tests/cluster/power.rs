@@ -48,7 +48,7 @@ fn tables(processes: &Processes) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_22340_renames_survive_a_power_loss() {
     // Automatic repair would hide the loss.
-    let (disk, mut processes) = start(&["--repair=off"]);
+    let (disk, mut processes) = start(&["--repair=off"]).await;
     joins_in(&processes, FAULTY).await;
     // The identity, marker files, and the WAL and table directories were just created.
     lose_power(&disk, &mut processes).await;

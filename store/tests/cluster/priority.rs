@@ -19,7 +19,7 @@ fn threads(pid: u32) -> Vec<(String, i32)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn threads_that_writes_wait_for_go_first() {
-    let processes = Processes::start(1);
+    let processes = Processes::start(1).await;
     let leader = processes.leader().await;
     let usual = threads(std::process::id())[0].1;
     let may = rustix::process::geteuid().is_root();

@@ -27,13 +27,14 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    pub(crate) fn start(size: usize) -> Processes {
-        Self::start_with(size, &[])
+    /// Starts members and waits until each serves clients. There may be no leader yet.
+    pub(crate) async fn start(size: usize) -> Processes {
+        Self::start_with(size, &[]).await
     }
 
     /// Starts members with more arguments.
-    pub(crate) fn start_with(size: usize, args: &[&str]) -> Processes {
-        Self::start_in(size, args, |_| {})
+    pub(crate) async fn start_with(size: usize, args: &[&str]) -> Processes {
+        Self::start_in(size, args, |_| {}).await
     }
 
     /// Starts members that connect through proxies, so that they can be partitioned.
@@ -42,20 +43,27 @@ impl Processes {
         let wires = Wires::start(&peer_ports).await;
         let mut processes = Self::unborn(size, args);
         (processes.peer_ports, processes.wires) = (peer_ports, Some(wires));
-        for i in 0..size {
-            processes.spawn(i);
-        }
-        processes
+        processes.spawn_all().await
     }
 
     /// Starts members with more arguments, each after its data directory was prepared.
-    pub(crate) fn start_in(size: usize, args: &[&str], prepare: impl Fn(&Path)) -> Processes {
-        let mut processes = Self::unborn(size, args);
+    pub(crate) async fn start_in(size: usize, args: &[&str], prepare: impl Fn(&Path)) -> Processes {
+        let processes = Self::unborn(size, args);
         for i in 0..size {
-            prepare(&processes.root.path().join(format!("m{i}")));
-            processes.spawn(i);
+            prepare(&processes.data_dir(i));
         }
-        processes
+        processes.spawn_all().await
+    }
+
+    async fn spawn_all(mut self) -> Processes {
+        for i in 0..self.founders {
+            self.spawn(i);
+        }
+        // There can be a leader while a follower still refuses connections.
+        for i in 0..self.founders {
+            self.member_id(i).await;
+        }
+        self
     }
 
     fn unborn(size: usize, args: &[&str]) -> Processes {
@@ -245,13 +253,6 @@ impl Processes {
 
     pub(crate) fn kv(&self, i: usize) -> KvClient<Channel> {
         KvClient::new(self.channel(i))
-    }
-
-    /// Waits until every member serves clients. There can be a leader while a follower still refuses connections.
-    pub(crate) async fn serving(&self) {
-        for i in 0..self.children.len() {
-            self.member_id(i).await;
-        }
     }
 
     pub(crate) async fn leader(&self) -> usize {

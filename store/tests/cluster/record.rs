@@ -98,7 +98,7 @@ async fn number(processes: &Processes, i: usize, name: &str) -> Option<u64> {
 /// In etcd, a crash during defragmentation left a member at a different revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_14685_a_kill_while_defragmenting_leaves_all_members_alike() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     processes.leader().await;
     let followers = Followers::start(&processes);
     let load = Load::start(&processes, &[0, 1, 2]);
@@ -145,7 +145,7 @@ async fn etcd_14685_a_kill_while_defragmenting_leaves_all_members_alike() {
 /// In etcd, receiving a snapshot reset a member's watchers to their start revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_15271_a_watcher_of_a_member_that_gets_a_snapshot_does_not_go_back() {
-    let processes = Processes::start(3);
+    let processes = Processes::start(3).await;
     let leader = processes.leader().await;
     let followers = Followers::start(&processes);
     let late = (leader + 1) % 3;
@@ -188,8 +188,7 @@ async fn keep_alive(processes: &Processes, i: usize, id: i64) -> Option<i64> {
 /// In etcd, a member that had not yet applied the revocation reported the lease as alive.
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_20615_a_lease_is_not_renewed_once_it_is_revoked() {
-    let processes = Processes::start(3);
-    processes.serving().await;
+    let processes = Processes::start(3).await;
     let leader = processes.leader().await;
     for id in 1..=10 {
         wait_for("a lease", async || {
@@ -214,7 +213,7 @@ async fn etcd_20615_a_lease_is_not_renewed_once_it_is_revoked() {
 async fn etcd_15247_a_leader_that_slept_revokes_nothing() {
     const LEASE: i64 = 7;
     const TTL: i64 = 8;
-    let processes = Processes::start(3);
+    let processes = Processes::start(3).await;
     let sleeper = processes.leader().await;
     let mut client = LeaseClient::new(processes.channel(sleeper));
     let grant = etcd::LeaseGrantRequest {

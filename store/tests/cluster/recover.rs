@@ -59,7 +59,7 @@ async fn add(processes: &mut Processes, i: usize, members: &[usize]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_three_becomes_a_cluster_and_grows_again_without_losing_a_write() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     let leader = processes.leader().await;
     let mut written = Vec::new();
     for i in 0..700 {
@@ -119,7 +119,7 @@ async fn one_of_three_becomes_a_cluster_and_grows_again_without_losing_a_write()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_is_refused_while_a_quorum_may_exist() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     let leader = processes.leader().await;
     for i in 0..3 {
         write(&processes, i, "k").await;
@@ -167,7 +167,7 @@ async fn recovery_is_refused_while_a_quorum_may_exist() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_survivor_with_the_longer_log_is_named() {
-    let mut processes = Processes::start(5);
+    let mut processes = Processes::start(5).await;
     let leader = processes.leader().await;
     write(&processes, leader, "early").await;
     let others: Vec<usize> = (0..5).filter(|i| *i != leader).collect();
@@ -206,7 +206,7 @@ async fn the_survivor_with_the_longer_log_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_from_a_damaged_log_is_refused() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     let leader = processes.leader().await;
     for i in 0..20 {
         write(&processes, leader, &format!("k/{i}")).await;

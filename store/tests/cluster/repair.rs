@@ -178,7 +178,7 @@ async fn repaired_under_load(
     damage: impl Fn(&Path),
     provoke: impl AsyncFn(&Processes, usize),
 ) -> (Processes, usize) {
-    let mut processes = Processes::start_with(3, args);
+    let mut processes = Processes::start_with(3, args).await;
     fill(&processes, 1_500).await;
     let followers = Followers::start(&processes);
     let clients = Clients::start(&processes);
@@ -277,7 +277,7 @@ async fn corruption_found_by_compaction_is_repaired_online() {
 /// readable.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_member_goes_on_with_damaged_tables() {
-    let mut one = Processes::start(1);
+    let mut one = Processes::start(1).await;
     fill(&one, 1_500).await;
     let dir = one.data_dir(0);
     wait_for("tables", async || (!tables(&dir).is_empty()).then_some(())).await;
@@ -355,7 +355,7 @@ async fn divergent_keys_are_repaired_and_the_alarm_is_cleared() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repair_completes_despite_repeated_kills() {
     for damage in [damage_log, damage_tables] {
-        let mut processes = Processes::start(3);
+        let mut processes = Processes::start(3).await;
         fill(&processes, 1_500).await;
         let victim = (processes.leader().await + 1) % 3;
         let dir = processes.data_dir(victim);
@@ -377,7 +377,7 @@ async fn a_repair_completes_despite_repeated_kills() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repair_resumes_from_each_of_its_steps() {
     // The leader has replaced the member, but its response was lost.
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     fill(&processes, 1_500).await;
     let victim = (processes.leader().await + 1) % 3;
     let (dir, old) = (
@@ -425,7 +425,7 @@ async fn a_repair_resumes_from_each_of_its_steps() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_is_gone_is_a_damaged_one() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     fill(&processes, 100).await;
     let victim = (processes.leader().await + 1) % 3;
     let old = processes.member_id(victim).await;
@@ -446,7 +446,7 @@ async fn a_log_that_is_gone_is_a_damaged_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_only_its_identity_left_does_not_vote_after_a_full_restart() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     fill(&processes, 100).await;
     let old = processes.member_id(0).await;
     let last = try_put(processes.kv(0), "last", b"v").await.expect("put");
@@ -474,7 +474,7 @@ async fn a_member_with_only_its_identity_left_does_not_vote_after_a_full_restart
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_marked_damaged_serve_no_client_after_a_restart() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     fill(&processes, 1_500).await;
     let victim = (processes.leader().await + 1) % 3;
     let dir = processes.data_dir(victim);
@@ -506,7 +506,7 @@ async fn tables_marked_damaged_serve_no_client_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_divergent_key_is_not_a_repair_source() {
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     fill(&processes, 1_500).await;
     let wrong = processes.leader().await;
     processes.kill(wrong);
@@ -541,7 +541,7 @@ async fn a_leader_with_a_divergent_key_is_not_a_repair_source() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_founder_that_was_alone_once_is_repaired_from_those_that_joined() {
-    let mut processes = Processes::start(1);
+    let mut processes = Processes::start(1).await;
     fill(&processes, 100).await;
     for name in ["m1", "m2"] {
         let port = free_port();
@@ -581,7 +581,7 @@ async fn a_founder_that_was_alone_once_is_repaired_from_those_that_joined() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_repaired_says_why() {
     // The only member.
-    let mut one = Processes::start(1);
+    let mut one = Processes::start(1).await;
     fill(&one, 100).await;
     one.kill(0);
     damage_log(&one.data_dir(0));
@@ -589,7 +589,7 @@ async fn what_cannot_be_repaired_says_why() {
     assert!(!one.ended(0).await);
     assert!(one.said(0).contains("restore a backup"), "{}", one.said(0));
 
-    let mut processes = Processes::start(3);
+    let mut processes = Processes::start(3).await;
     fill(&processes, 1_500).await;
     let victim = (processes.leader().await + 1) % 3;
     processes.kill(victim);

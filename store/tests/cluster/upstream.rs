@@ -112,7 +112,7 @@ fn written(dir: &Path, name: &str, text: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds upstream's kube-apiserver: make e2e SUITE=upstream"]
 async fn upstreams_api_server_works_on_three_members() {
-    let mut members = Processes::start(3);
+    let mut members = Processes::start(3).await;
     members.leader().await;
     let servers: Vec<String> = members
         .client_ports

@@ -249,7 +249,7 @@ async fn tokens_expire_and_a_lagging_member_knows_the_newest_user() {
 /// at apply time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lags_behind_auth_enable_authenticates_callers() {
-    let processes = Processes::start_with(3, &["--election-timeout=3000", "--bcrypt-cost=4"]);
+    let processes = Processes::start_with(3, &["--election-timeout=3000", "--bcrypt-cost=4"]).await;
     let leader = processes.leader().await;
     wait_for("every member to say what it understands", async || {
         let metrics = metrics(processes.client_ports[leader]).await?;
