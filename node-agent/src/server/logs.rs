@@ -18,7 +18,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::access::PodAccess;
-use super::query::Query;
+use super::query::{Query, QueryError};
 use super::route::{Body, HttpError};
 use crate::supervisor::cri_log::rotated_logs;
 use crate::traits::{ContainerView, PodView};
@@ -45,12 +45,12 @@ struct Options {
 }
 
 impl Options {
-    fn parse(query: &Query, now: Timestamp) -> Result<Self, String> {
+    fn parse(query: &Query, now: Timestamp) -> Result<Self, QueryError> {
         let since = match (query.number("sinceSeconds")?, query.get("sinceTime")) {
             (Some(seconds), _) => now.checked_sub(Duration::from_secs(seconds)).ok(),
             (None, Some(text)) if !text.is_empty() => Some(
                 text.parse()
-                    .map_err(|_| format!("sinceTime is not a time: {text:?}"))?,
+                    .map_err(|_| QueryError::SinceTime(text.to_owned()))?,
             ),
             _ => None,
         };
@@ -58,7 +58,7 @@ impl Options {
             None | Some("" | "All") => None,
             Some("Stdout") => Some("stdout"),
             Some("Stderr") => Some("stderr"),
-            Some(other) => return Err(format!("stream must be All, Stdout or Stderr: {other:?}")),
+            Some(other) => return Err(QueryError::Stream(other.to_owned())),
         };
         Ok(Self {
             follow: query.flag(&["follow"]),
@@ -78,8 +78,7 @@ pub(super) async fn serve(
     container: &ContainerView,
     query: &Query,
 ) -> Result<Response<Body>, HttpError> {
-    let bad = |message| HttpError(StatusCode::BAD_REQUEST, message);
-    let options = Options::parse(query, Timestamp::now()).map_err(bad)?;
+    let options = Options::parse(query, Timestamp::now())?;
     let path = choose(pod, container, &options)?;
     let (sender, receiver) = mpsc::channel(BACKLOG);
     let alive = Alive {

@@ -66,7 +66,7 @@ pub(super) fn serve(
             let way = if protocol == TUNNEL_PROTOCOL {
                 Transport::Tunnel
             } else {
-                let ports = channels::ports(query).map_err(|message| bad(&message))?;
+                let ports = channels::ports(query)?;
                 Transport::Channels(Framing::of(protocol), ports)
             };
             (way, websocket_response(headers, protocol)?)

@@ -1,5 +1,22 @@
 //! Query strings as kubelet's clients write them. Pure.
 
+/// A parameter that the client got wrong. The response is 400.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("{key} must be a number and not negative: {text:?}")]
+    Number { key: &'static str, text: String },
+    #[error("sinceTime is not a time: {0:?}")]
+    SinceTime(String),
+    #[error("stream must be All, Stdout or Stderr: {0:?}")]
+    Stream(String),
+    #[error("unable to parse {0:?} as a port")]
+    Port(String),
+    #[error("query parameter \"port\" is required")]
+    NoPort,
+    #[error("{count} ports; one connection has channels for {max}")]
+    TooManyPorts { count: usize, max: usize },
+}
+
 /// Decoded pairs in order; a key may come more than once.
 #[derive(Debug, Default)]
 pub(super) struct Query(Vec<(String, String)>);
@@ -38,13 +55,13 @@ impl Query {
         })
     }
 
-    pub(super) fn number(&self, key: &str) -> Result<Option<u64>, String> {
+    pub(super) fn number(&self, key: &'static str) -> Result<Option<u64>, QueryError> {
         match self.get(key) {
             None | Some("") => Ok(None),
-            Some(text) => text
-                .parse()
-                .map(Some)
-                .map_err(|_| format!("{key} must be a number and not negative: {text:?}")),
+            Some(text) => text.parse().map(Some).map_err(|_| QueryError::Number {
+                key,
+                text: text.to_owned(),
+            }),
         }
     }
 }

@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 
 use super::access::{AccessError, PodAccess};
-use super::query::{Query, decode};
+use super::query::{Query, QueryError, decode};
 use super::scrapers::{self, Peer, Scrapers};
 use super::{cadvisor, logs, port_forward, stats, upgrade};
 use crate::stats::usage::Extra;
@@ -44,6 +44,12 @@ impl From<AccessError> for HttpError {
             AccessError::Runtime(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self(code, error.to_string())
+    }
+}
+
+impl From<QueryError> for HttpError {
+    fn from(error: QueryError) -> Self {
+        Self(StatusCode::BAD_REQUEST, error.to_string())
     }
 }
 

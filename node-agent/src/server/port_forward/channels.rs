@@ -11,7 +11,7 @@ use futures::future::{FusedFuture, FutureExt, join_all};
 use tokio::sync::mpsc;
 
 use super::{Outgoing, connect_and_copy};
-use crate::server::query::Query;
+use crate::server::query::{Query, QueryError};
 use crate::server::remote::{BACKLOG, LAST_INPUT};
 use crate::server::websocket::{Framing, Socket, close, write};
 
@@ -35,22 +35,23 @@ impl ChannelWriter {
 }
 
 /// The ports that a request names, several times or with commas.
-pub(super) fn ports(query: &Query) -> Result<Vec<u16>, String> {
+pub(super) fn ports(query: &Query) -> Result<Vec<u16>, QueryError> {
     let mut ports = Vec::new();
     for list in query.all("port") {
         for text in list.split(',') {
             match text.parse() {
                 Ok(port @ 1..) => ports.push(port),
-                _ => return Err(format!("unable to parse {text:?} as a port")),
+                _ => return Err(QueryError::Port(text.to_owned())),
             }
         }
     }
     match ports.len() {
-        0 => Err("query parameter \"port\" is required".to_owned()),
+        0 => Err(QueryError::NoPort),
         1..=PORTS_MAX => Ok(ports),
-        more => Err(format!(
-            "{more} ports; one connection has channels for {PORTS_MAX}"
-        )),
+        count => Err(QueryError::TooManyPorts {
+            count,
+            max: PORTS_MAX,
+        }),
     }
 }
 
