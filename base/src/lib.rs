@@ -15,7 +15,7 @@
 //! config, command  configuration files; programs of the host
 //! backoff, tokens  delays: exponential, and by token bucket
 //! linger, trace    closing a stream; trace context
-//! ports            free ports for tests and benchmarks
+//! ports, poll      for tests and benchmarks: free ports; waiting for a condition
 //! version          what this build is
 //! ```
 
@@ -30,6 +30,7 @@ pub mod jwt;
 pub mod linger;
 pub mod net;
 pub mod pki;
+pub mod poll;
 pub mod ports;
 pub mod process;
 pub mod shutdown;

@@ -127,17 +127,7 @@ impl Cluster {
 
     /// Polls until `ask` returns a value.
     async fn until<T>(&self, what: &str, ask: impl AsyncFn(&Client) -> Option<T>) -> T {
-        let result = async {
-            loop {
-                if let Some(result) = ask(&self.admin).await {
-                    return result;
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        tokio::time::timeout(LIMIT, result)
-            .await
-            .unwrap_or_else(|_| panic!("not in time: {what}"))
+        corten_base::poll::until_within(LIMIT, what, async || ask(&self.admin).await).await
     }
 
     async fn node(&self, name: &str, cpu: &str) {

@@ -16,6 +16,7 @@ use corten_apiserver::http::request::{Body, empty, full};
 use corten_apiserver::{Config, Server};
 use corten_base::admin::AdminServer;
 use corten_base::pki::{self, Authority, CertRequest, Usage};
+pub(crate) use corten_base::poll::until;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{TlsFiles, client_config};
@@ -247,21 +248,6 @@ pub(crate) fn request(method: &str, path: &str, media_type: &str, body: Body) ->
         .header("content-type", media_type)
         .body(body)
         .expect("a request")
-}
-
-/// Polls until the closure returns a value.
-pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let asked = async {
-        loop {
-            if let Some(reply) = ask().await {
-                return reply;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, asked)
-        .await
-        .unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 /// A target of the gRPC service.

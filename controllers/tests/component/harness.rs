@@ -112,18 +112,8 @@ pub(crate) async fn start_without_controllers() -> Cluster {
 }
 
 /// Polls until `ask` returns a value.
-pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let asked = async {
-        loop {
-            if let Some(response) = ask().await {
-                return response;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, asked)
-        .await
-        .unwrap_or_else(|_| panic!("never: {what}"))
+pub(crate) async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Option<T>) -> T {
+    corten_base::poll::until_within(LIMIT, what, ask).await
 }
 
 pub(crate) fn parse<K: Object>(value: Value) -> K {

@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use corten_apiserver::{Server, User};
 use corten_base::pki::{Authority, CertRequest, Usage};
+pub use corten_base::poll::until;
 use corten_base::shutdown::Shutdown;
 use corten_client::events::Recorder;
 use corten_client::options::DeleteOptions;
@@ -211,20 +211,6 @@ impl Drop for Cluster {
         let _ = cgroups.remove(&self.config.cgroup_prefix);
         let _ = mounts::remove_tree(&self.dir);
     }
-}
-
-/// Polls until `ask` returns a value, for a minute at most.
-pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let asked = async {
-        loop {
-            if let Some(response) = ask().await {
-                return response;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let response = tokio::time::timeout(Duration::from_secs(60), asked).await;
-    response.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
 fn settings(config: &Config) -> OciSettings {
