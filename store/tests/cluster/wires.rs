@@ -4,12 +4,13 @@
 //! Invariant: when the partition heals, the held bytes arrive complete and in order, as TCP would deliver them.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::tasks::{TaskKind, spawn};
 use parking_lot::Mutex;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -108,31 +109,34 @@ async fn accept(
     faults: watch::Receiver<Faults>,
     pids: Arc<Mutex<Vec<Option<u32>>>>,
 ) {
-    let own = listener.local_addr().expect("an address").port();
-    loop {
-        let Ok((caller, address)) = listener.accept().await else {
-            return;
-        };
-        let all = pids.lock().clone();
-        // Listing all sockets is slow, and would delay the traffic of the other connections.
-        let from = tokio::task::spawn_blocking(move || owner(address.port(), own, &all));
-        // The connecting process may have exited since.
-        let Ok(Some(from)) = from.await else {
-            continue;
-        };
-        let Ok(callee) = TcpStream::connect(("127.0.0.1", target)).await else {
-            continue;
-        };
-        for stream in [&caller, &callee] {
-            stream.set_nodelay(true).expect("set");
-        }
-        let (hears, says) = caller.into_split();
-        let (heard, said) = callee.into_split();
-        let there = carry(hears, said, (from, to), faults.clone());
-        let back = carry(heard, says, (to, from), faults.clone());
-        spawn("wire-there", TaskKind::Background, there);
-        spawn("wire-back", TaskKind::Background, back);
+    while let Ok((caller, _)) = listener.accept().await {
+        let serve = serve(caller, to, target, faults.clone(), pids.lock().clone());
+        spawn("wire-connection", TaskKind::Background, serve);
     }
+}
+
+/// Proxies one connection to the member `to`. `None` if the process at either end has exited.
+async fn serve(
+    caller: TcpStream,
+    to: usize,
+    target: u16,
+    faults: watch::Receiver<Faults>,
+    pids: Vec<Option<u32>>,
+) -> Option<()> {
+    let (source, own) = (caller.peer_addr().ok()?, caller.local_addr().ok()?);
+    let is_caller = |pid: &Option<u32>| pid.is_some_and(|pid| has_connection(pid, source, own));
+    let from = pids.iter().position(is_caller)?;
+    let callee = TcpStream::connect(("127.0.0.1", target)).await.ok()?;
+    for stream in [&caller, &callee] {
+        stream.set_nodelay(true).ok()?;
+    }
+    let (hears, says) = caller.into_split();
+    let (heard, said) = callee.into_split();
+    tokio::join!(
+        carry(hears, said, (from, to), faults.clone()),
+        carry(heard, says, (to, from), faults),
+    );
+    Some(())
 }
 
 /// Carries bytes one way until there are no more.
@@ -171,20 +175,21 @@ async fn carry(
     tokio::join!(receive, deliver);
 }
 
-/// Which of these processes has the connection from one port to another.
-fn owner(from: u16, to: u16, pids: &[Option<u32>]) -> Option<usize> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let port = |field: &str| u16::from_str_radix(field.split_once(':')?.1, 16).ok();
-    let inode = table.lines().skip(1).find_map(|line| {
-        let mut fields = line.split_whitespace().skip(1);
-        let (local, remote) = (port(fields.next()?)?, port(fields.next()?)?);
-        (local == from && remote == to).then(|| fields.nth(6).map(str::to_owned))?
-    })?;
-    let socket = format!("socket:[{inode}]");
-    let has = |pid: u32| {
-        let files = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
-        let mut files = files.flatten().flatten();
-        files.any(|file| std::fs::read_link(file.path()).is_ok_and(|to| to == Path::new(&socket)))
+/// Whether the process has a socket that is connected from `source` to `destination`.
+///
+/// This asks the process's own descriptors. Reading `/proc/net/tcp` walks the kernel's whole hash table, which takes 10 ms
+/// of CPU time: more than a busy machine has for each attempt of a partitioned member.
+fn has_connection(pid: u32, source: SocketAddr, destination: SocketAddr) -> bool {
+    let find = || {
+        let process = pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok()?;
+        let files = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
+        files.flatten().find_map(|file| {
+            let number = file.file_name().to_str()?.parse().ok()?;
+            let copy = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?;
+            let socket = std::net::TcpStream::from(copy);
+            let ends = (socket.local_addr().ok()?, socket.peer_addr().ok()?);
+            (ends == (source, destination)).then_some(())
+        })
     };
-    pids.iter().position(|pid| pid.is_some_and(has))
+    find().is_some()
 }
