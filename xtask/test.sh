@@ -32,6 +32,8 @@ install_for() {
         *" clients::kubectl_"*) $tools kubectl-1.{33,34,36,37} kustomize ;;
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
+        *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko; . xtask/setup/go.sh ;;
+        *" images::kubelet::"*) xtask/setup/packages.sh kubelet; $tools kubelet ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
         *"::ecosystem::"*) . xtask/setup/go.sh ;;
         *"::upstream oracle::"*) $tools oracle cel-oracle ;;
@@ -66,6 +68,7 @@ suite_filter() {
         '') echo 'binary(=e2e)' ;;
         upstream) echo 'binary(=upstream) | test(/^upstream::/) | test(/::oracle::/)' ;;
         controllers) echo 'binary(=upstream) & test(/^controllers::/)' ;;
+        images) echo 'test(/^images::/)' ;;
         ecosystem) echo 'test(/(^|::)ecosystem::/)' ;;
         *) echo "binary(=e2e) & test(/(^|::)$1::/)" ;;
     esac

@@ -5,9 +5,7 @@
 //! another server.
 
 mod destination;
-mod extensions;
 mod pool;
-mod tls;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +24,8 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+pub use corten_base::tls::external::{Identity, Trust};
 pub use destination::{Address, Destination, Resolver, ServiceReference, Unresolved};
-pub use tls::{Identity, Trust};
 
 use crate::http::request::{Body, full};
 use crate::http::respond::JSON;
@@ -84,7 +82,7 @@ impl Client {
         let token = options
             .bearer_token
             .map(|token| HeaderValue::try_from(format!("Bearer {token}")).map_err(invalid));
-        let config = tls::config(&options.trust, options.identity.as_ref());
+        let config = corten_base::tls::external::config(&options.trust, options.identity.as_ref());
         let connector = TlsConnector::from(Arc::new(config.map_err(Error::Config)?));
         Ok(Self {
             authorization: token.transpose()?,
@@ -114,7 +112,7 @@ impl Client {
             None => Destination::of_reference(&config["service"]),
         };
         let options = Options {
-            trust: Trust::of_ca_bundle(&config["caBundle"])?,
+            trust: trust_of_ca_bundle(&config["caBundle"])?,
             resolver: Some(resolver),
             ..Options::default()
         };
@@ -322,4 +320,16 @@ fn with_cause(error: &hyper::Error) -> String {
         Some(cause) => format!("{error}: {cause}"),
         None => error.to_string(),
     }
+}
+
+/// Reads a `caBundle` field (base64 of PEM). An absent or blank one means the system's roots.
+pub fn trust_of_ca_bundle(field: &Value) -> Result<Trust, Error> {
+    use base64::Engine;
+    let pem = base64::engine::general_purpose::STANDARD
+        .decode(field.as_str().unwrap_or_default())
+        .map_err(|error| Error::Config(format!("invalid caBundle: {error}")))?;
+    Ok(match pem.trim_ascii().is_empty() {
+        true => Trust::System,
+        false => Trust::Bundle(pem),
+    })
 }

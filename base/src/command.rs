@@ -46,13 +46,27 @@ pub fn run<'a>(
     args: &'a [&'a str],
     input: &'a str,
 ) -> BoxFuture<'a, Result<String, CommandError>> {
+    let mut command = Command::new(program);
+    command.args(args);
+    run_command(command, input)
+}
+
+/// Like [`run`], for a command with an environment or a directory of its own.
+pub fn run_command(
+    mut command: Command,
+    input: &str,
+) -> BoxFuture<'_, Result<String, CommandError>> {
     Box::pin(async move {
+        let program = &command
+            .as_std()
+            .get_program()
+            .to_string_lossy()
+            .into_owned();
         let failed = |source| CommandError::Run {
             program: program.to_owned(),
             source,
         };
-        let mut child = Command::new(program)
-            .args(args)
+        let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

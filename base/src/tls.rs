@@ -1,6 +1,7 @@
 //! mTLS configurations (rustls on aws-lc) that reload certificate and CA when the files change, so rotation needs no
 //! restart. Established connections are unaffected.
 
+pub mod external;
 mod reload;
 mod server;
 mod unverified;
@@ -14,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-pub use reload::{ClientCa, check_pair};
+pub use reload::{ClientCa, certified_key, check_pair};
 pub use server::TlsListener;
 pub use unverified::unverified_client_config;
 

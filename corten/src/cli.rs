@@ -3,6 +3,7 @@
 mod backup;
 mod debug;
 mod hosts;
+mod image;
 mod lab;
 mod policy;
 mod recover;
@@ -82,7 +83,7 @@ enum Subcommands {
         #[command(flatten)]
         paths: Paths,
         #[command(subcommand)]
-        command: ImageSubcommands,
+        command: image::Subcommands,
     },
     /// Measure the running one-machine cluster.
     Bench {
@@ -124,15 +125,6 @@ enum Subcommands {
         /// Its settings (TOML).
         #[arg(long)]
         config: PathBuf,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum ImageSubcommands {
-    /// Import a Docker or OCI archive. Lab hosts share the images in the default data directory.
-    Import {
-        /// The archive.
-        file: PathBuf,
     },
 }
 
@@ -230,17 +222,7 @@ async fn run_async(
             }
             Ok(())
         }
-        Subcommands::Image {
-            paths,
-            command: ImageSubcommands::Import { file },
-        } => {
-            host::require_root()?;
-            let store = paths.image_store();
-            for image in corten_node_agent::images::import_archive(&store, &file).await? {
-                println!("{} {}", image.references.join(" "), image.id);
-            }
-            Ok(())
-        }
+        Subcommands::Image { paths, command } => command.run(&paths.image_store()).await,
         Subcommands::Bench { paths, options } => {
             for line in bench::run(&admin(&paths), &options).await? {
                 println!("{line}");

@@ -62,6 +62,10 @@ pub struct Config {
     pub additional_image_store: Option<PathBuf>,
     /// Directory with `<registry>/hosts.toml`, as containerd's `config_path`.
     pub registries: Option<PathBuf>,
+    /// The kubelet's `CredentialProviderConfig`, or a directory of them.
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Where the programs of those providers are.
+    pub image_credential_provider_bin_dir: PathBuf,
     /// Disk usage in percent at which image garbage collection starts (100: never) and stops.
     pub image_gc_high_threshold: u8,
     pub image_gc_low_threshold: u8,
@@ -120,6 +124,8 @@ impl Default for Config {
             pod_mtu: 1450,
             additional_image_store: None,
             registries: None,
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: "/usr/local/bin".into(),
             image_gc_high_threshold: 85,
             image_gc_low_threshold: 80,
             image_age_min_seconds: 120,

@@ -378,6 +378,21 @@ fn has_user_namespaces() -> bool {
     Path::new("/proc/self/ns/user").exists() && limit.trim() != "0"
 }
 
+/// The OCI architectures and variants that this host runs, its own first.
+pub fn architectures() -> &'static [(&'static str, &'static str)] {
+    match std::env::consts::ARCH {
+        "x86_64" => &[("amd64", ""), ("386", "")],
+        "aarch64" => &[
+            ("arm64", ""),
+            ("arm", "8"),
+            ("arm", "7"),
+            ("arm", "6"),
+            ("arm", "5"),
+        ],
+        _ => &[(std::env::consts::ARCH, "")],
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

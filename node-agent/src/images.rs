@@ -2,9 +2,10 @@
 //! lower directories. A CRI runtime is not involved.
 //!
 //! ```text
-//!  <root>/layers/<diff id>/        one unpacked layer, complete as soon as it has this name
+//!  <root>/layers/<name>/           one unpacked layer, complete as soon as it has this name
 //!  <root>/images/<config id>.json  one image: its layers, run configuration and names
-//!  <root>/tmp/                     what is being downloaded or unpacked; emptied at start
+//!  <root>/downloads/               the beginnings of blobs, from which a later pull goes on
+//!  <root>/tmp/                     what is being unpacked; emptied at start
 //! ```
 //!
 //! Invariant: a layer directory is complete or absent, and its content had the digest that the image's manifest and
@@ -14,9 +15,12 @@ mod additional;
 mod archive;
 mod auth;
 mod collect;
+mod digest;
+mod manifest;
 mod names;
 mod pull;
-mod registries;
+mod registry;
+mod stack;
 mod store;
 mod unpack;
 
@@ -26,7 +30,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use async_trait::async_trait;
-use oci_client::Reference;
+use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -36,12 +40,12 @@ use crate::traits::{
 };
 
 pub use archive::ImportError;
+pub use auth::providers::CredentialProviders;
 pub use collect::{Collector, InUse, Thresholds};
-use registries::Registries;
 use store::Store;
 
 /// Where images are kept and how registries are reached.
-#[derive(Clone, Debug)]
+#[derive(Default)]
 pub struct ImagesConfig {
     /// The root of the image store.
     pub root: PathBuf,
@@ -49,6 +53,10 @@ pub struct ImagesConfig {
     pub additional: Option<PathBuf>,
     /// Directory with `<registry>/hosts.toml`, as containerd's `config_path`.
     pub registries: Option<PathBuf>,
+    /// Files like Docker's `config.json`, whose logins are for all pods. They need not exist.
+    pub auth_files: Vec<PathBuf>,
+    /// Their logins are tried last.
+    pub providers: CredentialProviders,
     /// Maximum concurrent pulls.
     pub pulls_max: usize,
 }
@@ -57,7 +65,9 @@ pub struct ImagesConfig {
 pub struct Images {
     store: Arc<Store>,
     additional: Option<PathBuf>,
-    registries: Registries,
+    registries: Option<PathBuf>,
+    auth_files: Vec<PathBuf>,
+    providers: CredentialProviders,
     slots: tokio::sync::Semaphore,
     /// One pull per reference: later callers wait for the first and then find the image.
     flights: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -74,7 +84,9 @@ impl Images {
         Ok(Self {
             store: Arc::new(Store::open(&config.root)?),
             additional: config.additional,
-            registries: Registries::new(config.registries),
+            registries: config.registries,
+            auth_files: config.auth_files,
+            providers: config.providers,
             slots: tokio::sync::Semaphore::new(config.pulls_max.max(1)),
             flights: Mutex::new(HashMap::new()),
             gate: tokio::sync::RwLock::new(()),
@@ -103,10 +115,36 @@ pub async fn import_archive(
     archive: &std::path::Path,
 ) -> Result<Vec<ImageRecord>, ImportError> {
     let (root, archive) = (root.to_owned(), archive.to_owned());
-    let work =
-        tokio::task::spawn_blocking(move || archive::import(&Store::attach(&root)?, &archive));
+    let work = tokio::task::spawn_blocking(move || {
+        archive::import(&Arc::new(Store::attach(&root)?), &archive)
+    });
     work.await
         .map_err(|error| ImportError::Content(error.to_string()))?
+}
+
+/// The images of the store at `root`, for another process than the agent. Blocking.
+pub fn list(root: &std::path::Path) -> Result<Vec<ImageRecord>, ImageError> {
+    Ok(Store::attach(root)?.list())
+}
+
+/// Removes a name, or an image by its ID, from another process. Fails if it is unknown or `in_use` has its ID. Blocking.
+pub fn remove(
+    root: &std::path::Path,
+    image: &str,
+    in_use: &std::collections::HashSet<String>,
+) -> Result<(), ImageError> {
+    let store = Store::attach(root)?;
+    let key = if store.find(image).is_some() {
+        image.to_owned()
+    } else {
+        parse(image)?.whole()
+    };
+    let cause = match store.find(&key) {
+        None => format!("there is no image {key}"),
+        Some(record) if in_use.contains(&record.id) => format!("a pod of this node uses {key}"),
+        Some(_) => return store.remove(&key),
+    };
+    Err(ImageError::Store { cause })
 }
 
 /// Parses a reference as written in a pod.
@@ -124,7 +162,9 @@ impl Images {
         progress: Option<mpsc::Sender<PullProgress>>,
     ) -> Result<EnsuredImage, ImageError> {
         let reference = parse(&request.image)?;
-        let name = reference.whole();
+        // An image's ID also reads as a tag of the repository `sha256`.
+        let name = digest::Digest::try_from(request.image.clone())
+            .map_or_else(|_| reference.whole(), |id| id.to_string());
         if request.policy != PullPolicy::Always
             && let Some(record) = self.present(&name).await?
         {
@@ -157,25 +197,51 @@ impl Images {
             cause: e.to_string(),
         })?;
         let began = Instant::now();
-        let auth = auth::Credentials::from_secrets(&request.secrets);
-        let puller = pull::Puller {
-            store: &self.store,
-            registries: &self.registries,
-            auth: &auth,
-            progress,
-        };
-        let (record, bytes) = puller.pull(&request.image, &reference).await?;
+        let record = Box::pin(self.pull(request, &reference)).await?;
         drop(slot);
         drop(guard);
         let pulled = PullOutcome {
             took: began.elapsed(),
             took_with_waiting: asked.elapsed(),
-            bytes,
+            bytes: record.size_bytes,
         };
         Ok(EnsuredImage {
             record,
             pulled: Some(pulled),
         })
+    }
+
+    async fn pull(
+        &self,
+        request: &ImageRequest,
+        reference: &Reference,
+    ) -> Result<ImageRecord, ImageError> {
+        let image = request.image.clone();
+        let hosts = registry::hosts::of(self.registries.as_deref(), reference.registry());
+        let hosts = hosts.map_err(|error| ImageError::Pull {
+            image: image.clone(),
+            cause: error.to_string(),
+        })?;
+        let mut keyring = auth::Keyring::new(names::repository(reference));
+        for secret in &request.secrets {
+            keyring.add_file(&format!("Secret {:?}", secret.name), &secret.content);
+        }
+        for path in &self.auth_files {
+            if let Ok(text) = std::fs::read(path) {
+                keyring.add_file(&path.to_string_lossy(), &text);
+            }
+        }
+        self.providers.add_to(&mut keyring).await;
+        pull::pull(&self.store, reference, &hosts, keyring.logins)
+            .await
+            .map_err(|error| {
+                keyring.problems.insert(0, error.to_string());
+                let cause = keyring.problems.join("; ");
+                match error.is_unavailable() {
+                    true => ImageError::RegistryUnavailable { image, cause },
+                    false => ImageError::Pull { image, cause },
+                }
+            })
     }
 }
 

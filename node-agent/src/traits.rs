@@ -148,11 +148,10 @@ impl PullPolicy {
 
 /// One imagePullSecret as stored: the image service parses it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PullSecret {
-    /// `kubernetes.io/dockerconfigjson`, the value of `.dockerconfigjson`.
-    DockerConfigJson(Vec<u8>),
-    /// `kubernetes.io/dockercfg`, the value of `.dockercfg`.
-    DockerCfg(Vec<u8>),
+pub struct PullSecret {
+    pub name: String,
+    /// The value of `.dockerconfigjson` or `.dockercfg`.
+    pub content: Vec<u8>,
 }
 
 /// What to have on disk before a container is created.
@@ -171,8 +170,6 @@ pub struct ImageRequest {
 pub enum PullProgress {
     /// The image is not there (or must be checked): a pull begins now.
     Started,
-    /// Bytes done and, when known, bytes in total.
-    Bytes { done: u64, total: Option<u64> },
 }
 
 /// The run configuration that an image carries.
@@ -187,6 +184,12 @@ pub struct ImageConfig {
     pub user: String,
     /// `SIGTERM`, `15` ...; empty means SIGTERM.
     pub stop_signal: String,
+    /// The paths of `VOLUME`.
+    #[serde(default)]
+    pub volumes: Vec<String>,
+    /// As in `linux/arm64`, if that is not this host's. The image may run all the same, by emulation or because it is mislabelled.
+    #[serde(default)]
+    pub foreign_platform: Option<String>,
 }
 
 /// One image on this host.

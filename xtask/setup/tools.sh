@@ -29,10 +29,10 @@ go_build() {
     (cd "$module" && CGO_ENABLED=0 GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
 }
 
-# usage: conda_build VERSION
+# usage: conda_build VERSION [PACKAGE]
 conda_build() {
     command -v micromamba >/dev/null || { echo "install micromamba: $name comes from conda-forge" >&2; exit 1; }
-    micromamba create -q -y -p "$CORTEN_CACHE/conda/$name" -c conda-forge "$name=$1" >&2
+    micromamba create -q -y -p "$CORTEN_CACHE/conda/$name" -c conda-forge "${2:-$name}=$1" >&2
     ln -sf "$CORTEN_CACHE/conda/$name/bin/$name" "$bin/$name"
 }
 
@@ -77,9 +77,11 @@ for name in "$@"; do
         h2spec) go_tool h2spec github.com/summerwind/h2spec/cmd/h2spec ;;
         helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
         javascript-clients) once "$(digest "$tools/javascript")" javascript_clients ;;
+        ko) once 0.18.1 conda_build 0.18.1 ;;
         kube-controller-manager) go_tool kube-apiserver ./controller-manager ;;
         kube-scheduler) go_tool ../conformance k8s.io/kubernetes/cmd/kube-scheduler ;;
         kubectl-1.*) go_tool kubectl . "go-${name#*-}.mod" ;;
+        kubelet) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
         kustomize) go_tool kustomize sigs.k8s.io/kustomize/kustomize/v5 ;;
         local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;
         metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;

@@ -136,6 +136,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-client",
             "corten-net",
             "corten-supervisor",
+            "corten-syntax",
         ],
         dev: COMPONENT_TESTS,
     },

@@ -98,14 +98,39 @@ fn modified(files: &TlsFiles) -> [Option<SystemTime>; 3] {
 
 /// Whether a certificate chain and a key in PEM belong together; says why not.
 pub fn check_pair(chain: &[u8], key: &[u8]) -> Result<(), String> {
+    certified_key(chain, key).map(drop)
+}
+
+/// Reads a certificate chain, leaf first, and its key from PEM. The error says why they are no pair.
+pub fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
     let chain = chain.map_err(|error| error.to_string())?;
-    if chain.is_empty() {
-        return Err("there is no certificate in PEM".to_owned());
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| error.to_string());
+    match chain.is_empty() {
+        true => Err("there is no certificate in PEM".to_owned()),
+        false => pair(chain, key?),
     }
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| error.to_string())?;
-    let pair = CertifiedKey::from_der(chain, key, &super::provider());
-    pair.map(drop).map_err(|error| error.to_string())
+}
+
+/// The check of rustls refuses certificates that other servers present, such as those of X.509 version 1.
+fn pair(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, String> {
+    let key = super::provider()
+        .key_provider
+        .load_private_key(key)
+        .map_err(|error| error.to_string())?;
+    let leaf = chain.first().ok_or("there is no certificate")?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(leaf)
+        .map_err(|error| format!("invalid certificate: {error}"))?;
+    if key
+        .public_key()
+        .is_some_and(|public| *public != *leaf.public_key().raw)
+    {
+        return Err("private key does not match public key".to_owned());
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 fn read(files: &TlsFiles, with_ca: bool) -> Result<Loaded, TlsError> {
@@ -114,10 +139,9 @@ fn read(files: &TlsFiles, with_ca: bool) -> Result<Loaded, TlsError> {
         path: files.key.clone(),
         reason: e.to_string(),
     })?;
-    let provider = super::provider();
-    let key = CertifiedKey::from_der(chain, key, &provider).map_err(|e| TlsError::Material {
+    let key = pair(chain, key).map_err(|reason| TlsError::Material {
         path: files.cert.clone(),
-        reason: e.to_string(),
+        reason,
     })?;
     let (clients, servers) = if with_ca {
         verifiers(&files.ca)?

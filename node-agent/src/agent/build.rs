@@ -32,7 +32,7 @@ use crate::container::spec::sysctls::Allowed;
 use crate::devices::Devices;
 use crate::host;
 use crate::host::pressure::{Limits, Pressures};
-use crate::images::{Collector, Images, ImagesConfig, Thresholds};
+use crate::images::{Collector, CredentialProviders, Images, ImagesConfig, Thresholds};
 use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
 use crate::node::{NodeReporter, taints};
 use crate::paths::Paths;
@@ -309,14 +309,7 @@ fn real_services(
     share_pod_mounts(config)?;
     let runtime = oci_runtime(config)?;
     let root = config.data_dir.join("images");
-    let images = Images::open(ImagesConfig {
-        root: root.clone(),
-        additional: config.additional_image_store.clone(),
-        registries: config.registries.clone(),
-        pulls_max: PULLS,
-    })
-    .map_err(|error| setting("opening the image store")(&error))?;
-    let images = Arc::new(images);
+    let images = Arc::new(open_images(config, &root)?);
     let thresholds = Thresholds {
         high: config.image_gc_high_threshold,
         low: config.image_gc_low_threshold,
@@ -516,6 +509,31 @@ fn tls(
         key,
     };
     server_config(&files, ClientAuth::Optional).map_err(|error| fail(&error))
+}
+
+fn open_images(config: &Config, root: &std::path::Path) -> Result<Images, BuildError> {
+    let load = |path| CredentialProviders::load(path, &config.image_credential_provider_bin_dir);
+    let providers = config
+        .image_credential_provider_config
+        .as_deref()
+        .map(load)
+        .transpose();
+    let providers =
+        providers.map_err(|error| setting("image_credential_provider_config")(&error))?;
+    let auth_dirs = config
+        .registries
+        .iter()
+        .cloned()
+        .chain([config.resolved_kubelet_dir()]);
+    Images::open(ImagesConfig {
+        root: root.to_owned(),
+        additional: config.additional_image_store.clone(),
+        registries: config.registries.clone(),
+        auth_files: auth_dirs.map(|it| it.join("config.json")).collect(),
+        providers: providers.unwrap_or_default(),
+        pulls_max: PULLS,
+    })
+    .map_err(|error| setting("opening the image store")(&error))
 }
 
 #[cfg(test)]

@@ -238,7 +238,7 @@ impl OciRuntime {
 /// the signal.
 fn signal_recorded(started: &StartedRecord, signal: i32) {
     let pid = rustix::process::Pid::from_raw(started.pid);
-    let signal = rustix::process::Signal::from_named_raw(signal);
+    let signal = crate::supervisor::protocol::signal(signal);
     let (Some(pid), Some(signal)) = (pid, signal) else {
         return;
     };

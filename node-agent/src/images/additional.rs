@@ -51,7 +51,7 @@ fn take_over(store: &Store, mut record: ImageRecord) -> Result<ImageRecord, Imag
             copy(layer, &scratch).map_err(|error| ImageError::Store {
                 cause: error.to_string(),
             })?;
-            store.commit_layer(&scratch, &name)?;
+            store.commit_layers(&[(&scratch, &name)])?;
         }
         *layer = own;
     }

@@ -1,15 +1,22 @@
-//! Importing images from a file: docker archives (`manifest.json`) and OCI archives (`index.json`), for hosts without a
-//! registry and for the demo. The archive is unpacked to scratch first, since its parts come in any order.
+//! Imports images from an OCI archive (`index.json`) or a Docker archive (`manifest.json`), plain or compressed.
+//! The archive is unpacked to scratch first, since its parts come in any order.
 
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 
+use super::digest::Digest;
+use super::manifest::{
+    self, Configuration, DOCUMENT_BYTES_MAX, Descriptor, Document, ManifestError, NESTING_MAX,
+};
 use super::names;
-use super::pull::{ParsedConfig, parse_config};
+use super::stack::{Content, Layer, Stack};
 use super::store::Store;
-use super::unpack::unpack;
+use super::unpack::{self, Position};
+use crate::container::rootfs::RootFs;
 use crate::traits::{ImageError, ImageRecord};
 
 /// Why an archive could not be imported.
@@ -21,7 +28,7 @@ pub enum ImportError {
         /// The file.
         path: PathBuf,
         /// The underlying I/O error.
-        source: std::io::Error,
+        source: io::Error,
     },
     /// It is not an image archive, or is damaged.
     #[error("not a usable image archive: {0}")]
@@ -32,172 +39,228 @@ pub enum ImportError {
 }
 
 #[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
 struct DockerEntry {
     config: String,
     #[serde(default)]
-    repo_tags: Option<Vec<String>>,
+    repotags: Vec<String>,
+    #[serde(default)]
     layers: Vec<String>,
 }
 
-#[derive(Deserialize)]
-struct Index {
-    manifests: Vec<Descriptor>,
-}
-
-#[derive(Deserialize)]
-struct Descriptor {
-    digest: String,
-    #[serde(default)]
-    annotations: std::collections::BTreeMap<String, String>,
-}
-
-#[derive(Deserialize)]
-struct Manifest {
-    config: Descriptor,
-    layers: Vec<Descriptor>,
-}
-
-/// One image of an archive, by files below the scratch directory.
-struct Found {
-    config: PathBuf,
-    layers: Vec<PathBuf>,
+/// One image of an archive.
+struct Image {
+    id: Digest,
+    configuration: Configuration,
+    /// Paths in the archive.
+    blobs: Vec<String>,
     names: Vec<String>,
+    /// Of its index or manifest. Docker archives have neither.
+    digest: Option<Digest>,
 }
 
-pub(super) fn import(store: &Store, archive: &Path) -> Result<Vec<ImageRecord>, ImportError> {
-    import_into(store, archive, &store.scratch())
-}
+/// An unpacked archive.
+struct Archive<'a>(RootFs<'a>);
 
-fn import_into(
-    store: &Store,
-    archive: &Path,
-    scratch: &Path,
-) -> Result<Vec<ImageRecord>, ImportError> {
-    let read = |source| ImportError::Read {
-        path: archive.to_owned(),
-        source,
-    };
-    std::fs::create_dir_all(scratch).map_err(read)?;
-    let file = std::fs::File::open(archive).map_err(read)?;
-    tar::Archive::new(std::io::BufReader::new(file))
-        .unpack(scratch)
-        .map_err(read)?;
-    let found = if scratch.join("manifest.json").exists() {
-        docker(scratch)?
-    } else if scratch.join("index.json").exists() {
-        oci(scratch)?
-    } else {
-        return Err(ImportError::Content(
-            "it has neither manifest.json nor index.json".to_owned(),
-        ));
-    };
-    found.into_iter().map(|image| keep(store, &image)).collect()
-}
-
-fn keep(store: &Store, image: &Found) -> Result<ImageRecord, ImportError> {
-    let text = read(&image.config)?;
-    let ParsedConfig { diff_ids, config } = parse_config(&text).map_err(ImportError::Content)?;
-    if diff_ids.len() != image.layers.len() {
-        return Err(ImportError::Content(
-            "configuration and manifest disagree about the layers".to_owned(),
-        ));
-    }
-    let mut layers = Vec::new();
-    let mut size = 0;
-    for (blob, diff_id) in image.layers.iter().zip(&diff_ids) {
-        let file = std::fs::File::open(blob).map_err(|source| ImportError::Read {
-            path: blob.clone(),
-            source,
-        })?;
-        size += file.metadata().map(|m| m.len()).unwrap_or_default();
-        let present = store.layer_path(diff_id);
-        if present.is_dir() {
-            layers.push(present);
-            continue;
-        }
-        let into = store.scratch();
-        unpack(file, &into, diff_id).map_err(|e| ImportError::Content(e.to_string()))?;
-        layers.push(store.commit_layer(&into, diff_id)?);
-    }
-    let id = format!("sha256:{}", hex::encode(Sha256::digest(&text)));
-    let references = image
-        .names
-        .iter()
-        .filter_map(|name| names::parse(name).ok())
-        .map(|r| r.whole())
-        .collect();
-    let record = ImageRecord {
-        image_id: id.clone(),
-        id,
-        references,
-        size_bytes: size,
-        layers,
-        config,
-    };
-    Ok(store.put(record)?)
-}
-
-fn docker(dir: &Path) -> Result<Vec<Found>, ImportError> {
-    let entries: Vec<DockerEntry> = json(&dir.join("manifest.json"))?;
-    let found = entries.into_iter().map(|entry| {
-        Ok(Found {
-            config: below(dir, &entry.config)?,
-            layers: entry
-                .layers
-                .iter()
-                .map(|layer| below(dir, layer))
-                .collect::<Result<_, _>>()?,
-            names: entry.repo_tags.unwrap_or_default(),
-        })
-    });
-    found.collect()
-}
-
-fn oci(dir: &Path) -> Result<Vec<Found>, ImportError> {
-    let index: Index = json(&dir.join("index.json"))?;
-    let blob = |digest: &str| below(dir, &format!("blobs/{}", digest.replacen(':', "/", 1)));
-    let found = index.manifests.into_iter().map(|descriptor| {
-        let manifest: Manifest = json(&blob(&descriptor.digest)?)?;
-        let name = [
-            "io.containerd.image.name",
-            "org.opencontainers.image.ref.name",
-        ]
-        .iter()
-        .find_map(|key| descriptor.annotations.get(*key))
-        .cloned();
-        Ok(Found {
-            config: blob(&manifest.config.digest)?,
-            layers: manifest
-                .layers
-                .iter()
-                .map(|layer| blob(&layer.digest))
-                .collect::<Result<_, _>>()?,
-            names: name.into_iter().collect(),
-        })
-    });
-    found.collect()
-}
-
-/// A file of the archive by the name that the archive gives, never outside it.
-fn below(dir: &Path, name: &str) -> Result<PathBuf, ImportError> {
-    let content = |e: &dyn std::fmt::Display| ImportError::Content(format!("{name}: {e}"));
-    let root = dir.canonicalize().map_err(|e| content(&e))?;
-    let path = dir.join(name).canonicalize().map_err(|e| content(&e))?;
-    if path.starts_with(&root) {
-        Ok(path)
-    } else {
-        Err(content(&"leads out of the archive"))
-    }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, ImportError> {
-    std::fs::read(path).map_err(|source| ImportError::Read {
+/// Imports all images of an archive that are for this host. Blocking.
+pub(super) fn import(store: &Arc<Store>, path: &Path) -> Result<Vec<ImageRecord>, ImportError> {
+    let scratch = store.scratch();
+    let stream = File::open(path).and_then(unpack::decompressed);
+    let mut stream = stream.map_err(|source| ImportError::Read {
         path: path.to_owned(),
         source,
-    })
+    })?;
+    unpack::extract(&mut stream, &scratch, Position::Lowest).map_err(content)?;
+    let root = [scratch.to_path_buf()];
+    let archive = Archive(RootFs(&root));
+    // Current Docker writes both, and only the index has digests.
+    let images = match (archive.has("index.json"), archive.has("manifest.json")) {
+        (true, _) => archive.oci_images(path)?,
+        (false, true) => archive.docker_images()?,
+        (false, false) => {
+            return Err(content(
+                "it has neither manifest.json nor index.json; `docker save` writes them, and `docker export` does not",
+            ));
+        }
+    };
+    images
+        .into_iter()
+        .map(|image| archive.keep(store, image))
+        .collect()
 }
 
-fn json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, ImportError> {
-    serde_json::from_slice(&read(path)?).map_err(|e| ImportError::Content(e.to_string()))
+impl Archive<'_> {
+    fn docker_images(&self) -> Result<Vec<Image>, ImportError> {
+        let entries: Vec<DockerEntry> =
+            manifest::from_json(&self.read("manifest.json")?).map_err(content)?;
+        let images = entries.into_iter().map(|entry| {
+            let text = self.read(&entry.config)?;
+            let configuration = Configuration::parse(&text).map_err(content)?;
+            configuration
+                .check_layers(entry.layers.len())
+                .map_err(content)?;
+            Ok(Image {
+                id: Digest::of(text),
+                configuration,
+                blobs: entry.layers,
+                names: entry.repotags,
+                digest: None,
+            })
+        });
+        images.collect()
+    }
+
+    fn oci_images(&self, path: &Path) -> Result<Vec<Image>, ImportError> {
+        let Document::Index(index) = Document::parse(&self.read("index.json")?).map_err(content)?
+        else {
+            return Err(content("index.json is not an index"));
+        };
+        let (mut images, mut skipped) = (Vec::new(), ManifestError::Platform(Vec::new()));
+        for entry in &index {
+            match self.oci_image(entry, name_of(entry, path))? {
+                Ok(image) => images.push(image),
+                Err(error @ (ManifestError::Platform(_) | ManifestError::Artifact(_))) => {
+                    skipped = error
+                }
+                Err(error) => return Err(content(error)),
+            }
+        }
+        if images.is_empty() {
+            Err(content(skipped))
+        } else {
+            Ok(images)
+        }
+    }
+
+    /// The inner error says why an intact entry is no image for this host.
+    fn oci_image(
+        &self,
+        entry: &Descriptor,
+        name: Option<String>,
+    ) -> Result<Result<Image, ManifestError>, ImportError> {
+        let mut index = vec![entry.clone()];
+        for _ in 0..NESTING_MAX {
+            let document = match manifest::choose(&index) {
+                Ok(chosen) => Document::parse(&self.blob(chosen)?).map_err(content)?,
+                Err(error) => return Ok(Err(error)),
+            };
+            match document {
+                // An export keeps the whole index, but often the blobs of only one platform.
+                Document::Index(entries) => {
+                    index = entries
+                        .into_iter()
+                        .filter(|it| self.has(&path_of(it)))
+                        .collect()
+                }
+                Document::Manifest(manifest) => {
+                    let parts = manifest.with_configuration(&self.blob(&manifest.config)?);
+                    return Ok(parts.map(|(configuration, blobs)| Image {
+                        id: manifest.config.digest,
+                        configuration,
+                        blobs: blobs.iter().map(path_of).collect(),
+                        names: name.into_iter().collect(),
+                        digest: Some(entry.digest.clone()),
+                    }));
+                }
+            }
+        }
+        Ok(Err(ManifestError::TooDeep))
+    }
+
+    fn keep(&self, store: &Arc<Store>, image: Image) -> Result<ImageRecord, ImportError> {
+        let id = image.id.to_string();
+        let mut record = ImageRecord {
+            image_id: id.clone(),
+            id,
+            config: image.configuration.run,
+            ..ImageRecord::default()
+        };
+        for name in &image.names {
+            let reference =
+                names::parse(name).map_err(|error| content(format!("{name:?}: {error}")))?;
+            record.references.push(reference.whole());
+            record.references.extend(
+                image
+                    .digest
+                    .iter()
+                    .map(|digest| names::with_digest(&reference, digest)),
+            );
+        }
+        let mut stack = Stack::new(Arc::clone(store));
+        for (layer, blob) in Layer::all(&image.configuration.diff_ids)
+            .iter()
+            .zip(&image.blobs)
+        {
+            let file = self.open(blob)?;
+            record.size_bytes += file.metadata().map_or(0, |it| it.len());
+            let files = match layer.find(store) {
+                Some(stored) => stored,
+                None => {
+                    let scratch = store.scratch();
+                    let unpacked = unpack::unpack(file, &scratch, &layer.diff_id, layer.position);
+                    Content::New(
+                        scratch,
+                        unpacked.map_err(|error| content(format!("{blob}: {error}")))?,
+                    )
+                }
+            };
+            stack.push(layer, files)?;
+        }
+        record.layers = stack.commit()?;
+        Ok(store.put(record)?)
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.open(name).is_ok()
+    }
+
+    fn open(&self, name: &str) -> Result<File, ImportError> {
+        self.0
+            .open(name.as_ref())
+            .map_err(|error| content(format!("{name}: {error}")))
+    }
+
+    fn read(&self, name: &str) -> Result<Vec<u8>, ImportError> {
+        let mut text = Vec::new();
+        self.open(name)?
+            .take(DOCUMENT_BYTES_MAX)
+            .read_to_end(&mut text)
+            .map_err(content)?;
+        Ok(text)
+    }
+
+    fn blob(&self, descriptor: &Descriptor) -> Result<Vec<u8>, ImportError> {
+        let text = self.read(&path_of(descriptor))?;
+        match descriptor.digest.matches(&text) {
+            true => Ok(text),
+            false => Err(content(format!(
+                "{} does not have this digest",
+                path_of(descriptor)
+            ))),
+        }
+    }
+}
+
+/// The OCI's annotation may be a bare tag. The archive's file name then gives the repository.
+fn name_of(entry: &Descriptor, archive: &Path) -> Option<String> {
+    let keys = [
+        "io.containerd.image.name",
+        "org.opencontainers.image.ref.name",
+    ];
+    let name = keys.iter().find_map(|key| entry.annotations.get(*key))?;
+    if name.contains(['/', ':', '@']) {
+        return Some(name.clone());
+    }
+    let stem = archive.file_prefix()?.to_string_lossy().to_lowercase();
+    [&stem, "import"]
+        .map(|it| format!("{it}:{name}"))
+        .into_iter()
+        .find(|it| names::parse(it).is_ok())
+}
+
+fn path_of(descriptor: &Descriptor) -> String {
+    format!("blobs/{}", descriptor.digest).replace(':', "/")
+}
+
+fn content(cause: impl ToString) -> ImportError {
+    ImportError::Content(cause.to_string())
 }

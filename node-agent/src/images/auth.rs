@@ -1,126 +1,214 @@
-//! Registry credentials out of imagePullSecrets: `.dockerconfigjson` and the older `.dockercfg`. Pure.
+//! Registry logins in Docker's `config.json` and the older `.dockercfg`, and which images each is for. The rules are
+//! the kubelet's (`pkg/credentialprovider`).
 
-use base64::Engine;
-use oci_client::secrets::RegistryAuth;
-use serde::Deserialize;
+pub(super) mod providers;
+
 use std::collections::BTreeMap;
 
-use crate::traits::PullSecret;
+use base64::Engine;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use serde::Deserialize;
 
-#[derive(Default, Deserialize)]
-struct DockerConfig {
-    #[serde(default)]
-    auths: BTreeMap<String, Entry>,
+use super::manifest::from_json;
+
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
+
+/// One way to log in to a registry.
+#[derive(Clone)]
+pub(super) struct Login {
+    /// Where it is from, for errors: `Secret "name"`, a file or a provider.
+    pub(super) origin: String,
+    pub(super) secret: Secret,
 }
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Secret {
+    /// Without a user name, the password is an OAuth 2 refresh token.
+    Password { username: String, password: String },
+    /// A bearer token for the registry itself.
+    Token(String),
+}
+
+/// The logins for one repository, in the order in which to try them.
+pub(super) struct Keyring {
+    /// With its registry, as in `docker.io/library/busybox`.
+    repository: String,
+    pub(super) logins: Vec<Login>,
+    /// Sources that were unusable. They matter only if the pull fails.
+    pub(super) problems: Vec<String>,
+}
+
+/// By pattern.
+type Entries = BTreeMap<String, Entry>;
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct Entry {
     username: String,
     password: String,
-    /// base64 of `user:password`
+    /// `username:password` in base64. It takes precedence.
     auth: String,
     registrytoken: String,
 }
 
-/// Credentials by registry, best match first.
-#[derive(Default)]
-pub(super) struct Credentials(Vec<(String, RegistryAuth)>);
+impl Keyring {
+    pub(super) fn new(repository: String) -> Self {
+        Self {
+            repository,
+            logins: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
 
-impl Credentials {
-    /// Reads secrets; what is malformed is skipped with a warning, as the pull may need none of it.
-    pub(super) fn from_secrets(secrets: &[PullSecret]) -> Self {
-        let mut found = Vec::new();
-        for secret in secrets {
-            let auths = match secret {
-                PullSecret::DockerConfigJson(text) => {
-                    serde_json::from_slice::<DockerConfig>(text).map(|c| c.auths)
-                }
-                PullSecret::DockerCfg(text) => serde_json::from_slice(text),
-            };
-            match auths {
-                Ok(auths) => found.extend(
-                    auths
-                        .iter()
-                        .filter_map(|(k, e)| Some((registry_of(k), auth(e)?))),
-                ),
-                Err(error) => tracing::warn!(%error, "an image pull secret is not valid"),
+    /// Adds the matching logins of a file in either format.
+    pub(super) fn add_file(&mut self, origin: &str, text: &[u8]) {
+        let value = from_json::<serde_json::Value>(text);
+        match value.and_then(|it| Entries::deserialize(it.get("auths").unwrap_or(&it))) {
+            Ok(entries) => self.add(origin, &entries),
+            // The parser's message could quote a password.
+            Err(_) => self
+                .problems
+                .push(format!("{origin} is not a valid Docker configuration")),
+        }
+    }
+
+    fn add(&mut self, origin: &str, entries: &Entries) {
+        let mut matching: Vec<_> = entries
+            .iter()
+            .filter(|(pattern, _)| matches(pattern, &self.repository))
+            .collect();
+        // This puts longer paths first, and wildcards last.
+        matching.sort_by_key(|(pattern, _)| std::cmp::Reverse(split(pattern)));
+        for (pattern, entry) in matching {
+            match entry.secret() {
+                Some(secret) if self.logins.iter().any(|it| it.secret == secret) => {}
+                Some(secret) => self.logins.push(Login {
+                    origin: origin.to_owned(),
+                    secret,
+                }),
+                None => self.problems.push(format!(
+                    "{origin} has no valid `auth` or `password` for {pattern}"
+                )),
             }
         }
-        Self(found)
-    }
-
-    /// The credentials to try for a repository, the longest match first, anonymous last.
-    pub(super) fn candidates(&self, registry: &str, repository: &str) -> Vec<RegistryAuth> {
-        let full = format!("{registry}/{repository}");
-        let mut matching: Vec<_> = self
-            .0
-            .iter()
-            .filter(|(key, _)| full == *key || full.starts_with(&format!("{key}/")))
-            .collect();
-        matching.sort_by_key(|(key, _)| std::cmp::Reverse(key.len()));
-        let mut out: Vec<_> = matching.into_iter().map(|(_, auth)| auth.clone()).collect();
-        out.push(RegistryAuth::Anonymous);
-        out
     }
 }
 
-/// Keys come with a scheme, with a path, and under Docker Hub's old address.
-fn registry_of(key: &str) -> String {
-    let bare = key
-        .trim_start_matches("https://")
-        .trim_start_matches("http://")
-        .trim_end_matches('/');
-    match bare.trim_end_matches("/v1").trim_end_matches("/v2") {
-        "index.docker.io" | "registry-1.docker.io" => "docker.io".to_owned(),
-        other => other.to_owned(),
-    }
-}
-
-fn auth(entry: &Entry) -> Option<RegistryAuth> {
-    if !entry.registrytoken.is_empty() {
-        return Some(RegistryAuth::Bearer(entry.registrytoken.clone()));
-    }
-    if !entry.username.is_empty() {
-        return Some(RegistryAuth::Basic(
-            entry.username.clone(),
-            entry.password.clone(),
-        ));
-    }
-    let decoded = base64::engine::general_purpose::STANDARD
-        .decode(entry.auth.trim())
+impl Entry {
+    fn secret(&self) -> Option<Secret> {
+        if !self.registrytoken.is_empty() {
+            return Some(Secret::Token(self.registrytoken.clone()));
+        }
+        let decoded = String::from_utf8(
+            BASE64
+                .decode(self.auth.split_whitespace().collect::<String>())
+                .ok()?,
+        )
         .ok()?;
-    let text = String::from_utf8(decoded).ok()?;
-    let (user, password) = text.split_once(':')?;
-    Some(RegistryAuth::Basic(user.to_owned(), password.to_owned()))
+        let (username, password) = match decoded.as_str() {
+            "" if self.username.is_empty() && self.password.is_empty() => return None,
+            "" => (self.username.as_str(), self.password.as_str()),
+            both => both.split_once(':')?,
+        };
+        Some(Secret::Password {
+            username: username.to_owned(),
+            password: password.to_owned(),
+        })
+    }
+}
+
+/// Whether a pattern covers a repository: `*` matches within one label of the host, the ports are equal, and the
+/// pattern's path is a prefix.
+fn matches(pattern: &str, repository: &str) -> bool {
+    fn parts(address: &str) -> (Vec<&str>, &str) {
+        let (host, port) = address
+            .rsplit_once(':')
+            .filter(|_| !address.ends_with(']'))
+            .unwrap_or((address, ""));
+        (host.split('.').collect(), port)
+    }
+    let (wanted, prefix) = split(pattern);
+    let repository = repository.to_lowercase();
+    let (address, path) = repository.split_once('/').unwrap_or_default();
+    let ((globs, wanted_port), (labels, port)) = (parts(wanted), parts(hub_alias(address)));
+    wanted_port == port
+        && path.starts_with(prefix)
+        && globs.len() == labels.len()
+        && globs
+            .iter()
+            .zip(labels)
+            .all(|(glob, label)| matches_label(glob, label))
+}
+
+/// A pattern's address and path, without the scheme and the API version that `docker login` may have recorded.
+fn split(pattern: &str) -> (&str, &str) {
+    let bare = pattern
+        .trim_start_matches("https://")
+        .trim_start_matches("http://");
+    let (address, path) = bare.split_once('/').unwrap_or((bare, ""));
+    match path.split_once('/').unwrap_or((path, "")) {
+        ("v1" | "v2", rest) => (hub_alias(address), rest),
+        _ => (hub_alias(address), path),
+    }
+}
+
+fn hub_alias(address: &str) -> &str {
+    match address {
+        "index.docker.io" | "registry-1.docker.io" => "docker.io",
+        other => other,
+    }
+}
+
+fn matches_label(glob: &str, label: &str) -> bool {
+    let Some((first, rest)) = glob.split_once('*') else {
+        return glob == label;
+    };
+    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let inner = label
+        .strip_prefix(first)
+        .and_then(|it| it.strip_suffix(last));
+    inner
+        .and_then(|inner| {
+            middle
+                .split('*')
+                .try_fold(inner, |rest, part| Some(rest.split_once(part)?.1))
+        })
+        .is_some()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// The cases of "Interpretation of config.json" in Kubernetes' page on images, and Docker Hub's old address.
     #[test]
-    fn the_longest_match_wins_and_anonymous_is_last() {
-        let config = br#"{"auths": {
+    fn the_most_specific_matching_login_comes_first() {
+        let file = br#"{"auths": {
             "https://index.docker.io/v1/": {"auth": "dTpw"},
+            "*.example": {"username": "any", "password": "0"},
+            "r*-*.b.example:5000": {"username": "port", "password": "0"},
             "reg.example": {"username": "a", "password": "1"},
             "reg.example/team": {"username": "b", "password": "2"}}}"#;
-        let credentials =
-            Credentials::from_secrets(&[PullSecret::DockerConfigJson(config.to_vec())]);
-        let users = |registry: &str, repository: &str| -> Vec<String> {
-            let name = |auth: RegistryAuth| match auth {
-                RegistryAuth::Basic(user, _) => user,
-                RegistryAuth::Bearer(token) => token,
-                RegistryAuth::Anonymous => "-".to_owned(),
-            };
-            credentials
-                .candidates(registry, repository)
-                .into_iter()
-                .map(name)
-                .collect()
-        };
-        assert_eq!(users("docker.io", "library/busybox"), ["u", "-"]);
-        assert_eq!(users("reg.example", "team/app"), ["b", "a", "-"]);
-        assert_eq!(users("reg.example", "teams/app"), ["a", "-"]);
+        for (repository, users) in [
+            ("docker.io/library/busybox", &["u"][..]),
+            ("reg.example/team/app", &["b", "a", "any"]),
+            ("reg.example/app", &["a", "any"]),
+            ("a.reg.example/app", &[]),
+            ("reg.example:5000/app", &[]),
+            ("reg-1.b.example:5000/app", &["port"]),
+            ("reg.b.example:5000/app", &[]),
+        ] {
+            let mut keyring = Keyring::new(repository.to_owned());
+            keyring.add_file("file", file);
+            let found = keyring.logins.iter().map(|login| match &login.secret {
+                Secret::Password { username: name, .. } | Secret::Token(name) => name.as_str(),
+            });
+            assert_eq!(found.collect::<Vec<_>>(), users, "{repository}");
+        }
     }
 }

@@ -14,6 +14,8 @@ use crate::traits::ImageError;
 
 /// The disk is checked at this interval.
 const CHECK: Duration = Duration::from_secs(60);
+/// How long the downloads and layers of a failed pull wait for the next try, if the disk has room.
+const RESUMABLE_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Image garbage collection thresholds, with upstream's defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +130,13 @@ impl Images {
         };
         let images: Vec<String> = self.store.list().into_iter().map(|r| r.id).collect();
         let last_used = self.record_all(&images, now);
-        if thresholds.high >= 100 || used_percent().map_err(asked)? < thresholds.high {
+        let has_room = thresholds.high >= 100 || used_percent().map_err(asked)? < thresholds.high;
+        self.store.sweep(if has_room {
+            RESUMABLE_FOR
+        } else {
+            thresholds.age_min
+        })?;
+        if has_room {
             return Ok(Vec::new());
         }
         let in_use = in_use().map_err(asked)?;

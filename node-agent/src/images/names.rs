@@ -3,24 +3,40 @@
 
 use std::net::Ipv6Addr;
 
-use oci_client::{ParseError, Reference};
+use oci_spec::distribution::{ParseError, Reference};
+
+use super::digest::Digest;
 
 /// Reads a name; `whole` of the result is the one name under which the store keeps the image.
 pub(super) fn parse(image: &str) -> Result<Reference, ParseError> {
-    let Some((registry, rest)) = split_ipv6(image) else {
-        return image.parse();
-    };
-    // The library cannot parse an IPv6 registry, so parse the rest with a placeholder.
-    let named: Reference = format!("registry.invalid/{rest}").parse()?;
-    let (registry, repository) = (registry.to_owned(), named.repository().to_owned());
-    let tag = named.tag().map(str::to_owned);
-    Ok(match (tag, named.digest().map(str::to_owned)) {
-        (Some(tag), Some(digest)) => {
-            Reference::with_tag_and_digest(registry, repository, tag, digest)
-        }
-        (None, Some(digest)) => Reference::with_digest(registry, repository, digest),
-        (tag, None) => Reference::with_tag(registry, repository, tag.unwrap_or_default()),
+    // The library cannot parse an IPv6 registry, so the rest is parsed with a placeholder.
+    let ipv6 = split_ipv6(image);
+    let named: Reference = ipv6.map_or_else(
+        || image.parse(),
+        |(_, rest)| format!("registry.invalid/{rest}").parse(),
+    )?;
+    let (registry, repository) = (
+        ipv6.map_or(named.registry(), |it| it.0).to_owned(),
+        named.repository().to_owned(),
+    );
+    Ok(match named.digest() {
+        // A tag beside a digest is only a comment.
+        Some(digest) => Reference::with_digest(registry, repository, digest.to_owned()),
+        None => Reference::with_tag(
+            registry,
+            repository,
+            named.tag().unwrap_or_default().to_owned(),
+        ),
     })
+}
+
+/// The name without tag and digest, as in `docker.io/library/busybox`.
+pub(super) fn repository(reference: &Reference) -> String {
+    format!("{}/{}", reference.registry(), reference.repository())
+}
+
+pub(super) fn with_digest(reference: &Reference, digest: &Digest) -> String {
+    format!("{}@{digest}", repository(reference))
 }
 
 /// The registry `[address]` or `[address]:port`, and what is behind its slash.
@@ -54,7 +70,10 @@ mod tests {
         }
         for behind in [format!("@{digest}"), format!(":1@{digest}")] {
             let image = format!("[::1]/app{behind}");
-            assert_eq!(parse(&image).map(|found| found.whole()), Ok(image));
+            assert_eq!(
+                parse(&image).map(|found| found.whole()),
+                Ok(format!("[::1]/app@{digest}"))
+            );
         }
         for bad in [
             "[::1]",

@@ -1,376 +1,336 @@
-//! One pull: ask the hosts in turn, manifest and configuration first, then the layers that are not here yet, each streamed
-//! to disk, checked, and unpacked while the next is on its way.
+//! One pull: the manifest, the configuration, and the layers that are missing. Each comes from the first host that has
+//! it, and layers are unpacked while they arrive.
 
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use futures::{StreamExt, TryStreamExt};
-use oci_client::errors::{OciDistributionError, OciErrorCode};
-use oci_client::manifest::{OciDescriptor, OciImageManifest};
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference};
-use tokio::io::AsyncWriteExt;
-use tokio::sync::mpsc;
+use futures::StreamExt;
+use oci_spec::distribution::Reference;
+use reqwest::Url;
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, spawn_blocking};
 
-use super::auth::Credentials;
-use super::registries::{self, Registries};
+use super::auth::Login;
+use super::digest::{Digest, Hashed};
+use super::manifest::{self, Descriptor, Document, Manifest, ManifestError, NESTING_MAX};
+use super::names;
+use super::registry::hosts::Host;
+use super::registry::{Endpoint, Failures, RegistryError, download};
+use super::stack::{Content, Layer, Stack};
 use super::store::Store;
-use super::unpack::unpack;
-use crate::traits::{ImageConfig, ImageError, ImageRecord, PullProgress};
+use super::unpack::{UnpackError, unpack};
+use crate::traits::{ImageError, ImageRecord};
 
-/// Concurrent layer downloads per image.
+/// Concurrent downloads of one image, as in containerd.
 const CONCURRENT_LAYERS_MAX: usize = 3;
+/// Complete layers go into the store at this interval. Each commit syncs the file system, and a kill loses the rest.
+const COMMIT_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) struct Puller<'a> {
-    pub(super) store: &'a Arc<Store>,
-    pub(super) registries: &'a Registries,
-    pub(super) auth: &'a Credentials,
-    pub(super) progress: Option<mpsc::Sender<PullProgress>>,
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PullError {
+    #[error("failed to resolve reference {0:?}: {1}")]
+    Resolve(String, Failures),
+    #[error("failed to fetch {0}: {1}")]
+    Fetch(Digest, Failures),
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    #[error("layer {0}: {1}")]
+    Unpack(Digest, UnpackError),
+    #[error(transparent)]
+    Store(#[from] ImageError),
+    #[error(transparent)]
+    Host(#[from] io::Error),
+    #[error(transparent)]
+    Task(#[from] JoinError),
 }
 
-impl Puller<'_> {
-    /// Pulls; returns the image and the bytes that were downloaded.
-    pub(super) async fn pull(
-        &self,
-        image: &str,
-        reference: &Reference,
-    ) -> Result<(ImageRecord, u64), ImageError> {
-        let mut last = None;
-        for host in self.registries.hosts(reference.registry()) {
-            let mut target = reference.clone();
-            target.set_mirror_registry(host.address.clone());
-            for auth in self
-                .auth
-                .candidates(reference.registry(), reference.repository())
+struct Pull<'a> {
+    store: &'a Arc<Store>,
+    reference: &'a Reference,
+    endpoints: Vec<Endpoint>,
+    downloads: Semaphore,
+}
+
+/// What a reference stands for.
+enum Resolved {
+    Stored(Digest, Box<ImageRecord>),
+    New(Digest, Document),
+}
+
+/// Pulls with each login in turn, and then without one. The error is that of the try that got furthest.
+pub(super) async fn pull(
+    store: &Arc<Store>,
+    reference: &Reference,
+    hosts: &[Host],
+    logins: Vec<Login>,
+) -> Result<ImageRecord, PullError> {
+    let mut errors = Vec::new();
+    for login in logins.into_iter().map(Some).chain([None]) {
+        let endpoints = hosts
+            .iter()
+            .map(|host| Endpoint::new(host.clone(), reference.clone(), login.clone()));
+        let pull = Pull {
+            store,
+            reference,
+            endpoints: endpoints.collect(),
+            downloads: Semaphore::new(CONCURRENT_LAYERS_MAX),
+        };
+        match pull.run().await {
+            Ok(record) => return Ok(record),
+            // Some registries hide a repository from those who may not read it, or limit each user's rate.
+            Err(error)
+                if error.any(|it| {
+                    it.is_denial()
+                        || matches!(
+                            it,
+                            RegistryError::NotFound
+                                | RegistryError::Status(_)
+                                | RegistryError::Busy { .. }
+                        )
+                }) =>
             {
-                // One client for each try: a client keeps the first credentials that it was given for a registry.
-                let client = registries::client(&host).map_err(|cause| ImageError::Pull {
-                    image: image.to_owned(),
-                    cause,
-                })?;
-                match client.pull_manifest_and_config(&target, &auth).await {
-                    Ok((manifest, digest, config)) => {
-                        let source = Source {
-                            client: &client,
-                            target: &target,
-                            image,
-                            reference,
-                        };
-                        match self.layers(&source, &manifest, &digest, &config).await {
-                            Ok(pulled) => return Ok(pulled),
-                            // A mirror whose content is damaged or cut short is no reason to give up.
-                            Err(error) => {
-                                tracing::warn!(host = host.address, %error, "trying the next registry host");
-                                last = Some(error);
-                                break;
-                            }
-                        }
+                errors.push(error)
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if errors.len() > 1 {
+        // Whoever gave credentials wants to know what became of those.
+        errors.pop();
+    }
+    Err(errors
+        .into_iter()
+        .min_by_key(|it| it.any(RegistryError::is_denial))
+        .expect("there was a try"))
+}
+
+impl PullError {
+    /// Whether no host could be reached.
+    pub(super) fn is_unavailable(&self) -> bool {
+        let is_unreachable = |error: &RegistryError| matches!(error, RegistryError::Unreachable(_));
+        self.any(is_unreachable) && !self.any(|it| !is_unreachable(it))
+    }
+
+    fn any(&self, test: impl Fn(&RegistryError) -> bool) -> bool {
+        matches!(self, Self::Resolve(_, failures) | Self::Fetch(_, failures) if failures.any(&test))
+    }
+}
+
+impl Pull<'_> {
+    async fn run(mut self) -> Result<ImageRecord, PullError> {
+        let (digest, mut record) = match self.resolve().await? {
+            Resolved::Stored(digest, record) => (digest, *record),
+            Resolved::New(digest, document) => (digest, self.image(document).await?),
+        };
+        record.image_id = names::with_digest(self.reference, &digest);
+        record.references = vec![self.reference.whole(), record.image_id.clone()];
+        let store = Arc::clone(self.store);
+        Ok(spawn_blocking(move || store.put(record)).await??)
+    }
+
+    /// Asks the hosts in order. Those that cannot be reached are asked last from then on.
+    async fn resolve(&mut self) -> Result<Resolved, PullError> {
+        let (mut failures, mut failed) = (Failures::default(), Vec::new());
+        for (index, endpoint) in self
+            .endpoints
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.resolves())
+        {
+            match self.resolve_at(endpoint).await {
+                Ok(resolved) => {
+                    for index in failed.into_iter().rev() {
+                        self.endpoints[index..].rotate_left(1);
                     }
-                    Err(error) => last = Some(failure(image, reference, &auth, &error)),
+                    return Ok(resolved?);
+                }
+                Err(error) => {
+                    failed.extend((!matches!(error, RegistryError::NotFound)).then_some(index));
+                    failures.add(endpoint, error);
                 }
             }
         }
-        Err(last.unwrap_or_else(|| ImageError::Pull {
-            image: image.to_owned(),
-            cause: "no host to ask".to_owned(),
-        }))
+        Err(PullError::Resolve(self.reference.whole(), failures))
     }
 
-    async fn layers(
+    async fn resolve_at(
         &self,
-        source: &Source<'_>,
-        manifest: &OciImageManifest,
-        digest: &str,
-        config: &str,
-    ) -> Result<(ImageRecord, u64), ImageError> {
-        let fail = |cause: String| ImageError::Pull {
-            image: source.image.to_owned(),
-            cause,
-        };
-        let parsed = parse_config(config.as_bytes()).map_err(&fail)?;
-        if parsed.diff_ids.len() != manifest.layers.len() {
-            return Err(fail(
-                "the image's configuration and manifest disagree about its layers".to_owned(),
-            ));
+        endpoint: &Endpoint,
+    ) -> Result<Result<Resolved, ManifestError>, RegistryError> {
+        let name = self
+            .reference
+            .digest()
+            .or(self.reference.tag())
+            .unwrap_or_default();
+        let pinned = self
+            .reference
+            .digest()
+            .map(|it| Digest::try_from(it.to_owned()))
+            .transpose();
+        let pinned = pinned.map_err(|_| {
+            RegistryError::Protocol("only sha256 and sha512 digests in lower case are supported")
+        })?;
+        if self.store.find(&self.reference.whole()).is_some()
+            && let Some(digest) = endpoint.digest(name).await?
+            && pinned.as_ref().is_none_or(|it| *it == digest)
+            && let Some(record) = self
+                .store
+                .find(&names::with_digest(self.reference, &digest))
+        {
+            return Ok(Ok(Resolved::Stored(digest, Box::new(record))));
         }
-        let total: u64 = manifest
-            .layers
-            .iter()
-            .map(|l| u64::try_from(l.size).unwrap_or_default())
-            .sum();
-        let work: Vec<_> = manifest
-            .layers
-            .iter()
-            .zip(&parsed.diff_ids)
-            .map(|(layer, diff_id)| self.layer(source, layer, diff_id))
-            .collect();
-        let mut done = 0;
-        let mut downloaded = 0;
-        let mut layers = Vec::with_capacity(manifest.layers.len());
-        let mut results = futures::stream::iter(work).buffered(CONCURRENT_LAYERS_MAX);
-        while let Some((path, bytes, size)) = results.try_next().await? {
-            layers.push(path);
-            downloaded += bytes;
-            done += size;
-            if let Some(progress) = &self.progress {
-                // A full queue only means a coarser display.
-                let _ = progress.try_send(PullProgress::Bytes {
-                    done,
-                    total: Some(total),
-                });
+        let text = endpoint.document("manifests", name).await?;
+        match Document::parse(&text) {
+            Err(ManifestError::Syntax(_, error)) if !error.is_data() => Err(
+                RegistryError::Protocol("it is no registry: the manifest is not JSON"),
+            ),
+            parsed => {
+                Ok(parsed.map(|it| Resolved::New(pinned.unwrap_or_else(|| Digest::of(&text)), it)))
             }
         }
-        drop(results);
-        let repository = format!(
-            "{}/{}",
-            source.reference.registry(),
-            source.reference.repository()
-        );
-        let record = ImageRecord {
-            id: manifest.config.digest.clone(),
-            image_id: format!("{repository}@{digest}"),
-            references: vec![source.reference.whole()],
-            size_bytes: total,
-            layers,
-            config: parsed.config,
-        };
-        let store = Arc::clone(self.store);
-        let kept = tokio::task::spawn_blocking(move || store.put(record)).await;
-        Ok((kept.map_err(|e| fail(e.to_string()))??, downloaded))
     }
 
-    /// One layer: (its directory, bytes downloaded, its size).
-    async fn layer(
+    /// The image without its names.
+    async fn image(&self, document: Document) -> Result<ImageRecord, PullError> {
+        let manifest = self.manifest(document).await?;
+        let text = self.document("blobs", &manifest.config.digest).await?;
+        let (configuration, blobs) = manifest.with_configuration(&text)?;
+        Ok(ImageRecord {
+            id: manifest.config.digest.to_string(),
+            size_bytes: blobs.iter().fold(0, |sum, it| it.size.saturating_add(sum)),
+            layers: self
+                .layers(Layer::all(&configuration.diff_ids), &blobs)
+                .await?,
+            config: configuration.run,
+            ..ImageRecord::default()
+        })
+    }
+
+    async fn manifest(&self, mut document: Document) -> Result<Box<Manifest>, PullError> {
+        for _ in 0..NESTING_MAX {
+            document = match document {
+                Document::Manifest(manifest) => return Ok(manifest),
+                Document::Index(index) => Document::parse(
+                    &self
+                        .document("manifests", &manifest::choose(&index)?.digest)
+                        .await?,
+                )?,
+            };
+        }
+        Err(ManifestError::TooDeep.into())
+    }
+
+    async fn document(&self, collection: &str, digest: &Digest) -> Result<Vec<u8>, PullError> {
+        let mut failures = Failures::default();
+        for endpoint in &self.endpoints {
+            match endpoint.document(collection, &digest.to_string()).await {
+                Ok(text) => return Ok(text),
+                Err(error) => failures.add(endpoint, error),
+            }
+        }
+        Err(PullError::Fetch(digest.clone(), failures))
+    }
+
+    /// The layers below one that fails are kept for the next pull.
+    async fn layers(
         &self,
-        source: &Source<'_>,
-        layer: &OciDescriptor,
-        diff_id: &str,
-    ) -> Result<(std::path::PathBuf, u64, u64), ImageError> {
-        let size = u64::try_from(layer.size).unwrap_or_default();
-        let present = self.store.layer_path(diff_id);
-        if present.is_dir() {
-            return Ok((present, 0, size));
-        }
-        let fail = |error: io::Error| ImageError::Pull {
-            image: source.image.to_owned(),
-            cause: error.to_string(),
-        };
-        let blob = self.store.scratch();
-        download(source, layer, &blob).await.map_err(fail)?;
-        let (store, diff_id) = (Arc::clone(self.store), diff_id.to_owned());
-        // The blocking task owns the blob, because it keeps running if the pull is cancelled.
-        let unpacked = tokio::task::spawn_blocking(move || {
-            let into = store.scratch();
-            unpack(std::fs::File::open(&*blob)?, &into, &diff_id).map_err(io::Error::other)?;
-            store
-                .commit_layer(&into, &diff_id)
-                .map_err(io::Error::other)
+        layers: Vec<Layer>,
+        blobs: &[Descriptor],
+    ) -> Result<Vec<PathBuf>, PullError> {
+        let mut contents: futures::stream::FuturesOrdered<_> = layers
+            .iter()
+            .zip(blobs)
+            .map(|(layer, blob)| self.layer(layer, blob))
+            .collect();
+        let (sender, arrived) = std::sync::mpsc::sync_channel(layers.len());
+        let (mut stack, order) = (Stack::new(Arc::clone(self.store)), layers.clone());
+        let stacked = spawn_blocking(move || {
+            let mut committed = Instant::now();
+            for (layer, content) in order.iter().zip(arrived) {
+                stack.push(layer, content)?;
+                if committed.elapsed() > COMMIT_INTERVAL {
+                    stack.commit()?;
+                    committed = Instant::now();
+                }
+            }
+            stack.commit()
         });
-        let path = unpacked.await.unwrap_or_else(|panic| Err(panic.into()));
-        Ok((path.map_err(fail)?, size, size))
-    }
-}
-
-struct Source<'a> {
-    client: &'a Client,
-    target: &'a Reference,
-    image: &'a str,
-    reference: &'a Reference,
-}
-
-/// The library checks the digest while the stream is read; the size is checked here.
-async fn download(source: &Source<'_>, layer: &OciDescriptor, to: &Path) -> io::Result<()> {
-    let mut blob = source
-        .client
-        .pull_blob_stream(source.target, layer)
-        .await
-        .map_err(|e| io::Error::other(describe(&e)))?;
-    // Create it synchronously: on another thread it could appear after a cancelled pull has cleaned up.
-    let file = std::fs::File::create(to)?;
-    let mut file = tokio::fs::File::from_std(file);
-    let limit = u64::try_from(layer.size).unwrap_or_default();
-    let mut written = 0_u64;
-    while let Some(chunk) = blob.stream.next().await {
-        let chunk = chunk?;
-        written += chunk.len() as u64;
-        if written > limit {
-            return Err(io::Error::other(format!(
-                "blob {} is larger than its manifest says",
-                layer.digest
-            )));
-        }
-        file.write_all(&chunk).await?;
-    }
-    if written != limit {
-        return Err(io::Error::other(format!(
-            "blob {} ended after {written} of {limit} bytes",
-            layer.digest
-        )));
-    }
-    file.flush().await
-}
-
-fn failure(
-    image: &str,
-    reference: &Reference,
-    auth: &RegistryAuth,
-    error: &OciDistributionError,
-) -> ImageError {
-    let anonymous = matches!(auth, RegistryAuth::Anonymous);
-    let cause = match error {
-        OciDistributionError::UnauthorizedError { .. }
-        | OciDistributionError::AuthenticationFailure(_)
-            if anonymous =>
-        {
-            format!(
-                "pull access denied, {} may not exist or may require credentials (imagePullSecrets)",
-                reference.repository()
-            )
-        }
-        OciDistributionError::UnauthorizedError { .. }
-        | OciDistributionError::AuthenticationFailure(_) => {
-            format!(
-                "authorization failed for {}: the credentials were refused",
-                reference.registry()
-            )
-        }
-        // Registries usually report a missing image in the body of the 404.
-        OciDistributionError::RegistryError { envelope, .. } if is_unknown(envelope) => {
-            format!(
-                "failed to resolve reference {:?}: {}: not found",
-                reference.whole(),
-                reference.whole()
-            )
-        }
-        OciDistributionError::ImageManifestNotFoundError(_) => {
-            format!(
-                "failed to resolve reference {:?}: {}: not found",
-                reference.whole(),
-                reference.whole()
-            )
-        }
-        other => format!(
-            "failed to resolve reference {:?}: {}",
-            reference.whole(),
-            describe(other)
-        ),
-    };
-    let unreachable =
-        matches!(error, OciDistributionError::RequestError(e) if e.is_connect() || e.is_timeout());
-    let image = image.to_owned();
-    if unreachable {
-        ImageError::RegistryUnavailable { image, cause }
-    } else {
-        ImageError::Pull { image, cause }
-    }
-}
-
-fn is_unknown(envelope: &oci_client::errors::OciEnvelope) -> bool {
-    let unknown = |code: &OciErrorCode| {
-        matches!(
-            code,
-            OciErrorCode::ManifestUnknown | OciErrorCode::NameUnknown | OciErrorCode::NotFound
-        )
-    };
-    envelope.errors.iter().any(|error| unknown(&error.code))
-}
-
-/// The error with all its causes: "connection refused" hides deep.
-fn describe(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let more = cause.to_string();
-        if !text.contains(&more) {
-            text.push_str(": ");
-            text.push_str(&more);
-        }
-        source = cause.source();
-    }
-    text
-}
-
-/// What is needed of an image's configuration.
-pub(super) struct ParsedConfig {
-    pub(super) diff_ids: Vec<String>,
-    pub(super) config: ImageConfig,
-}
-
-/// Reads an image configuration (OCI image specification 1.1, and Docker's, which it came from).
-pub(super) fn parse_config(text: &[u8]) -> Result<ParsedConfig, String> {
-    #[derive(serde::Deserialize)]
-    struct Raw {
-        #[serde(default)]
-        config: Option<Run>,
-        rootfs: RootFs,
-    }
-    #[derive(serde::Deserialize)]
-    struct RootFs {
-        diff_ids: Vec<String>,
-    }
-    #[derive(Default, serde::Deserialize)]
-    #[serde(rename_all = "PascalCase", default)]
-    struct Run {
-        entrypoint: Option<Vec<String>>,
-        cmd: Option<Vec<String>>,
-        env: Option<Vec<String>>,
-        working_dir: Option<String>,
-        user: Option<String>,
-        stop_signal: Option<String>,
-    }
-    let raw: Raw = serde_json::from_slice(text)
-        .map_err(|e| format!("the image's configuration is not valid: {e}"))?;
-    // They become directory names, so only digests are accepted.
-    if let Some(bad) = raw.rootfs.diff_ids.iter().find(|id| !is_sha256(id)) {
-        return Err(format!(
-            "the image's configuration names a layer {bad:?}, which is not a sha256 digest"
-        ));
-    }
-    let run = raw.config.unwrap_or_default();
-    let config = ImageConfig {
-        entrypoint: run.entrypoint.unwrap_or_default(),
-        cmd: run.cmd.unwrap_or_default(),
-        env: run.env.unwrap_or_default(),
-        working_dir: run.working_dir.unwrap_or_default(),
-        user: run.user.unwrap_or_default(),
-        stop_signal: run.stop_signal.unwrap_or_default(),
-    };
-    Ok(ParsedConfig {
-        diff_ids: raw.rootfs.diff_ids,
-        config,
-    })
-}
-
-/// `sha256:` and 64 lower-case hexadecimal digits, as the OCI image specification wants it.
-fn is_sha256(digest: &str) -> bool {
-    digest.strip_prefix("sha256:").is_some_and(|hex| {
-        hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_layer_that_is_not_a_digest_is_refused() {
-        let parse = |id: &str| {
-            let text = serde_json::json!({"rootfs": {"diff_ids": [id]}}).to_string();
-            parse_config(text.as_bytes()).map(|parsed| parsed.diff_ids)
+        let fetched = async move {
+            while let Some(content) = contents.next().await {
+                if sender.send(content?).is_err() {
+                    break;
+                }
+            }
+            Ok::<_, PullError>(())
         };
-        let good = format!("sha256:{}", "0a".repeat(32));
-        assert_eq!(parse(&good), Ok(vec![good.clone()]));
-        for bad in [
-            "/etc/corten".to_owned(),
-            "../../../etc".to_owned(),
-            String::new(),
-            "sha256:".to_owned(),
-            good.to_uppercase(),
-            format!("{good}/.."),
-            format!("sha256:{}", "/x".repeat(32)),
-        ] {
-            assert!(parse(&bad).is_err(), "{bad}");
-        }
+        let fetched = fetched.await;
+        let directories = stacked.await??;
+        fetched.map(|()| directories)
     }
+
+    async fn layer(&self, layer: &Layer, blob: &Descriptor) -> Result<Content, PullError> {
+        let _slot = self.downloads.acquire().await;
+        if let Some(stored) = layer.find(self.store) {
+            return Ok(stored);
+        }
+        let mut sources: Vec<_> = self
+            .endpoints
+            .iter()
+            .map(|it| (it, it.url("blobs", &blob.digest.to_string())))
+            .collect();
+        sources.extend(
+            blob.urls
+                .iter()
+                .filter_map(|url| self.endpoints.first().zip(Url::parse(url).ok())),
+        );
+        // The repository is in the name, so that no other one can spoil the download.
+        let partial = self
+            .store
+            .download_path(Digest::of(names::with_digest(self.reference, &blob.digest)).hex());
+        let mut failures = Failures::default();
+        for (endpoint, url) in sources {
+            for is_first in [true, false] {
+                let (download, reader) = download::open(partial.clone(), blob.size)?;
+                let is_resumed = download.is_resumed();
+                let (store, own, digest) =
+                    (Arc::clone(self.store), layer.clone(), blob.digest.clone());
+                let unpacking =
+                    spawn_blocking(move || unpack_verified(&store, &own, reader, &digest));
+                match (download.run(endpoint, &url).await, unpacking.await?) {
+                    (_, Some(unpacked)) => {
+                        return unpacked
+                            .map_err(|error| PullError::Unpack(blob.digest.clone(), error));
+                    }
+                    (Err(error), None) => failures.add(endpoint, error),
+                    // The damage may be in the part that was kept, which is gone now.
+                    (Ok(()), None) if is_first && is_resumed => continue,
+                    (Ok(()), None) => {
+                        failures.add(endpoint, RegistryError::Damaged(blob.digest.clone()))
+                    }
+                }
+                break;
+            }
+        }
+        Err(PullError::Fetch(blob.digest.clone(), failures))
+    }
+}
+
+/// `None` if the blob is incomplete or damaged, so that another host may do better. Blocking.
+fn unpack_verified(
+    store: &Store,
+    layer: &Layer,
+    blob: download::Blob,
+    digest: &Digest,
+) -> Option<Result<Content, UnpackError>> {
+    let mut blob = Hashed {
+        inner: blob,
+        hasher: digest.hasher(),
+    };
+    let scratch = store.scratch();
+    let content = unpack(&mut blob, &scratch, &layer.diff_id, layer.position)
+        .map(|it| Content::New(scratch, it));
+    io::copy(&mut blob, &mut io::sink()).ok()?;
+    (blob.hasher.finish() == *digest).then_some(content)
 }

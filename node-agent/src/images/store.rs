@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -70,9 +71,12 @@ impl Store {
 
     /// Opens the store beside its owner, to read it or add to it.
     pub(super) fn attach(root: &Path) -> Result<Self, ImageError> {
-        for sub in ["layers", "images", "tmp"] {
+        for sub in ["layers", "images", "tmp", "downloads"] {
             let dir = root.join(sub);
-            std::fs::create_dir_all(&dir).map_err(|e| failed("make", &dir, &e))?;
+            // Layers hold devices and set-user-ID programs, which the host's users must not reach.
+            std::fs::create_dir_all(&dir)
+                .and_then(|()| std::fs::set_permissions(&dir, PermissionsExt::from_mode(0o700)))
+                .map_err(|e| failed("make", &dir, &e))?;
         }
         let store = Self {
             root: root.to_owned(),
@@ -160,9 +164,14 @@ impl Store {
         self.current().images.values().cloned().collect()
     }
 
-    /// Where the layer of this diff id is, or will be.
-    pub(super) fn layer_path(&self, diff_id: &str) -> PathBuf {
-        self.root.join("layers").join(diff_id.replace(':', "-"))
+    /// Where the layer of this name is, or will be.
+    pub(super) fn layer_path(&self, name: &str) -> PathBuf {
+        self.root.join("layers").join(name)
+    }
+
+    /// Where an incomplete download is kept. It outlives the process.
+    pub(super) fn download_path(&self, name: &str) -> PathBuf {
+        self.root.join("downloads").join(name)
     }
 
     /// A fresh path for work in progress, on the same file system as the rest.
@@ -170,31 +179,66 @@ impl Store {
         Scratch(self.root.join("tmp").join(uuid::Uuid::new_v4().to_string()))
     }
 
-    /// Gives a complete directory its final name. Another worker may have been first: its layer is as good.
-    pub(super) fn commit_layer(
-        &self,
-        scratch: &Scratch,
-        diff_id: &str,
-    ) -> Result<PathBuf, ImageError> {
-        self.publish(scratch, diff_id, sync_files)
+    /// Gives complete directories their final names. Another worker may have been first: its layer is as good.
+    pub(super) fn commit_layers(&self, layers: &[(&Scratch, &str)]) -> Result<(), ImageError> {
+        self.publish(layers, sync_files)
     }
 
     /// Syncs before the rename, because a layer with its final name is trusted to be complete. One syncfs is far
     /// cheaper than an fsync for each of thousands of files.
     fn publish(
         &self,
-        scratch: &Scratch,
-        diff_id: &str,
+        layers: &[(&Scratch, &str)],
         sync: fn(&Path) -> io::Result<()>,
-    ) -> Result<PathBuf, ImageError> {
-        let path = self.layer_path(diff_id);
-        sync(scratch).map_err(|e| failed("sync layer", scratch, &e))?;
-        match std::fs::rename(&**scratch, &path) {
-            Err(_) if path.is_dir() => {}
-            Err(error) => return Err(failed("keep layer", &path, &error)),
-            Ok(()) => sync_names(&path).map_err(|e| failed("sync layer", &path, &e))?,
+    ) -> Result<(), ImageError> {
+        let Some((_, first)) = layers.first() else {
+            return Ok(());
+        };
+        sync(&self.root).map_err(|e| failed("sync", &self.root, &e))?;
+        for (scratch, name) in layers {
+            let path = self.layer_path(name);
+            if let Err(error) = std::fs::rename(&scratch.0, &path)
+                && !path.is_dir()
+            {
+                return Err(failed("keep layer", &path, &error));
+            }
         }
-        Ok(path)
+        sync_names(&self.layer_path(first)).map_err(|e| failed("sync", &self.root, &e))
+    }
+
+    /// Removes what failed pulls have left for at least `age`: incomplete downloads, and layers of no image.
+    pub(super) fn sweep(&self, age: Duration) -> Result<(), ImageError> {
+        let _alone = self.lock()?;
+        let records: Option<Vec<_>> = self
+            .records()?
+            .into_iter()
+            .map(|(_, record)| record)
+            .collect();
+        // A record that cannot be read just now may have any of the layers.
+        let Some(records) = records else {
+            return Ok(());
+        };
+        let used: HashSet<_> = records
+            .iter()
+            .flat_map(|it| &it.layers)
+            .filter_map(|it| it.file_name())
+            .collect();
+        for entry in ["layers", "downloads"]
+            .iter()
+            .flat_map(|it| self.root.join(it).read_dir())
+            .flatten()
+            .flatten()
+        {
+            let changed = entry
+                .metadata()
+                .map(|it| SystemTime::UNIX_EPOCH + Duration::from_secs(it.ctime().unsigned_abs()));
+            let is_old = changed.is_ok_and(|it| it.elapsed().is_ok_and(|it| it >= age));
+            if is_old && !used.contains(&*entry.file_name()) {
+                std::fs::rename(entry.path(), &*self.scratch())
+                    .map_err(|e| failed("remove", &entry.path(), &e))?;
+            }
+        }
+        Ok(())
     }
 
     /// Stores an image record, moving its tags from any older image.
@@ -207,16 +251,17 @@ impl Store {
             let why = "it was removed with the last image that had it; try again";
             return Err(failed("use layer", gone, &why));
         }
-        if let Some(known) = images.get(&record.id) {
-            let new: Vec<String> = known
-                .references
-                .iter()
-                .filter(|name| !record.references.contains(name))
-                .cloned()
-                .collect();
-            record.references.extend(new);
+        let known = images.get(&record.id);
+        if let Some(known) = known {
+            record.references.extend(known.references.iter().cloned());
+            // Containers run on these, and an older version may have named them differently.
+            record.layers.clone_from(&known.layers);
         }
-        self.write(&record)?;
+        record.references.sort();
+        record.references.dedup();
+        if known != Some(&record) {
+            self.write(&record)?;
+        }
         let mut changed = Vec::new();
         for other in images.values_mut().filter(|other| other.id != record.id) {
             let before = other.references.len();
@@ -234,7 +279,7 @@ impl Store {
         Ok(record)
     }
 
-    /// Removes a name (or, by id, the whole image); layers that nothing names go with it.
+    /// Removes a name. The image goes with its last tag, or by its ID, and so do the layers that no other image has.
     pub(super) fn remove(&self, key: &str) -> Result<(), ImageError> {
         let _alone = self.lock()?;
         let mut known = self.known.write();
@@ -247,7 +292,7 @@ impl Store {
             return Ok(());
         };
         record.references.retain(|name| name != key);
-        if !record.references.is_empty() && record.id != key {
+        if record.references.iter().any(|name| !name.contains('@')) && record.id != key {
             self.write(&record)?;
             images.insert(record.id.clone(), record);
             return Ok(());
@@ -331,15 +376,16 @@ mod tests {
         let id = format!("sha256:{}", "0".repeat(64));
         let scratch = store.scratch();
         std::fs::create_dir(&*scratch).expect("layer");
-        let unsynced = store.publish(&scratch, &id, |_| Err(io::Error::other("disk")));
+        let unsynced = store.publish(&[(&scratch, &id)], |_| Err(io::Error::other("disk")));
         assert!(unsynced.is_err() && !store.layer_path(&id).exists());
-        let kept = store.commit_layer(&scratch, &id).expect("kept");
+        store.commit_layers(&[(&scratch, &id)]).expect("kept");
+        let kept = store.layer_path(&id);
         drop(scratch);
         assert!(kept.is_dir());
         let late = store.scratch();
         std::fs::create_dir(&*late).expect("layer");
         let left = late.to_path_buf();
-        assert_eq!(store.commit_layer(&late, &id).expect("as good"), kept);
+        store.commit_layers(&[(&late, &id)]).expect("as good");
         drop(late);
         assert!(!left.exists() && kept.is_dir());
     }

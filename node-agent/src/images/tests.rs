@@ -6,7 +6,7 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::traits::{PodRef, PullSecret};
+use crate::traits::PodRef;
 
 /// A docker archive with one layer that holds one file.
 fn archive(dir: &Path, tag: &str, content: &str) -> PathBuf {
@@ -52,8 +52,7 @@ fn open(dir: &Path) -> Images {
     Images::open(ImagesConfig {
         root: dir.join("store"),
         additional: None,
-        registries: None,
-        pulls_max: 2,
+        ..ImagesConfig::default()
     })
     .expect("open")
 }
@@ -159,8 +158,7 @@ async fn images_of_the_additional_store_are_taken_over() {
     let images = Images::open(ImagesConfig {
         root: dir.path().join("store"),
         additional: Some(machine.clone()),
-        registries: None,
-        pulls_max: 2,
+        ..ImagesConfig::default()
     })
     .expect("open");
     let request = request("demo:1", PullPolicy::Never);
@@ -234,7 +232,7 @@ async fn an_image_cannot_have_a_host_directory_as_its_layer() {
     }
     out.finish().expect("finish");
     let error = open(dir.path()).import(path).await.expect_err("refused");
-    assert!(error.to_string().contains("not a sha256 digest"), "{error}");
+    assert!(error.to_string().contains("not a sha256 or"), "{error}");
     // In a record that an earlier version kept.
     let record = ImageRecord {
         id: "sha256:odd".to_owned(),
@@ -247,82 +245,6 @@ async fn an_image_cannot_have_a_host_directory_as_its_layer() {
     let images = open(dir.path());
     assert!(images.find("odd:1").await.expect("find").is_none());
     assert!(!kept.exists() && outside.exists());
-}
-
-/// An empty registry that requires Basic auth and reports the credentials of each manifest request.
-async fn registry() -> (std::net::SocketAddr, mpsc::Receiver<Option<String>>) {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-        .await
-        .expect("bind");
-    let addr = listener.local_addr().expect("addr");
-    let (sender, seen) = mpsc::channel(16);
-    corten_base::tasks::spawn(
-        "test-registry",
-        corten_base::tasks::TaskKind::Background,
-        async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut head = Vec::new();
-                while !head.ends_with(b"\r\n\r\n") {
-                    match stream.read_u8().await {
-                        Ok(byte) => head.push(byte),
-                        Err(_) => break,
-                    }
-                }
-                let head = String::from_utf8_lossy(&head).into_owned();
-                let carried = head.lines().find_map(|line| {
-                    let (name, value) = line.split_once(": ")?;
-                    name.eq_ignore_ascii_case("authorization")
-                        .then(|| value.to_owned())
-                });
-                let status = if head.contains("/manifests/") {
-                    sender.send(carried).await.expect("the test listens");
-                    "404 Not Found"
-                } else {
-                    "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\""
-                };
-                let answer =
-                    format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-                let _ = stream.write_all(answer.as_bytes()).await;
-            }
-        },
-    );
-    (addr, seen)
-}
-
-#[tokio::test]
-async fn credentials_of_one_pull_are_not_used_by_the_next() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let images = open(dir.path());
-    let (addr, mut seen) = registry().await;
-    let image = format!("{addr}/team/app:1");
-    let with = |user: &str| {
-        let auths =
-            serde_json::json!({"auths": {addr.to_string(): {"username": user, "password": "p"}}});
-        let mut request = request(&image, PullPolicy::Always);
-        request.secrets = vec![PullSecret::DockerConfigJson(auths.to_string().into_bytes())];
-        request
-    };
-    let basic = |user: &str| {
-        use base64::Engine;
-        let text = base64::engine::general_purpose::STANDARD.encode(format!("{user}:p"));
-        Some(format!("Basic {text}"))
-    };
-    for (request, expected) in [
-        (with("first"), vec![basic("first"), None]),
-        (with("second"), vec![basic("second"), None]),
-        (request(&image, PullPolicy::Always), vec![None]),
-    ] {
-        images
-            .ensure_present(&request, None)
-            .await
-            .expect_err("the registry has nothing");
-        let mut carried = Vec::new();
-        while let Ok(header) = seen.try_recv() {
-            carried.push(header);
-        }
-        assert_eq!(carried, expected);
-    }
 }
 
 #[tokio::test]
@@ -370,91 +292,4 @@ async fn a_full_disk_removes_only_unused_images() {
         .map(|r| r.id)
         .collect();
     assert_eq!(left, HashSet::from([ids[0].clone(), ids[1].clone()]));
-}
-
-/// A registry with one image whose layer download never finishes.
-async fn stalling_registry() -> std::net::SocketAddr {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let digest = |text: &str| format!("sha256:{}", hex::encode(Sha256::digest(text)));
-    let config = serde_json::json!({"architecture": "amd64", "os": "linux", "config": {},
-        "rootfs": {"type": "layers", "diff_ids": [digest("layer")]}})
-    .to_string();
-    let manifest = serde_json::json!({
-        "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
-        "config": {"mediaType": "application/vnd.oci.image.config.v1+json",
-            "digest": digest(&config), "size": config.len()},
-        "layers": [{"mediaType": "application/vnd.oci.image.layer.v1.tar",
-            "digest": digest("blob"), "size": 1000}],
-    })
-    .to_string();
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-        .await
-        .expect("bind");
-    let addr = listener.local_addr().expect("addr");
-    let answer = move |head: &str| {
-        let whole = |kind: &str, body: &str| {
-            let length = body.len();
-            format!(
-                "HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
-            )
-        };
-        if head.contains("/manifests/") {
-            whole("application/vnd.oci.image.manifest.v1+json", &manifest)
-        } else if head.contains(&digest("blob")) {
-            "HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\nthe beginning".to_owned()
-        } else if head.contains("/blobs/") {
-            whole("application/octet-stream", &config)
-        } else {
-            whole("text/plain", "")
-        }
-    };
-    let serving = async move {
-        let mut open = Vec::new();
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let mut head = Vec::new();
-            while !head.ends_with(b"\r\n\r\n") {
-                match stream.read_u8().await {
-                    Ok(byte) => head.push(byte),
-                    Err(_) => break,
-                }
-            }
-            let text = answer(&String::from_utf8_lossy(&head));
-            let _ = stream.write_all(text.as_bytes()).await;
-            if !text.contains("Connection: close") {
-                open.push(stream); // held, so that the client waits for the rest
-            }
-        }
-    };
-    corten_base::tasks::spawn(
-        "test-registry",
-        corten_base::tasks::TaskKind::Background,
-        serving,
-    );
-    addr
-}
-
-#[tokio::test]
-async fn a_cancelled_pull_leaves_no_files() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let images = open(dir.path());
-    let addr = stalling_registry().await;
-    let tmp = dir.path().join("store/tmp");
-    let has_begun = || {
-        let written = |entry: std::io::Result<std::fs::DirEntry>| {
-            entry.is_ok_and(|e| e.metadata().is_ok_and(|m| m.len() > 0))
-        };
-        std::fs::read_dir(&tmp).expect("tmp").any(written)
-    };
-    let request = request(&format!("{addr}/app:1"), PullPolicy::Always);
-    let mut pull = Box::pin(images.ensure_present(&request, None));
-    let deadline = Instant::now() + std::time::Duration::from_secs(30);
-    while !has_begun() {
-        assert!(Instant::now() < deadline, "no byte of the layer came");
-        let moment = std::time::Duration::from_millis(10);
-        if let Ok(ended) = tokio::time::timeout(moment, &mut pull).await {
-            panic!("the pull ended: {ended:?}");
-        }
-    }
-    drop(pull);
-    assert_eq!(std::fs::read_dir(&tmp).expect("tmp").count(), 0);
 }

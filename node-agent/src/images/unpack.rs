@@ -1,242 +1,155 @@
-//! From a layer blob to a directory that overlayfs can use: tar with gzip, zstd or nothing around it, whiteouts turned into
-//! overlayfs' own (character device 0/0, and the opaque attribute), owners, modes, times and attributes kept. Nothing is
-//! written outside the directory, whatever the archive says.
+//! From a layer's blob to a directory that overlayfs can use, with the files that containerd would make of it.
+//!
+//! [`unpack`] needs no other layer, so an image's layers are unpacked side by side. [`Unpacked::inherit`] then adds what
+//! depends on the layers below. Invariant: nothing outside the directory is changed, whatever the archive says.
 
-use std::ffi::OsStr;
-use std::io::{BufReader, Read};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+mod entries;
+mod tree;
 
-use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
 
-/// Maximum unpacked size of a layer, against decompression bombs.
-const UNPACKED_BYTES_MAX: u64 = 64 << 30;
-/// Maximum entries in a layer.
-const ENTRIES_MAX: u64 = 4_000_000;
+use super::digest::{Digest, Hashed};
+use crate::container::rootfs::{self, RootFs};
+use tree::Tree;
+
+/// Where an unpacked stream is cut off, against decompression bombs.
+const UNPACKED_BYTES_MAX: u64 = 256 << 30;
+/// Large enough for few system calls, and small enough to stay in the CPU's cache.
+const BUFFER_BYTES: usize = 256 << 10;
+/// The decoder of containerd accepts windows of 512 MiB, and libzstd by default only 128.
+const ZSTD_WINDOW_LOG_MAX: u32 = 29;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UnpackError {
     #[error("cannot unpack {entry:?}: {source}")]
-    Entry {
-        entry: String,
-        source: std::io::Error,
-    },
-    #[error("layer is not a readable archive: {0}")]
-    Archive(#[from] std::io::Error),
-    #[error("layer unpacks to {found}, the image says {expected}")]
-    Digest { expected: String, found: String },
-    #[error("layer is larger than {UNPACKED_BYTES_MAX} bytes or {ENTRIES_MAX} entries")]
+    Entry { entry: String, source: io::Error },
+    #[error("cannot read the tar archive: {0}")]
+    Archive(#[from] io::Error),
+    #[error("it unpacks to the digest {found}, and the image says {expected}")]
+    Digest { expected: Digest, found: Digest },
+    #[error("it unpacks to more than {} GiB", UNPACKED_BYTES_MAX >> 30)]
     TooLarge,
 }
 
-/// Unpacks `blob` into the new directory `into`, and checks the digest of what was in it. Returns the unpacked size.
-pub(super) fn unpack(blob: impl Read, into: &Path, diff_id: &str) -> Result<u64, UnpackError> {
-    std::fs::create_dir_all(into)?;
+/// Where a layer is in its image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    /// Its whiteouts have nothing to hide. overlayfs would list them in a directory that is not merged.
+    Lowest,
+    Upper,
+}
+
+/// What remains to be done to an unpacked layer.
+#[derive(Debug, Default)]
+pub(super) struct Unpacked {
+    /// The directories that were made for other entries, by relative path.
+    parents: BTreeMap<PathBuf, Parent>,
+    has_whiteouts: bool,
+}
+
+/// A directory that an entry needed before the archive had named it.
+#[derive(Debug)]
+struct Parent {
+    /// Its own entry came later, and set its owner and mode.
+    has_entry: bool,
+    /// The directory above it had no entry either.
+    is_nested: bool,
+}
+
+/// Unpacks `blob` into the new directory `into`, and checks that the tar stream has the digest `diff_id`.
+pub(super) fn unpack(
+    blob: impl Read,
+    into: &Path,
+    diff_id: &Digest,
+    position: Position,
+) -> Result<Unpacked, UnpackError> {
     let mut hashed = Hashed {
         inner: decompressed(blob)?,
-        hash: Sha256::new(),
-        bytes: 0,
+        hasher: diff_id.hasher(),
     };
-    let mut archive = tar::Archive::new(&mut hashed);
-    archive.set_preserve_permissions(true);
-    archive.set_preserve_ownerships(true);
-    archive.set_preserve_mtime(true);
-    archive.set_overwrite(true);
-    let root = into.canonicalize()?;
-    for (count, entry) in (0_u64..).zip(archive.entries()?) {
-        let mut entry = entry?;
-        if count >= ENTRIES_MAX || entry.size() > UNPACKED_BYTES_MAX {
-            return Err(UnpackError::TooLarge);
-        }
-        let path = entry.path()?.into_owned();
-        unpack_entry(&mut entry, &path, &root).map_err(|source| UnpackError::Entry {
-            entry: path.display().to_string(),
-            source,
-        })?;
+    let unpacked = extract(&mut hashed, into, position)?;
+    match hashed.hasher.finish() {
+        found if found == *diff_id => Ok(unpacked),
+        found => Err(UnpackError::Digest {
+            expected: diff_id.clone(),
+            found,
+        }),
     }
-    // The digest is over the whole stream, the padding behind the last entry too.
-    std::io::copy(&mut hashed, &mut std::io::sink())?;
-    if hashed.bytes > UNPACKED_BYTES_MAX {
+}
+
+/// Unpacks a plain tar stream into the new directory `into`, and reads it to its end.
+pub(super) fn extract(
+    stream: &mut dyn Read,
+    into: &Path,
+    position: Position,
+) -> Result<Unpacked, UnpackError> {
+    let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream.take(UNPACKED_BYTES_MAX));
+    let mut tree = Tree::create(into, position)?;
+    let applied = entries::for_each(&mut stream, |entry| tree.apply(entry));
+    let drained = applied.and_then(|()| Ok(io::copy(&mut stream, &mut io::sink())?));
+    if stream.get_ref().limit() == 0 {
         return Err(UnpackError::TooLarge);
     }
-    let found = format!("sha256:{}", hex::encode(hashed.hash.finalize()));
-    if found != diff_id {
-        return Err(UnpackError::Digest {
-            expected: diff_id.to_owned(),
-            found,
-        });
-    }
-    Ok(hashed.bytes)
+    drained?;
+    Ok(tree.finish()?)
 }
 
-struct Hashed<R> {
-    inner: R,
-    hash: Sha256,
-    bytes: u64,
-}
-
-impl<R: Read> Read for Hashed<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let count = self.inner.read(buffer)?;
-        self.hash.update(&buffer[..count]);
-        self.bytes += count as u64;
-        if self.bytes > UNPACKED_BYTES_MAX {
-            return Err(std::io::Error::other("layer is too large"));
+/// Removes gzip or zstd. The content decides, because media types are known to be wrong.
+pub(super) fn decompressed<'a>(mut blob: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    let mut magic = Vec::new();
+    blob.by_ref().take(4).read_to_end(&mut magic)?;
+    let mut whole = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic).chain(blob));
+    Ok(match whole.fill_buf()? {
+        [0x1f, 0x8b, 8, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(whole)),
+        // The second is a skippable frame, with which pzstd begins.
+        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
+            let mut decoder = zstd::stream::read::Decoder::with_buffer(whole)?;
+            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+            Box::new(decoder)
         }
-        Ok(count)
-    }
-}
-
-/// By content rather than by media type: registries are known to name it wrong.
-fn decompressed<'a>(blob: impl Read + 'a) -> std::io::Result<Box<dyn Read + 'a>> {
-    let mut blob = BufReader::with_capacity(256 << 10, blob);
-    let mut magic = [0_u8; 4];
-    let mut have = 0;
-    while have < magic.len() {
-        match blob.read(&mut magic[have..])? {
-            0 => break,
-            count => have += count,
-        }
-    }
-    let head = std::io::Cursor::new(magic[..have].to_vec());
-    let whole = head.chain(blob);
-    Ok(match magic {
-        [0x1f, 0x8b, ..] => Box::new(BufReader::with_capacity(
-            256 << 10,
-            flate2::read::MultiGzDecoder::new(whole),
-        )),
-        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::stream::read::Decoder::new(whole)?),
         _ => Box::new(whole),
     })
 }
 
-fn unpack_entry<R: Read>(
-    entry: &mut tar::Entry<'_, R>,
-    path: &Path,
-    root: &Path,
-) -> std::io::Result<()> {
-    let Some(relative) = clean(path) else {
-        return Ok(());
-    }; // the root itself, or a way out of it
-    let name = relative
-        .file_name()
-        .and_then(|n| n.to_str())
-        .unwrap_or_default()
-        .to_owned();
-    if let Some(hidden) = name.strip_prefix(".wh.") {
-        let parent = inside(root, relative.parent().unwrap_or(Path::new("")))?;
-        return whiteout(&parent, hidden);
+impl Unpacked {
+    /// Whether the directory is the same whatever is below it, so that any image can share it.
+    pub(super) fn is_independent(&self) -> bool {
+        self.parents.is_empty() && !self.has_whiteouts
     }
-    let kind = entry.header().entry_type();
-    if kind.is_character_special() || kind.is_block_special() || kind.is_fifo() {
-        return special(entry, root, &relative);
-    }
-    let parent = inside(root, relative.parent().unwrap_or(Path::new("")))?;
-    let is_file = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
-    if entry.unpack_in(root)? && is_file {
-        set_attributes(
-            entry,
-            &parent.join(relative.file_name().unwrap_or_default()),
-        )?;
-    }
-    Ok(())
-}
 
-/// Sets a file's extended attributes, such as its capabilities. Those in `trusted.*` steer overlayfs, and are left out, as
-/// containerd does.
-fn set_attributes<R: Read>(entry: &mut tar::Entry<'_, R>, path: &Path) -> std::io::Result<()> {
-    for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
-        if let Some(name) = record.key_bytes().strip_prefix(b"SCHILY.xattr.")
-            && !name.starts_with(b"trusted.")
-        {
-            xattr::set(path, OsStr::from_bytes(name), record.value_bytes())?;
-        }
-    }
-    Ok(())
-}
-
-/// Only normal components; `None` when nothing is left or the path climbs.
-fn clean(path: &Path) -> Option<PathBuf> {
-    let mut out = PathBuf::new();
-    for component in path.components() {
-        match component {
-            Component::Normal(part) => out.push(part),
-            Component::CurDir | Component::RootDir => {}
-            Component::ParentDir | Component::Prefix(_) => return None,
-        }
-    }
-    (!out.as_os_str().is_empty()).then_some(out)
-}
-
-/// The directory `relative` below `root`, made if absent, proven to be below it after every link is followed.
-fn inside(root: &Path, relative: &Path) -> std::io::Result<PathBuf> {
-    let mut current = root.to_owned();
-    for component in relative.components() {
-        let next = current.join(component);
-        match next.symlink_metadata() {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                std::fs::create_dir(&next)?
+    /// Gives each directory without an entry the owner, mode and attributes that it has in `lower` (lowest first).
+    /// overlayfs shows those of the topmost layer, so a file in `tmp/` would otherwise close `/tmp` to users.
+    pub(super) fn inherit(&self, root: &Path, lower: &[PathBuf]) -> io::Result<()> {
+        // The group that a set-group-ID directory passes on to new ones.
+        let mut groups: BTreeMap<&Path, u32> = BTreeMap::new();
+        for (relative, parent) in &self.parents {
+            let path = root.join(relative);
+            let mut layers = lower.chunks(1).rev();
+            match layers.find_map(|layer| RootFs(layer).find(relative).transpose()) {
+                Some(Ok((original, metadata))) if metadata.is_dir() => {
+                    if !parent.has_entry {
+                        rootfs::copy_access(&metadata, &path)?;
+                    }
+                    rootfs::copy_xattrs(&original, &path)?;
+                    if metadata.mode() & 0o2000 != 0 {
+                        groups.insert(relative, metadata.gid());
+                    }
+                }
+                _ if parent.is_nested && !parent.has_entry => {
+                    lchown(
+                        &path,
+                        None,
+                        relative.parent().and_then(|it| groups.get(it).copied()),
+                    )?;
+                }
+                _ => {}
             }
-            Err(error) => return Err(error),
-            Ok(_) => {}
         }
-        current = next.canonicalize()?;
-        if !current.starts_with(root) {
-            return Err(std::io::Error::other("a link leads out of the layer"));
-        }
+        Ok(())
     }
-    Ok(current)
-}
-
-/// `.wh..wh..opq` hides what lower layers have in this directory; `.wh.NAME` hides NAME.
-fn whiteout(parent: &Path, hidden: &str) -> std::io::Result<()> {
-    if hidden == ".wh..opq" {
-        return xattr::set(parent, "trusted.overlay.opaque", b"y");
-    }
-    if hidden.is_empty() || hidden == "." || hidden == ".." {
-        return Err(std::io::Error::other("not a whiteout"));
-    }
-    let path = parent.join(hidden);
-    if let Ok(meta) = path.symlink_metadata() {
-        if meta.is_dir() {
-            std::fs::remove_dir_all(&path)?
-        } else {
-            std::fs::remove_file(&path)?
-        }
-    }
-    Ok(mknod(&path, SFlag::S_IFCHR, Mode::empty(), makedev(0, 0))?)
-}
-
-fn special<R: Read>(
-    entry: &tar::Entry<'_, R>,
-    root: &Path,
-    relative: &Path,
-) -> std::io::Result<()> {
-    let header = entry.header();
-    let parent = inside(root, relative.parent().unwrap_or(Path::new("")))?;
-    let path = parent.join(relative.file_name().unwrap_or_default());
-    let device = || -> std::io::Result<_> {
-        Ok(makedev(
-            header.device_major()?.unwrap_or_default().into(),
-            header.device_minor()?.unwrap_or_default().into(),
-        ))
-    };
-    let (kind, device) = match header.entry_type() {
-        kind if kind.is_character_special() => (SFlag::S_IFCHR, device()?),
-        kind if kind.is_block_special() => (SFlag::S_IFBLK, device()?),
-        // A pipe has no device numbers, and some archivers leave their fields empty.
-        _ => (SFlag::S_IFIFO, 0),
-    };
-    if path.symlink_metadata().is_ok() {
-        std::fs::remove_file(&path)?;
-    }
-    mknod(&path, kind, Mode::empty(), device)?;
-    let owner = |id: u64| u32::try_from(id).ok();
-    std::os::unix::fs::lchown(&path, owner(header.uid()?), owner(header.gid()?))?;
-    // Set the mode separately, because `mknod` applies the umask.
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(header.mode()? & 0o7777);
-    std::fs::set_permissions(&path, mode)
 }
 
 #[cfg(test)]

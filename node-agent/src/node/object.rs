@@ -46,11 +46,7 @@ pub fn taints(texts: &[String]) -> Result<Vec<Taint>, String> {
 }
 
 fn architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
+    crate::host::architectures()[0].0
 }
 
 /// The object to register.

@@ -60,7 +60,8 @@ impl PodDisk {
             .into_iter()
             .map(|(_, spec)| {
                 let runs = dir.join("containers").join(&spec.name);
-                let latest = newest(&runs).map(|run| below(&run.join("upper")));
+                let latest = newest(&runs)
+                    .map(|run| below(&run.join("upper")) + below(&run.join("volumes")));
                 let disk = ContainerDisk {
                     root: latest.unwrap_or_default(),
                     logs: below(&logs.join(&spec.name)),

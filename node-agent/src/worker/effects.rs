@@ -361,11 +361,11 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
         {
             Ok(secret) => {
                 let data = secret.data.clone().unwrap_or_default();
-                if let Some(json) = data.get(".dockerconfigjson") {
-                    found.push(PullSecret::DockerConfigJson(json.0.clone()));
-                } else if let Some(cfg) = data.get(".dockercfg") {
-                    found.push(PullSecret::DockerCfg(cfg.0.clone()));
-                }
+                let content = data.get(".dockerconfigjson").or(data.get(".dockercfg"));
+                found.push(PullSecret {
+                    name: name.clone(),
+                    content: content.map(|it| it.0.clone()).unwrap_or_default(),
+                });
             }
             Err(error) => {
                 tracing::warn!(pod = %shared.pod_ref, secret = name, %error, "cannot read an image pull secret");

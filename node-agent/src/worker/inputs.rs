@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, VolumeMount};
@@ -12,6 +12,7 @@ use oci_spec::runtime::{LinuxSeccomp, Spec};
 
 use super::start::{Request, cgroup_path, previous_run};
 use super::{Shared, subpath};
+use crate::container::rootfs::RootFs;
 use crate::container::runtime::Container;
 use crate::container::sandbox::{hostname, users};
 use crate::container::spec::env::{self, EnvSources};
@@ -36,13 +37,14 @@ pub(super) async fn configuration(
 ) -> Result<Spec, SpecError> {
     let context = &shared.context;
     let env = environment(shared, request).await?;
-    let passwd = subpath::read_in_layers(&request.image.layers, "etc/passwd");
-    let group = subpath::read_in_layers(&request.image.layers, "etc/group");
+    let [passwd, group] =
+        ["etc/passwd", "etc/group"].map(|it| RootFs(&request.image.layers).read_text(it));
     let image = &request.image.config;
     let user = user::resolve(&request.pod, &request.spec, &image.user, &passwd, &group)?;
     std::fs::create_dir_all(&container.dir.0)
         .map_err(|error| SpecError::Create(error.to_string()))?;
-    let volumes = bind_mounts(shared, request, &env)?;
+    let mut volumes = bind_mounts(shared, request, &env)?;
+    add_anonymous_volumes(request, container, &mut volumes).await?;
     make_termination_log(container)?;
     let sandbox = shared.sandbox(&request.pod);
     let privileged = request
@@ -299,6 +301,44 @@ fn bind_mounts(
     Ok(mounts)
 }
 
+/// Gives each `VOLUME` of the image that the pod does not mount a writable copy, which lasts for one run of the container.
+/// It is not on overlayfs, which Docker in Docker depends on.
+async fn add_anonymous_volumes(
+    request: &Request,
+    container: &Container,
+    mounts: &mut Vec<BindMount>,
+) -> Result<(), SpecError> {
+    for (index, path) in request.image.config.volumes.iter().enumerate() {
+        let path = absolute(path);
+        if mounts
+            .iter()
+            .map(|it| it.container_path.as_str())
+            .chain(["/"])
+            .any(|it| Path::new(it) == Path::new(&path))
+        {
+            continue;
+        }
+        let parent = container.dir.path("volumes");
+        let (layers, from) = (request.image.layers.clone(), path.clone());
+        let copy = tokio::task::spawn_blocking(move || {
+            let to = parent.join(index.to_string());
+            std::fs::create_dir_all(parent)?;
+            RootFs(&layers).copy(from.as_ref(), &to).map(|()| to)
+        });
+        let host_path = copy.await.unwrap_or_else(|panic| Err(panic.into()));
+        mounts.push(BindMount {
+            host_path: host_path.map_err(|error| {
+                SpecError::Create(format!("copying the image's VOLUME {path}: {error}"))
+            })?,
+            container_path: path,
+            read_only: false,
+            read_only_below: false,
+            propagation: Propagation::None,
+        });
+    }
+    Ok(())
+}
+
 /// Adds the container's `volumeDevices`. Every user of the container may open them.
 fn add_block_volumes(
     shared: &Shared,
@@ -349,7 +389,7 @@ fn read_only_below(wanted: &VolumeMount, possible: bool) -> Result<bool, SpecErr
 }
 
 /// Fails if the host mount does not permit the requested propagation.
-fn check_propagation(host_path: &std::path::Path, wanted: Propagation) -> Result<(), SpecError> {
+fn check_propagation(host_path: &Path, wanted: Propagation) -> Result<(), SpecError> {
     if wanted == Propagation::None {
         return Ok(());
     }

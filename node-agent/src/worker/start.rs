@@ -56,19 +56,35 @@ pub(super) fn stop_signal(container: Option<&ContainerMachine>) -> i32 {
     let image = container
         .and_then(|c| c.image.as_ref())
         .map(|image| image.config.stop_signal.clone());
-    let text = own.or(image).unwrap_or_default();
-    let number = text.parse::<i32>().ok();
-    let name = || {
-        let full = if text.starts_with("SIG") {
-            text.clone()
+    own.or(image)
+        .and_then(|it| signal_number(&it))
+        .unwrap_or(15)
+}
+
+/// Reads a number, or a name in any case with or without `SIG`. Images with systemd have `SIGRTMIN+3`.
+fn signal_number(text: &str) -> Option<i32> {
+    let name = text.to_uppercase();
+    let name = name.strip_prefix("SIG").unwrap_or(&name);
+    let offset = |text: &str| {
+        if text.is_empty() {
+            Some(0)
         } else {
-            format!("SIG{text}")
-        };
-        full.parse::<nix::sys::signal::Signal>()
-            .ok()
-            .map(|signal| signal as i32)
+            text.parse::<i8>().ok().map(i32::from)
+        }
     };
-    number.or_else(name).unwrap_or(15)
+    let number = match name.split_at_checked(5) {
+        // These are glibc's numbers, which runtimes use whatever the image's C library is.
+        Some(("RTMIN", rest)) => 34 + offset(rest)?,
+        Some(("RTMAX", rest)) => 64 + offset(rest)?,
+        _ => name.parse().ok().or_else(|| {
+            Some(
+                format!("SIG{name}")
+                    .parse::<nix::sys::signal::Signal>()
+                    .ok()? as i32,
+            )
+        })?,
+    };
+    (1..=64).contains(&number).then_some(number)
 }
 
 /// The run of a container that has this id.

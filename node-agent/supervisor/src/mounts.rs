@@ -110,6 +110,13 @@ pub fn mount_overlay(dir: &Path, layers: &[PathBuf], users: Option<&Users>) -> i
             users.mount_layer(layer, &link)?;
         }
     }
+    if lower.is_empty() {
+        // An image may have no layers, and an overlay needs one.
+        std::fs::create_dir_all(links.join("empty"))?;
+        lower.push("empty".to_owned());
+    }
+    // The agent's umask must not close the root to the container's users.
+    rustix::fs::chmod(dir.join("upper"), rustix::fs::Mode::from_raw_mode(0o755))?;
     if let Some(users) = users {
         // The top directory gives the root its owner.
         std::os::unix::fs::chown(

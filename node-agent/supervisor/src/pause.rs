@@ -12,8 +12,8 @@ use std::process::ExitCode;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigSet, Signal};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, chroot, fork, setgid, setgroups, setuid};
+use nix::unistd::{ForkResult, Gid, Uid, chdir, chroot, fork, setgid, setgroups, setuid};
+use rustix::process::{WaitOptions, wait};
 
 use crate::mounts::own_mount_namespace;
 use crate::namespaces::{self, is_pinned};
@@ -114,9 +114,6 @@ fn empty_root(run: &Path) -> io::Result<()> {
 fn reap(signals: &SigSet) -> io::Result<()> {
     loop {
         signals.wait()?;
-        while !matches!(
-            waitpid(Pid::from_raw(-1), Some(WaitPidFlag::WNOHANG)),
-            Ok(WaitStatus::StillAlive) | Err(_)
-        ) {}
+        while !matches!(wait(WaitOptions::NOHANG), Ok(None) | Err(_)) {}
     }
 }

@@ -85,6 +85,18 @@ pub fn decode(buffer: &mut Vec<u8>) -> Result<Option<(Kind, Vec<u8>)>, Malformed
     Ok(Some((kind, payload)))
 }
 
+/// The signal with this number, for a container's process. Real-time signals are included.
+#[expect(
+    unsafe_code,
+    reason = "rustix has safe constructors only for named signals"
+)]
+pub fn signal(number: i32) -> Option<rustix::process::Signal> {
+    // SAFETY: the number is in Linux's range. It is only sent to other processes, so those that our C library reserves do no harm.
+    (1..=64)
+        .contains(&number)
+        .then(|| unsafe { rustix::process::Signal::from_raw_unchecked(number) })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

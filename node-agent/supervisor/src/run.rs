@@ -10,9 +10,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::Pid;
+use rustix::process::{Pid, WaitOptions, kill_process, wait};
 
 use crate::cgroup::Cgroups;
 use crate::cri_log::{CriLog, Stream};
@@ -302,27 +300,34 @@ impl Running {
 
     fn signal(&self, number: i32) {
         // Our own child and not reaped yet: the pid cannot be another process's.
-        if let (None, Ok(signal)) = (self.exited, Signal::try_from(number)) {
-            let _ = kill(Pid::from_raw(self.started.pid), signal);
+        if let (None, Some(pid), Some(signal)) = (
+            self.exited,
+            Pid::from_raw(self.started.pid),
+            crate::protocol::signal(number),
+        ) {
+            let _ = kill_process(pid, signal);
         }
     }
 
     fn reap(&mut self) {
         loop {
-            let (pid, end) = match waitpid(Pid::from_raw(-1), Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid, (code, None)),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => {
-                    (pid, (128 + signal as i32, Some(signal as i32)))
+            // nix would report a child that a real-time signal has ended as an error.
+            let (pid, end) = match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => {
+                    match (status.exit_status(), status.terminating_signal()) {
+                        (Some(code), _) => (pid, (code, None)),
+                        (_, Some(signal)) => (pid, (128 + signal, Some(signal))),
+                        _ => continue,
+                    }
                 }
-                Ok(WaitStatus::StillAlive) | Err(nix::errno::Errno::EINTR) => return,
-                Ok(_) => continue,
+                Ok(None) | Err(rustix::io::Errno::INTR) => return,
                 // No children: another process reaped the container, which is indistinguishable from a kill.
                 Err(_) => {
                     self.exited.get_or_insert((137, None));
                     return;
                 }
             };
-            if pid.as_raw() == self.started.pid {
+            if pid.as_raw_pid() == self.started.pid {
                 self.exited = Some(end);
             }
         }

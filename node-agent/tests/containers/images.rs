@@ -1,4 +1,12 @@
-//! Images in the shapes that build tools produce, through the real image store.
+//! Images in the shapes that build tools produce, through the real image store, and compared with containerd.
+
+mod builders;
+mod kubelet;
+mod logins;
+mod peers;
+mod pulls;
+mod random;
+mod registry;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -52,9 +60,7 @@ async fn of_a_layer_that_is_listed_twice_the_topmost_copy_counts() {
     save(&archive, &[&base, &empty, &a, &empty, &b, &a, &empty]);
     let images = Images::open(ImagesConfig {
         root: node.dir.join("images"),
-        additional: None,
-        registries: None,
-        pulls_max: 1,
+        ..ImagesConfig::default()
     });
     let images = Arc::new(images.expect("a store"));
     images.import(archive).await.expect("imported");
@@ -82,5 +88,45 @@ async fn of_a_layer_that_is_listed_twice_the_topmost_copy_counts() {
     images.remove("busybox:1").await.expect("removed");
     let layers = std::fs::read_dir(node.dir.join("images/layers"));
     assert_eq!(layers.expect("a directory").count(), 0);
+    node.clean_up();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_images_volume_is_writable_and_its_real_time_stop_signal_arrives() {
+    let (mut node, registry) = (Node::new("volume"), registry::Registry::start());
+    let images = Images::open(ImagesConfig {
+        root: node.dir.join("images"),
+        ..ImagesConfig::default()
+    });
+    Arc::get_mut(&mut node.context).expect("unused").images = Arc::new(images.expect("a store"));
+    let files = [
+        (
+            "bin/sh".to_owned(),
+            std::fs::read("/bin/busybox").expect("busybox"),
+        ),
+        ("data/f".to_owned(), b"a".to_vec()),
+    ];
+    let script = "trap 'cat /data/f > /dev/termination-log; exit' 37; echo -n b >> /data/f; touch /new/ready; sleep 600 & wait";
+    let config = json!({"Entrypoint": [""], "Cmd": ["sh", "-c", script], "StopSignal": "SIGRTMIN+3", "Volumes": {"/data": {}, "/new": {}}});
+    let image = registry.tag(
+        "1",
+        &registry.manifest(
+            &[tar_of(&files)],
+            json!({"architecture": "s390x", "config": config}),
+        ),
+    );
+    let container = json!({"name": "c", "image": image, "securityContext": {"readOnlyRootFilesystem": true},
+        "readinessProbe": {"exec": {"command": ["sh", "-c", "test -e /new/ready"]}, "periodSeconds": 1, "timeoutSeconds": 30}});
+    let pod = pod("volume", json!({"containers": [container]}));
+    let worker = node.start(&pod);
+    node.wait(&pod, "ready", |it| first(it).ready).await;
+    node.delete(&worker, &pod, 30).await;
+    let state = json!(first(&node.status(&pod).expect("a status")).state);
+    assert_eq!(state["terminated"]["message"], "ab", "{state}");
+    assert!(
+        node.events("ImagePlatformMismatch")[0]
+            .message
+            .contains("linux/s390x")
+    );
     node.clean_up();
 }

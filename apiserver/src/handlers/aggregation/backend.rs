@@ -60,7 +60,7 @@ impl Backend {
             let options = Options {
                 trust: match spec["insecureSkipTLSVerify"].as_bool() {
                     Some(true) => Trust::Any,
-                    _ => Trust::of_ca_bundle(&spec["caBundle"])?,
+                    _ => crate::outbound::trust_of_ca_bundle(&spec["caBundle"])?,
                 },
                 identity: Some(Identity::Files(
                     aggregator.identity.clone().ok_or_else(missing)?,

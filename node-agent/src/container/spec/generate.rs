@@ -198,11 +198,13 @@ fn environment(inputs: &ContainerInputs<'_>, tty: bool) -> Vec<String> {
     if !inputs.user.in_passwd && !inputs.volumes.iter().any(covered) {
         set("HOME", "/");
     }
-    for entry in &inputs.image.env {
-        let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
-        set(name, value);
-    }
-    for (name, value) in inputs.env {
+    let of_image = inputs.image.env.iter().filter_map(|it| it.split_once('='));
+    let of_pod = inputs
+        .env
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()));
+    // runc takes an empty `HOME` for an absent one, and crun does not.
+    for (name, value) in of_image.chain(of_pod).filter(|it| *it != ("HOME", "")) {
         set(name, value);
     }
     pairs
@@ -229,10 +231,16 @@ fn command_line(inputs: &ContainerInputs<'_>) -> Result<Vec<String>, SpecError> 
     };
     let command = expanded(&inputs.container.command);
     let args = expanded(&inputs.container.args);
+    // `ENTRYPOINT [""]` is how a Dockerfile clears that of its base.
+    let entrypoint = if inputs.image.entrypoint == [""] {
+        Vec::new()
+    } else {
+        inputs.image.entrypoint.clone()
+    };
     let (mut line, tail) = match (command.is_empty(), args.is_empty()) {
         (false, _) => (command, args),
-        (true, false) => (inputs.image.entrypoint.clone(), args),
-        (true, true) => (inputs.image.entrypoint.clone(), inputs.image.cmd.clone()),
+        (true, false) => (entrypoint, args),
+        (true, true) => (entrypoint, inputs.image.cmd.clone()),
     };
     line.extend(tail);
     if line.is_empty() {

@@ -64,7 +64,6 @@ pub fn resolve(
     };
     let wanted_uid = context.run_as_user.or(pod_context.run_as_user);
     let wanted_gid = context.run_as_group.or(pod_context.run_as_group);
-    let account = |uid: u32| accounts(passwd).find(|account| account.uid == uid);
     let (uid, named) = match wanted_uid {
         Some(uid) => (number(uid)?, true),
         None if image_name.is_empty() => (0, true),
@@ -88,7 +87,15 @@ pub fn resolve(
         container,
         image_name,
     )?;
-    let user_name = account(uid).map(|account| account.name);
+    // Several names can have one ID, each with its own groups.
+    let account = accounts(passwd).find(|it| {
+        if named {
+            it.uid == uid
+        } else {
+            it.name == image_name
+        }
+    });
+    let user_name = account.as_ref().map(|account| account.name);
     let gid = match (wanted_gid, wanted_uid, image_group) {
         (Some(gid), _, _) => number(gid)?,
         (None, None, Some(name)) if !name.is_empty() => match name.parse::<u32>() {
@@ -102,7 +109,7 @@ pub fn resolve(
                     ))
                 })?,
         },
-        _ => account(uid).map_or(0, |account| account.gid),
+        _ => account.map_or(0, |account| account.gid),
     };
     let mut additional_gids = Vec::new();
     if pod_context.supplemental_groups_policy.as_deref() != Some("Strict") {
@@ -110,7 +117,8 @@ pub fn resolve(
         if let Some(name) = user_name {
             additional_gids.extend(
                 groups(group)
-                    .filter(|(_, _, members)| members.contains(&name))
+                    // containerd takes a group of the user's own name for the primary one, which `runAsGroup` replaces.
+                    .filter(|(group, _, members)| *group != name && members.contains(&name))
                     .map(|(_, gid, _)| gid),
             );
         }

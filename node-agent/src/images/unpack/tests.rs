@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn layer(entries: &[(&str, &[u8])]) -> (Vec<u8>, String) {
+fn layer(entries: &[(&str, &[u8])]) -> (Vec<u8>, Digest) {
     let mut builder = tar::Builder::new(Vec::new());
     for (path, content) in entries {
         let mut header = tar::Header::new_gnu();
@@ -17,7 +17,7 @@ fn layer(entries: &[(&str, &[u8])]) -> (Vec<u8>, String) {
         builder.append(&header, *content).expect("append");
     }
     let bytes = builder.into_inner().expect("finish");
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
+    let digest = Digest::of(&bytes);
     (bytes, digest)
 }
 
@@ -34,7 +34,7 @@ fn files_and_whiteouts_in_every_compression() {
     for blob in [bytes.clone(), gz.finish().expect("gzip"), zst] {
         let dir = tempfile::tempdir().expect("temp dir");
         let into = dir.path().join("layer");
-        unpack(&blob[..], &into, &digest).expect("unpacks");
+        unpack(&blob[..], &into, &digest, Position::Upper).expect("unpacks");
         assert_eq!(std::fs::read(into.join("etc/conf")).expect("file"), b"x");
         let meta = std::fs::symlink_metadata(into.join("etc/gone")).expect("whiteout");
         assert!(std::os::unix::fs::FileTypeExt::is_char_device(
@@ -63,10 +63,10 @@ fn a_pipe_needs_no_device_numbers_and_keeps_its_mode() {
     let mut builder = tar::Builder::new(Vec::new());
     builder.append(&header, &b""[..]).expect("append");
     let bytes = builder.into_inner().expect("finish");
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
+    let digest = Digest::of(&bytes);
     let dir = tempfile::tempdir().expect("temp dir");
     let into = dir.path().join("layer");
-    unpack(&bytes[..], &into, &digest).expect("unpacks");
+    unpack(&bytes[..], &into, &digest, Position::Upper).expect("unpacks");
     let meta = into.join("pipe").symlink_metadata().expect("pipe");
     assert!(std::os::unix::fs::FileTypeExt::is_fifo(&meta.file_type()));
     assert_eq!(
@@ -79,8 +79,9 @@ fn a_pipe_needs_no_device_numbers_and_keeps_its_mode() {
 fn a_wrong_digest_is_refused() {
     let (bytes, _) = layer(&[("a", b"1")]);
     let dir = tempfile::tempdir().expect("temp dir");
-    let other = format!("sha256:{}", "0".repeat(64));
-    let error = unpack(&bytes[..], &dir.path().join("l"), &other).expect_err("refused");
+    let other = Digest::of("other");
+    let error =
+        unpack(&bytes[..], &dir.path().join("l"), &other, Position::Upper).expect_err("refused");
     assert!(matches!(error, UnpackError::Digest { .. }), "{error}");
 }
 
@@ -90,7 +91,7 @@ fn nothing_is_written_outside_the_layer() {
     let (bytes, digest) = layer(&[("../escaped", b"1"), ("/abs", b"2"), ("../.wh.other", b"")]);
     std::fs::write(dir.path().join("other"), b"v").expect("other");
     let into = dir.path().join("layer");
-    unpack(&bytes[..], &into, &digest).expect("unpacks what is inside");
+    unpack(&bytes[..], &into, &digest, Position::Upper).expect("unpacks what is inside");
     assert!(!dir.path().join("escaped").exists());
     assert!(dir.path().join("other").exists());
     assert!(into.join("abs").exists());
@@ -121,8 +122,16 @@ fn a_link_that_leads_out_is_not_followed() {
         .append_data(&mut file, "way/file", &b"x"[..])
         .expect("file");
     let bytes = builder.into_inner().expect("finish");
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
-    assert!(unpack(&bytes[..], &dir.path().join("layer"), &digest).is_err());
+    let digest = Digest::of(&bytes);
+    assert!(
+        unpack(
+            &bytes[..],
+            &dir.path().join("layer"),
+            &digest,
+            Position::Upper
+        )
+        .is_ok()
+    );
     assert!(!outside.join("file").exists());
 }
 
@@ -144,10 +153,10 @@ fn layers_set_no_trusted_attributes() {
         .append_data(&mut header, "a/file", &b""[..])
         .expect("file");
     let bytes = builder.into_inner().expect("finish");
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
+    let digest = Digest::of(&bytes);
     let dir = tempfile::tempdir().expect("temp dir");
-    unpack(&bytes[..], dir.path(), &digest).expect("unpacks");
-    let get = |name| xattr::get(dir.path().join("a/file"), name).expect("attribute");
+    unpack(&bytes[..], &dir.path().join("l"), &digest, Position::Upper).expect("unpacks");
+    let get = |name| xattr::get(dir.path().join("l/a/file"), name).expect("attribute");
     assert_eq!(get("trusted.example"), None);
     assert_eq!(get("user.example"), Some(b"2".to_vec()));
 }

@@ -27,6 +27,18 @@ impl PodMachine {
             None => format!("Container image \"{reference}\" already present on machine"),
         };
         self.report(EventKind::Normal, "Pulled", message, Some(name));
+        if let Some(platform) = &image.config.foreign_platform {
+            let own = crate::host::architectures()[0].0;
+            let message = format!(
+                "Image \"{reference}\" is for {platform}, and this node's architecture is linux/{own}"
+            );
+            self.report(
+                EventKind::Warning,
+                "ImagePlatformMismatch",
+                message,
+                Some(name),
+            );
+        }
         // Do not start while the pod cgroup is being resized; a later plan retries.
         let stopping = self.stop.is_some() || self.failed.is_some() || self.resize_holds();
         let attempt = self.containers[at].restart_count;

@@ -1,29 +1,26 @@
-//! TLS settings of outbound connections: which servers are trusted, and the client certificate.
+//! TLS to servers outside Corten, such as webhooks and registries: which are trusted, and the client certificate.
 //!
-//! Invariant: a CA bundle replaces the system's roots, and an unusable one is an error, never a fallback to them.
+//! Invariant: an unusable CA bundle is an error, never a fallback to the system's roots.
+
+mod extensions;
 
 use std::sync::{Arc, LazyLock};
 
-use base64::Engine;
-use corten_base::tls::{self, TlsFiles};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use serde_json::Value;
 use x509_parser::certificate::{BasicExtension, X509Certificate};
 use x509_parser::extensions::ExtendedKeyUsage;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
-use super::Error;
-use super::extensions::{Originals, Unmasking};
+use super::{TlsFiles, certified_key};
+use extensions::{Originals, Unmasking};
 
 /// Read at first use; most clusters never need them.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
@@ -40,6 +37,8 @@ pub enum Trust {
     System,
     /// These certificates, in PEM.
     Bundle(Vec<u8>),
+    /// These certificates, in PEM, and the host's root certificates.
+    SystemAnd(Vec<u8>),
     /// No verification, as `insecureSkipTLSVerify` asks.
     Any,
 }
@@ -48,38 +47,35 @@ pub enum Trust {
 #[derive(Clone)]
 pub enum Identity {
     /// The chain, leaf first, and its key.
-    Pem { cert: Vec<u8>, key: Vec<u8> },
+    Pem {
+        /// The chain.
+        cert: Vec<u8>,
+        /// The private key.
+        key: Vec<u8>,
+    },
     /// Reloaded when the files change. Their CA must be readable, but plays no part in [`Trust`].
     Files(TlsFiles),
 }
 
-impl Trust {
-    /// Reads a `caBundle` field (base64 of PEM). An absent or blank one means the system's roots.
-    pub fn of_ca_bundle(field: &Value) -> Result<Self, Error> {
-        let pem = base64::engine::general_purpose::STANDARD
-            .decode(field.as_str().unwrap_or_default())
-            .map_err(|error| Error::Config(format!("invalid caBundle: {error}")))?;
-        Ok(match pem.trim_ascii().is_empty() {
-            true => Self::System,
-            false => Self::Bundle(pem),
-        })
-    }
-}
-
-pub(super) fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
-    tls::install_provider();
+/// A client configuration that offers HTTP/1.1. The error says which certificate or key is unusable.
+pub fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
+    super::install_provider();
     let verifying = |bundle| {
         let builder = ClientConfig::builder();
         let algorithms = builder.crypto_provider().signature_verification_algorithms;
-        let verifier = Arc::new(Verifier { bundle, algorithms });
+        let verifier = Arc::new(Verifier {
+            bundle,
+            system: !matches!(trust, Trust::Bundle(_)),
+            algorithms,
+        });
         builder
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_no_client_auth()
     };
     let mut config = match trust {
-        Trust::System => verifying(None),
-        Trust::Bundle(pem) => {
+        Trust::System => verifying(Vec::new()),
+        Trust::Bundle(pem) | Trust::SystemAnd(pem) => {
             let mut bundle = certificates(pem);
             bundle.retain(|der| parse_x509_certificate(der).is_ok());
             if bundle.is_empty() {
@@ -88,24 +84,22 @@ pub(super) fn config(trust: &Trust, identity: Option<&Identity>) -> Result<Clien
                         .to_owned(),
                 );
             }
-            verifying(Some(bundle))
+            verifying(bundle)
         }
         Trust::Any => {
-            Arc::unwrap_or_clone(tls::unverified_client_config().map_err(|e| e.to_string())?)
+            Arc::unwrap_or_clone(super::unverified_client_config().map_err(|e| e.to_string())?)
         }
     };
     match identity {
         None => {}
         Some(Identity::Files(files)) => {
-            let reloading = tls::client_config(files).map_err(|error| error.to_string())?;
+            let reloading = super::client_config(files).map_err(|error| error.to_string())?;
             config.client_auth_cert_resolver = Arc::clone(&reloading.client_auth_cert_resolver);
             // A resumed session would keep presenting the certificate from before a renewal.
             config.resumption = rustls::client::Resumption::disabled();
         }
         Some(Identity::Pem { cert, key }) => {
-            let key = PrivateKeyDer::from_pem_slice(key)
-                .map_err(|_| "the client key is not a private key in PEM")?;
-            let pair = CertifiedKey::from_der(certificates(cert), key, config.crypto_provider())
+            let pair = certified_key(cert, key)
                 .map_err(|error| format!("invalid client certificate: {error}"))?;
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
         }
@@ -143,19 +137,28 @@ fn is_authority(der: &[u8]) -> bool {
     })
 }
 
-fn roots_of(bundle: &[CertificateDer<'_>]) -> Arc<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    let authorities = bundle.iter().filter(|der| is_authority(der));
-    roots.add_parsable_certificates(authorities.map(|root| Originals::default().mask(root, false)));
-    Arc::new(roots)
-}
-
 /// Verifies like Go, where WebPKI alone refuses certificates that webhooks use, or trusts too much.
 #[derive(Debug)]
 struct Verifier {
-    /// `None` for the system's roots. A server's certificate is also trusted if it is itself in the bundle.
-    bundle: Option<Vec<CertificateDer<'static>>>,
+    /// A server's certificate is also trusted if it is itself in the bundle.
+    bundle: Vec<CertificateDer<'static>>,
+    /// Whether the system's roots count too.
+    system: bool,
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    fn roots(&self) -> Arc<RootCertStore> {
+        let mut roots = match self.system {
+            true => Arc::clone(&SYSTEM_ROOTS),
+            false => Arc::new(RootCertStore::empty()),
+        };
+        for root in self.bundle.iter().filter(|der| is_authority(der)) {
+            Arc::make_mut(&mut roots)
+                .add_parsable_certificates([Originals::default().mask(root, false)]);
+        }
+        roots
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -167,20 +170,13 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let pinned = self
-            .bundle
-            .iter()
-            .flatten()
-            .any(|known| known[..] == leaf[..])
+        let pinned = self.bundle.iter().any(|known| known[..] == leaf[..])
             && parse_x509_certificate(leaf).is_ok_and(|(_, parsed)| is_for_servers(&parsed));
         let mut originals = Originals::default();
         let leaf = originals.mask(leaf, true);
         let leaf = ParsedCertificate::try_from(&leaf)?;
         if !pinned {
-            let roots = self
-                .bundle
-                .as_deref()
-                .map_or_else(|| Arc::clone(&SYSTEM_ROOTS), roots_of);
+            let roots = self.roots();
             let chain = chain.iter().filter(|der| is_authority(der));
             let chain: Vec<_> = chain.map(|der| originals.mask(der, false)).collect();
             let originals = &originals;

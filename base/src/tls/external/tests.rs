@@ -4,6 +4,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair,
 };
+use rustls::pki_types::PrivateKeyDer;
+use rustls::sign::CertifiedKey;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
@@ -36,7 +38,7 @@ fn server(intermediate: Change, leaf: Change) -> (TlsAcceptor, String) {
 }
 
 fn server_below(root: Change, intermediate: Change, leaf: Change) -> (TlsAcceptor, String) {
-    tls::install_provider();
+    crate::tls::install_provider();
     let make = |name: &str, changes: &[Change]| {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params

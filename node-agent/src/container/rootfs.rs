@@ -1,0 +1,256 @@
+//! Reads a stack of unpacked layers as overlayfs would show it, without mounting it.
+//!
+//! Invariant: symbolic links resolve within the image, never on the host. Nobody may change the layers meanwhile.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, lchown, symlink};
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
+use rustix::io::Errno;
+
+/// A directory with this attribute hides what lower layers have in it.
+pub const OPAQUE: &str = "trusted.overlay.opaque";
+/// Symbolic links in one path, as in containerd.
+const LINKS_MAX: usize = 255;
+/// The most that is read of `/etc/passwd` and the like.
+const TEXT_BYTES_MAX: u64 = 16 << 20;
+
+/// Layer directories, lowest first.
+#[derive(Clone, Copy)]
+pub struct RootFs<'a>(pub &'a [PathBuf]);
+
+/// One name of the merged tree: a file, or the directories that are merged, topmost first. Empty if it is absent.
+#[derive(Default)]
+struct Node(Vec<(PathBuf, Metadata)>);
+
+impl RootFs<'_> {
+    /// The path relative to the root, without symbolic links and `..`. It need not exist.
+    pub fn resolve(self, path: &Path) -> io::Result<PathBuf> {
+        Ok(self.walk(path)?.0)
+    }
+
+    /// Where a file is on the host, after following symbolic links; `None` if no layer has it.
+    /// For a deleted file it is the whiteout.
+    pub fn find(self, path: &Path) -> io::Result<Option<(PathBuf, Metadata)>> {
+        Ok(self.walk(path)?.1.0.into_iter().next())
+    }
+
+    /// Opens a regular file. Opening a device of an image could have side effects on the host.
+    pub fn open(self, path: &Path) -> io::Result<File> {
+        match self.find(path)? {
+            Some((found, metadata)) if metadata.is_file() => File::open(found),
+            Some(_) => Err(io::Error::other("not a regular file")),
+            None => Err(Errno::NOENT.into()),
+        }
+    }
+
+    /// The first 16 MiB of a regular file, or nothing.
+    pub fn read_text(self, path: &str) -> String {
+        let mut bytes = Vec::new();
+        let read = self
+            .open(path.as_ref())
+            .and_then(|file| file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes));
+        read.map(|_| String::from_utf8_lossy(&bytes).into_owned())
+            .unwrap_or_default()
+    }
+
+    /// Copies a tree to the new path `to`, with all metadata and hard links. An absent one becomes an empty directory.
+    pub fn copy(self, path: &Path, to: &Path) -> io::Result<()> {
+        let (_, top) = self.walk(path)?;
+        match top.file() {
+            None => return make_directory(to),
+            Some((_, metadata)) if !metadata.is_dir() => return Err(Errno::NOTDIR.into()),
+            Some(_) => {}
+        }
+        let (mut pending, mut copied, mut inodes) =
+            (vec![(top, to.to_owned())], Vec::new(), HashMap::new());
+        while let Some((node, to)) = pending.pop() {
+            let Some((from, metadata)) = node.file() else {
+                continue;
+            };
+            if metadata.is_dir() {
+                fs::create_dir(&to)?;
+                for name in node.names()? {
+                    pending.push((node.child(&name)?, to.join(name)));
+                }
+            } else if let Some(first) = inodes.insert(metadata.ino(), to.clone()) {
+                fs::hard_link(first, &to)?;
+            } else {
+                copy_content(from, metadata, &to)?;
+            }
+            copied.push((from.clone(), metadata.clone(), to));
+        }
+        // This comes last, because a new entry changes its directory's time.
+        copied.iter().try_for_each(|(from, metadata, to)| {
+            copy_access(metadata, to)?;
+            copy_xattrs(from, to)?;
+            set_time(
+                to,
+                Timespec {
+                    tv_sec: metadata.mtime(),
+                    tv_nsec: metadata.mtime_nsec(),
+                },
+            )
+        })
+    }
+
+    fn walk(self, path: &Path) -> io::Result<(PathBuf, Node)> {
+        let roots = self
+            .0
+            .iter()
+            .rev()
+            .map(|it| Ok((it.clone(), it.metadata()?)));
+        let mut nodes = vec![Node(roots.collect::<io::Result<_>>()?)];
+        let reversed =
+            |path: &Path| -> Vec<PathBuf> { path.iter().rev().map(PathBuf::from).collect() };
+        let (mut resolved, mut rest, mut links) = (PathBuf::new(), reversed(path), 0);
+        while let Some(part) = rest.pop() {
+            match part.components().next() {
+                Some(Component::RootDir) => {
+                    nodes.truncate(1);
+                    resolved.clear();
+                }
+                Some(Component::ParentDir) if resolved.pop() => drop(nodes.pop()),
+                Some(Component::Normal(name)) => {
+                    let node = nodes.last().expect("the root stays").child(name)?;
+                    match node.0.first().filter(|(_, metadata)| metadata.is_symlink()) {
+                        Some(_) if links == LINKS_MAX => return Err(Errno::LOOP.into()),
+                        Some((link, _)) => {
+                            links += 1;
+                            rest.extend(reversed(&link.read_link()?));
+                        }
+                        None => {
+                            nodes.push(node);
+                            resolved.push(name);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok((resolved, nodes.pop().unwrap_or_default()))
+    }
+}
+
+impl Node {
+    /// The topmost copy, unless that is a whiteout.
+    fn file(&self) -> Option<&(PathBuf, Metadata)> {
+        self.0
+            .first()
+            .filter(|(_, it)| !(it.file_type().is_char_device() && it.rdev() == 0))
+    }
+
+    fn child(&self, name: &OsStr) -> io::Result<Self> {
+        if self.file().is_none() {
+            return Ok(Self(self.0.clone()));
+        }
+        let mut found: Vec<(PathBuf, Metadata)> = Vec::new();
+        for (directory, _) in &self.0 {
+            let path = directory.join(name);
+            let metadata = match path.symlink_metadata() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                other => other?,
+            };
+            if let Some((above, it)) = found.last()
+                && (!it.is_dir() || !metadata.is_dir() || xattr::get(above, OPAQUE)?.is_some())
+            {
+                break;
+            }
+            found.push((path, metadata));
+        }
+        Ok(Self(found))
+    }
+
+    /// The names in a directory, those of whiteouts included.
+    fn names(&self) -> io::Result<BTreeSet<OsString>> {
+        let mut names = BTreeSet::new();
+        for (directory, _) in &self.0 {
+            for entry in directory.read_dir()? {
+                names.insert(entry?.file_name());
+            }
+        }
+        Ok(names)
+    }
+}
+
+fn copy_content(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
+    match FileType::from_raw_mode(metadata.mode()) {
+        FileType::RegularFile => fs::copy(from, to).map(drop),
+        FileType::Symlink => symlink(from.read_link()?, to),
+        kind => Ok(rustix::fs::mknodat(
+            CWD,
+            to,
+            kind,
+            Mode::empty(),
+            metadata.rdev(),
+        )?),
+    }
+}
+
+/// Makes a directory with mode 755, whatever the umask is.
+pub fn make_directory(path: &Path) -> io::Result<()> {
+    fs::create_dir(path)?;
+    Ok(rustix::fs::chmod(path, Mode::from_raw_mode(0o755))?)
+}
+
+/// Gives `to`, which has the same file type, this owner, group and mode.
+pub fn copy_access(metadata: &Metadata, to: &Path) -> io::Result<()> {
+    lchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
+    match metadata.is_symlink() {
+        true => Ok(()),
+        false => fs::set_permissions(to, metadata.permissions()),
+    }
+}
+
+/// Copies the extended attributes that `to` lacks, except those that steer overlayfs.
+pub fn copy_xattrs(from: &Path, to: &Path) -> io::Result<()> {
+    for name in xattr::list(from)?.filter(|it| !it.as_bytes().starts_with(b"trusted.")) {
+        if let (Some(value), None) = (xattr::get(from, &name)?, xattr::get(to, &name)?) {
+            xattr::set(to, &name, &value)?;
+        }
+    }
+    Ok(())
+}
+
+/// Sets the times of access and modification, without following a symbolic link.
+pub fn set_time(path: &Path, time: Timespec) -> io::Result<()> {
+    let times = Timestamps {
+        last_access: time,
+        last_modification: time,
+    };
+    Ok(rustix::fs::utimensat(
+        CWD,
+        path,
+        &times,
+        AtFlags::SYMLINK_NOFOLLOW,
+    )?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_beginning_of_a_regular_file_in_the_image_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (layers, file) = ([dir.path().to_owned()], dir.path().join("file"));
+        let read = || RootFs(&layers).read_text("file");
+        File::create(&file)
+            .unwrap()
+            .set_len(TEXT_BYTES_MAX + 1)
+            .unwrap();
+        assert_eq!(read().len() as u64, TEXT_BYTES_MAX);
+        fs::remove_file(&file).unwrap();
+        let zero = rustix::fs::makedev(1, 5);
+        rustix::fs::mknodat(CWD, &file, FileType::CharacterDevice, Mode::RUSR, zero).unwrap();
+        assert_eq!(read(), "");
+        fs::remove_file(&file).unwrap();
+        symlink("/proc/version", &file).unwrap();
+        assert_eq!(read(), "");
+    }
+}

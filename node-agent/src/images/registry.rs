@@ -1,0 +1,286 @@
+//! A client of the OCI distribution API, for one repository on one host, with one login.
+//!
+//! Invariant: tokens are never shared between pulls, and a redirect to another host carries no credentials.
+
+mod challenge;
+pub(super) mod download;
+mod error;
+pub(super) mod hosts;
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use corten_base::backoff::Backoff;
+use corten_base::tls::external::{self, Identity, Trust};
+use http::header::{ACCEPT, AUTHORIZATION, LOCATION, RANGE, RETRY_AFTER};
+use http::{HeaderValue, Method, StatusCode};
+use oci_spec::distribution::Reference;
+use parking_lot::Mutex;
+use reqwest::{Client, Response, Url, redirect};
+
+use super::auth::Login;
+use super::digest::Digest;
+use super::manifest::DOCUMENT_BYTES_MAX;
+pub(super) use error::{Failures, RegistryError};
+use hosts::Host;
+
+/// A response that stalls for this long has failed. A pull-through cache may first fetch the whole blob.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// Redirects and challenges on the way to one response.
+const HOPS_MAX: usize = 12;
+/// How often a request is repeated while the host is busy.
+const RETRIES_MAX: u32 = 5;
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+/// A longer `Retry-After` is left to the pod's back-off.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+const MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, \
+    application/vnd.docker.distribution.manifest.list.v2+json, \
+    application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, */*";
+
+pub(super) struct Endpoint {
+    host: Host,
+    reference: Reference,
+    login: Option<Login>,
+    /// It is made at first use, so that a later host's bad settings do not matter while a mirror serves.
+    client: tokio::sync::OnceCell<Client>,
+    /// The answer to each origin's last challenge.
+    authorizations: Mutex<HashMap<String, HeaderValue>>,
+}
+
+impl Endpoint {
+    pub(super) fn new(host: Host, reference: Reference, login: Option<Login>) -> Self {
+        Self {
+            host,
+            reference,
+            login,
+            client: tokio::sync::OnceCell::new(),
+            authorizations: Mutex::default(),
+        }
+    }
+
+    /// Whether this host may say what the reference stands for.
+    pub(super) fn resolves(&self) -> bool {
+        self.host.resolves || self.reference.digest().is_some()
+    }
+
+    /// The digest of a manifest, if the host tells it in answer to HEAD. Docker Hub does not count that as a pull.
+    pub(super) async fn digest(&self, name: &str) -> Result<Option<Digest>, RegistryError> {
+        match self
+            .request(Method::HEAD, &self.url("manifests", name), 0)
+            .await
+        {
+            Ok(response) => Ok(header(&response, "docker-content-digest")
+                .to_owned()
+                .try_into()
+                .ok()),
+            Err(error @ RegistryError::Unreachable(_)) => Err(error),
+            // Only the response to GET has the reason.
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// A document from `manifests` or `blobs`. If `name` is a digest, the content has it.
+    pub(super) async fn document(
+        &self,
+        collection: &str,
+        name: &str,
+    ) -> Result<Vec<u8>, RegistryError> {
+        let text = body(
+            self.request(Method::GET, &self.url(collection, name), 0)
+                .await?,
+        )
+        .await?;
+        match Digest::try_from(name.to_owned()) {
+            Ok(digest) if !digest.matches(&text) => Err(RegistryError::Damaged(digest)),
+            _ => Ok(text),
+        }
+    }
+
+    pub(super) fn url(&self, collection: &str, name: &str) -> Url {
+        let (mut url, registry) = (self.host.url.clone(), self.reference.registry());
+        let root = self.host.url.path().trim_end_matches('/');
+        url.set_path(&format!(
+            "{root}/{}/{collection}/{name}",
+            self.reference.repository()
+        ));
+        if url.authority() != hosts::address(registry) {
+            // A mirror of several registries learns from this which one is meant.
+            url.query_pairs_mut().append_pair("ns", registry);
+        }
+        url
+    }
+
+    /// A successful response, with the content from the byte `offset` if the host can do that.
+    async fn request(
+        &self,
+        method: Method,
+        url: &Url,
+        offset: u64,
+    ) -> Result<Response, RegistryError> {
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+        loop {
+            let error = match self.follow(&method, url.clone(), offset).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            match error.retry_after() {
+                Some(delay) if delay <= RETRY_DELAY_MAX && backoff.failures() < RETRIES_MAX => {
+                    tokio::time::sleep(delay.max(backoff.next_delay())).await;
+                }
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Follows redirects, and answers one challenge at each address.
+    async fn follow(
+        &self,
+        method: &Method,
+        mut url: Url,
+        offset: u64,
+    ) -> Result<Response, RegistryError> {
+        let mut answered = false;
+        for _ in 0..HOPS_MAX {
+            let origin = url.origin().ascii_serialization();
+            let is_own = self.is_own(&url);
+            let mut headers = if is_own {
+                self.host.headers.clone()
+            } else {
+                http::HeaderMap::new()
+            };
+            headers.extend(
+                self.authorizations
+                    .lock()
+                    .get(&origin)
+                    .map(|it| (AUTHORIZATION, it.clone())),
+            );
+            let mut request = self
+                .client()
+                .await?
+                .request(method.clone(), url.clone())
+                .headers(headers)
+                .header(ACCEPT, MEDIA_TYPES);
+            if offset > 0 {
+                request = request.header(RANGE, format!("bytes={offset}-"));
+            }
+            let response = request.send().await?;
+            let login = self.login.as_ref().filter(|_| is_own);
+            if response.status().is_success() {
+                return Ok(response);
+            } else if let Some(next) = redirection(&response) {
+                (url, answered) = (next, false);
+            } else if response.status() == StatusCode::UNAUTHORIZED
+                && !answered
+                && let Some(answer) = challenge::answer(self, &response, login).await?
+            {
+                self.authorizations.lock().insert(origin, answer);
+                answered = true;
+            } else {
+                return Err(refusal(response, login).await);
+            }
+        }
+        Err(RegistryError::Protocol("too many redirects"))
+    }
+
+    /// Whether an address is the configured host's, or that host's upgrade to HTTPS.
+    fn is_own(&self, url: &Url) -> bool {
+        let own = &self.host.url;
+        url.origin() == own.origin()
+            || url.host() == own.host() && (own.scheme(), url.scheme()) == ("http", "https")
+    }
+
+    async fn client(&self) -> Result<&Client, RegistryError> {
+        self.client
+            .get_or_try_init(|| async { client(&self.host) })
+            .await
+    }
+}
+
+/// It follows `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
+fn client(host: &Host) -> Result<Client, RegistryError> {
+    let read = |path: &PathBuf| {
+        std::fs::read(path)
+            .map_err(|error| RegistryError::Settings(format!("{}: {error}", path.display())))
+    };
+    let trust = match &host.ca[..] {
+        _ if host.skip_verify => Trust::Any,
+        [] => Trust::System,
+        files => Trust::SystemAnd(
+            files
+                .iter()
+                .map(read)
+                .collect::<Result<Vec<_>, _>>()?
+                .join(&b'\n'),
+        ),
+    };
+    let identity = match &host.client {
+        Some((cert, key)) => Some(Identity::Pem {
+            cert: read(cert)?,
+            key: read(key)?,
+        }),
+        None => None,
+    };
+    let tls = external::config(&trust, identity.as_ref()).map_err(RegistryError::Settings)?;
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .redirect(redirect::Policy::none())
+        .connect_timeout(host.dial_timeout)
+        .read_timeout(READ_TIMEOUT)
+        .user_agent(concat!("corten/", env!("CARGO_PKG_VERSION")));
+    Ok(if hosts::is_loopback(&host.url) {
+        builder.no_proxy()
+    } else {
+        builder
+    }
+    .build()?)
+}
+
+fn header(response: &Response, name: impl http::header::AsHeaderName) -> &str {
+    response
+        .headers()
+        .get(name)
+        .and_then(|it| it.to_str().ok())
+        .unwrap_or_default()
+}
+
+fn redirection(response: &Response) -> Option<Url> {
+    response
+        .status()
+        .is_redirection()
+        .then(|| response.url().join(header(response, LOCATION)).ok())?
+}
+
+async fn body(mut response: Response) -> Result<Vec<u8>, RegistryError> {
+    let mut text = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        text.extend_from_slice(&chunk);
+        if text.len() as u64 > DOCUMENT_BYTES_MAX {
+            return Err(RegistryError::Protocol("a document is too large"));
+        }
+    }
+    Ok(text)
+}
+
+/// The error for a response that is no success. Of the body it keeps only a message in the API's own format: a redirect
+/// can lead to any server that the node reaches, and the pod's owner reads the error.
+async fn refusal(response: Response, login: Option<&Login>) -> RegistryError {
+    let status = response.status();
+    let retry_after = Duration::from_secs(header(&response, RETRY_AFTER).parse().unwrap_or(0));
+    let errors: serde_json::Value =
+        serde_json::from_slice(&body(response).await.unwrap_or_default()).unwrap_or_default();
+    let said = match errors["errors"][0]["message"].as_str() {
+        Some(message) => format!("{status}: {message:.300}"),
+        None => status.to_string(),
+    };
+    match (status.as_u16(), login) {
+        (401 | 403, Some(login)) => RegistryError::Refused {
+            origin: login.origin.clone(),
+            said,
+        },
+        (401 | 403, None) => RegistryError::NeedsCredentials(said),
+        (404, _) => RegistryError::NotFound,
+        (408 | 429 | 500 | 502..=504, _) => RegistryError::Busy { said, retry_after },
+        _ => RegistryError::Status(said),
+    }
+}

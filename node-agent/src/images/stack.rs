@@ -1,0 +1,119 @@
+//! The layers of one image on their way into the store, for pulls and imports alike.
+//!
+//! A layer is stored under its diff ID if it is the same in every image, and else under its chain ID.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::digest::Digest;
+use super::store::{Scratch, Store};
+use super::unpack::{Position, Unpacked};
+use crate::traits::ImageError;
+
+/// One layer at its place in an image.
+#[derive(Clone, Debug)]
+pub(super) struct Layer {
+    pub(super) diff_id: Digest,
+    pub(super) position: Position,
+    /// Identifies it together with all layers below.
+    chain_id: Digest,
+}
+
+/// The files of a layer.
+pub(super) enum Content {
+    Stored(PathBuf),
+    New(Scratch, Unpacked),
+}
+
+/// The lowest layers of an image, which are complete.
+pub(super) struct Stack {
+    store: Arc<Store>,
+    directories: Vec<PathBuf>,
+    /// Index, directory and final name of those that are not in the store yet.
+    pending: Vec<(usize, Scratch, String)>,
+}
+
+impl Layer {
+    /// An image's layers, lowest first.
+    pub(super) fn all(diff_ids: &[Digest]) -> Vec<Self> {
+        let mut layers: Vec<Self> = Vec::new();
+        for diff_id in diff_ids.iter().cloned() {
+            let (position, chain_id) = match layers.last() {
+                Some(below) => (
+                    Position::Upper,
+                    Digest::of(format!("{} {diff_id}", below.chain_id)),
+                ),
+                None => (Position::Lowest, diff_id.clone()),
+            };
+            layers.push(Self {
+                diff_id,
+                position,
+                chain_id,
+            });
+        }
+        layers
+    }
+
+    pub(super) fn find(&self, store: &Store) -> Option<Content> {
+        let paths =
+            [true, false].map(|is_independent| store.layer_path(&self.name(is_independent)));
+        paths
+            .into_iter()
+            .find(|it| it.is_dir())
+            .map(Content::Stored)
+    }
+
+    fn name(&self, is_independent: bool) -> String {
+        match (is_independent, self.position) {
+            (true, _) => format!("diff-{}", self.diff_id.hex()),
+            // An image chooses its diff IDs freely, so one must never be taken for a chain ID.
+            (false, Position::Lowest) => format!("base-{}", self.diff_id.hex()),
+            (false, Position::Upper) => format!("chain-{}", self.chain_id.hex()),
+        }
+    }
+}
+
+impl Stack {
+    pub(super) fn new(store: Arc<Store>) -> Self {
+        Self {
+            store,
+            directories: Vec::new(),
+            pending: Vec::new(),
+        }
+    }
+
+    /// Adds the next layer. Blocking.
+    pub(super) fn push(&mut self, layer: &Layer, content: Content) -> Result<(), ImageError> {
+        match content {
+            Content::Stored(path) => self.directories.push(path),
+            Content::New(scratch, unpacked) => {
+                unpacked
+                    .inherit(&scratch, &self.directories)
+                    .map_err(|error| ImageError::Store {
+                        cause: format!("cannot finish layer {}: {error}", layer.diff_id),
+                    })?;
+                self.directories.push(scratch.to_path_buf());
+                self.pending.push((
+                    self.directories.len() - 1,
+                    scratch,
+                    layer.name(unpacked.is_independent()),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the new layers into the store, and returns the directories of all. Blocking.
+    pub(super) fn commit(&mut self) -> Result<Vec<PathBuf>, ImageError> {
+        let new: Vec<_> = self
+            .pending
+            .iter()
+            .map(|(_, scratch, name)| (scratch, name.as_str()))
+            .collect();
+        self.store.commit_layers(&new)?;
+        for (index, _, name) in self.pending.drain(..) {
+            self.directories[index] = self.store.layer_path(&name);
+        }
+        Ok(self.directories.clone())
+    }
+}

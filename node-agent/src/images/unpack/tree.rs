@@ -1,0 +1,251 @@
+//! Writes tar entries into one layer's directory. A later entry replaces an earlier one, unless both are directories.
+//!
+//! Invariant: no system call gets a path with a symbolic link above its last component, or follows one there.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{lchown, symlink};
+use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{Advice, CWD, FileType, Mode, Timespec, XattrFlags, makedev, mknodat};
+use rustix::io::Errno;
+use tar_core::EntryType;
+
+use super::entries::Entry;
+use super::{Parent, Position, Unpacked};
+use crate::container::rootfs::{self, OPAQUE, RootFs};
+
+/// The writeback of a file of this size starts at once, so that the sync at the end has little to wait for.
+const WRITEBACK_BYTES_MIN: u64 = 256 << 10;
+
+pub(super) struct Tree {
+    root: PathBuf,
+    position: Position,
+    /// The previous entry's directory, as named and as resolved. Most entries share it.
+    last_directory: Option<(PathBuf, PathBuf)>,
+    /// These are set last, because a new entry changes its directory's time.
+    directory_times: Vec<(PathBuf, Timespec)>,
+    unpacked: Unpacked,
+}
+
+impl Tree {
+    pub(super) fn create(root: &Path, position: Position) -> io::Result<Self> {
+        rootfs::make_directory(root)?;
+        Ok(Self {
+            root: root.to_owned(),
+            position,
+            last_directory: None,
+            directory_times: Vec::new(),
+            unpacked: Unpacked::default(),
+        })
+    }
+
+    pub(super) fn apply(&mut self, entry: &mut Entry<'_>) -> io::Result<()> {
+        let named = clean(&entry.header.path);
+        let (Some(directory), Some(name)) = (named.parent(), named.file_name()) else {
+            // The root's owner and mode are those of the container's writable layer.
+            return Ok(());
+        };
+        let directory = self.directory(directory)?;
+        if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
+            return self.whiteout(&directory, hidden);
+        }
+        let relative = directory.join(name);
+        let path = self.root.join(&relative);
+        match self.make(entry, &path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+            Err(_) if entry.header.is_dir() && path.symlink_metadata()?.is_dir() => {
+                self.unpacked
+                    .parents
+                    .entry(relative)
+                    .and_modify(|it| it.has_entry = true);
+            }
+            Err(_) => {
+                self.remove(&relative)?;
+                self.make(entry, &path)?;
+            }
+            Ok(()) => {}
+        }
+        if entry.header.is_dir() {
+            self.directory_times.push((named, entry.time()));
+        }
+        set_metadata(entry, &path)
+    }
+
+    pub(super) fn finish(self) -> io::Result<Unpacked> {
+        for (named, time) in &self.directory_times {
+            // A later entry may have removed it.
+            if let Ok(Some((path, _))) = self.files().find(named) {
+                rootfs::set_time(&path, *time)?;
+            }
+        }
+        Ok(self.unpacked)
+    }
+
+    fn files(&self) -> RootFs<'_> {
+        RootFs(std::slice::from_ref(&self.root))
+    }
+
+    /// Resolves an entry's directory within this layer, and makes what is missing of it.
+    fn directory(&mut self, named: &Path) -> io::Result<PathBuf> {
+        if let Some((_, resolved)) = self.last_directory.as_ref().filter(|it| it.0 == named) {
+            return Ok(resolved.clone());
+        }
+        let mut relative = PathBuf::new();
+        for name in &self.files().resolve(named)? {
+            let is_nested = self
+                .unpacked
+                .parents
+                .get(&relative)
+                .is_some_and(|it| !it.has_entry);
+            relative.push(name);
+            match rootfs::make_directory(&self.root.join(&relative)) {
+                Ok(()) => drop(self.unpacked.parents.insert(
+                    relative.clone(),
+                    Parent {
+                        has_entry: false,
+                        is_nested,
+                    },
+                )),
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.last_directory = Some((named.to_owned(), relative.clone()));
+        Ok(relative)
+    }
+
+    /// Fails with `AlreadyExists` before it reads any content.
+    fn make(&self, entry: &mut Entry<'_>, path: &Path) -> io::Result<()> {
+        let header = &entry.header;
+        let target = header.link_target.as_deref().unwrap_or_default();
+        let device = makedev(header.dev_major.unwrap_or(0), header.dev_minor.unwrap_or(0));
+        let node = |kind| Ok(mknodat(CWD, path, kind, Mode::empty(), device)?);
+        match header.entry_type {
+            EntryType::Regular => {
+                let file = File::create_new(path)?;
+                if entry.write_to(&file)? >= WRITEBACK_BYTES_MIN {
+                    // The pages are dirty, so this advice starts their writeback and leaves them cached.
+                    let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+                }
+                Ok(())
+            }
+            EntryType::Directory => fs::create_dir(path),
+            EntryType::Symlink => symlink(OsStr::from_bytes(target), path),
+            EntryType::Link => {
+                let target = clean(target);
+                let (directory, name) = target
+                    .parent()
+                    .zip(target.file_name())
+                    .ok_or(Errno::ISDIR)?;
+                fs::hard_link(
+                    self.root.join(self.files().resolve(directory)?).join(name),
+                    path,
+                )
+            }
+            EntryType::Char => node(FileType::CharacterDevice),
+            EntryType::Block => node(FileType::BlockDevice),
+            EntryType::Fifo => node(FileType::Fifo),
+            other => Err(io::Error::other(format!("unknown entry type {other:?}"))),
+        }
+    }
+
+    fn parents_below(&self, top: &Path) -> Vec<PathBuf> {
+        let following = self
+            .unpacked
+            .parents
+            .range(top.to_owned()..)
+            .map(|(path, _)| path);
+        following
+            .take_while(|it| it.starts_with(top))
+            .cloned()
+            .collect()
+    }
+
+    fn remove(&mut self, relative: &Path) -> io::Result<()> {
+        self.last_directory = None;
+        for path in self.parents_below(relative) {
+            self.unpacked.parents.remove(&path);
+        }
+        let path = self.root.join(relative);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == ErrorKind::IsADirectory => fs::remove_dir_all(path),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            other => other,
+        }
+    }
+
+    /// `.wh..wh..opq` hides what lower layers have in this directory, and `.wh.NAME` hides NAME.
+    fn whiteout(&mut self, directory: &Path, hidden: &[u8]) -> io::Result<()> {
+        self.unpacked.has_whiteouts = true;
+        let relative = directory.join(OsStr::from_bytes(hidden));
+        let path = self.root.join(&relative);
+        match (hidden, self.position) {
+            (b"" | b"." | b"..", _) => Err(io::Error::other("a whiteout must name a file")),
+            // Here containerd removes all that the archive has not named so far, also the directories that it made itself.
+            (b".wh..opq", Position::Lowest) => {
+                let mut unnamed = self.parents_below(directory);
+                unnamed.retain(|it| it != directory && !self.unpacked.parents[it].has_entry);
+                unnamed.iter().try_for_each(|it| self.remove(it))
+            }
+            (b".wh..opq", Position::Upper) => xattr::set(self.root.join(directory), OPAQUE, b"y"),
+            (_, Position::Lowest) => self.remove(&relative),
+            // The specification lets a whiteout hide nothing of its own layer.
+            (_, Position::Upper) => match path.symlink_metadata() {
+                Ok(metadata) if metadata.is_dir() => xattr::set(path, OPAQUE, b"y"),
+                Ok(_) => Ok(()),
+                Err(_) => Ok(mknodat(
+                    CWD,
+                    path,
+                    FileType::CharacterDevice,
+                    Mode::empty(),
+                    0,
+                )?),
+            },
+        }
+    }
+}
+
+/// The owner comes first, because changing it clears capabilities and the set-user-ID bit.
+fn set_metadata(entry: &Entry<'_>, path: &Path) -> io::Result<()> {
+    let header = &entry.header;
+    // Like the system call, this takes the low 32 bits. macOS calls `nobody` -2.
+    lchown(path, Some(header.uid as u32), Some(header.gid as u32))?;
+    // Attributes in `trusted.` would steer overlayfs.
+    for (name, value) in header
+        .xattrs
+        .iter()
+        .filter(|(name, _)| !name.starts_with(b"trusted."))
+    {
+        match rustix::fs::lsetxattr(path, &name[..], value, XattrFlags::empty()) {
+            // Linux knows no `com.apple.`, and allows `user.` only on files and directories.
+            Ok(()) | Err(Errno::NOTSUP) => {}
+            Err(Errno::PERM) if name.starts_with(b"user.") => {}
+            Err(error) => {
+                return Err(io::Error::other(format!(
+                    "attribute {}: {error}",
+                    name.escape_ascii()
+                )));
+            }
+        }
+    }
+    if !(header.is_symlink() || header.is_hard_link() && path.symlink_metadata()?.is_symlink()) {
+        rustix::fs::chmod(path, Mode::from_raw_mode(header.mode & 0o7777))?;
+    }
+    rootfs::set_time(path, entry.time())
+}
+
+/// A relative path without `.` and `..`. The parent of the root is the root.
+fn clean(path: &[u8]) -> PathBuf {
+    let mut cleaned = PathBuf::new();
+    for component in Path::new(OsStr::from_bytes(path)).components() {
+        match component {
+            Component::Normal(name) => cleaned.push(name),
+            Component::ParentDir => drop(cleaned.pop()),
+            _ => {}
+        }
+    }
+    cleaned
+}
