@@ -89,13 +89,7 @@ impl RootFs<'_> {
         copied.iter().try_for_each(|(from, metadata, to)| {
             copy_access(metadata, to)?;
             copy_xattrs(from, to)?;
-            set_time(
-                to,
-                Timespec {
-                    tv_sec: metadata.mtime(),
-                    tv_nsec: metadata.mtime_nsec(),
-                },
-            )
+            copy_time(metadata, to)
         })
     }
 
@@ -215,6 +209,17 @@ pub fn copy_xattrs(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Gives `to` this time of modification.
+pub fn copy_time(metadata: &Metadata, to: &Path) -> io::Result<()> {
+    set_time(
+        to,
+        Timespec {
+            tv_sec: metadata.mtime(),
+            tv_nsec: metadata.mtime_nsec(),
+        },
+    )
 }
 
 /// Sets the times of access and modification, without following a symbolic link.

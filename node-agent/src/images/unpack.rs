@@ -132,6 +132,10 @@ impl Unpacked {
                 Some(Ok((original, metadata))) if metadata.is_dir() => {
                     if !parent.has_entry {
                         rootfs::copy_access(&metadata, &path)?;
+                        // Only a new entry would have changed its time.
+                        if path.read_dir()?.next().is_none() {
+                            rootfs::copy_time(&metadata, &path)?;
+                        }
                     }
                     rootfs::copy_xattrs(&original, &path)?;
                     if metadata.mode() & 0o2000 != 0 {
