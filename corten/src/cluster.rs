@@ -230,8 +230,7 @@ impl HostSettings {
         corten_node_agent::Config {
             node_name: self.name.clone(),
             node_ips: self.node_ips().to_vec(),
-            // 1500 bytes less the headers of VXLAN.
-            pod_mtu: Family::of(self.ip).choose(1450, 1430),
+            proxy_health: self.proxy().healthz_bind_address,
             data_dir: self.data_dir.join("node"),
             run_dir: self.run_dir.join("node"),
             pod_log_dir: self.pod_log_dir.clone(),

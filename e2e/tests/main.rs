@@ -14,6 +14,7 @@ mod images;
 mod ingress;
 mod install;
 mod kubectl;
+mod messy;
 mod metrics;
 mod outage;
 mod pods;

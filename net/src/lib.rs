@@ -6,6 +6,7 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
+//! monitor, probe            notifications of changes; a test packet through a bridge
 //! address, route, neighbor  what is configured on a link
 //! link                      bridges, veth pairs and VXLAN devices
 //! conntrack, nftables       tracked connections; elements of sets
@@ -19,9 +20,11 @@ pub mod address;
 pub mod conntrack;
 mod error;
 pub mod link;
+pub mod monitor;
 pub mod namespace;
 pub mod neighbor;
 pub mod nftables;
+pub mod probe;
 pub mod route;
 mod socket;
 

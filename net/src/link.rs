@@ -7,14 +7,14 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_route::RouteNetlinkMessage::{DelLink, NewLink};
+use netlink_packet_route::RouteNetlinkMessage::{DelLink, GetLink, NewLink};
 use netlink_packet_route::link::{
     InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVeth, InfoVxlan,
     LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 
 use crate::error::{Result, during, found};
-use crate::socket::change;
+use crate::socket::{Socket, change};
 
 /// An Ethernet address.
 pub type Mac = [u8; 6];
@@ -23,6 +23,25 @@ pub type Mac = [u8; 6];
 pub fn exists(name: &str) -> Result<bool> {
     during(format_args!("look up {name}"), || {
         Ok(found(index(name))?.is_some())
+    })
+}
+
+/// A link's MTU in bytes.
+pub fn mtu(name: &str) -> Result<u32> {
+    during(format_args!("read the MTU of {name}"), || {
+        let mut mtu = None;
+        let socket = Socket::open(nix::sys::socket::SockProtocol::NetlinkRoute)?;
+        socket.request(GetLink(named(name, Vec::new())), 0, &mut |response| {
+            let NewLink(link) = response else { return };
+            mtu = link.attributes.iter().find_map(|it| {
+                if let LinkAttribute::Mtu(bytes) = it {
+                    Some(*bytes)
+                } else {
+                    None
+                }
+            });
+        })?;
+        mtu.ok_or(io::ErrorKind::NotFound.into())
     })
 }
 

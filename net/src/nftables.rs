@@ -1,10 +1,11 @@
-//! Looks up elements of nftables sets. Rules are written with `nft -f`, which makes a whole change one transaction.
+//! Reads the state of nftables. Rules are written with `nft -f`, which makes a whole change one transaction.
 
 use std::net::IpAddr;
 
+use netlink_packet_core::{NLM_F_DUMP, NetlinkDeserializable, NetlinkHeader};
 use netlink_packet_netfilter::nftables::{
-    DataAttribute, ListAttribute, NfTablesMessage, SetElementAttribute, SetElementList,
-    SetElementMessage,
+    DataAttribute, GenAttribute, GenMessage, ListAttribute, NfTablesMessage, RuleAttribute,
+    RuleMessage, SetElementAttribute, SetElementList, SetElementMessage,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -38,6 +39,65 @@ pub fn comment(table: &str, set: &str, ip: IpAddr) -> Result<Option<String>> {
         let socket = Socket::open(SockProtocol::NetlinkNetFilter)?;
         found(socket.request(NetfilterMessage::new(header, get), 0, &mut read))?;
         Ok(comment)
+    })
+}
+
+/// A number that changes with each transaction of any program.
+pub fn generation() -> Result<u32> {
+    let get = NfTablesMessage::GetGen(GenMessage {
+        attributes: Vec::new(),
+    });
+    let request = NetfilterMessage::new(
+        NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0),
+        get,
+    );
+    during("read the generation of the rules", || {
+        let mut generation = 0;
+        Socket::open(SockProtocol::NetlinkNetFilter)?.request(request, 0, &mut |response| {
+            if let NetfilterMessageInner::NfTables(NfTablesMessage::NewGen(message)) =
+                response.inner
+                && let Some(GenAttribute::Id(id)) = message.attributes.first()
+            {
+                generation = *id;
+            }
+        })?;
+        Ok(generation)
+    })
+}
+
+/// Whether a chain exists and has a rule. `family` is `ip`, `ip6`, `bridge` or `inet`. Reading takes no lock in the
+/// kernel, so async code may call this and [`generation`] directly.
+pub fn has_rules(family: &str, table: &str, chain: &str) -> Result<bool> {
+    /// A message that is not parsed: the library does not know every expression.
+    struct Rule;
+    impl NetlinkDeserializable for Rule {
+        type Error = std::io::Error;
+        fn deserialize(_: &NetlinkHeader, _: &[u8]) -> std::io::Result<Self> {
+            Ok(Self)
+        }
+    }
+    let family = match family {
+        "ip" => NetfilterProtoFamily::IPv4,
+        "ip6" => NetfilterProtoFamily::IPv6,
+        "bridge" => NetfilterProtoFamily::Bridge,
+        _ => NetfilterProtoFamily::Inet,
+    };
+    let attributes = vec![
+        RuleAttribute::Table(table.to_owned()),
+        RuleAttribute::Chain(chain.to_owned()),
+    ];
+    let request = NetfilterMessage::new(
+        NetfilterHeader::new(family, 0, 0),
+        NfTablesMessage::GetRule(RuleMessage { attributes }),
+    );
+    during(format_args!("list the chain {chain} of {table}"), || {
+        let mut any = false;
+        found(Socket::open(SockProtocol::NetlinkNetFilter)?.exchange(
+            request,
+            NLM_F_DUMP,
+            &mut |Rule| any = true,
+        ))?;
+        Ok(any)
     })
 }
 

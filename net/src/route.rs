@@ -1,12 +1,14 @@
 //! Sets and deletes routes in the main table.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_route::RouteNetlinkMessage::{DelRoute, GetRoute, NewRoute};
 use netlink_packet_route::route::{
-    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
+    RouteType,
 };
 use nix::sys::socket::SockProtocol;
 
@@ -61,20 +63,40 @@ pub fn delete(destination: IpNet) -> Result<()> {
 
 /// Whether there is a default route in the IP family of `ip`.
 pub fn has_default(ip: IpAddr) -> Result<bool> {
-    let mut all = RouteMessage::default();
-    all.header.address_family = ip.into();
-    let mut has = false;
+    Ok(destinations()?.contains(&IpNet::new_assert(ip, 0).trunc()))
+}
+
+/// The destinations of all routes.
+pub fn destinations() -> Result<BTreeSet<IpNet>> {
+    let mut found = BTreeSet::new();
     let mut look = |message| {
-        if let NewRoute(RouteMessage { header, .. }) = message {
-            has |= header.address_family == ip.into()
-                && header.table == RouteHeader::RT_TABLE_MAIN
-                && header.destination_prefix_length == 0;
-        }
+        let NewRoute(RouteMessage {
+            header, attributes, ..
+        }) = message
+        else {
+            return;
+        };
+        let given = attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(ip)) => Some(IpAddr::V4(*ip)),
+            RouteAttribute::Destination(RouteAddress::Inet6(ip)) => Some(IpAddr::V6(*ip)),
+            _ => None,
+        });
+        let any = [IpAddr::from([0; 4]), IpAddr::from([0_u8; 16])]
+            .into_iter()
+            .find(|ip| header.address_family == (*ip).into());
+        let ip = given
+            .or(any)
+            .filter(|_| header.table == RouteHeader::RT_TABLE_MAIN);
+        found.extend(ip.and_then(|ip| IpNet::new(ip, header.destination_prefix_length).ok()));
     };
     during("list the routes", || {
-        Socket::open(SockProtocol::NetlinkRoute)?.request(GetRoute(all), NLM_F_DUMP, &mut look)
+        Socket::open(SockProtocol::NetlinkRoute)?.request(
+            GetRoute(RouteMessage::default()),
+            NLM_F_DUMP,
+            &mut look,
+        )
     })?;
-    Ok(has)
+    Ok(found)
 }
 
 fn message(destination: IpNet) -> RouteMessage {

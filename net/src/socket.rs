@@ -10,7 +10,8 @@ use netlink_packet_core::{
 use netlink_packet_route::RouteNetlinkMessage;
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, send,
+    socket,
 };
 
 /// The flags that create an object, or replace the one that exists.
@@ -32,6 +33,24 @@ impl Socket {
         )?))
     }
 
+    /// A socket that receives the notifications of these rtnetlink groups.
+    pub(crate) fn subscribe(groups: u32) -> io::Result<Self> {
+        let socket = Self::open(SockProtocol::NetlinkRoute)?;
+        bind(socket.0.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
+        Ok(socket)
+    }
+
+    /// Discards what has arrived, and says whether there was anything. `ENOBUFS` means that there was too much.
+    pub(crate) fn drain(&self) -> bool {
+        let mut any = false;
+        while let Ok(_) | Err(Errno::ENOBUFS) =
+            recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT)
+        {
+            any = true;
+        }
+        any
+    }
+
     /// Sends a request, and passes each message of the response to `each`.
     pub(crate) fn request<M>(
         &self,
@@ -41,6 +60,19 @@ impl Socket {
     ) -> io::Result<()>
     where
         M: NetlinkSerializable + NetlinkDeserializable,
+    {
+        self.exchange(message, flags, each)
+    }
+
+    /// The same, with the response read as another type.
+    pub(crate) fn exchange<M>(
+        &self,
+        message: impl NetlinkSerializable,
+        flags: u16,
+        each: &mut dyn FnMut(M),
+    ) -> io::Result<()>
+    where
+        M: NetlinkDeserializable,
     {
         // A dump ends with NLMSG_DONE, and any other request with its acknowledgement.
         let ack = if flags & NLM_F_DUMP == NLM_F_DUMP {

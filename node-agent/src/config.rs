@@ -56,8 +56,16 @@ pub struct Config {
     pub pod_cidrs: Vec<ipnet::IpNet>,
     /// The addresses of all pods, one CIDR per IP family. Other nodes' pod CIDRs outside of them get no route.
     pub cluster_cidr: Option<PerFamily<ipnet::IpNet>>,
-    /// MTU of pod interfaces; room for VXLAN is taken off already.
-    pub pod_mtu: u32,
+    /// MTU of pod interfaces. By default it is that of the node's link, less the headers of VXLAN.
+    pub pod_mtu: Option<u32>,
+    /// It must be the same on all nodes. Networks that check source addresses, as in most clouds, need `vxlan`.
+    pub overlay: Overlay,
+    /// Whether firewalls that drop by default get rules that let pods through.
+    pub open_firewall: bool,
+    /// The admin port of this node's proxy. The node is not Ready while that does not answer.
+    pub proxy_health: Option<SocketAddr>,
+    /// The resolver settings that pods inherit.
+    pub resolv_conf: PathBuf,
     /// Another image store on this machine, from which images are imported on demand.
     pub additional_image_store: Option<PathBuf>,
     /// Directory with `<registry>/hosts.toml`, as containerd's `config_path`.
@@ -94,6 +102,19 @@ pub struct Config {
     pub telemetry: TelemetryConfig,
 }
 
+/// How pods of other hosts are reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Overlay {
+    /// Directly where the peer is on a segment of ours, by VXLAN elsewhere.
+    #[default]
+    Auto,
+    /// By VXLAN always.
+    Vxlan,
+    /// Always directly: the underlay routes pod CIDRs.
+    Direct,
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -121,7 +142,11 @@ impl Default for Config {
             cluster_domain: "cluster.local".to_owned(),
             pod_cidrs: Vec::new(),
             cluster_cidr: None,
-            pod_mtu: 1450,
+            pod_mtu: None,
+            overlay: Overlay::Auto,
+            open_firewall: true,
+            proxy_health: None,
+            resolv_conf: "/etc/resolv.conf".into(),
             additional_image_store: None,
             registries: None,
             image_credential_provider_config: None,

@@ -10,13 +10,15 @@
 //! Invariant: an address belongs to one sandbox until its teardown; what was handed out is on disk before it is used, so a
 //! restarted agent hands out nothing twice.
 
+pub mod firewall;
 mod hostports;
 mod ipam;
 mod links;
+mod repair;
 mod routes;
 mod sysctl;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -36,7 +38,8 @@ use crate::traits::{NetworkError, NetworkRequest, PodIps, PodNetwork};
 use hostports::{HostPort, host_ports};
 use ipam::{IpamError, Pool};
 
-pub use routes::{Overlay, Peer, RouteReconciler};
+pub use repair::Repair;
+pub use routes::{Peer, RouteReconciler};
 
 /// What the pod network needs to know of its host.
 #[derive(Clone, Debug)]
@@ -59,6 +62,10 @@ pub struct BridgeNetwork {
     /// Whether this process has configured the bridge. Until then existing sandboxes are recognised, but none is
     /// created.
     configured: AtomicBool,
+    /// Keeps a repair from undoing a change of the pod CIDRs.
+    configuring: tokio::sync::Mutex<()>,
+    /// What [`Repair`] could not mend, by the part that it concerns.
+    faults: Mutex<BTreeMap<&'static str, Arc<NetworkError>>>,
     host_ports: tokio::sync::Mutex<HashMap<String, Vec<HostPort>>>,
 }
 
@@ -77,6 +84,8 @@ impl BridgeNetwork {
             config,
             pools,
             configured: AtomicBool::new(false),
+            configuring: tokio::sync::Mutex::default(),
+            faults: Mutex::default(),
             host_ports: tokio::sync::Mutex::new(HashMap::new()),
         }
     }
@@ -118,19 +127,84 @@ impl BridgeNetwork {
         } else {
             wanted.insert(sandbox.to_owned(), ports);
         }
-        // A family without host ports is left alone: the kernel may not have it.
-        let in_use = |family: &Family| {
-            all.values()
-                .chain(wanted.values())
-                .flatten()
-                .any(|port| Family::of(port.pod_ip) == *family)
-        };
-        let table =
-            |family| hostports::table(family, &self.config.table, wanted.values().flatten());
-        let script: String = Family::ALL.into_iter().filter(in_use).map(table).collect();
-        run("nft", &["-f", "-"], &script).await?;
+        let changed = all.get(sandbox).into_iter().chain(wanted.get(sandbox));
+        self.write_host_ports(&wanted, changed.flatten().cloned().collect())
+            .await?;
         // Update only on success, so that the next call retries a failure.
         *all = wanted;
+        Ok(())
+    }
+
+    /// Writes the tables again that another program has flushed.
+    async fn restore_host_ports(&self) -> Result<(), NetworkError> {
+        let all = self.host_ports.lock().await;
+        let is_gone = |port: &&HostPort| {
+            matches!(
+                nftables::has_rules(
+                    Family::of(port.pod_ip).nft(),
+                    &self.config.table,
+                    "host-ports"
+                ),
+                Ok(false)
+            )
+        };
+        match all
+            .values()
+            .flatten()
+            .filter(is_gone)
+            .cloned()
+            .collect::<Vec<_>>()
+        {
+            gone if gone.is_empty() => Ok(()),
+            gone => self.write_host_ports(&all, gone).await,
+        }
+    }
+
+    /// Replaces the table of each family that has a `changed` port. The kernel may not have the other.
+    async fn write_host_ports(
+        &self,
+        wanted: &HashMap<String, Vec<HostPort>>,
+        changed: Vec<HostPort>,
+    ) -> Result<(), NetworkError> {
+        let families = Family::ALL
+            .into_iter()
+            .filter(|family| changed.iter().any(|it| Family::of(it.pod_ip) == *family));
+        let script: String = families
+            .map(|family| {
+                hostports::table(
+                    family,
+                    &self.config.table,
+                    &self.config.bridge,
+                    wanted.values().flatten(),
+                )
+            })
+            .collect();
+        run("nft", &["-f", "-"], &script).await?;
+        sysctl::route_loopback(
+            &self.config.bridge,
+            wanted.values().flatten().any(|it| it.pod_ip.is_ipv4()),
+        );
+        // A UDP flow that began without the rule would never be translated.
+        let udp: Vec<u16> = changed
+            .iter()
+            .filter(|it| it.protocol == "udp")
+            .map(|it| it.host_port)
+            .collect();
+        if !udp.is_empty() {
+            netlink(move || {
+                let own: Vec<IpAddr> = corten_net::address::list()?
+                    .iter()
+                    .map(|it| it.address.addr())
+                    .collect();
+                Ok(conntrack::delete(&|it| {
+                    it.is_udp
+                        && it.destination == it.reply_source
+                        && udp.contains(&it.destination.port())
+                        && own.contains(&it.destination.ip())
+                })?)
+            })
+            .await?;
+        }
         Ok(())
     }
 
@@ -201,6 +275,7 @@ impl PodNetwork for BridgeNetwork {
             mtu,
             ..
         } = &self.config;
+        let _alone = self.configuring.lock().await;
         let known = self.pools();
         let pool = |cidr: &IpNet| {
             let open = known.iter().find(|pool| pool.cidr() == *cidr);
@@ -217,7 +292,7 @@ impl PodNetwork for BridgeNetwork {
         std::fs::write(&file, lines.join("\n"))
             .map_err(|cause| NetworkError::Write(file, cause))?;
         for cidr in pod_cidrs {
-            sysctl::forwarding(Family::of(*cidr));
+            sysctl::forwarding(Family::of(*cidr))?;
         }
         sysctl::load_bridge_filter().await;
         if !self.is_configured() {
@@ -232,6 +307,9 @@ impl PodNetwork for BridgeNetwork {
     fn ready(&self) -> Result<(), NetworkError> {
         if !self.is_configured() {
             return Err(NetworkError::NoPodCidr);
+        }
+        if let Some(fault) = self.faults.lock().values().next() {
+            return Err(NetworkError::Lasting(Arc::clone(fault)));
         }
         // Checked on every call, so the node becomes ready once an operator fixes it.
         let filter = |pool: &Arc<Pool>| {
@@ -310,6 +388,19 @@ async fn forget_connections(ips: Vec<IpAddr>) {
     if let Err(error) = netlink(move || Ok(conntrack::delete(&is_pods)?)).await {
         tracing::warn!(%error, "cannot delete a pod's conntrack entries");
     }
+}
+
+/// The MTU for pods in bytes: that of the link with the node's address, less the headers of VXLAN.
+pub fn pod_mtu(node_ip: IpAddr, has_ipv6_pods: bool) -> u32 {
+    let own = corten_net::address::list()
+        .into_iter()
+        .flatten()
+        .find(|it| it.address.addr() == node_ip && it.link != "lo");
+    let uplink = own.and_then(|it| link::mtu(&it.link).ok()).unwrap_or(1500);
+    // Below 1280 bytes the kernel turns IPv6 off. The tunnel's packets are then fragmented.
+    uplink
+        .saturating_sub(Family::of(node_ip).choose(50, 70))
+        .max(if has_ipv6_pods { 1280 } else { 576 })
 }
 
 /// The bridge's own address: the first of the pod CIDR.

@@ -44,6 +44,22 @@ pub struct Target<'a> {
     pub pod_ip: Option<IpAddr>,
 }
 
+/// Whether a process of this host answers at `/livez` in time.
+pub async fn is_live(address: std::net::SocketAddr, timeout: Duration) -> bool {
+    let request = http::Request {
+        https: false,
+        host: address.ip().to_string(),
+        port: address.port(),
+        path: "/livez".to_owned(),
+        agent: "corten",
+        headers: Vec::new(),
+    };
+    matches!(
+        tokio::time::timeout(timeout, http::get(&request)).await,
+        Ok(Ok(_))
+    )
+}
+
 /// Runs one probe. Returns an optional warning on success.
 pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>, ProbeError> {
     let seconds = probe.timeout_seconds.filter(|s| *s > 0).unwrap_or(1);

@@ -390,6 +390,17 @@ pub enum NetworkError {
          through Services"
     )]
     NoBridgeFilter,
+    #[error(
+        "a firewall of this host drops the traffic of pods: let it forward from and to {0}; `corten check` shows how"
+    )]
+    Blocked(IpNet),
+    #[error("the node's proxy does not answer at {0}, so pods have no DNS and Services are stale")]
+    NoProxy(std::net::SocketAddr),
+    #[error("this host no longer has the node's address {0}")]
+    NodeAddress(IpAddr),
+    /// One of the others, which has lasted.
+    #[error(transparent)]
+    Lasting(Arc<NetworkError>),
     #[error("host port {port}/{protocol} belongs to another pod")]
     HostPortTaken { port: u16, protocol: String },
     #[error("no address was handed out to this sandbox")]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corten_base::admin::AdminServer;
 use corten_base::config::ConfigError;
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions, MetaCache};
@@ -19,9 +19,7 @@ use tokio::sync::watch;
 
 use crate::announce::{Announcer, HostAddresses};
 use crate::config::Config;
-use crate::dns::{
-    self, BY_ADDRESS, BY_CLUSTER_IP, Upstreams, Zone, addresses_of, cluster_ip_of, system_resolvers,
-};
+use crate::dns::{self, BY_ADDRESS, BY_CLUSTER_IP, Upstreams, Zone, addresses_of, cluster_ip_of};
 use crate::host;
 use crate::services::sync::{BY_SERVICE, Sync, service_of};
 
@@ -122,6 +120,11 @@ impl Proxy {
             prepared
                 .await
                 .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+            spawn_until(
+                "host-network",
+                &shutdown,
+                host::keep(dns, services.to_vec(), node_ip),
+            );
             if let Some(addr) = config.healthz_bind_address {
                 let bind = |source| StartError::Bind {
                     what: "health",
@@ -207,12 +210,11 @@ impl Proxy {
     ) -> Result<(), StartError> {
         let config = &self.config;
         let ip = config.dns_ip();
-        let upstreams = if config.upstream_dns.is_empty() {
-            let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-            system_resolvers(&text, ip)
-        } else {
-            config.upstream_dns.clone()
-        };
+        let resolv_conf = config
+            .resolv_conf
+            .clone()
+            .unwrap_or_else(|| "/etc/resolv.conf".into());
+        let upstreams = Upstreams::new(config.upstream_dns.clone(), resolv_conf, ip);
         let mut domain: Name = config.domain().parse().expect("checked when it was built");
         domain.set_fqdn(true);
         let zone = Zone {
@@ -227,13 +229,28 @@ impl Proxy {
             slices: slices.clone(),
             reverse: [&config.services()[..], &config.pods()].concat(),
         };
-        let addr = SocketAddr::new(ip, 53);
-        dns::serve(addr, zone, Upstreams(upstreams), shutdown.clone())
-            .await
-            .map_err(|source| StartError::Bind {
-                what: "cluster DNS",
-                addr,
-                source,
-            })
+        let addr = SocketAddr::new(ip, host::DNS_PORT);
+        let named = corten_client::options::ListOptions::namespace("kube-system")
+            .fields(&format!("metadata.name={}", dns::OBJECT_NAME));
+        let settings = Cache::start(&self.client, CacheOptions::all().select(named), shutdown);
+        let recorder = corten_client::events::Recorder::start(
+            &self.client,
+            "corten-dns",
+            &self.node,
+            shutdown,
+        );
+        dns::serve(
+            addr,
+            zone,
+            upstreams,
+            (settings, recorder),
+            shutdown.clone(),
+        )
+        .await
+        .map_err(|source| StartError::Bind {
+            what: "cluster DNS",
+            addr,
+            source,
+        })
     }
 }

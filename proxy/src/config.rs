@@ -38,6 +38,9 @@ pub struct Config {
     /// Resolvers for every other name; taken from /etc/resolv.conf when none is given.
     #[arg(long = "upstream-dns", value_delimiter = ',')]
     pub upstream_dns: Vec<SocketAddr>,
+    /// The file with the host's resolvers, which is read again when it changes [default: /etc/resolv.conf]
+    #[arg(long)]
+    pub resolv_conf: Option<std::path::PathBuf>,
     /// Where health and metrics are served.
     #[arg(long)]
     pub healthz_bind_address: Option<SocketAddr>,

@@ -1,10 +1,13 @@
-//! Cluster DNS, answered on every node from the watch: no pod, no cache to go stale. Names of the cluster are answered
-//! here, all others are passed to the node's resolvers as they came.
+//! Cluster DNS, answered on every node from the watch: it needs no pod. Names of the cluster are never stale.
+//! All others are passed to the node's resolvers or to those of a stub domain, and cached.
 
+mod cache;
 mod forward;
 mod server;
+mod settings;
 mod zone;
 
-pub use forward::{Upstreams, system_resolvers};
+pub use forward::Upstreams;
 pub use server::serve;
+pub use settings::OBJECT_NAME;
 pub use zone::{Answer, BY_ADDRESS, BY_CLUSTER_IP, Zone, addresses_of, cluster_ip_of};

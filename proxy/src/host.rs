@@ -7,9 +7,83 @@ use std::path::Path;
 
 use corten_api::rules::ip::Family;
 use corten_base::command::run;
-use corten_net::address;
+use corten_net::monitor::Monitor;
 use corten_net::route::{self, NextHop};
+use corten_net::{address, conntrack, nftables};
 use ipnet::IpNet;
+
+/// Where cluster DNS listens. Port 53 is translated to it, because a DNS server of the host may have that on every address.
+pub const DNS_PORT: u16 = 10253;
+/// Unlike the table of Services, it is written without the API.
+const DNS_TABLE: &str = "corten-dns";
+/// What another program removes is back within 2 s.
+const REPAIR_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// Keeps the DNS address, its rules and the routes to Services in the kernel. Never returns.
+pub async fn keep(dns: IpAddr, services: Vec<IpNet>, node_ip: Option<IpAddr>) {
+    let (monitor, mut is_written) = (Monitor::open().ok(), false);
+    loop {
+        if !is_written
+            || matches!(
+                nftables::has_rules(Family::of(dns).nft(), DNS_TABLE, "translate"),
+                Ok(false)
+            )
+        {
+            let written =
+                crate::nft::apply(&dns_table(dns, services.iter().any(|it| it.contains(&dns))))
+                    .await;
+            is_written = written
+                .inspect_err(|error| tracing::error!(%error, "pods have no DNS"))
+                .is_ok();
+            // A client that keeps its socket, as nginx does, would never be translated.
+            let untranslated =
+                move |it: &conntrack::Connection| it.reply_source == (dns, 53).into();
+            let _ = corten_base::tasks::blocking(move || conntrack::delete(&untranslated)).await;
+        }
+        if monitor.as_ref().is_none_or(Monitor::has_changed) {
+            let services = services.clone();
+            let restored = corten_base::tasks::blocking(move || {
+                service_routes(&services, node_ip);
+                if addresses().contains(&dns) {
+                    Ok(())
+                } else {
+                    dns_address(dns)
+                }
+            });
+            if let Ok(Err(error)) = restored.await {
+                tracing::error!(%error, "pods have no DNS");
+            }
+        }
+        tokio::time::sleep(REPAIR_INTERVAL).await;
+    }
+}
+
+/// Its translation comes before that of host ports. While the proxy restarts, a query gets no ICMP error, so that the
+/// client asks again instead of failing. An address that `is_reserved` for DNS leads to no other port of the host.
+fn dns_table(dns: IpAddr, is_reserved: bool) -> String {
+    let (ip, icmp) = (
+        Family::of(dns).nft(),
+        Family::of(dns).choose("icmp", "icmpv6"),
+    );
+    let listener = std::net::SocketAddr::new(dns, DNS_PORT);
+    let others = if is_reserved { "drop" } else { "accept" };
+    format!(
+        "add table {ip} {DNS_TABLE}\ndelete table {ip} {DNS_TABLE}\ntable {ip} {DNS_TABLE} {{
+  chain translate {{ {ip} daddr {dns} meta l4proto {{ tcp, udp }} th dport 53 dnat to {listener}; }}
+  chain nat-prerouting {{ type nat hook prerouting priority -103; jump translate; }}
+  chain nat-output {{ type nat hook output priority -103; jump translate; }}
+  chain filter-input {{
+    type filter hook input priority -5;
+    {ip} daddr {dns} ct state new meta l4proto {{ tcp, udp, sctp }} th dport != {DNS_PORT} {others}
+  }}
+  chain filter-output {{
+    type filter hook output priority -5;
+    {ip} saddr {dns} {icmp} type destination-unreachable ct status dnat drop
+  }}
+}}
+"
+    )
+}
 
 /// Sets what forwarding needs. A read-only /proc (set by whoever runs the host) is reported, not fatal.
 pub async fn sysctls() {
@@ -75,7 +149,10 @@ fn service_route(cidr: IpNet, node_ip: IpAddr) -> corten_net::Result<()> {
         .into_iter()
         .find(|it| it.address.addr() == node_ip);
     match own {
-        Some(own) if !route::has_default(cidr.addr())? => {
+        Some(own)
+            if !route::has_default(cidr.addr())?
+                && !route::destinations()?.contains(&cidr.trunc()) =>
+        {
             let source = (Family::of(node_ip) == Family::of(cidr)).then_some(node_ip);
             route::replace(cidr, NextHop::Link(&own.link, source))
         }

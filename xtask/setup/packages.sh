@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that building and running Corten needs. Quick and harmless when they are there.
-# usage: packages.sh build|check|run|test|builders|kubelet|network|ecosystem|node|python|javascript|conformance ...
+# usage: packages.sh build|check|run|test|builders|vm|kubelet|network|ecosystem|node|python|javascript|conformance ...
 . "$(dirname "$0")/env.sh"
 want=()
 for group in "$@"; do
@@ -8,11 +8,12 @@ for group in "$@"; do
         build) want+=(build-essential clang libclang-dev pkg-config git ca-certificates make) ;;
         check) want+=(shellcheck) ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
-        test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus python3 zstd socat)
+        test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus python3 zstd socat iptables dnsmasq-base)
             # Debian's package would replace the containerd of Docker's own packages, and remove Docker with it.
             command -v containerd >/dev/null || want+=(containerd) ;;
         builders) want+=(buildah) ;;
-        kubelet) want+=(containernetworking-plugins iptables) ;;
+        vm) want+=(qemu-system-x86 qemu-utils mmdebstrap openssh-client) ;;
+        kubelet) want+=(containernetworking-plugins) ;;
         network) want+=(haproxy) ;;
         ecosystem) want+=(redis-tools) ;;
         node) want+=(conmon) ;;

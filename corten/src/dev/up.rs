@@ -52,6 +52,14 @@ pub async fn run(settings: HostSettings, paths: &Paths, shutdown: Shutdown) -> R
                     "the node is not Ready; the log says why"
                 );
             } else if !shutdown.is_triggered() {
+                if let Err(error) = crate::host::seed::dns(
+                    &admin.clone().with_field_manager("corten-host"),
+                    settings.networks.dns,
+                )
+                .await
+                {
+                    tracing::warn!("{error:#}");
+                }
                 let took = begin.elapsed();
                 tracing::info!(
                     milliseconds = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),

@@ -144,7 +144,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
             .stderr(Stdio::null())
             .status();
     };
-    for table in ["corten", "corten-hostports"] {
+    for table in ["corten", "corten-hostports", "corten-dns"] {
         quiet("nft", &["delete", "table", "ip", table]);
         quiet("nft", &["delete", "table", "ip6", table]);
     }
@@ -159,6 +159,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
         ],
     );
     quiet("nft", &[&corten_proxy::policy::Tables::removal()]);
+    close_firewall();
     release_volumes(&paths.data_dir.join("node"))?;
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
     unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;
@@ -169,6 +170,21 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     // The ingress process exits when its control socket is gone.
     remove_node_state(&paths.run_dir.join("ingress"))?;
     remove_cgroups(&paths.cgroup_prefix())
+}
+
+/// It has a thread and a runtime of its own, because some callers are async and some are not.
+fn close_firewall() {
+    let close = || -> Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        Ok(runtime.block_on(corten_node_agent::network::firewall::close())?)
+    };
+    if let Ok(Err(error)) = std::thread::spawn(close).join() {
+        eprintln!(
+            "corten: rules with the comment corten-pods may remain in the firewall: {error:#}"
+        );
+    }
 }
 
 /// Unmounts CSI volumes and detaches the loop devices of local ones. The node agent leaves links to both directories.

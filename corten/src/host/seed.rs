@@ -29,7 +29,29 @@ pub async fn apply(client: &Client, cluster: &ClusterConfig) -> Result<()> {
     for object in objects() {
         apply_object(client, object).await?;
     }
+    dns(client, cluster.networks.dns).await?;
     publish(client, cluster).await
+}
+
+/// Lets the proxies read the settings of cluster DNS, and creates the Service by which charts find its address.
+pub async fn dns(client: &Client, address: std::net::IpAddr) -> Result<()> {
+    let name = corten_proxy::dns::OBJECT_NAME;
+    let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [name], "verbs": ["get", "list", "watch"]});
+    for object in grant(
+        &json!({"namespace": NAMESPACE, "name": "corten:dns"}),
+        &watch,
+        "Group",
+        "system:nodes",
+    ) {
+        apply_object(client, object).await?;
+    }
+    let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"namespace": NAMESPACE, "name": name, "labels": {"k8s-app": name}},
+        "spec": {"clusterIP": address, "ports": ports},
+    });
+    apply_object(client, service).await
 }
 
 /// Publishes the settings that hosts get when they join.

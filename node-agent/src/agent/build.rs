@@ -33,7 +33,7 @@ use crate::devices::Devices;
 use crate::host;
 use crate::host::pressure::{Limits, Pressures};
 use crate::images::{Collector, CredentialProviders, Images, ImagesConfig, Thresholds};
-use crate::network::{BridgeNetwork, NetworkConfig, Overlay, RouteReconciler};
+use crate::network::{BridgeNetwork, NetworkConfig, Repair, RouteReconciler};
 use crate::node::{NodeReporter, taints};
 use crate::paths::Paths;
 use crate::probes::ProbeCounts;
@@ -324,12 +324,6 @@ fn real_services(
             .check()
             .map_err(|error| setting("image_gc_high_threshold")(&error))?,
     });
-    let network = BridgeNetwork::new(NetworkConfig {
-        state_dir: config.data_dir.join("network"),
-        bridge: link_name("br", node, &config.cgroup_prefix),
-        table: "corten-hostports".to_owned(),
-        mtu: config.pod_mtu,
-    });
     let storage = Storage::start(config, client, objects.clone(), stop).map_err(|source| {
         BuildError::Path {
             what: "preparing the kubelet directory",
@@ -352,12 +346,44 @@ fn real_services(
         images,
         volumes: Arc::new(Volumes::new(objects).with_storage(storage)),
         devices: Some(devices),
-        network: Arc::new(network),
+        network: network(config, node, stop),
         cgroups: runtime.cgroups.clone(),
         supervisor: runtime.settings.supervisor.clone(),
         runtime: Arc::new(runtime),
     };
     Ok((services, Some(collector)))
+}
+
+/// The pod network, which is kept in repair until `stop`.
+fn network(config: &Config, node: &str, stop: &Shutdown) -> Arc<BridgeNetwork> {
+    let network = Arc::new(BridgeNetwork::new(NetworkConfig {
+        state_dir: config.data_dir.join("network"),
+        bridge: link_name("br", node, &config.cgroup_prefix),
+        table: "corten-hostports".to_owned(),
+        mtu: pod_mtu(config),
+    }));
+    let repair = Repair {
+        network: Arc::clone(&network),
+        node_ip: addresses(config)[0],
+        cluster_cidrs: config
+            .cluster_cidr
+            .map(|it| it.to_vec())
+            .unwrap_or_default(),
+        cluster_dns: config.cluster_dns.clone(),
+        open_firewall: config.open_firewall,
+        proxy: config.proxy_health,
+    };
+    spawn_until("network-repair", stop, repair.run());
+    network
+}
+
+fn pod_mtu(config: &Config) -> u32 {
+    let has_ipv6 = config
+        .cluster_cidr
+        .is_none_or(|all| all.iter().any(|it| it.addr().is_ipv6()));
+    config
+        .pod_mtu
+        .unwrap_or_else(|| crate::network::pod_mtu(addresses(config)[0], has_ipv6))
 }
 
 fn routes(
@@ -372,8 +398,8 @@ fn routes(
         node: node.to_owned(),
         hosts,
         vxlan: "corten-vxlan".to_owned(),
-        mtu: config.pod_mtu,
-        overlay: Overlay::default(),
+        mtu: pod_mtu(config),
+        overlay: config.overlay,
         cluster_cidr: config.cluster_cidr,
         nodes: Cache::<Node>::start(client, CacheOptions::all(), caches),
     })
@@ -445,6 +471,7 @@ fn context(
         dns: DnsSettings {
             servers: config.cluster_dns.clone(),
             domain: config.cluster_domain.clone(),
+            resolv_conf: config.resolv_conf.clone(),
         },
         allocatable,
         host: host::facts(cgroups, config.seccomp_default),

@@ -49,10 +49,13 @@ pub(super) fn host_ports(pod: &Pod, ip: IpAddr) -> Vec<HostPort> {
 pub(super) fn table<'a>(
     family: Family,
     name: &str,
+    bridge: &str,
     ports: impl Iterator<Item = &'a HostPort>,
 ) -> String {
     let (mut any, mut limited) = (Vec::new(), Vec::new());
+    let mut hairpins = std::collections::BTreeSet::new();
     for port in ports.filter(|port| Family::of(port.pod_ip) == family) {
+        hairpins.insert(format!("{0} . {0}", port.pod_ip));
         let target = format!("{} . {}", port.pod_ip, port.pod_port);
         let key = format!("{} . {}", port.protocol, port.host_port);
         match port.host_ip.parse::<IpAddr>() {
@@ -69,26 +72,42 @@ pub(super) fn table<'a>(
             format!("elements = {{ {} }};", list.join(", "))
         }
     };
+    // Port 53 of a pod must not take 127.0.0.53 from systemd-resolved. The kernel routes nothing from ::1.
+    let from_loopback = family.choose("ip daddr 127.0.0.1 jump host-ports; ip daddr 127.0.0.0/8 dnat ip to ip daddr . meta l4proto . th dport map @limited", "");
     format!(
         "add table {ip} {name}\ndelete table {ip} {name}\ntable {ip} {name} {{
   map any {{ type inet_proto . inet_service : {address} . inet_service; {any} }}
   map limited {{ type {address} . inet_proto . inet_service : {address} . inet_service; {limited} }}
+  set hairpins {{ type {address} . {address}; {hairpins} }}
   chain host-ports {{
     dnat {ip} to {ip} daddr . meta l4proto . th dport map @limited
     dnat {ip} to meta l4proto . th dport map @any
   }}
   chain nat-prerouting {{
     type nat hook prerouting priority -101; policy accept;
-    fib daddr type local jump host-ports
+    fib daddr type local {ip} daddr != {loopback} jump host-ports
   }}
   chain nat-output {{
     type nat hook output priority -101; policy accept;
     fib daddr type local {ip} daddr != {loopback} jump host-ports
-    {ip} daddr {loopback} {ip} saddr != {loopback} dnat {ip} to {ip} daddr . meta l4proto . th dport map @limited
+    {from_loopback}
+  }}
+  chain nat-postrouting {{
+    type nat hook postrouting priority 101; policy accept;
+    ct status dnat {ip} saddr . {ip} daddr @hairpins masquerade
+    ct status dnat {ip} saddr {loopback} oifname \"{bridge}\" masquerade
+  }}
+  chain guard-loopback {{
+    type filter hook prerouting priority -300; policy accept;
+    iifname \"{bridge}\" {ip} daddr {loopback} drop
+    iifname \"{bridge}\" {ip} saddr {loopback} drop
   }}
 }}
 ",
-ip = family.nft(), address = family.nft_type(), loopback = family.loopback(),
+        ip = family.nft(),
+        address = family.nft_type(),
+        loopback = family.loopback(),
+        hairpins = elements(hairpins.into_iter().collect()),
         any = elements(any),
         limited = elements(limited),
     )
@@ -110,7 +129,7 @@ mod tests {
         }}))
         .expect("pod");
         let ports = host_ports(&pod, IpAddr::from([10, 244, 0, 5]));
-        let script = table(Family::V4, "hp", ports.iter());
+        let script = table(Family::V4, "hp", "br", ports.iter());
         assert!(
             script.contains("elements = { tcp . 8080 : 10.244.0.5 . 80 };"),
             "{script}"
@@ -139,8 +158,8 @@ mod tests {
             of("x; delete", 5),
         ];
         assert_eq!(
-            table(Family::V4, "hp", all.iter()),
-            table(Family::V4, "hp", good.iter())
+            table(Family::V4, "hp", "br", all.iter()),
+            table(Family::V4, "hp", "br", good.iter())
         );
     }
 }

@@ -17,27 +17,15 @@ use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::Cache;
 use corten_net::link::Vxlan;
+use corten_net::monitor::Monitor;
 use corten_net::route::NextHop;
 use corten_net::{address, link, neighbor, route};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
-use serde::{Deserialize, Serialize};
 
 use super::links::mac;
-use super::{netlink, sysctl};
-
-/// How pods of other hosts are reached.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Overlay {
-    /// Directly where the peer is on a segment of ours, by VXLAN elsewhere.
-    #[default]
-    Auto,
-    /// By VXLAN always.
-    Vxlan,
-    /// Always directly: the underlay routes pod CIDRs.
-    Direct,
-}
+use super::{netlink, repair, sysctl};
+use crate::config::Overlay;
 
 /// Another host, once for each of its pod CIDRs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +41,7 @@ pub struct Peer {
 /// VXLAN as flannel sets it up, so that firewalls need nothing new.
 const VXLAN_PORT: u16 = 8472;
 const VXLAN_ID: u32 = 1;
-/// How often routes are reapplied, in case something else removed them.
+/// How often routes are reapplied, in case something else changed them or the tunnel's neighbors.
 const RESYNC: Duration = Duration::from_secs(60);
 
 /// Sets routes as nodes come, go and move.
@@ -96,18 +84,36 @@ impl RouteReconciler {
         // In a large cluster some Node changes all the time, which must not put this off.
         let mut resync = tokio::time::interval_at(tokio::time::Instant::now() + RESYNC, RESYNC);
         resync.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (monitor, mut checks, mut has_changed) = (
+            Monitor::open().ok(),
+            tokio::time::interval(repair::INTERVAL),
+            false,
+        );
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let reconciler = self.clone();
             let synced = netlink(move || {
+                if has_changed && let Ok(present) = route::destinations() {
+                    applied.routed.retain(|it| present.contains(it));
+                }
                 reconciler.sync(&mut applied);
                 Ok(applied)
             });
             let Ok(now) = synced.await else { return };
-            applied = now;
+            (applied, has_changed) = (now, false);
+            let kernel_change = async {
+                loop {
+                    checks.tick().await;
+                    if monitor.as_ref().is_none_or(Monitor::has_changed) {
+                        return;
+                    }
+                }
+            };
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
                 _ = resync.tick() => applied.routed.clear(),
+                () = kernel_change => has_changed = true,
                 change = changes.next() => if change.is_none() { return },
             }
             while changes.try_next().is_some() {}

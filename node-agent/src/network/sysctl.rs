@@ -13,14 +13,24 @@ use crate::traits::NetworkError;
 /// One directory per interface, and `all` and `default`. Absent on a kernel without IPv6.
 const IPV6: &str = "/proc/sys/net/ipv6/conf";
 
-/// Enables forwarding. A failure is only logged, because the host may be configured by other means.
-pub(super) fn forwarding(family: Family) {
-    let enabled = match family {
-        Family::V4 => set(Path::new("/proc/sys/net/ipv4/ip_forward"), "1"),
-        Family::V6 => forward_ipv6(Path::new(IPV6)),
-    };
-    if let Err(error) = enabled {
-        tracing::warn!(%family, %error, "cannot enable forwarding; pods may not reach each other");
+/// Enables forwarding, unless it is on.
+pub(super) fn forwarding(family: Family) -> Result<(), NetworkError> {
+    let key = family.choose(
+        PathBuf::from("/proc/sys/net/ipv4/ip_forward"),
+        Path::new(IPV6).join("all/forwarding"),
+    );
+    match family {
+        Family::V6 if !is(&key, "1") => forward_ipv6(Path::new(IPV6)),
+        _ => set(&key, "1"),
+    }
+    .map_err(|cause| NetworkError::Write(key, cause))
+}
+
+/// Whether packets from 127.0.0.1 may be routed to the bridge, for host ports. Their table guards the other direction.
+pub(super) fn route_loopback(bridge: &str, is_on: bool) {
+    let key = format!("/proc/sys/net/ipv4/conf/{bridge}/route_localnet");
+    if let Err(error) = set(key.as_ref(), if is_on { "1" } else { "0" }) {
+        tracing::warn!(key, %error, "host ports may not answer at 127.0.0.1");
     }
 }
 

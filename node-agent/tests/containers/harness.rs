@@ -113,6 +113,7 @@ impl Node {
             dns: DnsSettings {
                 servers: vec![[10, 96, 0, 10].into()],
                 domain: "cluster.local".to_owned(),
+                resolv_conf: "/etc/resolv.conf".into(),
             },
             allocatable: host::capacity(Path::new("/"), 110, &cgroups),
             host: host::facts(&cgroups, true),

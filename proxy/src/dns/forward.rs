@@ -1,9 +1,14 @@
 //! Forwards DNS queries unchanged but for a new id, over the client's transport. Upstream resolvers are tried in order;
-//! one that times out is skipped.
+//! one that has failed comes last until it answers again.
 
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use corten_base::tasks::{TaskKind, spawn};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -13,16 +18,29 @@ const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest answer over UDP that is taken; EDNS allows 64 KiB, resolvers use far less.
 const UDP_BYTES_MAX: usize = 8_192;
 
-/// The resolvers that queries are forwarded to.
-#[derive(Clone, Debug, Default)]
-pub struct Upstreams(pub Vec<SocketAddr>);
+/// How often the host's file is read, and a failed upstream gets a copy of a query.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// The host's resolvers, and the health of all that queries are forwarded to.
+pub struct Upstreams {
+    fixed: Vec<SocketAddr>,
+    resolv_conf: PathBuf,
+    own: IpAddr,
+    /// What the file had, and when. DHCP may write it long after the start.
+    listed: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
+    failed: Failed,
+}
+
+/// When each failed upstream was last asked.
+type Failed = Arc<Mutex<HashMap<SocketAddr, Instant>>>;
 
 /// What /etc/resolv.conf names, without addresses that would lead back here.
-pub fn system_resolvers(resolv_conf: &str, own: std::net::IpAddr) -> Vec<SocketAddr> {
+fn system_resolvers(resolv_conf: &str, own: IpAddr) -> Vec<SocketAddr> {
     let servers = resolv_conf
         .lines()
         .filter_map(|line| line.trim().strip_prefix("nameserver"));
-    let addresses = servers.filter_map(|rest| rest.trim().parse::<std::net::IpAddr>().ok());
+    let addresses =
+        servers.filter_map(|rest| rest.split_whitespace().next()?.parse::<IpAddr>().ok());
     addresses
         .filter(|ip| *ip != own)
         .map(|ip| SocketAddr::new(ip, 53))
@@ -30,30 +48,97 @@ pub fn system_resolvers(resolv_conf: &str, own: std::net::IpAddr) -> Vec<SocketA
 }
 
 impl Upstreams {
-    /// The first answer that any upstream gives, with the client's id; `None` when none did.
-    pub async fn ask(&self, question: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
-        let client_id: [u8; 2] = question.get(..2)?.try_into().ok()?;
-        for upstream in &self.0 {
-            let mut sent = question.to_vec();
-            let id: u16 = rand::random();
-            sent[..2].copy_from_slice(&id.to_be_bytes());
-            let attempt = async {
-                if over_tcp {
-                    ask_tcp(*upstream, &sent).await
-                } else {
-                    ask_udp(*upstream, &sent).await
-                }
-            };
-            match timeout(UPSTREAM_TIMEOUT, attempt).await {
-                Ok(Ok(mut answer)) => {
-                    answer[..2].copy_from_slice(&client_id);
-                    return Some(answer);
-                }
-                Ok(Err(error)) => tracing::debug!(%upstream, %error, "upstream resolver failed"),
-                Err(_) => tracing::debug!(%upstream, "upstream resolver is silent"),
+    /// The host's resolvers are `fixed`, or else those in the file `resolv_conf` other than `own`.
+    pub fn new(fixed: Vec<SocketAddr>, resolv_conf: PathBuf, own: IpAddr) -> Self {
+        Self {
+            fixed,
+            resolv_conf,
+            own,
+            listed: Mutex::default(),
+            failed: Failed::default(),
+        }
+    }
+
+    pub(super) fn of_host(&self) -> Vec<SocketAddr> {
+        if !self.fixed.is_empty() {
+            return self.fixed.clone();
+        }
+        let read = || {
+            system_resolvers(
+                &std::fs::read_to_string(&self.resolv_conf).unwrap_or_default(),
+                self.own,
+            )
+        };
+        let mut listed = self.listed.lock();
+        listed.take_if(|(at, _)| at.elapsed() >= RECHECK);
+        listed
+            .get_or_insert_with(|| (Instant::now(), read()))
+            .1
+            .clone()
+    }
+
+    /// The first answer that one of `servers` gives, with the client's id; `None` when none did.
+    pub(super) async fn ask(
+        &self,
+        servers: Vec<SocketAddr>,
+        question: &[u8],
+        over_tcp: bool,
+    ) -> Option<Vec<u8>> {
+        let (failed, healthy): (Vec<_>, Vec<_>) = servers
+            .into_iter()
+            .partition(|it| self.failed.lock().contains_key(it));
+        for &upstream in failed.iter().filter(|_| !healthy.is_empty()) {
+            if let Some(asked) = self
+                .failed
+                .lock()
+                .get_mut(&upstream)
+                .filter(|it| it.elapsed() >= RECHECK)
+            {
+                *asked = Instant::now();
+                let (failed, question) = (Arc::clone(&self.failed), question.to_vec());
+                spawn("dns-recheck", TaskKind::Connection, async move {
+                    drop(ask_one(&failed, upstream, &question, over_tcp).await)
+                });
+            }
+        }
+        for upstream in healthy.into_iter().chain(failed) {
+            if let Some(answer) = ask_one(&self.failed, upstream, question, over_tcp).await {
+                return Some(answer);
             }
         }
         None
+    }
+}
+
+async fn ask_one(
+    failed: &Failed,
+    upstream: SocketAddr,
+    question: &[u8],
+    over_tcp: bool,
+) -> Option<Vec<u8>> {
+    let (client_id, rest) = question.split_at_checked(2)?;
+    let sent = [&rand::random::<[u8; 2]>(), rest].concat();
+    let attempt = async {
+        if over_tcp {
+            ask_tcp(upstream, &sent).await
+        } else {
+            ask_udp(upstream, &sent).await
+        }
+    };
+    match timeout(UPSTREAM_TIMEOUT, attempt)
+        .await
+        .unwrap_or_else(|elapsed| Err(elapsed.into()))
+    {
+        Ok(mut answer) => {
+            failed.lock().remove(&upstream);
+            answer[..2].copy_from_slice(client_id);
+            Some(answer)
+        }
+        Err(error) => {
+            tracing::debug!(%upstream, %error, "upstream resolver failed");
+            failed.lock().insert(upstream, Instant::now());
+            None
+        }
     }
 }
 

@@ -6,18 +6,23 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
+use corten_client::cache::{Cache, Change};
+use corten_client::events::{EventKind, Recorder};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
-use parking_lot::Mutex;
+use k8s_openapi::api::core::v1::ConfigMap;
+use parking_lot::{Mutex, RwLock};
 use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 
+use super::cache::Responses;
 use super::forward::Upstreams;
-use super::zone::{Answer, Zone};
+use super::settings::Settings;
+use super::zone::{self, Answer, Zone};
 
 /// Concurrently forwarded UDP queries.
 const FORWARDS: usize = 1_024;
@@ -32,7 +37,12 @@ const TCP_IDLE: Duration = Duration::from_secs(10);
 const UDP_PLAIN_BYTES: u16 = 512;
 const UDP_EDNS_BYTES: u16 = 1_232;
 
+/// After a start, queries wait this long in the socket for the caches. Clients wait 5 s.
+const SYNC_WAIT: Duration = Duration::from_secs(3);
+
 struct Server {
+    /// New settings begin with an empty cache.
+    current: RwLock<Arc<(Settings, Responses)>>,
     zone: Zone,
     upstreams: Upstreams,
     forwards: Arc<Semaphore>,
@@ -78,31 +88,62 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Binds `addr` on both transports and answers until `shutdown`.
+/// Binds `addr` on both transports and answers until `shutdown`. Invalid `settings` get an event, and change nothing.
 pub async fn serve(
     addr: SocketAddr,
     zone: Zone,
     upstreams: Upstreams,
+    (settings, recorder): (Cache<ConfigMap>, Recorder),
     shutdown: Shutdown,
 ) -> std::io::Result<()> {
     let udp = Arc::new(UdpSocket::bind(addr).await?);
     let tcp = TcpListener::bind(addr).await?;
     let server = Arc::new(Server {
+        current: RwLock::default(),
         zone,
         upstreams,
         forwards: Arc::new(Semaphore::new(FORWARDS)),
         clients: Clients::default(),
     });
-    spawn(
-        "dns-udp",
-        TaskKind::Critical,
-        udp_loop(Arc::clone(&server), udp, shutdown.clone()),
-    );
-    spawn(
-        "dns-tcp",
-        TaskKind::Critical,
-        tcp_loop(server, tcp, shutdown),
-    );
+    spawn_until("dns-settings", &shutdown.clone(), async move {
+        let deadline = tokio::time::Instant::now() + SYNC_WAIT;
+        while !(server.zone.is_ready() && settings.is_synced())
+            && tokio::time::Instant::now() < deadline
+        {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let apply = |change: Change<ConfigMap>| {
+            let data = change
+                .object()
+                .data
+                .clone()
+                .filter(|_| !change.is_removed());
+            match Settings::parse(&data.unwrap_or_default(), addr) {
+                Ok(new) => *server.current.write() = Arc::new((new, Responses::default())),
+                Err(error) => recorder.event(
+                    &**change.object(),
+                    EventKind::Warning,
+                    "InvalidDNSSettings",
+                    format!("not applied: {error}"),
+                ),
+            }
+        };
+        let mut changes = settings.subscribe();
+        std::iter::from_fn(|| changes.try_next()).for_each(apply);
+        spawn(
+            "dns-udp",
+            TaskKind::Critical,
+            udp_loop(Arc::clone(&server), udp, shutdown.clone()),
+        );
+        spawn(
+            "dns-tcp",
+            TaskKind::Critical,
+            tcp_loop(Arc::clone(&server), tcp, shutdown),
+        );
+        while let Some(change) = changes.next().await {
+            apply(change);
+        }
+    });
     Ok(())
 }
 
@@ -233,7 +274,7 @@ impl Server {
         let mut name = query.name().clone();
         while aliases.len() <= ALIASES_MAX {
             let mut additionals = Vec::new();
-            let (code, mut records) = match self.zone.lookup(&name, query.query_type()) {
+            let (code, mut records) = match self.lookup(&name, query.query_type()) {
                 Answer::NotOurs => {
                     return Step::Forward(Box::new(Forward {
                         request,
@@ -273,10 +314,46 @@ impl Server {
         Step::Answer(encode(&failed, &request, over_tcp))
     }
 
+    /// The operator's names come before the cluster's.
+    fn lookup(&self, name: &Name, kind: RecordType) -> Answer {
+        let settings = &self.current.read().0;
+        if let Some(ips) = settings.hosts.get(name) {
+            return Answer::Records(
+                ips.iter()
+                    .filter_map(|ip| zone::address(name, *ip, kind))
+                    .collect(),
+            );
+        }
+        settings
+            .rewrite(name)
+            .and_then(|target| zone::alias(name, &target.to_ascii()))
+            .unwrap_or_else(|| self.zone.lookup(name, kind))
+    }
+
+    /// The response to a query for a name outside the cluster. `bytes` is the encoded `request`.
+    async fn ask(&self, request: &Message, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+        let current = Arc::clone(&self.current.read());
+        let (settings, cache) = &*current;
+        if let Some(kept) = cache.get(request) {
+            let mut answer = reply(request, kept.metadata.response_code);
+            answer.metadata.authentic_data = kept.metadata.authentic_data;
+            (answer.answers, answer.authorities, answer.additionals) =
+                (kept.answers, kept.authorities, kept.additionals);
+            return Some(encode(&answer, request, over_tcp));
+        }
+        let servers = settings
+            .resolvers(request.queries.first()?.name())
+            .cloned()
+            .unwrap_or_else(|| self.upstreams.of_host());
+        let answer = self.upstreams.ask(servers, bytes, over_tcp).await?;
+        cache.put(request, &answer, settings.cache_seconds);
+        Some(answer)
+    }
+
     async fn forward(&self, forward: &Forward, question: &[u8], over_tcp: bool) -> Vec<u8> {
         let request = &forward.request;
         let answer = if forward.aliases.is_empty() {
-            self.upstreams.ask(question, over_tcp).await
+            self.ask(request, question, over_tcp).await
         } else {
             let followed = self.follow(forward, over_tcp).await;
             followed.map(|answer| encode(&answer, request, over_tcp))
@@ -292,10 +369,10 @@ impl Server {
         let mut question = Message::query();
         question.metadata.recursion_desired = true;
         question.add_query(Query::query(forward.name.clone(), query.query_type()));
-        let question = question.to_vec().ok()?;
-        let mut found = Message::from_vec(&self.upstreams.ask(&question, over_tcp).await?).ok()?;
+        let bytes = question.to_vec().ok()?;
+        let mut found = Message::from_vec(&self.ask(&question, &bytes, over_tcp).await?).ok()?;
         if found.metadata.truncation && !over_tcp {
-            found = Message::from_vec(&self.upstreams.ask(&question, true).await?).ok()?;
+            found = Message::from_vec(&self.ask(&question, &bytes, true).await?).ok()?;
         }
         let code = found.metadata.response_code;
         if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {

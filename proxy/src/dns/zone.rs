@@ -120,7 +120,7 @@ impl Zone {
     }
 
     /// Whether the caches have synced.
-    fn is_ready(&self) -> bool {
+    pub(super) fn is_ready(&self) -> bool {
         self.namespaces.is_synced() && self.services.is_synced() && self.slices.is_synced()
     }
 
@@ -393,7 +393,7 @@ fn records(name: &Name, targets: &[Target], kind: RecordType) -> Vec<Record> {
 }
 
 /// The A or AAAA record of `ip`, if that is the wanted kind.
-fn address(name: &Name, ip: IpAddr, kind: RecordType) -> Option<Record> {
+pub(super) fn address(name: &Name, ip: IpAddr, kind: RecordType) -> Option<Record> {
     let data = match ip {
         IpAddr::V4(ip) => RData::A(A(ip)),
         IpAddr::V6(ip) => RData::AAAA(AAAA(ip)),
@@ -417,7 +417,7 @@ fn pod_address(name: &Name, pod: &str, kind: RecordType) -> Answer {
 }
 
 /// The CNAME of an ExternalName Service. An IP address is no name, and gets none.
-fn alias(name: &Name, external: &str) -> Option<Answer> {
+pub(super) fn alias(name: &Name, external: &str) -> Option<Answer> {
     let mut target = Name::from_ascii(external)
         .ok()
         .filter(|_| meant_ip(external).is_none())?;

@@ -5,6 +5,7 @@
 mod annotations;
 pub(super) mod backends;
 mod gateways;
+mod guards;
 mod ingresses;
 
 use std::cmp::Reverse;

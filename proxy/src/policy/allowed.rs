@@ -45,11 +45,13 @@ impl Allowed {
         }
         for peer in rule.peers {
             match &peer.ip_block {
-                Some(block) => self.add_blocks(
-                    &rule::block_addresses(block, index.family),
-                    rule.ports,
-                    server,
-                ),
+                Some(block) => {
+                    let mut blocks = rule::block_addresses(block, index.family);
+                    if direction == Direction::Ingress {
+                        blocks.extend(index.tunnels_of(&blocks));
+                    }
+                    self.add_blocks(&blocks, rule.ports, server);
+                }
                 None => self.add_pods(&index.select(peer, pod.namespace()), rule.ports, server),
             }
         }

@@ -8,7 +8,7 @@ use corten_api::rules::ip::pod_cidrs;
 use corten_api::rules::network_policy::TABLE;
 use corten_base::admin::AdminServer;
 use corten_base::backoff::Backoff;
-use corten_base::command::{CommandError, run};
+use corten_base::command::CommandError;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::Cache;
@@ -22,7 +22,7 @@ use super::{PodInfo, Sources, Tables, compile};
 use crate::nft;
 
 /// How often the kernel is asked whether the tables are still there. A reload of the host's firewall flushes them.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The name of the readiness check.
 const READINESS: &str = "policies";
 
@@ -101,7 +101,7 @@ impl Enforcer {
                     old.metadata.labels == new.metadata.labels
                 });
                 follow(&peers.nodes, &dirty, |old, new| {
-                    pod_cidrs(old) == pod_cidrs(new)
+                    pod_cidrs(old) == pod_cidrs(new) && old.status == new.status
                 });
             }
             if needed || !removed {
@@ -129,7 +129,7 @@ impl Enforcer {
                 tokio::select! {
                     biased;
                     // Both are cancel-safe.
-                    _ = check.tick(), if self.applied.is_some() => if intact_tables().await < FAMILIES.len() {
+                    _ = check.tick(), if self.applied.is_some() => if intact_tables() < FAMILIES.len() {
                         tracing::warn!("the NetworkPolicy rules were flushed; restoring them");
                         self.applied = None;
                         break;
@@ -164,26 +164,19 @@ impl Enforcer {
 
     async fn remove(&mut self) -> Result<(), CommandError> {
         // A cluster without policies must not need the kernel's bridge tables.
-        if self.applied.take().is_none() && intact_tables().await == 0 {
+        if self.applied.take().is_none() && intact_tables() == 0 {
             return Ok(());
         }
         nft::apply(&Tables::removal()).await
     }
 }
 
-/// How many of the tables exist and have rules. Reads no other table, which our nft might not understand.
-async fn intact_tables() -> usize {
-    let mut count = 0;
-    for family in FAMILIES {
-        let listing = run(
-            "nft",
-            &["--terse", "list", "chain", family, TABLE, "forward"],
-            "",
-        )
-        .await;
-        count += usize::from(listing.is_ok_and(|rules| rules.contains("drop")));
-    }
-    count
+/// How many of the tables exist and have rules.
+fn intact_tables() -> usize {
+    FAMILIES
+        .iter()
+        .filter(|family| corten_net::nftables::has_rules(family, TABLE, "forward").unwrap_or(false))
+        .count()
 }
 
 /// Notifies `dirty` of every change except updates that are `equivalent`.

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 
 use super::pod::PodInfo;
+use super::ranges::{Addresses, number};
 use super::rule::selects_peer;
 
 /// The cluster as one node sees it.
@@ -22,6 +23,8 @@ pub struct Snapshot {
     pub policies: Vec<Arc<NetworkPolicy>>,
     /// The pods of all nodes, and the ingress.
     pub pods: Vec<Arc<PodInfo>>,
+    /// Each address of a node, and the source that its own packets have in the tunnel.
+    pub tunnels: Vec<(IpAddr, IpAddr)>,
     /// Labels by namespace.
     pub namespaces: HashMap<String, LabelMap>,
 }
@@ -35,6 +38,7 @@ pub(super) struct Index<'a> {
     pub(super) members: Vec<Member<'a>>,
     by_label: HashMap<(&'a str, &'a str), Vec<Member<'a>>>,
     namespaces: &'a HashMap<String, LabelMap>,
+    tunnels: &'a [(IpAddr, IpAddr)],
 }
 
 impl<'a> Index<'a> {
@@ -66,7 +70,23 @@ impl<'a> Index<'a> {
             members: owners.into_iter().collect(),
             by_label,
             namespaces: &snapshot.namespaces,
+            tunnels: &snapshot.tunnels,
         }
+    }
+
+    /// The tunnel addresses of the nodes whose own address is in one of the blocks.
+    pub(super) fn tunnels_of(&self, blocks: &[Addresses]) -> Vec<Addresses> {
+        let is_listed = |ip| {
+            Family::of(ip) == self.family
+                && blocks
+                    .iter()
+                    .any(|(first, last)| (*first..=*last).contains(&number(ip)))
+        };
+        self.tunnels
+            .iter()
+            .filter(|it| is_listed(it.0))
+            .map(|it| (number(it.1), number(it.1)))
+            .collect()
     }
 
     /// The pods that a peer in a policy of `namespace` selects.

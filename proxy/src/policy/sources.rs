@@ -91,7 +91,10 @@ impl Sources {
             let by_ip = CacheOptions::all().index(BY_IP, |pod: &PodInfo| {
                 pod.ips.iter().map(ToString::to_string).collect()
             });
-            let without_status = CacheOptions::all().strip(|node: &mut Node| node.status = None);
+            let only_addresses = CacheOptions::all().strip(|node: &mut Node| {
+                let addresses = node.status.take().and_then(|it| it.addresses);
+                node.status.get_or_insert_default().addresses = addresses;
+            });
             Peers {
                 pods: Cache::start_target(
                     client,
@@ -100,7 +103,7 @@ impl Sources {
                     shutdown,
                 ),
                 namespaces: Cache::start(client, CacheOptions::all(), shutdown),
-                nodes: Cache::start(client, without_status, shutdown),
+                nodes: Cache::start(client, only_addresses, shutdown),
             }
         })
     }
@@ -131,6 +134,7 @@ impl Sources {
                 .unwrap_or_default(),
             policies: self.policies.list(),
             pods,
+            tunnels: nodes.iter().flat_map(|node| tunnels(node)).collect(),
             namespaces: peers
                 .namespaces
                 .list()
@@ -139,6 +143,27 @@ impl Sources {
                 .collect(),
         }
     }
+}
+
+/// The node agent gives its end of the tunnel the first address of the pod CIDR.
+fn tunnels(node: &Node) -> Vec<(IpAddr, IpAddr)> {
+    let addresses = node
+        .status
+        .iter()
+        .flat_map(|it| it.addresses.iter().flatten());
+    let ips = addresses
+        .filter(|it| it.type_ == "InternalIP")
+        .filter_map(|it| it.address.parse::<IpAddr>().ok());
+    ips.filter_map(|ip| {
+        Some((
+            ip,
+            pod_cidrs(node)
+                .iter()
+                .find(|it| it.addr().is_ipv4() == ip.is_ipv4())?
+                .network(),
+        ))
+    })
+    .collect()
 }
 
 impl Peers {

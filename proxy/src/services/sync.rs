@@ -32,7 +32,7 @@ const SETTLE: Duration = Duration::from_millis(5);
 /// Interval of full rebuilds. Rules are never read back, so this is what repairs external edits.
 const REBUILD: Duration = Duration::from_secs(15 * 60);
 /// Interval of checks that the tables exist: reloading a host firewall often flushes the whole rule set.
-const CHECK: Duration = Duration::from_secs(10);
+const CHECK: Duration = Duration::from_secs(1);
 
 /// The key of [`BY_SERVICE`].
 pub fn service_of(slice: &EndpointSlice) -> Vec<String> {
@@ -152,7 +152,7 @@ impl Sync {
                     Some(change) => mark_dirty(&mut state.dirty, &change, owner),
                     None => return,
                 },
-                () = self.rebuild_due(&mut rebuild, &mut checks) => for table in state.tables.values_mut() {
+                () = self.rebuild_due(&mut rebuild, &mut checks), if applied => for table in state.tables.values_mut() {
                     (table.applied, table.followed) = (None, None);
                 },
             }
@@ -173,11 +173,9 @@ impl Sync {
                 _ = rebuild.tick() => return,
                 _ = checks.tick() => {}
             }
-            let Ok(listed) = corten_base::command::run("nft", &["list", "tables"], "").await else {
-                continue;
-            };
             let exists = |scope: &Scope| {
-                listed.contains(&format!("table {} {}\n", scope.family().nft(), self.table))
+                corten_net::nftables::has_rules(scope.family().nft(), &self.table, "nat-prerouting")
+                    .unwrap_or(true)
             };
             if !self.scopes.iter().all(exists) {
                 return tracing::warn!(

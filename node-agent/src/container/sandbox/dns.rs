@@ -10,6 +10,8 @@ pub struct DnsSettings {
     pub servers: Vec<IpAddr>,
     /// `cluster.local`
     pub domain: String,
+    /// The host's settings, which pods inherit.
+    pub resolv_conf: std::path::PathBuf,
 }
 
 #[derive(Default)]
@@ -26,7 +28,13 @@ impl Resolver {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => resolver.servers.extend(words.next().map(str::to_owned)),
-                Some("search" | "domain") => resolver.searches = words.map(str::to_owned).collect(),
+                // systemd-resolved writes `search .`, on which the resolver of musl fails.
+                Some("search" | "domain") => {
+                    resolver.searches = words
+                        .filter(|it| *it != ".")
+                        .map(|it| it.trim_end_matches('.').to_owned())
+                        .collect()
+                }
                 Some("options") => resolver.options.extend(words.map(str::to_owned)),
                 _ => {}
             }
@@ -64,6 +72,15 @@ pub(super) fn resolv_conf(pod: &Pod, settings: &DnsSettings, host: &str) -> Stri
     } else {
         Resolver::of_host(host)
     };
+    if !host_network && policy != "None" {
+        // A pod cannot reach the host's loopback addresses, and cluster DNS forwards to them.
+        resolver
+            .servers
+            .retain(|it| !it.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()));
+        if resolver.servers.is_empty() {
+            resolver.servers = settings.servers.iter().map(IpAddr::to_string).collect();
+        }
+    }
     if cluster {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
         let domain = &settings.domain;
@@ -112,6 +129,7 @@ mod tests {
     fn policies() {
         let settings = DnsSettings {
             servers: vec!["10.96.0.10".parse().expect("ip")],
+            resolv_conf: "".into(),
             domain: "cluster.local".to_owned(),
         };
         let host = "nameserver 192.0.2.1\nsearch lan\n";

@@ -84,7 +84,15 @@ pub fn write_files(
     node_name: &str,
 ) -> io::Result<()> {
     std::fs::create_dir_all(etc)?;
-    let host_resolver = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let mut host_resolver = std::fs::read_to_string(&dns.resolv_conf).unwrap_or_default();
+    // That is the stub of systemd-resolved, which lists the real servers in another file.
+    if host_resolver
+        .lines()
+        .any(|it| it.split_whitespace().eq(["nameserver", "127.0.0.53"]))
+    {
+        host_resolver =
+            std::fs::read_to_string("/run/systemd/resolve/resolv.conf").unwrap_or(host_resolver);
+    }
     let resolver = resolv_conf(pod, dns, &host_resolver);
     let name = format!("{}\n", hostname(pod, &dns.domain, node_name));
     for (file, text) in [

@@ -4,9 +4,6 @@ use std::sync::Arc;
 
 use corten_base::process::Failure;
 use rustls::ServerConfig;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
@@ -71,8 +68,8 @@ impl std::fmt::Debug for Resolver {
 }
 
 fn certified_key(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, Failure> {
-    let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>()?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())?;
-    let provider = CryptoProvider::get_default().ok_or("no crypto provider is installed")?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, provider)?))
+    Ok(Arc::new(corten_base::tls::certified_key(
+        chain.as_bytes(),
+        key.as_bytes(),
+    )?))
 }

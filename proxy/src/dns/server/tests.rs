@@ -44,9 +44,15 @@ fn zone(endpoints: u8) -> Zone {
 async fn start(zone: Zone, upstreams: Vec<SocketAddr>) -> (SocketAddr, Shutdown) {
     let shutdown = Shutdown::new();
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-    serve(addr, zone, Upstreams(upstreams), shutdown.clone())
-        .await
-        .expect("serve");
+    serve(
+        addr,
+        zone,
+        Upstreams::new(upstreams, "".into(), addr.ip()),
+        (Cache::fixed([], CacheOptions::all()), Recorder::none()),
+        shutdown.clone(),
+    )
+    .await
+    .expect("serve");
     (addr, shutdown)
 }
 

@@ -11,10 +11,22 @@ use http::Uri;
 use ipnet::IpNet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::guards::is_guard;
+
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// Lists keys, separated by commas, that are to have no effect.
+const IGNORE: &str = "ingress.corten.dev/ignore-annotations";
 /// The ends of regular expressions that stand for "the rest of the path", each with the group that captures it.
-const REST_PATTERNS: [(&str, &str); 3] =
-    [("(/|$)(.*)", "/$2"), ("/?(.*)", "/$1"), ("/(.*)", "/$1")];
+const REST_PATTERNS: [(&str, &str); 6] = [
+    ("(/|$)(.*)", "/$2"),
+    ("/()(.*)", "/$2"),
+    ("/?(.*)", "/$1"),
+    ("/(.*)", "/$1"),
+    ("/?.*", NO_GROUP),
+    ("/.*", NO_GROUP),
+];
+/// No valid target ends with this.
+const NO_GROUP: &str = "#";
 /// A path with one of these is a regular expression.
 const OPERATORS: [char; 10] = ['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'];
 
@@ -31,6 +43,8 @@ pub(super) struct Annotations<'a> {
     pub(super) allowed: Option<Vec<IpNet>>,
     /// Whether all requests get 503.
     pub(super) is_closed: bool,
+    /// It is meant to get only some of another Ingress's requests, and gets none.
+    pub(super) is_canary: bool,
     /// Messages about annotations that are unknown or invalid.
     pub(super) errors: Vec<String>,
 }
@@ -38,12 +52,19 @@ pub(super) struct Annotations<'a> {
 impl<'a> Annotations<'a> {
     pub(super) fn parse(meta: &'a ObjectMeta) -> Self {
         let mut parsed = Self::default();
+        let ignored = meta
+            .annotations
+            .as_ref()
+            .and_then(|it| it.get(IGNORE))
+            .map_or("", String::as_str);
         for (key, value) in meta.annotations.iter().flatten() {
-            if key
-                .strip_prefix(PREFIX)
-                .is_some_and(|name| parsed.set(name, value.trim()).is_none())
-            {
-                parsed.errors.push(format!("{key} has an invalid value"));
+            match key.strip_prefix(PREFIX) {
+                _ if ignored.split(',').any(|it| it.trim() == key) => {}
+                Some(name) if parsed.set(name, value.trim()).is_none() => {
+                    parsed.errors.push(format!("{key} has an invalid value"))
+                }
+                None if is_guard(key, value.trim()) => parsed.close(key),
+                _ => {}
             }
         }
         parsed
@@ -83,6 +104,11 @@ impl<'a> Annotations<'a> {
         (self.is_closed || self.allowed.is_some()).then_some(start)
     }
 
+    fn close(&mut self, key: &str) {
+        self.is_closed = true;
+        self.errors.push(format!("{key} is not supported, so all requests get 503; to serve them without it, list it in {IGNORE}"));
+    }
+
     /// `None` if the value is invalid.
     fn set(&mut self, name: &str, value: &'a str) -> Option<()> {
         let flag = || value.to_ascii_lowercase().parse::<bool>().ok();
@@ -115,11 +141,15 @@ impl<'a> Annotations<'a> {
                         .collect::<Option<_>>()?,
                 );
             }
-            "auth-type" | "auth-url" | "auth-tls-secret" | "denylist-source-range" => {
-                self.is_closed = true;
-                self.errors.push(format!(
-                    "{PREFIX}{name} is not supported, so all requests get 503"
-                ));
+            "canary" => {
+                self.is_canary = flag() != Some(false);
+                self.errors.extend(self.is_canary.then(|| {
+                    format!("{PREFIX}canary is not supported, so this Ingress gets no requests")
+                }));
+            }
+            "auth-type" | "auth-url" | "auth-tls-secret" => self.close(&format!("{PREFIX}{name}")),
+            _ if is_guard(&format!("{PREFIX}{name}"), value) => {
+                self.close(&format!("{PREFIX}{name}"))
             }
             _ => self
                 .errors

@@ -36,7 +36,13 @@ struct Merge<'a> {
 pub(super) fn add(builder: &mut Builder, ingresses: &[Arc<Ingress>], certificates: &Certificates) {
     let mut ingresses: Vec<&Ingress> = ingresses.iter().map(Arc::as_ref).collect();
     ingresses.sort_by_key(|&ingress| precedence(&ingress.metadata));
-    let sources: Vec<Source<'_>> = ingresses.into_iter().filter_map(Source::new).collect();
+    let mut sources: Vec<Source<'_>> = ingresses.into_iter().filter_map(Source::new).collect();
+    for source in &sources {
+        for error in &source.annotations.errors {
+            builder.warn(&source.owner, "UnsupportedAnnotation", error.clone());
+        }
+    }
+    sources.retain(|it| !it.annotations.is_canary);
     let mut merge = Merge {
         builder,
         secured: HashSet::new(),
@@ -46,11 +52,6 @@ pub(super) fn add(builder: &mut Builder, ingresses: &[Arc<Ingress>], certificate
     for source in &sources {
         merge.builder.port(&source.owner, HTTP_PORT, false);
         merge.builder.port(&source.owner, HTTPS_PORT, true);
-        for error in &source.annotations.errors {
-            merge
-                .builder
-                .warn(&source.owner, "UnsupportedAnnotation", error.clone());
-        }
         for rule in source.spec.rules.iter().flatten() {
             merge.add_rule(source, rule);
         }

@@ -84,6 +84,7 @@ fn new_namespace() -> File {
 impl Node {
     pub(crate) fn new() -> Self {
         let snapshot = Snapshot {
+            tunnels: Vec::new(),
             node: "n1".to_owned(),
             pod_cidrs: from_value(json!(["10.244.0.0/24", "fd00::/64"])).expect("CIDRs"),
             policies: Vec::new(),

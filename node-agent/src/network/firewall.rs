@@ -1,0 +1,278 @@
+//! Lets pods through the firewalls of other programs, such as Docker's and ufw's. An accept in a table of our own does
+//! not undo a drop in theirs, so the rules must go into their chains.
+//!
+//! Invariant: only a chain's default is overridden. Every rule that an administrator wrote about some traffic comes first.
+
+use std::net::IpAddr;
+
+use corten_api::rules::ip::Family;
+use corten_base::command::{CommandError, run};
+use ipnet::IpNet;
+use serde_json::{Value, json};
+
+/// Marks our rules in other programs' chains.
+const COMMENT: &str = "corten-pods";
+
+/// Traffic that must pass. These are the only matches that iptables can read back from a rule that nft has written.
+#[derive(Clone, Debug)]
+pub struct Opening {
+    /// `forward` or `input`.
+    hook: &'static str,
+    link: Option<String>,
+    /// `saddr` or `daddr`.
+    field: &'static str,
+    addresses: IpNet,
+}
+
+/// A base chain of another program, as `nft -j` lists it.
+struct Chain {
+    head: Value,
+    rules: Vec<Value>,
+}
+
+/// Forwarding from and to pods, and their way to cluster DNS. The proxy closes all other ports of that address.
+pub(super) fn openings(pods: &[IpNet], bridge: &str, dns: &[IpAddr]) -> Vec<Opening> {
+    let forward = pods.iter().flat_map(|it| {
+        ["saddr", "daddr"].map(|field| Opening {
+            hook: "forward",
+            link: None,
+            field,
+            addresses: it.trunc(),
+        })
+    });
+    let input = dns.iter().map(|ip| Opening {
+        hook: "input",
+        link: Some(bridge.to_owned()),
+        field: "daddr",
+        addresses: (*ip).into(),
+    });
+    forward.chain(input).collect()
+}
+
+/// Adds what is missing to each nftables chain that drops by default. One that refuses does not stop the others.
+pub(super) async fn open(openings: &[Opening]) -> Result<(), CommandError> {
+    let mut result = Ok(());
+    for chain in chains().await?.iter().filter(|it| it.drops_by_default()) {
+        let missing: Vec<Value> = openings
+            .iter()
+            .filter_map(|it| chain.command_for(it))
+            .collect();
+        if !missing.is_empty() {
+            let applied = apply(missing).await;
+            result = result.and(applied.inspect(|()| {
+                tracing::info!(
+                    chain = chain.name(),
+                    "the host's firewall now lets pods through"
+                )
+            }));
+        }
+    }
+    result
+}
+
+/// The same for iptables-legacy, whose tables nft does not see.
+pub(super) async fn open_legacy(openings: &[Opening]) -> Result<(), CommandError> {
+    for family in Family::ALL.into_iter().filter(|it| has_legacy_table(*it)) {
+        let program = format!("{}tables-legacy", family.nft());
+        let listed = run(&program, &["-w", "-S"], "").await?;
+        for opening in openings
+            .iter()
+            .filter(|it| Family::of(it.addresses) == family)
+        {
+            let chain = opening.hook.to_uppercase();
+            let link = opening
+                .link
+                .as_ref()
+                .map(|it| format!(" -i {it}"))
+                .unwrap_or_default();
+            let rule = format!(
+                "-A {chain} -{:.1} {}{link} -m comment --comment {COMMENT} -j ACCEPT",
+                opening.field, opening.addresses
+            );
+            if listed.contains(&format!("-P {chain} DROP")) && !listed.contains(&rule) {
+                run(
+                    &program,
+                    &rule.split(' ').chain(["-w"]).collect::<Vec<_>>(),
+                    "",
+                )
+                .await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes all rules that the agent has added. Fails if nft does.
+pub async fn close() -> Result<(), CommandError> {
+    for family in Family::ALL {
+        // After a save and a restore, only iptables can read the comment.
+        for backend in ["nft"]
+            .into_iter()
+            .chain(has_legacy_table(family).then_some("legacy"))
+        {
+            let program = format!("{}tables-{backend}", family.nft());
+            let listed = run(&program, &["-w", "-S"], "").await.unwrap_or_default();
+            for rule in listed.lines().filter(|it| it.contains(COMMENT)) {
+                // What iptables cannot delete, nft does below.
+                let _ = run(
+                    &program,
+                    &["-w", "-D"]
+                        .into_iter()
+                        .chain(rule.split(' ').skip(1))
+                        .collect::<Vec<_>>(),
+                    "",
+                )
+                .await;
+            }
+        }
+    }
+    let rules = chains().await?.into_iter().flat_map(|it| it.rules);
+    apply(
+        rules
+            .filter(|it| it["comment"] == COMMENT)
+            .map(|it| json!({"delete": {"rule": it}}))
+            .collect(),
+    )
+    .await
+}
+
+/// The nftables chains of other programs at a hook (`input` or `forward`) that drop by default, as in `ip filter INPUT`.
+pub async fn dropping_chains(hook: &str) -> Result<Vec<String>, CommandError> {
+    Ok(chains()
+        .await?
+        .iter()
+        .filter(|it| it.head["hook"] == hook && it.drops_by_default())
+        .map(Chain::name)
+        .collect())
+}
+
+/// Listing a table that does not exist would create it.
+fn has_legacy_table(family: Family) -> bool {
+    std::fs::read_to_string(format!(
+        "/proc/thread-self/net/{}_tables_names",
+        family.nft()
+    ))
+    .is_ok_and(|it| it.contains("filter"))
+}
+
+async fn chains() -> Result<Vec<Chain>, CommandError> {
+    let mut chains = Vec::new();
+    for line in run("nft", &["list", "tables"], "").await?.lines() {
+        let [_, family @ ("ip" | "ip6" | "inet"), name] = line.split(' ').collect::<Vec<_>>()[..]
+        else {
+            continue;
+        };
+        if name.starts_with("corten") {
+            continue;
+        }
+        // A table may be gone by now, or hold what this nft cannot print.
+        let listed = run(
+            "nft",
+            &["--json", "--terse", "list", "table", family, name],
+            "",
+        )
+        .await
+        .unwrap_or_default();
+        let listed: Value = serde_json::from_str(&listed).unwrap_or_default();
+        let all = |kind| {
+            listed["nftables"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(move |it| it.get(kind))
+        };
+        for head in all("chain").filter(|it| it["type"] == "filter") {
+            chains.push(Chain {
+                head: head.clone(),
+                rules: all("rule")
+                    .filter(|it| it["chain"] == head["name"])
+                    .cloned()
+                    .collect(),
+            });
+        }
+    }
+    Ok(chains)
+}
+
+async fn apply(commands: Vec<Value>) -> Result<(), CommandError> {
+    run(
+        "nft",
+        &["--json", "-f", "-"],
+        &json!({"nftables": commands}).to_string(),
+    )
+    .await
+    .map(drop)
+}
+
+impl Chain {
+    fn name(&self) -> String {
+        ["family", "table", "name"]
+            .map(|key| self.head[key].as_str().unwrap_or_default())
+            .join(" ")
+    }
+
+    fn drops_by_default(&self) -> bool {
+        self.head["policy"] == "drop" || self.catch_all().is_some()
+    }
+
+    /// The first rule that refuses every packet.
+    fn catch_all(&self) -> Option<usize> {
+        self.rules.iter().position(|rule| {
+            matches!(statements(rule)[..], [only] if only.get("drop").or(only.get("reject")).is_some() || only["xt"]["name"] == "REJECT")
+        })
+    }
+
+    /// `None` if the opening is not for this chain, or is there.
+    fn command_for(&self, opening: &Opening) -> Option<Value> {
+        let (head, protocol, net) = (
+            &self.head,
+            Family::of(opening.addresses).nft(),
+            opening.addresses,
+        );
+        if head["hook"] != opening.hook || head["family"] != "inet" && head["family"] != protocol {
+            return None;
+        }
+        let equal = |left, right| json!({"match": {"op": "==", "left": left, "right": right}});
+        let addresses = match net.prefix_len() == net.max_prefix_len() {
+            true => json!(net.addr()),
+            false => json!({"prefix": {"addr": net.addr(), "len": net.prefix_len()}}),
+        };
+        let mut wanted = Vec::from_iter(
+            opening
+                .link
+                .as_ref()
+                .map(|it| equal(json!({"meta": {"key": "iifname"}}), json!(it))),
+        );
+        wanted.extend([
+            equal(
+                json!({"payload": {"protocol": protocol, "field": opening.field}}),
+                addresses,
+            ),
+            json!({"accept": null}),
+        ]);
+        if self
+            .rules
+            .iter()
+            .take(self.catch_all().unwrap_or(usize::MAX))
+            .any(|it| statements(it).into_iter().eq(&wanted))
+        {
+            return None;
+        }
+        wanted.insert(wanted.len() - 1, json!({"counter": null}));
+        let mut rule = json!({"family": head["family"], "table": head["table"], "chain": head["name"], "comment": COMMENT, "expr": wanted});
+        Some(match self.catch_all() {
+            Some(index) => {
+                rule["handle"] = self.rules[index]["handle"].clone();
+                json!({"insert": {"rule": rule}})
+            }
+            None => json!({"add": {"rule": rule}}),
+        })
+    }
+}
+
+/// A rule without what has no effect on the packet.
+fn statements(rule: &Value) -> Vec<&Value> {
+    let all = rule["expr"].as_array().into_iter().flatten();
+    all.filter(|it| it.get("counter").or(it.get("log")).is_none() && it["xt"]["name"] != "comment")
+        .collect()
+}

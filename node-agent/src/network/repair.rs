@@ -1,0 +1,241 @@
+//! Puts back what other programs remove from the pod network, and finds out whether it works.
+//!
+//! Invariant: a fault makes the node not Ready only after it has lasted. That takes all its pods out of their Services.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corten_api::rules::ip::Family;
+use corten_net::monitor::Monitor;
+use corten_net::probe::Probe;
+use corten_net::route::NextHop;
+use corten_net::{address, nftables, route};
+use ipnet::IpNet;
+
+use super::{BridgeNetwork, firewall, gateway_of, links, netlink, sysctl};
+use crate::traits::NetworkError;
+
+/// What is removed is back within 2 s.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than the reload of a firewall, or the renewal of a DHCP lease.
+const FAULT_GRACE: Duration = Duration::from_secs(5);
+/// Longer than a restart of the proxy, during which its rules keep working.
+const PROXY_GRACE: Duration = Duration::from_secs(20);
+const PROXY_INTERVAL: Duration = Duration::from_secs(3);
+/// iptables-legacy tells of no changes. It is read at every so many rounds, and whenever the probe fails.
+const LEGACY_ROUNDS: u64 = 10;
+
+/// The task that keeps a [`BridgeNetwork`] working.
+pub struct Repair {
+    pub network: Arc<BridgeNetwork>,
+    /// The address under which other nodes reach this one.
+    pub node_ip: IpAddr,
+    /// The addresses of all pods; this node's if it is empty.
+    pub cluster_cidrs: Vec<IpNet>,
+    pub cluster_dns: Vec<IpAddr>,
+    /// Whether rules are added to other programs' chains.
+    pub open_firewall: bool,
+    /// The admin port of this node's proxy, if it has one.
+    pub proxy: Option<SocketAddr>,
+}
+
+#[derive(Default)]
+struct State {
+    round: u64,
+    monitor: Option<Monitor>,
+    /// `None` if the host cannot have one.
+    probe: Option<Probe>,
+    /// The links were as they should be at the last change.
+    is_intact: bool,
+    /// That of the nftables rules, when they were last as they should be.
+    generation: Option<u32>,
+}
+
+impl Repair {
+    /// Never returns.
+    pub async fn run(self) {
+        let mut state = State::default();
+        tokio::join!(
+            async {
+                let mut since = None;
+                loop {
+                    self.report(
+                        "network",
+                        &mut since,
+                        FAULT_GRACE,
+                        self.round(&mut state).await,
+                    );
+                    tokio::time::sleep(INTERVAL).await;
+                }
+            },
+            self.watch_proxy(),
+        );
+    }
+
+    async fn watch_proxy(&self) {
+        let mut since = None;
+        while let Some(address) = self.proxy {
+            let result = crate::probes::is_live(address, PROXY_INTERVAL).await;
+            self.report(
+                "proxy",
+                &mut since,
+                PROXY_GRACE,
+                if result {
+                    Ok(())
+                } else {
+                    Err(NetworkError::NoProxy(address))
+                },
+            );
+            tokio::time::sleep(PROXY_INTERVAL).await;
+        }
+    }
+
+    fn report(
+        &self,
+        part: &'static str,
+        since: &mut Option<Instant>,
+        grace: Duration,
+        result: Result<(), NetworkError>,
+    ) {
+        let mut faults = self.network.faults.lock();
+        match result {
+            Err(error) if since.get_or_insert_with(Instant::now).elapsed() >= grace => {
+                let error = Arc::new(error);
+                if faults.insert(part, Arc::clone(&error)).is_none() {
+                    tracing::warn!(%error, "the node is not ready");
+                }
+            }
+            Err(_) => {}
+            Ok(()) => {
+                *since = None;
+                faults.remove(part);
+            }
+        }
+    }
+
+    async fn round(&self, state: &mut State) -> Result<(), NetworkError> {
+        let _alone = self.network.configuring.lock().await;
+        if !self.network.is_configured() {
+            return Ok(());
+        }
+        let cidrs: Vec<IpNet> = self.network.pools().iter().map(|it| it.cidr()).collect();
+        if state.round == 0 {
+            state.monitor = Monitor::open().ok();
+            self.renew_probe(state);
+        }
+        state.round += 1;
+        let links =
+            match state.monitor.as_ref().is_none_or(Monitor::has_changed) || !state.is_intact {
+                true => self.repair_links(&cidrs).await,
+                false => Ok(()),
+            };
+        state.is_intact = links.is_ok();
+        let pods = if self.cluster_cidrs.is_empty() {
+            &cidrs
+        } else {
+            &self.cluster_cidrs
+        };
+        let openings = firewall::openings(pods, &self.network.config.bridge, &self.cluster_dns);
+        let generation = nftables::generation().ok();
+        if generation != state.generation {
+            self.network.restore_host_ports().await?;
+            // The probe tells whether a failure matters.
+            if self.open_firewall
+                && let Err(error) = firewall::open(&openings).await
+            {
+                tracing::debug!(%error, "cannot add rules to the host's firewall");
+            }
+            state.generation = generation;
+        }
+        for family in cidrs.iter().map(|it| Family::of(*it)) {
+            sysctl::forwarding(family)?;
+            sysctl::filter_bridge(&sysctl::bridge_filter(family))?;
+        }
+        let blocked = cidrs.iter().position(|it| !self.passes(state, *it));
+        if self.open_firewall
+            && (blocked.is_some() || state.round % LEGACY_ROUNDS == 1)
+            && let Err(error) = firewall::open_legacy(&openings).await
+        {
+            tracing::debug!(%error, "cannot add rules to iptables-legacy");
+        }
+        links.and(blocked.map_or(Ok(()), |index| {
+            Err(NetworkError::Blocked(
+                *pods.get(index).unwrap_or(&cidrs[index]),
+            ))
+        }))
+    }
+
+    fn passes(&self, state: &mut State, cidr: IpNet) -> bool {
+        let (config, mac) = (&self.network.config, links::mac(cidr.network()));
+        // The bridge may be a new one.
+        let ask = |probe: &Probe| match probe.passes(cidr, mac) {
+            Ok(true) => Ok(true),
+            _ => probe
+                .attach(&config.bridge, config.mtu)
+                .and_then(|()| probe.passes(cidr, mac)),
+        };
+        state
+            .probe
+            .as_ref()
+            .map_or(Ok(true), ask)
+            .unwrap_or_else(|_| {
+                self.renew_probe(state);
+                true
+            })
+    }
+
+    fn renew_probe(&self, state: &mut State) {
+        const NAME: &str = "corten-probe";
+        state.probe = None;
+        state.probe = Probe::open(NAME)
+            .inspect_err(
+                |error| tracing::warn!(%error, "a firewall that cuts pods off will go unnoticed"),
+            )
+            .ok();
+        if state.probe.is_some() {
+            // It would otherwise give itself a link-local address, which does no harm.
+            let _ = sysctl::prepare_pod(NAME, false);
+        }
+    }
+
+    async fn repair_links(&self, cidrs: &[IpNet]) -> Result<(), NetworkError> {
+        let (network, cidrs, node_ip) = (Arc::clone(&self.network), cidrs.to_vec(), self.node_ip);
+        let has_address = netlink(move || -> io::Result<bool> {
+            let (addresses, routes, bridge) = (
+                address::list()?,
+                route::destinations()?,
+                &network.config.bridge,
+            );
+            let has = |ip| addresses.iter().any(|it| it.address.addr() == ip);
+            if !cidrs
+                .iter()
+                .all(|it| has(gateway_of(*it)) && routes.contains(&it.trunc()))
+            {
+                tracing::warn!(
+                    bridge,
+                    "another program has changed the bridge; restoring it"
+                );
+                links::ensure_bridge(bridge, &cidrs, network.config.mtu, false)?;
+                for lease in network.pools().iter().flat_map(|it| it.leases()) {
+                    links::attach(&links::veth_name(&lease.sandbox), bridge)?;
+                }
+                cidrs
+                    .iter()
+                    .try_for_each(|it| route::replace(*it, NextHop::Link(bridge, None)))?;
+            }
+            Ok(has(node_ip))
+        });
+        let has_address = has_address.await?;
+        // A new bridge has the kernel's default.
+        let ports = self.network.host_ports.lock().await;
+        sysctl::route_loopback(
+            &self.network.config.bridge,
+            ports.values().flatten().any(|it| it.pod_ip.is_ipv4()),
+        );
+        has_address
+            .then_some(())
+            .ok_or(NetworkError::NodeAddress(node_ip))
+    }
+}

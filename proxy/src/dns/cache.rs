@@ -1,0 +1,90 @@
+//! Keeps forwarded responses for as long as their records allow (RFC 2308 for negative ones).
+//!
+//! Invariant: a response is shared only between queries that differ in nothing that an upstream could act on.
+
+use std::sync::Arc;
+
+use hickory_proto::op::{Message, Query, ResponseCode};
+use hickory_proto::rr::RData;
+use hickory_proto::rr::rdata::opt::EdnsCode;
+use tokio::time::Instant;
+
+/// With [`RESPONSE_BYTES_MAX`], this bounds the cache to 16 MiB. A usual response has 100 bytes.
+const ENTRIES: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
+
+/// The question, and the bits DO, CD and AD.
+type Key = (Query, [bool; 3]);
+
+/// Each response as it came, with the time of its arrival and its lifetime in seconds.
+pub(super) struct Responses(quick_cache::sync::Cache<Key, (Arc<[u8]>, Instant, u32)>);
+
+impl Default for Responses {
+    fn default() -> Self {
+        Self(quick_cache::sync::Cache::new(ENTRIES))
+    }
+}
+
+impl Responses {
+    /// The response, with the time that it has left as each record's TTL.
+    pub(super) fn get(&self, request: &Message) -> Option<Message> {
+        let (bytes, arrived, seconds) = self.0.get(&key(request)?)?;
+        let left = seconds
+            .checked_sub(arrived.elapsed().as_secs().try_into().ok()?)
+            .filter(|it| *it > 0)?;
+        let mut response = Message::from_vec(&bytes).ok()?;
+        for record in [
+            &mut response.answers,
+            &mut response.authorities,
+            &mut response.additionals,
+        ]
+        .into_iter()
+        .flatten()
+        {
+            record.ttl = left;
+        }
+        Some(response)
+    }
+
+    /// Keeps a complete, successful response for at most `seconds_max`.
+    pub(super) fn put(&self, request: &Message, bytes: &[u8], seconds_max: u32) {
+        let (Some(key), Ok(response)) = (key(request), Message::from_vec(bytes)) else {
+            return;
+        };
+        let lifetimes = response
+            .answers
+            .iter()
+            .chain(&response.authorities)
+            .map(|record| match &record.data {
+                RData::SOA(soa) => record.ttl.min(soa.minimum),
+                _ => record.ttl,
+            });
+        let seconds = lifetimes.min().unwrap_or(0).min(seconds_max);
+        let is_final = matches!(
+            response.metadata.response_code,
+            ResponseCode::NoError | ResponseCode::NXDomain
+        ) && !response.metadata.truncation;
+        if is_final
+            && seconds > 0
+            && response.queries == request.queries
+            && bytes.len() <= RESPONSE_BYTES_MAX
+        {
+            self.0.insert(key, (bytes.into(), Instant::now(), seconds));
+        }
+    }
+}
+
+fn key(request: &Message) -> Option<Key> {
+    let mut options = request.edns.iter().flat_map(|it| it.options().as_ref());
+    let is_plain = request.metadata.recursion_desired
+        && request.additionals.is_empty()
+        && request.signature.is_none()
+        && options.all(|(code, _)| matches!(code, EdnsCode::Cookie | EdnsCode::Padding));
+    let wants_dnssec = request.edns.as_ref().is_some_and(|it| it.flags().dnssec_ok);
+    let bits = [
+        wants_dnssec,
+        request.metadata.checking_disabled,
+        request.metadata.authentic_data,
+    ];
+    Some((request.queries.first().filter(|_| is_plain)?.clone(), bits))
+}

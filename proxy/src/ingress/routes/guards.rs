@@ -1,0 +1,101 @@
+//! Recognizes annotations with which other ingress controllers restrict access. Pure.
+//!
+//! It goes by the words in a key, because there are hundreds of them and each release of a controller adds more.
+
+/// A key's prefix has one of these if it belongs to an ingress controller.
+const CONTROLLERS: &str = "ingress nginx haproxy traefik konghq contour apisix zalando pomerium citrix f5.com ngrok \
+    ambassador appprotect gke.io openshift bunkerweb caddy tyk.io kubernetes.io";
+/// These words mean a guard in any program's key.
+const GUARDS: &str = "auth authn authz authentication authorization basicauth oauth oauth2 oidc jwt mtls sso ldap hmac \
+    allowlist whitelist denylist blocklist blacklist";
+/// These do in the key of an ingress controller. A middleware, plugin or policy may be anything.
+const CONTROLLER_GUARDS: &str = "allow allowed deny block acl cidrs middleware middlewares plugin plugins modules policy \
+    policies filter predicate waf wafv2 modsecurity owasp csrf protect protection security private";
+/// Parts of keys that have such a word, and restrict nothing or only tune a guard that another key asks for.
+const HARMLESS: &str = "cors allow-http allow-websockets allow-spdy allow-public ssl-policy traffic-policy content-security referrer-policy";
+/// Keys that ask for a guard without such a word.
+const OTHERS: &str = "router.tls.options client-ca verify-client tls-client source-range";
+/// The directives of nginx that cannot refuse a request.
+const HARMLESS_DIRECTIVES: &str = "add_header more_set_headers more_clear_headers proxy_set_header proxy_hide_header expires gzip gzip_types";
+
+/// Whether an annotation may keep some clients out.
+pub(super) fn is_guard(key: &str, value: &str) -> bool {
+    let key = key.to_lowercase().replace('_', "-");
+    let (prefix, name) = key.rsplit_once('/').unwrap_or(("", &key));
+    let has_part = |text: &str, parts: &str| parts.split(' ').any(|it| text.contains(it));
+    let has_word = |words: &str| {
+        name.split(['-', '.'])
+            .any(|word| words.split(' ').any(|it| it == word))
+    };
+    if ["", "false", "no", "off", "none"].contains(&value.to_lowercase().as_str())
+        || has_part(name, HARMLESS)
+    {
+        return false;
+    }
+    let is_code = has_word("snippet snippets") || name.starts_with("config-");
+    let is_internal = name == "scheme" && value == "internal";
+    has_word(GUARDS)
+        || has_part(prefix, CONTROLLERS)
+            && (has_word(CONTROLLER_GUARDS)
+                || has_part(name, OTHERS)
+                || is_internal
+                || is_code && !only_sets_headers(value))
+}
+
+fn only_sets_headers(snippet: &str) -> bool {
+    snippet
+        .lines()
+        .map(str::trim)
+        .filter(|it| !it.starts_with('#'))
+        .all(|line| {
+            let unquoted: String = line.split('"').step_by(2).collect();
+            let mut directives = unquoted
+                .split(';')
+                .filter_map(|it| it.split_whitespace().next());
+            !line.contains('\\')
+                && directives
+                    .all(|directive| HARMLESS_DIRECTIVES.split(' ').any(|it| it == directive))
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guards_of_any_controller_are_told_from_other_annotations() {
+        let guards = "traefik.ingress.kubernetes.io/router.middlewares default-login@kubernetescrd
+            traefik.ingress.kubernetes.io/router.tls.options default-clients@kubernetescrd
+            ingress.kubernetes.io/whitelist-source-range 192.0.2.0/24
+            haproxy.org/auth-type basic-auth
+            haproxy.org/allow-list 192.0.2.0/24
+            haproxy-ingress.github.io/config-backend http-request deny
+            haproxy.router.openshift.io/ip_whitelist 192.0.2.1
+            nginx.org/basic-auth-secret users
+            nginx.com/jwt-key key
+            konghq.com/plugins key-auth
+            alb.ingress.kubernetes.io/inbound-cidrs 192.0.2.0/24
+            alb.ingress.kubernetes.io/scheme internal
+            ingress.pomerium.io/allowed_domains [example.org]
+            k8s.apisix.apache.org/blocklist-source-range 192.0.2.0/24
+            zalando.org/skipper-filter basicAuth()
+            example.org/oidc-client app
+            nginx.ingress.kubernetes.io/enable-modsecurity true
+            nginx.ingress.kubernetes.io/configuration-snippet add_header A b; deny all;";
+        let others = "traefik.ingress.kubernetes.io/router.entrypoints websecure
+            cert-manager.io/private-key-rotation-policy Always
+            helm.sh/resource-policy keep
+            example.org/author ann
+            kubernetes.io/ingress.allow-http true
+            kubectl.kubernetes.io/last-applied-configuration {}
+            alb.ingress.kubernetes.io/auth-type none
+            nginx.ingress.kubernetes.io/cors-allow-origin *
+            nginx.ingress.kubernetes.io/enable-global-auth false
+            nginx.ingress.kubernetes.io/configuration-snippet more_set_headers \"A: b; c\";";
+        for (lines, expected) in [(guards, true), (others, false)] {
+            for (key, value) in lines.lines().map(|it| it.trim().split_once(' ').unwrap()) {
+                assert_eq!(is_guard(key, value), expected, "{key}");
+            }
+        }
+    }
+}
