@@ -3,6 +3,7 @@
 # usage: test.sh short [REGEX] | long | suite NAME
 . "$(dirname "$0")/setup/env.sh"
 cd "$CORTEN_ROOT"
+export CORTEN_CACHE
 # Always the whole workspace, so that every step shares one set of features and nothing is built twice.
 nextest() { cargo nextest "$1" --workspace --locked "${@:2}"; }
 
@@ -34,6 +35,7 @@ install_for() {
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
         *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko; . xtask/setup/go.sh ;;
         *" images::kubelet::"*) xtask/setup/packages.sh kubelet; $tools kubelet ;;
+        *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DEB:-}" ] || make package ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
         *"::ecosystem::"*) . xtask/setup/go.sh ;;
         *"::upstream oracle::"*) $tools oracle cel-oracle ;;

@@ -1,7 +1,9 @@
 //! The command line: defines the subcommands and dispatches them.
 
+mod access;
 mod backup;
 mod debug;
+mod help;
 mod hosts;
 mod image;
 mod lab;
@@ -20,12 +22,13 @@ use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use corten::cluster::NetworkFlags;
 use corten::cluster::roles::{self, Role};
-use corten::dev::{apply, bench, status, up};
+use corten::dev::{apply, bench, up};
 use corten::host::{self, Paths, detach};
 use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
-use corten_client::ClientConfig;
+
+use access::Place;
 
 /// Install, run and operate a Kubernetes-compatible cluster with one binary.
 #[derive(Debug, Parser)]
@@ -60,20 +63,22 @@ enum Subcommands {
         #[arg(long)]
         keep_containers: bool,
     },
-    /// Show the status of the one-machine cluster.
+    /// Show this host's processes, the nodes, and the pods that do not run.
     Status {
         #[command(flatten)]
-        paths: Paths,
+        place: Place,
     },
-    /// Print the path of the administrator's kubeconfig.
+    /// Print the path of the administrator's kubeconfig, or create one for a user.
     Kubeconfig {
         #[command(flatten)]
-        paths: Paths,
+        place: Place,
+        #[command(subcommand)]
+        subcommand: Option<access::KubeconfigSubcommands>,
     },
     /// Create or change the objects of a YAML file, without kubectl.
     Apply {
         #[command(flatten)]
-        paths: Paths,
+        place: Place,
         /// YAML file with the objects.
         #[arg(short, long)]
         filename: PathBuf,
@@ -81,14 +86,14 @@ enum Subcommands {
     /// Manage the container images on this machine.
     Image {
         #[command(flatten)]
-        paths: Paths,
+        place: Place,
         #[command(subcommand)]
         command: image::Subcommands,
     },
-    /// Measure the running one-machine cluster.
+    /// Measure the running cluster.
     Bench {
         #[command(flatten)]
-        paths: Paths,
+        place: Place,
         #[command(flatten)]
         options: bench::Options,
     },
@@ -114,11 +119,18 @@ enum Subcommands {
     Restore(Box<restore::Restore>),
     /// Turn a surviving member into a one-member cluster after a permanent loss of quorum.
     RecoverQuorum(Box<recover::RecoverQuorum>),
+    /// Print the version.
+    Version,
+    /// Print a script that completes commands, as in `source <(corten completion bash)`.
+    Completion { shell: clap_complete::Shell },
     /// Run a role in a pod of the Helm chart.
+    #[command(hide = true)]
     Hosted(Box<corten::hosted::Hosted>),
     /// Manage certificates, store members and the join token of a release of the Helm chart.
+    #[command(hide = true)]
     Keeper(Box<corten::hosted::keeper::Options>),
     /// Run one role with a configuration file, as its own binary does.
+    #[command(hide = true)]
     Role {
         /// The role to run.
         role: Role,
@@ -129,7 +141,7 @@ enum Subcommands {
 }
 
 pub(crate) fn main() -> ExitCode {
-    let matches = Cli::command().get_matches();
+    let matches = help::grouped(Cli::command()).get_matches();
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
         Err(error) => error.exit(),
@@ -146,7 +158,16 @@ pub(crate) fn main() -> ExitCode {
                 paths,
                 keep_containers,
             } => down(&paths, !keep_containers),
-            Subcommands::Kubeconfig { paths } => kubeconfig(&paths),
+            Subcommands::Kubeconfig { place, subcommand } => place.kubeconfig(subcommand),
+            Subcommands::Version => {
+                print!("{}", Cli::command().render_version());
+                Ok(())
+            }
+            Subcommands::Completion { shell } => {
+                let mut script = Vec::new();
+                clap_complete::generate(shell, &mut Cli::command(), "corten", &mut script);
+                Ok(std::io::Write::write_all(&mut std::io::stdout(), &script)?)
+            }
             Subcommands::Lab(lab) => lab::run(lab, &cli.telemetry),
             other => {
                 corten_apiserver::runtime()?.block_on(run_async(other, &cli.telemetry, &matches))
@@ -205,31 +226,25 @@ async fn run_async(
             shutdown.on_signals()?;
             Box::pin(roles::run(role, &config, shutdown)).await
         }
-        Subcommands::Status { paths } => {
-            match detach::running(&paths) {
-                Some(pid) => println!(
-                    "running (pid {pid}), log in {}\n",
-                    paths.log_file().display()
-                ),
-                None => bail!("no cluster is running; start one with `corten up --detach`"),
-            }
-            print!("{}", status::report(&admin(&paths)).await?);
-            Ok(())
-        }
-        Subcommands::Apply { paths, filename } => {
-            for line in apply::apply(&admin(&paths), &filename).await? {
+        Subcommands::Status { place } => Box::pin(place.status()).await,
+        Subcommands::Apply { place, filename } => {
+            for line in apply::apply(&place.admin()?, &filename).await? {
                 println!("{line}");
             }
             Ok(())
         }
-        Subcommands::Image { paths, command } => command.run(&paths.image_store()).await,
-        Subcommands::Bench { paths, options } => {
-            for line in bench::run(&admin(&paths), &options).await? {
+        Subcommands::Image { place, command } => command.run(&place.paths().image_store()).await,
+        Subcommands::Bench { place, options } => {
+            for line in bench::run(&place.admin()?, &options).await? {
                 println!("{line}");
             }
             Ok(())
         }
-        Subcommands::Down { .. } | Subcommands::Kubeconfig { .. } | Subcommands::Lab(_) => {
+        Subcommands::Down { .. }
+        | Subcommands::Kubeconfig { .. }
+        | Subcommands::Lab(_)
+        | Subcommands::Version
+        | Subcommands::Completion { .. } => {
             bail!("handled before")
         }
     }
@@ -303,27 +318,6 @@ fn down(paths: &Paths, containers: bool) -> Result<()> {
         }
     );
     Ok(())
-}
-
-fn kubeconfig(paths: &Paths) -> Result<()> {
-    let path = paths.kubeconfig();
-    if !path.exists() {
-        bail!("there is no kubeconfig yet; `corten up` makes one");
-    }
-    println!("{}", path.display());
-    Ok(())
-}
-
-/// The administrator's client configuration for the one-machine cluster.
-fn admin(paths: &Paths) -> ClientConfig {
-    let pki = paths.config_dir.join("pki");
-    ClientConfig {
-        servers: vec![format!("https://127.0.0.1:{}", corten::cluster::ports::API)],
-        ca: Some(pki.join("ca.crt")),
-        cert: Some(pki.join("admin.crt")),
-        key: Some(pki.join("admin.key")),
-        servers_file: None,
-    }
 }
 
 /// The executable that a lab's roles run.

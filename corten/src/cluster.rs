@@ -246,6 +246,7 @@ impl HostSettings {
             cluster_dns: vec![self.networks.dns],
             cluster_domain: self.networks.domain.clone(),
             additional_image_store: self.additional_image_store.clone(),
+            image_import_dir: Some(self.data_dir.join("images")),
             registries: self.registries.clone(),
             ..corten_node_agent::Config::default()
         }

@@ -3,6 +3,7 @@
 //!
 //! Invariant: it starts without the API, and killing it stops no role.
 
+mod manifests;
 pub(crate) mod members;
 mod metrics;
 mod vip;
@@ -21,8 +22,8 @@ use crate::cluster::ports;
 use crate::host::config::{Installation, Manager};
 use crate::host::context::Context;
 use crate::host::layout::Layout;
-use crate::host::units::{self, Children, Unit};
-use crate::host::{backups, certificates};
+use crate::host::units::{self, Children, Systemd, Unit};
+use crate::host::{backups, certificates, seed, tick};
 
 /// Runs until `shutdown`. SIGHUP re-executes the daemon from its link, which also reads the settings again.
 pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
@@ -73,6 +74,11 @@ pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
 /// Starts the tasks that have nothing to hand over at shutdown.
 fn start_tasks(context: &Context) {
     spawn(
+        "catch-up",
+        TaskKind::Background,
+        Box::pin(catch_up(context.clone())),
+    );
+    spawn(
         "metrics",
         TaskKind::Background,
         Box::pin(metrics::run(context.clone())),
@@ -98,10 +104,34 @@ fn start_tasks(context: &Context) {
             Box::pin(members::run(context.clone())),
         );
         spawn(
+            "manifests",
+            TaskKind::Background,
+            Box::pin(manifests::run(context.clone())),
+        );
+        spawn(
             "backups",
             TaskKind::Critical,
             Box::pin(backups::run(context.clone())),
         );
+    }
+}
+
+/// Adds what `init` and `join` of an older release did not set up.
+async fn catch_up(context: Context) {
+    let installation = &context.installation;
+    if installation.host.manager == Manager::Systemd
+        && Systemd::is_outdated()
+        && let Err(error) = Systemd::install(&installation.layout, &installation.all_units()).await
+    {
+        tracing::warn!("pods get no grace period at a shutdown: {error:#}");
+    }
+    while installation.is_server()
+        && tick(std::time::Duration::from_secs(60), &context.shutdown).await
+    {
+        match seed::dns(&context.client, installation.cluster.networks.dns).await {
+            Ok(()) => return,
+            Err(error) => tracing::debug!("{error:#}"),
+        }
     }
 }
 

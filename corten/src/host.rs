@@ -7,6 +7,7 @@ pub mod config;
 pub mod context;
 pub mod detach;
 pub mod layout;
+pub mod pods;
 pub mod probe;
 pub mod release;
 pub mod releases;
@@ -85,7 +86,7 @@ impl Paths {
     /// containers.
     pub fn cgroup_prefix(&self) -> String {
         if self.data_dir == Path::new(DATA_DIR) {
-            return "/corten".to_owned();
+            return corten_node_agent::paths::CGROUP_PREFIX.to_owned();
         }
         let bytes = self.data_dir.as_os_str().as_encoded_bytes();
         let hash = bytes.iter().fold(5381_u32, |hash, byte| {
@@ -117,7 +118,7 @@ pub fn usual_image_store() -> PathBuf {
 /// Roles need root: namespaces, mounts, nftables.
 pub fn require_root() -> Result<()> {
     if !Uid::effective().is_root() {
-        bail!("this must be run as root: it makes namespaces, mounts and firewall rules");
+        bail!("this must be run as root: try it with sudo");
     }
     Ok(())
 }

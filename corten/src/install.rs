@@ -4,6 +4,7 @@
 //! run again.
 
 pub mod bundle;
+pub mod check;
 pub mod encryption;
 pub mod init;
 pub mod join;
@@ -49,6 +50,12 @@ pub struct HostOptions {
     /// Let ordinary pods run on this server.
     #[arg(long)]
     no_taint: bool,
+    /// A label of the Node; may be repeated.
+    #[arg(long = "node-label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    labels: Vec<(String, String)>,
+    /// A taint that the Node has from its registration; may be repeated.
+    #[arg(long = "node-taint", value_name = "KEY=VALUE:EFFECT", value_parser = parse_taint)]
+    taints: Vec<String>,
     /// Let the host daemon run the roles although systemd is there.
     #[arg(long)]
     run_roles: bool,
@@ -76,6 +83,8 @@ impl HostOptions {
             },
             stage,
             tainted: kind == Kind::Server && !self.no_taint,
+            labels: self.labels.iter().cloned().collect(),
+            taints: self.taints.clone(),
             servers: Vec::new(),
             cluster_token: None,
             replaces: None,
@@ -93,6 +102,31 @@ impl HostOptions {
         );
         Ok(())
     }
+}
+
+fn parse_pair(text: &str) -> Result<(String, String)> {
+    let (key, value) = text.split_once('=').unwrap_or((text, ""));
+    let faults = [
+        corten_api::names::qualified_name(key),
+        corten_api::names::label_value(value),
+    ]
+    .concat();
+    ensure!(faults.is_empty(), "{}", faults.join("; "));
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+fn parse_label(text: &str) -> Result<(String, String)> {
+    let (key, value) = parse_pair(text)?;
+    ensure!(
+        corten_apiserver::access::authz::restriction::may_set(&key),
+        "a node may not give itself this label; use `kubectl label node` afterwards"
+    );
+    Ok((key, value))
+}
+
+fn parse_taint(text: &str) -> Result<String> {
+    corten_node_agent::node::taints(&[text.to_owned()]).map_err(anyhow::Error::msg)?;
+    parse_pair(text.split(':').next().unwrap_or_default()).map(|_| text.to_owned())
 }
 
 /// Excludes other runs of `init`, `join` and `reset` on this host until the file is dropped.
@@ -114,6 +148,7 @@ fn lock(layout: &Layout) -> Result<File> {
 /// Installs this release, and links and registers the units; starts none.
 async fn install_units(installation: &Installation) -> Result<()> {
     let (layout, units) = (&installation.layout, installation.all_units());
+    host::render::keep_proxy_settings(layout)?;
     let version = releases::install_running(layout)?;
     for &unit in units
         .iter()
@@ -163,11 +198,9 @@ async fn finish(
     let (client, name) = (installation.client()?, installation.host.name.clone());
     retry(STEP_TIMEOUT, async || {
         let node: Node = client.get("", &name).await?;
-        ensure!(
-            corten_api::rules::node::is_ready(&node),
-            "the node is not Ready (see `kubectl describe node {name}`)"
-        );
-        Ok(())
+        crate::dev::status::why_not_ready(&node).map_or(Ok(()), |why| {
+            Err(anyhow::anyhow!("the node is not Ready: {why}"))
+        })
     })
     .await?;
     installation.advance(Stage::Installed)?;

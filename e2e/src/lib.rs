@@ -8,7 +8,7 @@
 //! conformance          upstream's suite against a lab
 //! background, machine  background commands; a machine for `corten up`
 //! cluster              one lab, driven through kubectl
-//! registry             an OCI registry beside a lab
+//! registry, vm         an OCI registry beside a lab; a virtual machine
 //! image, load, wait    test images; HTTP load; waiting for a predicate
 //! ```
 
@@ -19,6 +19,7 @@ pub mod image;
 pub mod load;
 pub mod machine;
 pub mod registry;
+pub mod vm;
 pub mod wait;
 
 pub use cluster::Cluster;

@@ -267,6 +267,10 @@ fn not_ready(cluster: &Cluster) -> Result<()> {
     shell(cluster, "h1", "iptables -I FORWARD -s 10.0.0.0/8 -j DROP")?;
     cluster.lab().kill_host("h2", Some(Role::Proxy))?;
     says("h1", &["False", "a firewall of this host drops"])?;
+    has(
+        &cluster.corten_fails("h1", &["check"])?,
+        &["firewall of this host drops", "insert rule inet host input"],
+    )?;
     shell(cluster, "h1", "iptables -D FORWARD 1")?;
     says("h2", &["False", "proxy does not answer"])?;
     step(

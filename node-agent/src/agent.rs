@@ -8,6 +8,7 @@ mod build;
 pub mod cli;
 pub mod eviction;
 pub(crate) mod preemption;
+pub mod shutdown;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -287,6 +288,10 @@ async fn update(
             Err(refusal) => Some(refusal),
         }
     };
+    // It waits for the boot. Were it rejected, its controller would send the next one.
+    if *gate.is_stopping.borrow() {
+        return;
+    }
     if let Some(refusal) = &refusal {
         tracing::warn!(
             pod = %reference,

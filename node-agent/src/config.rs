@@ -40,7 +40,7 @@ pub struct Config {
     pub runtime_handlers: BTreeMap<String, PathBuf>,
     /// The supervisor binary; empty means the embedded one.
     pub supervisor: PathBuf,
-    /// Parent of all pod cgroups; hosts that share one kernel need one each.
+    /// Hosts that share one kernel need one each, and have their `kubepods` below it.
     pub cgroup_prefix: String,
     /// Address of the HTTPS server (logs, exec, port-forward).
     pub listen: SocketAddr,
@@ -62,6 +62,8 @@ pub struct Config {
     pub overlay: Overlay,
     /// Whether firewalls that drop by default get rules that let pods through.
     pub open_firewall: bool,
+    /// Whether the node is not Ready while a firewall drops a UDP packet to port 9 within the pod network.
+    pub probe_firewall: bool,
     /// The admin port of this node's proxy. The node is not Ready while that does not answer.
     pub proxy_health: Option<SocketAddr>,
     /// The resolver settings that pods inherit.
@@ -99,6 +101,11 @@ pub struct Config {
     pub pressure_pids_percent: i64,
     /// How long a pressure condition stays true after the pressure stops.
     pub pressure_hold_seconds: u64,
+    /// The longest grace period at a shutdown of the host, and then that of critical pods and DaemonSets.
+    pub shutdown_grace_seconds: u32,
+    pub shutdown_grace_critical_seconds: u32,
+    /// Archives in this directory are imported at the start, and when they change.
+    pub image_import_dir: Option<PathBuf>,
     pub telemetry: TelemetryConfig,
 }
 
@@ -132,7 +139,7 @@ impl Default for Config {
             runtime: PathBuf::new(),
             runtime_handlers: BTreeMap::new(),
             supervisor: PathBuf::new(),
-            cgroup_prefix: "/corten".to_owned(),
+            cgroup_prefix: crate::paths::CGROUP_PREFIX.to_owned(),
             listen: SocketAddr::from(([0, 0, 0, 0], 10250)),
             admin_listen: SocketAddr::from(([127, 0, 0, 1], 10248)),
             tls_ca: None,
@@ -145,6 +152,7 @@ impl Default for Config {
             pod_mtu: None,
             overlay: Overlay::Auto,
             open_firewall: true,
+            probe_firewall: true,
             proxy_health: None,
             resolv_conf: "/etc/resolv.conf".into(),
             additional_image_store: None,
@@ -167,6 +175,9 @@ impl Default for Config {
             pressure_inodes_percent: 5,
             pressure_pids_percent: 5,
             pressure_hold_seconds: 300,
+            shutdown_grace_seconds: 60,
+            shutdown_grace_critical_seconds: 30,
+            image_import_dir: None,
             telemetry: TelemetryConfig::default(),
         }
     }
@@ -190,6 +201,15 @@ impl Config {
             None if self.data_dir == Self::default().data_dir => "/var/lib/kubelet".into(),
             None => self.data_dir.join("kubelet"),
         }
+    }
+
+    /// The grace periods at a shutdown: of ordinary pods, and of critical ones.
+    pub fn shutdown_grace(&self) -> [std::time::Duration; 2] {
+        [
+            self.shutdown_grace_seconds,
+            self.shutdown_grace_critical_seconds,
+        ]
+        .map(|it| std::time::Duration::from_secs(it.into()))
     }
 
     /// The executables by RuntimeClass handler; "" is the default.

@@ -1,5 +1,6 @@
 //! Facts of this host and process: capacity, limits, capabilities, addresses. Only `mounts` changes anything.
 
+pub mod apparmor;
 pub mod capabilities;
 pub mod mounts;
 pub mod pressure;
@@ -30,6 +31,8 @@ pub struct HostFacts {
     /// Whether everything below a mount can be made read-only at once.
     pub recursive_read_only: bool,
     pub apparmor: bool,
+    /// Whether the default profile is loaded.
+    pub apparmor_default: bool,
     /// Whether huge page limits can be enforced.
     pub huge_pages: bool,
 }
@@ -79,7 +82,8 @@ pub fn facts(cgroups: &Cgroups, seccomp_default: bool) -> HostFacts {
         user_namespaces: has_user_namespaces(),
         recursive_read_only: crate::supervisor::staged::is_possible(),
         huge_pages: cgroups.has("hugetlb"),
-        apparmor: read("/sys/module/apparmor/parameters/enabled").starts_with('Y'),
+        apparmor: apparmor::is_enabled(),
+        apparmor_default: false,
     }
 }
 

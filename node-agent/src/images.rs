@@ -18,6 +18,7 @@ mod collect;
 mod digest;
 mod manifest;
 mod names;
+mod preload;
 mod pull;
 mod registry;
 mod stack;
@@ -75,6 +76,8 @@ pub struct Images {
     gate: tokio::sync::RwLock<()>,
     /// When images were last asked for, by config id; since this process began.
     last_used: Mutex<HashMap<String, Instant>>,
+    /// The IDs of images from the import directory. No registry could bring them back, so they are never collected.
+    pinned: Mutex<Vec<String>>,
 }
 
 impl Images {
@@ -91,6 +94,7 @@ impl Images {
             flights: Mutex::new(HashMap::new()),
             gate: tokio::sync::RwLock::new(()),
             last_used: Mutex::new(HashMap::new()),
+            pinned: Mutex::default(),
         })
     }
 

@@ -16,7 +16,8 @@
 //! probes, fence     probes and hooks; deadlines of fenced pods
 //! container         OCI configuration, runtime and sandbox
 //! host, plugins     facts, mounts and pressure of this host; plugin registration
-//! config, paths     settings; where a pod's files are
+//! config            settings
+//! paths             where a pod's files and cgroups are
 //! traits            what the layers ask of each other
 //! ```
 

@@ -1,5 +1,6 @@
 //! Registers the Node object, reports its status and renews its lease.
 
+mod events;
 mod lease;
 mod object;
 
@@ -10,6 +11,8 @@ use std::time::Duration;
 use corten_api::rules::ip::pod_cidrs;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Changes};
+use corten_client::events::Recorder;
+use corten_client::object::reference;
 use corten_client::options::{ListOptions, Patch};
 use corten_client::{Client, Error};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
@@ -28,6 +31,9 @@ const CHECK: Duration = Duration::from_secs(10);
 /// It is written at least this often.
 const REPORT: Duration = Duration::from_secs(300);
 
+/// The kubelet's message in the Ready condition.
+const SHUTTING_DOWN: &str = "node is shutting down";
+
 /// The inputs of the Node object.
 pub struct NodeReporter {
     pub client: Client,
@@ -43,6 +49,9 @@ pub struct NodeReporter {
     pub facts: HostFacts,
     /// The node's pressure conditions.
     pub pressures: watch::Receiver<Pressures>,
+    /// Whether the host is shutting down.
+    pub is_stopping: watch::Receiver<bool>,
+    pub recorder: Recorder,
     pub fence: Arc<Fence>,
     pub runtime: String,
     pub handlers: Vec<String>,
@@ -113,7 +122,7 @@ impl NodeReporter {
     }
 
     async fn keep_status(&self, shutdown: Shutdown) {
-        let mut pressures = self.pressures.clone();
+        let (mut pressures, mut stop) = (self.pressures.clone(), self.is_stopping.clone());
         let own = ListOptions::default().fields(&format!("metadata.name={}", self.name));
         let watched =
             Cache::<Node>::start(&self.client, CacheOptions::all().select(own), &shutdown);
@@ -171,6 +180,7 @@ impl NodeReporter {
                 () = shutdown.wait() => return,
                 // If the sender is dropped, only the timer remains.
                 Ok(()) = pressures.changed() => {}
+                Ok(()) = stop.changed() => {}
                 () = deletion_or_new_cidrs(&mut changes, &mut last) => {}
                 () = tokio::time::sleep(pause) => {}
             }
@@ -179,9 +189,18 @@ impl NodeReporter {
 
     async fn write(&self, shown: &NodeStatus, status: &NodeStatus) -> Result<Node, Error> {
         let patch = object::status_patch(shown, status);
-        self.client
+        let node: Node = self
+            .client
             .patch_status("", &self.name, &Patch::Strategic(patch))
-            .await
+            .await?;
+        let mut regarding = reference(&node);
+        // That is the kubelet's custom, and what `kubectl describe node` looks for.
+        regarding.uid = Some(self.name.clone());
+        for (kind, reason, message) in events::between(&self.name, shown, status) {
+            self.recorder
+                .record(regarding.clone(), kind, &reason, message);
+        }
+        Ok(node)
     }
 }
 

@@ -2,7 +2,7 @@
 //! atomically.
 //!
 //! ```text
-//!  <pod dir>/volumes/<volume>/        what containers mount (a mount for secrets, tokens and other media)
+//!  volumes/<plugin>/<volume>/         what containers mount (a mount for secrets, tokens and other media)
 //!     ..data -> ..<version>/          swapped by one rename; user-visible names are links through it
 //! ```
 //!
@@ -27,6 +27,8 @@ use nix::mount::{MsFlags, mount};
 use tokio::time::{Instant, timeout_at};
 
 use crate::container::spec::containers;
+use crate::host::mounts::is_file_system;
+use crate::paths::{subpaths_dir, volume_dir};
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ObjectSource, PodRef, PreparedVolume, SetupError, VolumeError, VolumeRequest, VolumeService,
@@ -38,6 +40,16 @@ use tokens::Tokens;
 
 /// In the pod's directory: the boot in which all volumes were set up. Their files are not synced to disk.
 const READY: &str = "volumes-ready";
+/// The kubelet's names for kinds of volumes, in the order of [`directory_of`]. Drivers clean up `csi`.
+const PLUGINS: [&str; 7] = [
+    "configmap",
+    "secret",
+    "projected",
+    "downward-api",
+    "image",
+    "empty-dir",
+    "local-volume",
+];
 /// How long a restarted agent waits for the API before it goes on with the files that are there.
 const API_WAIT: Duration = Duration::from_secs(2);
 
@@ -72,7 +84,7 @@ impl Volumes {
         volume: &Volume,
         deadline: Option<Instant>,
     ) -> Result<PreparedVolume, SetupError> {
-        let dir = directory(&request.pod_dir, &volume.name);
+        let dir = directory_of(&request.pod_dir, volume);
         if let Some(host) = &volume.host_path {
             return host_path::prepare(host);
         }
@@ -179,7 +191,7 @@ impl VolumeService for Volumes {
                 match self.content(request, volume).await? {
                     Some(payload) => {
                         self.write(
-                            &directory(&request.pod_dir, &volume.name),
+                            &directory_of(&request.pod_dir, volume),
                             &request.pod,
                             &payload,
                         )
@@ -224,12 +236,17 @@ impl VolumeService for Volumes {
 
     async fn teardown(&self, pod: &PodRef, pod_dir: &Path) -> Result<(), VolumeError> {
         self.tokens.forget(&pod.uid);
-        let root = pod_dir.join("volumes");
+        let mut roots = PLUGINS
+            .map(|plugin| volume_dir(pod_dir, plugin, ""))
+            .to_vec();
+        roots.extend([directory(pod_dir, ""), subpaths_dir(pod_dir)]);
         let work = corten_base::tasks::blocking(move || {
-            crate::host::mounts::remove_tree(&root).map_err(SetupError::host(format!(
-                "cannot remove {}",
-                root.display()
-            )))
+            roots.iter().filter(|it| it.exists()).try_for_each(|root| {
+                crate::host::mounts::remove_tree(root).map_err(SetupError::host(format!(
+                    "cannot remove {}",
+                    root.display()
+                )))
+            })
         });
         let mut done = work.await.map_err(SetupError::from).and_then(|done| done);
         if let Some(storage) = &self.storage {
@@ -253,6 +270,23 @@ fn was_ready(pod_dir: &Path) -> bool {
     std::fs::read_to_string(pod_dir.join(READY)).is_ok_and(|boot| boot == boot_id())
 }
 
+/// Where a volume is that the agent fills or mounts by itself.
+pub(crate) fn directory_of(pod_dir: &Path, volume: &Volume) -> PathBuf {
+    let kinds = [
+        volume.config_map.is_some(),
+        volume.secret.is_some(),
+        volume.projected.is_some(),
+        volume.downward_api.is_some(),
+        volume.image.is_some(),
+    ];
+    volume_dir(
+        pod_dir,
+        PLUGINS[kinds.iter().position(|it| *it).unwrap_or(kinds.len())],
+        &volume.name,
+    )
+}
+
+/// Where the agent keeps its own files about volumes.
 pub(crate) fn directory(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("volumes").join(volume)
 }
@@ -346,7 +380,7 @@ fn ensure_mounted(
     access: Access,
 ) -> Result<(), SetupError> {
     make(dir)?;
-    if is_mount_point(dir) {
+    if is_file_system(dir) {
         return Ok(());
     }
     let mut options = format!("mode={:o}", access.mode);
@@ -366,15 +400,6 @@ fn ensure_mounted(
         "cannot mount {kind} ({options}) at {}",
         dir.display()
     )))
-}
-
-fn is_mount_point(dir: &Path) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    let device = |path: &Path| path.symlink_metadata().map(|meta| meta.dev());
-    match (device(dir), dir.parent().map(device)) {
-        (Ok(own), Some(Ok(parent))) => own != parent,
-        _ => false,
-    }
 }
 
 #[cfg(test)]

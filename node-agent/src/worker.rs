@@ -46,11 +46,29 @@ pub struct WorkerHandle {
     rejected: bool,
     /// Whether the worker was told that its pod is deleted.
     removed: Arc<AtomicBool>,
+    progress: Arc<Progress>,
     sender: mpsc::Sender<Event>,
     view: watch::Receiver<Option<Arc<PodView>>>,
 }
 
+/// How far a stopping pod has come.
+#[derive(Default)]
+struct Progress {
+    is_down: AtomicBool,
+    is_reported: AtomicBool,
+}
+
 impl WorkerHandle {
+    /// Whether the pod has stopped, and what is not needed again is torn down.
+    pub fn is_down(&self) -> bool {
+        self.is_over() || self.progress.is_down.load(Ordering::Relaxed)
+    }
+
+    /// Whether the API has the pod's status, and a terminal one has come back into its record.
+    pub fn is_reported(&self) -> bool {
+        self.is_over() || self.progress.is_reported.load(Ordering::Relaxed)
+    }
+
     /// Sends an event to the worker; returns false if it has exited.
     pub async fn send(&self, event: Event) -> bool {
         if matches!(event, Event::Removed { .. }) {
@@ -90,6 +108,9 @@ impl WorkerHandle {
 pub(crate) struct Shared {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) pod_ref: PodRef,
+    /// The pod as it was when the worker began, for what never changes.
+    first: Arc<Pod>,
+    progress: Arc<Progress>,
     pub(crate) sender: mpsc::Sender<Event>,
     pub(crate) volumes: Mutex<BTreeMap<String, PreparedVolume>>,
     /// When and why an image volume last failed.
@@ -125,6 +146,7 @@ pub fn start(
         pod_ref: pod_ref.clone(),
         first: pod.clone(),
         rejected: refusal.is_some(),
+        progress: Arc::default(),
         removed: Arc::default(),
         sender: sender.clone(),
         view,
@@ -133,6 +155,8 @@ pub fn start(
         context,
         pod_ref,
         sender,
+        first: pod.clone(),
+        progress: Arc::clone(&handle.progress),
         volumes: Mutex::default(),
         image_volume_failure: Mutex::default(),
     });
@@ -177,6 +201,13 @@ impl Worker {
             self.keep_waits(now);
             self.show(now);
             self.perform(actions);
+            let (progress, machine) = (&self.shared.progress, &self.machine);
+            progress.is_reported.store(
+                self.publisher.is_settled()
+                    && (machine.is_frozen() && machine.is_down() || !machine.is_stopped()),
+                Ordering::Relaxed,
+            );
+            progress.is_down.store(machine.is_down(), Ordering::Relaxed);
             // Whoever holds a finalizer waits for the final status, however long the API is away.
             if self.machine.is_finished() && self.publisher.is_settled() {
                 return self.finish().await;
@@ -300,6 +331,7 @@ mod tests {
             pod_ref: PodRef::of(&Pod::default()),
             first: Arc::default(),
             rejected: false,
+            progress: Arc::default(),
             removed: Arc::default(),
             sender,
             view,

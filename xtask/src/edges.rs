@@ -197,11 +197,10 @@ pub(crate) const TABLE: &[Edges] = &[
     // Black-box tests: they drive binaries, and share only the launcher's lab code.
     Edges {
         name: "corten-e2e",
-        normal: &["corten"],
+        normal: &["corten", "corten-base"],
         // The storage tests serve the local CSI driver as an external one: decision 0023.
         dev: &[
             "corten",
-            "corten-base",
             "corten-node-agent",
             "corten-package",
             "corten-proto",

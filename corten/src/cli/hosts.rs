@@ -11,12 +11,17 @@ use corten::host::config::{Installation, Kind};
 use corten::host::layout::Layout;
 use corten::host::units::Unit;
 use corten::host::{self, certificates, probe, releases, render, token};
-use corten::install::{encryption, init, join, member, reset};
+use corten::install::{check, encryption, init, join, member, reset};
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Subcommands {
+    /// Name what on this host stands in a cluster's way, and how to fix it.
+    Check {
+        #[command(flatten)]
+        layout: Layout,
+    },
     /// Bootstrap a cluster with this host as its first server.
     Init(init::Options),
     /// Make this host a server or a worker of an existing cluster.
@@ -117,6 +122,12 @@ pub(super) enum HostSubcommands {
         /// `host` or a role.
         unit: Unit,
     },
+    /// Stop all pods as at a shutdown, with their grace periods. They stay stopped until the node agent restarts.
+    StopPods {
+        /// Do nothing unless systemd is shutting the host down.
+        #[arg(long, hide = true)]
+        at_shutdown: bool,
+    },
     /// Render a role's settings and become that role; this is what units run.
     #[command(hide = true)]
     Exec { role: Role },
@@ -126,6 +137,18 @@ impl Subcommands {
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
         let progress = |step: &str, outcome: &str| println!("{step:<8}{outcome}");
         match self {
+            Self::Check { layout } => {
+                let found = Box::pin(check::all(&layout)).await?;
+                found.iter().for_each(|it| println!("{it}"));
+                ensure!(
+                    found
+                        .iter()
+                        .all(|it| matches!(it, check::Finding::Warning(_))),
+                    "this host has problems"
+                );
+                println!("no problem found");
+                Ok(())
+            }
             Self::Init(options) => Box::pin(init::run(&options, &progress)).await,
             Self::Join(options) => Box::pin(join::run(&options, &progress)).await,
             Self::Reset(options) => Box::pin(reset::run(&options, &progress)).await,
@@ -159,8 +182,9 @@ impl Subcommands {
     }
 }
 
-fn server(layout: &Layout) -> Result<Installation> {
+pub(super) fn server(layout: &Layout) -> Result<Installation> {
     let installation = Installation::load(layout)?;
+    host::require_root()?;
     ensure!(
         installation.is_server(),
         "this host is a worker; run this on a server"
@@ -243,13 +267,14 @@ impl HostSubcommands {
                 }
                 units.restart(unit).await?;
             }
+            Self::StopPods { at_shutdown } => host::pods::stop(installation, at_shutdown).await?,
             Self::Exec { role } => match render::exec(installation, role)? {},
         }
         Ok(())
     }
 }
 
-async fn status(installation: &Installation) -> Result<()> {
+pub(super) async fn status(installation: &Installation) -> Result<()> {
     println!("UNIT         RELEASE    PID      STATE");
     let mut all_ready = true;
     for unit in installation.all_units() {

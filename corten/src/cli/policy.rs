@@ -4,9 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use corten::host::Paths;
-use corten::host::config::Installation;
-use corten::host::layout::Layout;
 use corten_api::rules::ip::{nth, pod_cidrs};
 use corten_api::rules::pod::is_terminal;
 use corten_api::rules::selector::LabelMap;
@@ -32,9 +29,7 @@ pub(super) struct Check {
     #[arg(value_parser = parse_port)]
     port: (u16, String),
     #[command(flatten)]
-    layout: Layout,
-    #[command(flatten)]
-    paths: Paths,
+    place: super::Place,
     #[command(flatten)]
     client: ClientConfig,
 }
@@ -88,11 +83,7 @@ impl Subcommands {
 impl Check {
     /// The flags over the settings of the installed host, or else of the one-machine cluster.
     fn client(&self) -> Result<Client> {
-        let local = if self.layout.config_dir().join("host.toml").exists() {
-            Installation::load(&self.layout)?.client_config()
-        } else {
-            super::admin(&self.paths)
-        };
+        let local = self.place.client()?;
         Ok(Client::connect(&corten_base::config::with_flags(
             &local,
             &self.client,

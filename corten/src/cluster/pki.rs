@@ -193,6 +193,35 @@ pub fn kubeconfig(pki: &Pki, server: &str, cluster: &str, user: &str) -> Result<
     kubeconfig_of(server, cluster, user, [&read(&files.ca)?, &cert, &key])
 }
 
+/// A kubeconfig with a new certificate from the CA in `dir`, for the server of the kubeconfig `admin`.
+pub fn user_kubeconfig(
+    admin: &Path,
+    dir: &Path,
+    user: &str,
+    groups: Vec<String>,
+    valid_for: Duration,
+) -> Result<String> {
+    let admin =
+        corten_api::decode::parse(&std::fs::read(admin)?, corten_api::decode::Encoding::Yaml)?;
+    let server = admin["clusters"][0]["cluster"]["server"]
+        .as_str()
+        .context("the administrator's kubeconfig names no server")?;
+    let request = corten_base::pki::CertRequest {
+        common_name: user.to_owned(),
+        organizations: groups,
+        valid_for,
+        ..super::identities::admin().request
+    };
+    let authority = Authority::load(dir, CA)?;
+    let issued = authority.issue(&request)?;
+    kubeconfig_of(
+        server,
+        "corten",
+        user,
+        [authority.cert_pem(), &issued.cert_pem, &issued.key_pem],
+    )
+}
+
 /// The same from the PEM texts of CA certificate, client certificate and key.
 pub(crate) fn kubeconfig_of(
     server: &str,

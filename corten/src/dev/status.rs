@@ -9,8 +9,8 @@ use corten_client::options::ListOptions;
 use corten_client::{Client, ClientConfig};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-/// A short report, read from the API.
-pub async fn report(config: &ClientConfig) -> Result<String> {
+/// A short report, read from the API. A worker may read `only` the pods of its own node.
+pub async fn report(config: &ClientConfig, only: Option<&str>) -> Result<String> {
     let client = Client::connect(config)?;
     let mut out = String::new();
     let nodes = client.list::<Node>(&ListOptions::default()).await?;
@@ -38,35 +38,51 @@ pub async fn report(config: &ClientConfig) -> Result<String> {
             "{name:<24} {ready:<10} {:<16} {version}",
             address.unwrap_or_default()
         )?;
+        out.extend(why_not_ready(node).map(|why| format!("  {why}\n")));
     }
-    let pods = client.list::<Pod>(&ListOptions::default()).await?;
+    let selector = only
+        .map(|it| format!("spec.nodeName={it}"))
+        .unwrap_or_default();
+    let pods = client
+        .list::<Pod>(&ListOptions::default().fields(&selector))
+        .await?;
     let phase = |pod: &Pod| {
         pod.status
             .as_ref()
             .and_then(|s| s.phase.clone())
             .unwrap_or_default()
     };
-    let running = pods
-        .items
-        .iter()
-        .filter(|pod| matches!(phase(pod).as_str(), "Running" | "Succeeded"))
-        .count();
+    // A pod that crashes again and again is in the phase Running too.
+    let is_fine = |pod: &&Pod| {
+        matches!(phase(pod).as_str(), "Running" | "Succeeded") && reason(pod).is_empty()
+    };
+    let running = pods.items.iter().filter(is_fine).count();
     writeln!(
         out,
         "\npods: {} of {} running or finished",
         running,
         pods.items.len()
     )?;
-    for pod in pods
-        .items
-        .iter()
-        .filter(|pod| !matches!(phase(pod).as_str(), "Running" | "Succeeded"))
-    {
+    for pod in pods.items.iter().filter(|pod| !is_fine(pod)) {
         let meta = &pod.metadata;
         let (namespace, name) = (meta.namespace(), meta.name());
         writeln!(out, "  {namespace}/{name}: {}{}", phase(pod), reason(pod))?;
     }
     Ok(out)
+}
+
+/// The message of a node's Ready condition, unless it is Ready.
+pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|it| it.conditions.iter().flatten());
+    (!is_ready(node)).then(|| {
+        conditions
+            .find(|it| it.type_ == "Ready")
+            .and_then(|it| it.message.clone())
+            .unwrap_or_default()
+    })
 }
 
 /// The reason of the pod's first waiting container, or why the pod is not scheduled.

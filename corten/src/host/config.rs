@@ -206,6 +206,12 @@ pub struct HostConfig {
     pub stage: Stage,
     /// Whether the Node registers with the control-plane taint.
     pub tainted: bool,
+    /// Of `--node-label`.
+    #[serde(default)]
+    pub labels: std::collections::BTreeMap<String, String>,
+    /// Of `--node-taint`.
+    #[serde(default)]
+    pub taints: Vec<String>,
     /// URLs of the API servers in the join token; empty on the first server.
     pub servers: Vec<String>,
     /// The random `initial-cluster-token` of the store; only the first server has one.

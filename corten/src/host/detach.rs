@@ -9,11 +9,15 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use corten_node_agent::paths::CGROUP_PREFIX;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::host::Paths;
+
+/// The parents of pod cgroups, innermost first.
+const CLASSES: [&str; 3] = ["kubepods/besteffort", "kubepods/burstable", "kubepods"];
 
 const POLL: Duration = Duration::from_millis(20);
 /// About the sum of the launcher's stop timeouts for its roles.
@@ -136,6 +140,19 @@ pub fn down(paths: &Paths, containers: bool) -> Result<bool> {
 /// Kills a stopped node's containers and removes its rules, mounts, links, cgroups and cluster DNS address.
 pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> {
     stop_containers(&paths.cgroup_prefix())?;
+    for group in pod_cgroups(paths) {
+        stop_containers(&group)?;
+        remove_cgroups(&group)?;
+    }
+    if paths.cgroup_prefix() == CGROUP_PREFIX {
+        for (root, class) in cgroup_roots()
+            .iter()
+            .flat_map(|root| CLASSES.map(|it| (root, it)))
+        {
+            // This fails while a kubelet has pods in it.
+            let _ = std::fs::remove_dir(root.join(class));
+        }
+    }
     let quiet = |program: &str, args: &[&str]| {
         // Deleting fails when the object is already gone.
         let _ = Command::new(program)
@@ -170,6 +187,37 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     // The ingress process exits when its control socket is gone.
     remove_node_state(&paths.run_dir.join("ingress"))?;
     remove_cgroups(&paths.cgroup_prefix())
+}
+
+/// Where this node's pods may be in `/kubepods`. They are named one by one, because a kubelet's pods are there too.
+fn pod_cgroups(paths: &Paths) -> Vec<String> {
+    let pods = corten_node_agent::worker::stored_pods(&paths.data_dir.join("node"));
+    let uids = pods.iter().filter_map(|it| it.file_name());
+    // Those of an older agent are right below the prefix.
+    uids.flat_map(|uid| {
+        CLASSES
+            .iter()
+            .chain(&["corten"])
+            .map(move |class| format!("{class}/pod{}", uid.display()))
+    })
+    .collect()
+}
+
+/// Sends SIGTERM to all processes of this node's pods, and SIGKILL to those that are left after `grace`.
+pub(super) fn terminate_pods(paths: &Paths, grace: Duration) -> Result<()> {
+    let (groups, mut pids, deadline) = (pod_cgroups(paths), Vec::new(), Instant::now() + grace);
+    for root in cgroup_roots() {
+        groups
+            .iter()
+            .for_each(|group| collect(&root.join(group), &mut pids));
+    }
+    std::collections::BTreeSet::from_iter(&pids)
+        .into_iter()
+        .try_for_each(|pid| signal(*pid, Signal::SIGTERM))?;
+    while Instant::now() < deadline && pids.iter().any(|pid| is_alive(*pid)) {
+        std::thread::sleep(POLL);
+    }
+    groups.iter().try_for_each(|group| stop_containers(group))
 }
 
 /// It has a thread and a runtime of its own, because some callers are async and some are not.

@@ -20,6 +20,31 @@ use crate::cluster::HostSettings;
 use crate::cluster::roles::Role;
 
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
+/// Milli-CPU and bytes. On a small host it is a quarter of the memory.
+const SERVER_RESERVE: (i64, i64) = (250, 1 << 30);
+/// Lines of `NAME=value` in the configuration directory, for the node agent.
+const ENVIRONMENT: &str = "environment";
+
+/// Saves this process's HTTP proxy for image pulls, unless the operator has written the file.
+pub(crate) fn keep_proxy_settings(layout: &super::layout::Layout) -> Result<()> {
+    let path = layout.config_dir().join(ENVIRONMENT);
+    let line = |name: &str| {
+        Some(format!(
+            "{name}={}\n",
+            std::env::var(name)
+                .or_else(|_| std::env::var(name.to_lowercase()))
+                .ok()?
+        ))
+    };
+    let text: String = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"]
+        .into_iter()
+        .filter_map(line)
+        .collect();
+    if !text.is_empty() && !path.exists() {
+        write_private(&path, &text)?;
+    }
+    Ok(())
+}
 
 /// Writes the role's settings and replaces this process with the role. Returns only on failure.
 pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
@@ -41,6 +66,16 @@ pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
     if !dedicated.exists() {
         command = Command::new(launcher);
         command.args(["role", role.name()]);
+    }
+    if role == Role::NodeAgent {
+        let text = std::fs::read_to_string(installation.layout.config_dir().join(ENVIRONMENT))
+            .unwrap_or_default();
+        let pairs = text
+            .lines()
+            .filter(|it| !it.starts_with('#'))
+            .filter_map(|it| it.split_once('='));
+        command
+            .envs(pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\'']))));
     }
     Err(command.arg("--config").arg(file).exec()).context("cannot execute the role")
 }
@@ -106,8 +141,20 @@ fn node_agent(installation: &Installation, settings: &HostSettings) -> corten_no
         .host
         .tainted
         .then(|| CONTROL_PLANE_TAINT.to_owned());
+    // A server's pods share the host with the store and the API server.
+    let (cpu, memory) = if installation.is_server() {
+        SERVER_RESERVE
+    } else {
+        (0, 0)
+    };
     corten_node_agent::Config {
-        register_taints: taint.into_iter().collect(),
+        register_taints: taint
+            .into_iter()
+            .chain(installation.host.taints.clone())
+            .collect(),
+        node_labels: installation.host.labels.clone(),
+        reserved_cpu_milli: cpu,
+        reserved_memory_bytes: memory.min(corten_node_agent::host::memory_bytes() / 4),
         ..settings.node_agent()
     }
 }

@@ -24,7 +24,7 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     address: Option<String>,
     /// An unused address in the servers' network, as in 10.0.0.100/24, that one ready server holds at a time.
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", value_parser = parse_vip)]
     vip: Option<IpNet>,
     /// Validity of certificates, which are renewed after two thirds of it [default: 90d]
     #[arg(long, value_name = "TIME")]
@@ -35,13 +35,29 @@ pub struct Options {
     host: HostOptions,
 }
 
+fn parse_vip(text: &str) -> Result<IpNet> {
+    text.parse().context(
+        "give the address with the prefix length of the servers' network, as in 10.0.0.100/24",
+    )
+}
+
 /// Bootstraps the cluster, or continues an interrupted run. Returns when the node is Ready.
 pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     let _lock = super::lock(&options.host.layout)?;
-    let mut installation = prepare(options)?;
+    let mut installation = prepare(options, progress).await?;
     Box::pin(bootstrap(&mut installation, progress))
         .await
         .with_context(|| super::interrupted("init"))?;
+    if installation.host.tainted {
+        let untaint = format!(
+            "kubectl taint node {} node-role.kubernetes.io/control-plane-",
+            installation.host.name
+        );
+        progress(
+            "taint",
+            &format!("pods stay Pending until a worker joins; to run them here: {untaint}"),
+        );
+    }
     progress(
         "kubectl",
         &format!(
@@ -57,7 +73,7 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
 }
 
 /// Validates flags and host, then writes both settings files.
-fn prepare(options: &Options) -> Result<Installation> {
+async fn prepare(options: &Options, progress: Progress<'_>) -> Result<Installation> {
     let layout = &options.host.layout;
     let earlier = HostConfig::load(layout)?;
     if let Some(host) = &earlier {
@@ -109,7 +125,7 @@ fn prepare(options: &Options) -> Result<Installation> {
         host,
     };
     if is_new {
-        preflight::check(&installation)?;
+        preflight::check(&installation, progress).await?;
         installation.host.cluster_token = Some(format!("{:032x}", rand::random::<u128>()));
         installation.advance(Stage::Bootstrapping)?;
     }

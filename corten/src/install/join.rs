@@ -45,7 +45,7 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     let _lock = super::lock(layout)?;
     let begin = Instant::now();
     let mut installation = match HostConfig::load(layout)?.map(|host| host.stage) {
-        None | Some(Stage::Enrolling) => Box::pin(enroll(options, &token)).await?,
+        None | Some(Stage::Enrolling) => Box::pin(enroll(options, &token, progress)).await?,
         Some(Stage::Starting | Stage::Installed) => Box::pin(resume(options, &token)).await?,
         Some(Stage::Bootstrapping) => {
             bail!(
@@ -83,7 +83,11 @@ fn read_token(options: &Options) -> Result<JoinToken> {
     Ok(token)
 }
 
-async fn enroll(options: &Options, token: &JoinToken) -> Result<Installation> {
+async fn enroll(
+    options: &Options,
+    token: &JoinToken,
+    progress: Progress<'_>,
+) -> Result<Installation> {
     let layout = &options.host.layout;
     let client = BootstrapClient::new(token)?;
     let published: ConfigMap = client
@@ -107,7 +111,7 @@ async fn enroll(options: &Options, token: &JoinToken) -> Result<Installation> {
         cluster,
         host,
     };
-    preflight::check(&installation)?;
+    preflight::check(&installation, progress).await?;
     ensure!(
         layout.host_file().exists() || !layout.pki_dir().exists(),
         "{} holds keys of an earlier cluster; move it away",
@@ -174,10 +178,18 @@ async fn register_node(installation: &Installation) -> Result<()> {
     let (client, host) = (installation.client()?, &installation.host);
     let addresses = json!([{"type": "InternalIP", "address": host.ip}, {"type": "Hostname", "address": host.name}]);
     let object = json!({"metadata": {"name": host.name}, "status": {"addresses": addresses}});
-    let (node, patch): (Node, _) = (
+    let (mut node, patch): (Node, _) = (
         serde_json::from_value(object.clone())?,
         Patch::Merge(object),
     );
+    // A node can set its taints only when it creates its Node.
+    let agent: corten_node_agent::Config = toml::from_str(&crate::host::render::render(
+        installation,
+        crate::cluster::roles::Role::NodeAgent,
+    )?)?;
+    let taints =
+        corten_node_agent::node::taints(&agent.register_taints).map_err(anyhow::Error::msg)?;
+    node.spec.get_or_insert_default().taints = Some(taints);
     let register = async || {
         match client.create(&node).await {
             Err(error) if error.is_already_exists() => {

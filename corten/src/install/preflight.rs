@@ -4,13 +4,16 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use anyhow::{Result, ensure};
 
+use super::check::Finding;
 use crate::cluster::ports;
 use crate::host::config::Installation;
+use crate::host::layout::Layout;
 use crate::host::render::render;
 
 /// Room for a release, the store's 256 MiB reserve, and a first image.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-const NODE_PORTS: [u16; 5] = [
+const NODE_PORTS: [u16; 6] = [
+    corten_proxy::host::DNS_PORT,
     ports::METRICS,
     ports::HOST,
     ports::NODE_AGENT,
@@ -26,9 +29,46 @@ const SERVER_PORTS: [u16; 6] = [
     ports::CONTROLLERS,
 ];
 
-pub(super) fn check(installation: &Installation) -> Result<()> {
+pub(super) async fn check(
+    installation: &Installation,
+    progress: super::Progress<'_>,
+) -> Result<()> {
     let mut problems = network(installation);
-    let data = installation.layout.data_dir();
+    problems.extend(resources(&installation.layout, installation.is_server())?);
+    for finding in Box::pin(super::check::of_host(
+        &installation.cluster.networks,
+        installation.is_server(),
+    ))
+    .await
+    {
+        match finding {
+            Finding::Problem(text) => problems.push(text),
+            Finding::Warning(text) => progress("warning", &text),
+        }
+    }
+    let invalid = installation
+        .roles()
+        .iter()
+        .filter_map(|role| render(installation, *role).err());
+    problems.extend(invalid.map(|error| format!("{error:#}")));
+    ensure!(
+        problems.is_empty(),
+        "this host is not ready, and nothing was changed:\n  {}",
+        problems.join("\n  ")
+    );
+    Ok(())
+}
+
+/// Ports and disk of a host that is not installed yet.
+pub(super) fn resources(layout: &Layout, is_server: bool) -> Result<Vec<String>> {
+    let ports = NODE_PORTS
+        .iter()
+        .chain(SERVER_PORTS.iter().filter(|_| is_server));
+    let taken = ports.filter(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, **port)).is_err());
+    let mut problems: Vec<_> = taken
+        .map(|port| format!("port {port} is in use: stop what `ss -ltnp` shows there"))
+        .collect();
+    let data = layout.data_dir();
     // The directory itself may be the mount point of a disk for the store.
     let mut entries = data
         .join("store")
@@ -54,32 +94,7 @@ pub(super) fn check(installation: &Installation) -> Result<()> {
             ));
         }
     }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_installed =
-        |program: &&str| std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
-    for (programs, package) in [
-        (&["ip"][..], "iproute2"),
-        (&["nft"], "nftables"),
-        (&["crun", "runc"], "crun"),
-    ] {
-        if !programs.iter().any(is_installed) {
-            problems.push(format!(
-                "{} is not in PATH: install {package}",
-                programs.join(" or ")
-            ));
-        }
-    }
-    let invalid = installation
-        .roles()
-        .iter()
-        .filter_map(|role| render(installation, *role).err());
-    problems.extend(invalid.map(|error| format!("{error:#}")));
-    ensure!(
-        problems.is_empty(),
-        "this host is not ready, and nothing was changed:\n  {}",
-        problems.join("\n  ")
-    );
-    Ok(())
+    Ok(problems)
 }
 
 fn network(installation: &Installation) -> Vec<String> {
@@ -97,23 +112,14 @@ fn network(installation: &Installation) -> Vec<String> {
             ));
         }
     }
-    let mut ports = NODE_PORTS.to_vec();
-    if installation.is_server() {
-        ports.extend(SERVER_PORTS);
-        if let Some(vip) = cluster
+    if installation.is_server()
+        && let Some(vip) = cluster
             .vip
             .filter(|vip| !vip.contains(&ip) || vip.addr() == ip)
-        {
-            problems.push(format!(
-                "the virtual IP {vip} must be an unused address in the network of {ip}"
-            ));
-        }
+    {
+        problems.push(format!(
+            "the virtual IP {vip} must be an unused address in the network of {ip}"
+        ));
     }
-    ports.retain(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err());
-    problems.extend(
-        ports
-            .iter()
-            .map(|port| format!("port {port} is in use: stop what `ss -ltnp` shows there")),
-    );
     problems
 }

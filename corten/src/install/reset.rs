@@ -27,6 +27,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Delete a server's data although it cannot leave the store: it is the last member, or there is no quorum.
+    /// Pods are killed without a grace period.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -76,6 +77,10 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     if !may_have_node {
         // Without the certificate a repeated run, which finds the stage below, cannot delete a Node either.
         remove_path(&installation.pki().tls(installation.identity()).cert)?;
+    }
+    // A host whose agent does not run is reset all the same.
+    if !options.force && crate::host::pods::stop(&installation, false).await.is_ok() {
+        progress("pods", "stopped");
     }
     installation.advance(Stage::Leaving)?;
     let steps = async {
@@ -251,6 +256,11 @@ fn remove_state(layout: &Layout) -> Result<()> {
         .flat_map(entries);
     // The agent's directory has unpacked images, in which any file name can occur.
     let node_dir = layout.data_dir().join("node");
+    for pod in corten_node_agent::worker::stored_pods(&node_dir) {
+        corten_node_agent::paths::kubelet_pod_dir(&pod)
+            .map(|it| corten_node_agent::host::mounts::remove_tree(&it))
+            .transpose()?;
+    }
     let volume_dir = std::fs::read_link(node_dir.join("volume-dir")).unwrap_or_default();
     let holds_volumes = |path: &Path| match path == node_dir {
         true => volume_dir.starts_with(path),
@@ -263,7 +273,10 @@ fn remove_state(layout: &Layout) -> Result<()> {
         layout.host_file(),
     ];
     for path in state
-        .filter(|path| *path != layout.backup_dir() && !holds_volumes(path))
+        .filter(|path| {
+            ![layout.backup_dir(), layout.data_dir().join("images")].contains(path)
+                && !holds_volumes(path)
+        })
         .chain(settings)
     {
         remove_path(&path).with_context(|| format!("cannot remove {}", path.display()))?;

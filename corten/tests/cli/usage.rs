@@ -29,7 +29,7 @@ fn help_names_every_verb() {
         "backup",
         "restore",
         "recover-quorum",
-        "role",
+        "check",
     ] {
         let line = help
             .lines()

@@ -57,6 +57,7 @@ pub(super) struct Admission {
     pub(super) client: Client,
     pub(super) node: watch::Receiver<Option<Arc<Node>>>,
     pub(super) pressures: watch::Receiver<Pressures>,
+    pub(super) is_stopping: watch::Receiver<bool>,
 }
 
 impl Admission {
@@ -70,6 +71,7 @@ impl Admission {
             client: node_reporter.client.clone(),
             node: node.clone(),
             pressures: node_reporter.pressures.clone(),
+            is_stopping: node_reporter.is_stopping.clone(),
         }
     }
 

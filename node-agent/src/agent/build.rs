@@ -105,22 +105,21 @@ impl Agent {
             let here = ListOptions::default().fields(&format!("spec.nodeName={name}"));
             let pods = Cache::<Pod>::start(&client, CacheOptions::all().select(here), &caches);
             let recorder = Recorder::start(&client, "kubelet", &name, &caches);
-            let api = Arc::new(ClusterApi::new(client.clone(), recorder, &caches));
+            let api = Arc::new(ClusterApi::new(client.clone(), recorder.clone(), &caches));
             let real_network = services.is_none();
             let (services, collector) = match services {
                 Some(services) => (services, None),
                 None => real_services(&config, &name, api.clone(), &client, &caches)?,
             };
-            let (context, capacity) = context(&config, &name, &addresses, &services, api)?;
+            let apparmor = real_network && host::apparmor::load_default().await;
+            let (context, capacity) =
+                context(&config, &name, &addresses, &services, api, apparmor)?;
             let (seen, node) = watch::channel(None);
             let taints =
                 taints(&config.register_taints).map_err(|e| setting("register_taints")(&e))?;
             let runtimes = config.resolved_runtimes();
             let workers = super::Workers::default();
             let (server, admin) = servers(&config, &client, &context, &workers, &caches).await?;
-            let port = server
-                .local_addr()
-                .map_or(config.listen.port(), |address| address.port());
             let routes = real_network
                 .then(|| routes(&config, &client, &name, &addresses, &caches))
                 .flatten();
@@ -131,11 +130,13 @@ impl Agent {
                 labels: config.node_labels.clone(),
                 taints,
                 addresses,
-                port,
+                port: server.local_addr().unwrap_or(config.listen).port(),
                 capacity,
                 allocatable: context.allocatable.clone(),
                 facts: context.host.clone(),
                 pressures,
+                is_stopping: serve_shutdown(&config, &workers, real_network, &caches),
+                recorder,
                 fence: context.fence.clone(),
                 runtime: runtime_name(&runtimes),
                 handlers: runtimes.into_keys().collect(),
@@ -160,6 +161,29 @@ impl Agent {
             })
         })
     }
+}
+
+/// Tells when the host begins to shut down. A simulated host has no socket to be asked at.
+fn serve_shutdown(
+    config: &Config,
+    workers: &super::Workers,
+    is_real: bool,
+    stop: &Shutdown,
+) -> watch::Receiver<bool> {
+    let (sender, is_stopping) = watch::channel(false);
+    if is_real {
+        spawn_until(
+            "node-shutdown",
+            stop,
+            super::shutdown::serve(
+                config.run_dir.clone(),
+                config.shutdown_grace(),
+                workers.clone(),
+                sender,
+            ),
+        );
+    }
+    is_stopping
 }
 
 /// Binds the HTTPS server, and samples the usage that it serves until `stop`.
@@ -315,6 +339,9 @@ fn real_services(
         low: config.image_gc_low_threshold,
         age_min: Duration::from_secs(config.image_age_min_seconds),
     };
+    if let Some(dir) = config.image_import_dir.clone() {
+        spawn_until("image-import", stop, Arc::clone(&images).import_from(dir));
+    }
     let data_dir = config.data_dir.clone();
     let collector = Arc::new(Collector {
         images: images.clone(),
@@ -371,6 +398,7 @@ fn network(config: &Config, node: &str, stop: &Shutdown) -> Arc<BridgeNetwork> {
             .unwrap_or_default(),
         cluster_dns: config.cluster_dns.clone(),
         open_firewall: config.open_firewall,
+        probe_firewall: config.probe_firewall,
         proxy: config.proxy_health,
     };
     spawn_until("network-repair", stop, repair.run());
@@ -446,6 +474,7 @@ fn context(
     addresses: &[IpAddr],
     services: &Services,
     api: Arc<ClusterApi>,
+    apparmor_default: bool,
 ) -> Result<Built, BuildError> {
     let cgroups = &services.cgroups;
     let capacity = host::capacity(&config.data_dir, i64::from(config.max_pods), cgroups);
@@ -463,6 +492,7 @@ fn context(
         paths: Paths {
             data_dir: config.data_dir.clone(),
             run_dir: config.run_dir.clone(),
+            kubelet_dir: config.resolved_kubelet_dir(),
             pod_log_dir: config.pod_log_dir.clone(),
             cgroup_prefix: config.cgroup_prefix.clone(),
         },
@@ -474,7 +504,10 @@ fn context(
             resolv_conf: config.resolv_conf.clone(),
         },
         allocatable,
-        host: host::facts(cgroups, config.seccomp_default),
+        host: host::HostFacts {
+            apparmor_default,
+            ..host::facts(cgroups, config.seccomp_default)
+        },
         sysctls: Allowed::new(&config.allowed_unsafe_sysctls)
             .map_err(|error| setting("allowed_unsafe_sysctls")(&error))?,
         cgroups: cgroups.clone(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_api::rules::pod::is_active;
+use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
 use corten_base::shutdown::Shutdown;
 use k8s_openapi::api::core::v1::Pod;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::agent::Workers;
 use crate::agent::preemption::is_critical;
+use crate::cgroup::{GroupLimits, cpu_shares};
 use crate::host::pressure::{Gauge, Limits, Observed, Pressures, Resource};
 use crate::images::Collector;
 use crate::pod::Event;
@@ -52,7 +54,9 @@ impl Evictor {
         let mut gauge = Gauge::default();
         let mut leaving: Option<WorkerHandle> = None;
         let mut measure_at = Instant::now();
+        let mut enforced = None;
         loop {
+            self.enforce_allocatable(&mut enforced);
             let observed = self.observe();
             let short = Pressures::of(&observed, &self.limits);
             let now = self.context.now().mono;
@@ -83,18 +87,76 @@ impl Evictor {
         }
     }
 
-    fn observe(&self) -> Observed {
-        let context = &self.context;
-        let allocatable = context.allocatable.get("memory").copied();
-        // Pods can also use the eviction reserve, which is what triggers an eviction.
-        let usable = allocatable.map_or(i64::MAX, |bytes| {
-            bytes.saturating_add(self.limits.memory_bytes)
+    /// Pods can also use the eviction reserve, which is what triggers an eviction.
+    fn usable_memory(&self) -> i64 {
+        self.context
+            .allocatable
+            .get("memory")
+            .map_or(i64::MAX, |bytes| {
+                bytes.saturating_add(self.limits.memory_bytes)
+            })
+    }
+
+    /// Limits all pods together, and gives each QoS class the CPU weight of its pods' requests, as the kubelet does.
+    /// `enforced` has the memory limit and the Burstable pods' request that were last written.
+    fn enforce_allocatable(&self, enforced: &mut Option<(Option<i64>, i64)>) {
+        let (paths, cgroups) = (&self.context.paths, &self.context.cgroups);
+        let burstable = self
+            .running()
+            .into_iter()
+            .filter(|(_, pod)| QosClass::of(pod) == QosClass::Burstable);
+        let requested = burstable.fold(0_i64, |sum, (_, pod)| {
+            sum.saturating_add(pod_request(&pod, "cpu"))
         });
+        // After a reservation has grown, eviction makes room, and not the OOM killer.
+        let used = cgroups
+            .stats(&paths.qos_cgroup(QosClass::Guaranteed))
+            .memory_working_set_bytes;
+        let memory = Some(self.usable_memory()).filter(|it| used < it.unsigned_abs());
+        if enforced.replace((memory, requested)) == Some((memory, requested)) {
+            return;
+        }
+        let weight = |milli| GroupLimits {
+            cpu_shares: Some(cpu_shares(milli)),
+            ..GroupLimits::default()
+        };
+        let all = GroupLimits {
+            memory_bytes: memory,
+            // A fork bomb leaves the host 2 % of its process IDs.
+            pids: Some(crate::host::process_ids().all / 50 * 49),
+            ..weight(self.context.allocatable.get("cpu").copied().unwrap_or(0))
+        };
+        for (class, limits) in [
+            (QosClass::Guaranteed, all),
+            (QosClass::Burstable, weight(requested)),
+            (QosClass::BestEffort, weight(0)),
+        ] {
+            let group = paths.qos_cgroup(class);
+            if let Err(error) = cgroups
+                .create(&group)
+                .and_then(|()| cgroups.limit(&group, &limits))
+            {
+                tracing::warn!(group, %error, "cannot limit the pods together");
+            }
+        }
+    }
+
+    fn observe(&self) -> Observed {
+        let paths = &self.context.paths;
+        // Images and emptyDirs may be on two file systems.
+        let percent_free = |dir: &&std::path::PathBuf| {
+            let (space, inodes) = crate::host::disk_and_inodes(dir);
+            [space, inodes]
+                .map(|it| it.left.checked_div(it.all / 100).unwrap_or(100))
+                .into_iter()
+                .min()
+        };
+        let fuller = std::cmp::min_by_key(&paths.data_dir, &paths.kubelet_dir, percent_free);
         Observed::now(
-            &context.paths.data_dir,
-            &context.cgroups,
-            &context.paths.cgroup_prefix,
-            usable,
+            fuller,
+            &self.context.cgroups,
+            &paths.qos_cgroup(QosClass::Guaranteed),
+            self.usable_memory(),
         )
     }
 
@@ -175,7 +237,7 @@ impl Evictor {
     async fn candidates(&self, resource: Resource) -> Vec<Candidate> {
         let mut found = Vec::new();
         for (worker, pod) in self.running() {
-            let group = self.context.paths.pod_cgroup(&worker.pod_ref.uid);
+            let group = self.context.paths.pod_cgroup(&pod);
             let stats = || self.context.cgroups.stats(&group);
             let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
             let (used, requested) = match resource {

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, SeekFrom, Timespec, Timestamps, seek};
 use rustix::io::Errno;
 
 /// A directory with this attribute hides what lower layers have in it.
@@ -174,7 +174,9 @@ impl Node {
 
 fn copy_content(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
     match FileType::from_raw_mode(metadata.mode()) {
-        FileType::RegularFile => fs::copy(from, to).map(drop),
+        FileType::RegularFile => {
+            copy_sparse(&File::open(from)?, &File::create_new(to)?, metadata.len())
+        }
         FileType::Symlink => symlink(from.read_link()?, to),
         kind => Ok(rustix::fs::mknodat(
             CWD,
@@ -183,6 +185,20 @@ fn copy_content(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
             Mode::empty(),
             metadata.rdev(),
         )?),
+    }
+}
+
+/// Leaves holes as they are: a small layer can have a file of any length.
+fn copy_sparse(from: &File, mut to: &File, length: u64) -> io::Result<()> {
+    let mut end = 0;
+    loop {
+        let start = match seek(from, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return to.set_len(length),
+            other => other?,
+        };
+        end = seek(from, SeekFrom::Hole(start))?;
+        seek(from, SeekFrom::Start(start)).and(seek(to, SeekFrom::Start(start)))?;
+        io::copy(&mut from.take(end - start), &mut to)?;
     }
 }
 

@@ -28,8 +28,10 @@ pub use namespaces::pin;
 /// Where one pod's sandbox lives.
 #[derive(Clone, Debug)]
 pub struct Sandbox {
-    /// `<run>/pods/<uid>`: pins and shm.
+    /// `<run>/pods/<uid>`: the pins.
     pub run: PathBuf,
+    /// In the kubelet's directory, which node-exporter leaves out of the host's file systems.
+    pub shm: PathBuf,
     /// `<data>/pods/<uid>/etc`.
     pub etc: PathBuf,
     pub host_network: bool,
@@ -42,6 +44,9 @@ impl Sandbox {
         let spec = pod.spec.as_ref();
         Self {
             run: run_dir.join("pods").join(uid),
+            shm: crate::paths::kubelet_pod_dir(pod_dir)
+                .unwrap_or_else(|| run_dir.join("pods").join(uid))
+                .join("shm"),
             etc: pod_dir.join("etc"),
             host_network: spec.and_then(|s| s.host_network) == Some(true),
             host_ipc: spec.and_then(|s| s.host_ipc) == Some(true),
@@ -74,7 +79,7 @@ impl Sandbox {
         let shm = if self.host_ipc {
             PathBuf::from("/dev/shm")
         } else {
-            self.run.join("shm")
+            self.shm.clone()
         };
         PodFiles {
             hosts: self.etc.join("hosts"),
@@ -84,8 +89,16 @@ impl Sandbox {
         }
     }
 
-    /// Whether every pin is in place (they vanish with a reboot).
+    /// Whether every pin and the shared memory are in place. They vanish with a reboot.
     pub fn is_intact(&self) -> bool {
+        self.has_pins() && self.has_shm()
+    }
+
+    fn has_shm(&self) -> bool {
+        self.host_ipc || crate::host::mounts::is_file_system(&self.shm)
+    }
+
+    fn has_pins(&self) -> bool {
         let wanted = self.namespaces();
         [wanted.network, wanted.ipc, wanted.uts, wanted.user]
             .into_iter()
@@ -102,7 +115,7 @@ impl Sandbox {
         owner: Option<&Owner>,
     ) -> io::Result<()> {
         std::fs::create_dir_all(&self.run)?;
-        if !self.is_intact() {
+        if !self.has_pins() {
             self.unpin();
             let wanted = self.namespaces();
             let pairs = sysctls.iter().map(|s| (s.path.clone(), s.value.clone()));
@@ -115,13 +128,12 @@ impl Sandbox {
                 None => namespaces::create(&wanted, &settings)?,
             }
         }
-        let shm = self.run.join("shm");
-        if !self.host_ipc && !is_point(&shm) {
-            std::fs::create_dir_all(&shm)?;
+        if !self.has_shm() {
+            std::fs::create_dir_all(&self.shm)?;
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
             mount(
                 Some("shm"),
-                &shm,
+                &self.shm,
                 Some("tmpfs"),
                 flags,
                 Some("mode=1777,size=64m"),
@@ -156,8 +168,8 @@ impl Sandbox {
     /// Unpins the namespaces. Blocking.
     pub fn remove(&self) -> io::Result<()> {
         self.unpin();
-        let _ = umount2(&self.run.join("shm"), MntFlags::MNT_DETACH);
-        let _ = std::fs::remove_dir(self.run.join("shm"));
+        let _ = umount2(&self.shm, MntFlags::MNT_DETACH);
+        let _ = std::fs::remove_dir(&self.shm);
         match std::fs::remove_dir_all(&self.run) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),

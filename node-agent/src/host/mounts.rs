@@ -95,6 +95,16 @@ pub fn below(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Whether another file system than its parent's is mounted at a directory. It is far cheaper than [`is_point`].
+pub fn is_file_system(dir: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    let device = |path: &Path| path.symlink_metadata().map(|meta| meta.dev());
+    match (device(dir), dir.parent().map(device)) {
+        (Ok(own), Some(Ok(parent))) => own != parent,
+        _ => false,
+    }
+}
+
 /// Whether something is mounted exactly here.
 pub fn is_point(path: &Path) -> bool {
     points().iter().any(|point| point == path)

@@ -63,6 +63,7 @@ struct Archive<'a>(RootFs<'a>);
 
 /// Imports all images of an archive that are for this host. Blocking.
 pub(super) fn import(store: &Arc<Store>, path: &Path) -> Result<Vec<ImageRecord>, ImportError> {
+    let _held = store.hold_scratch()?;
     let scratch = store.scratch();
     let stream = File::open(path).and_then(unpack::decompressed);
     let mut stream = stream.map_err(|source| ImportError::Read {

@@ -139,7 +139,8 @@ impl Images {
         if has_room {
             return Ok(Vec::new());
         }
-        let in_use = in_use().map_err(asked)?;
+        let mut in_use = in_use().map_err(asked)?;
+        in_use.extend(self.pinned.lock().iter().cloned());
         let mut removed = Vec::new();
         for id in order(&images, &in_use, &last_used, thresholds.age_min, now) {
             if used_percent().map_err(asked)? <= thresholds.low {

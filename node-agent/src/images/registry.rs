@@ -172,6 +172,8 @@ impl Endpoint {
                 (url, answered) = (next, false);
             } else if response.status() == StatusCode::UNAUTHORIZED
                 && !answered
+// A token server would see the node's headers or certificate, and the other host would get the token.
+&& (is_own || self.host.headers.is_empty() && self.host.client.is_none())
                 && let Some(answer) = challenge::answer(self, &response, login).await?
             {
                 self.authorizations.lock().insert(origin, answer);

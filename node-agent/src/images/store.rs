@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 
 use crate::traits::{ImageError, ImageRecord};
 
@@ -51,9 +51,11 @@ impl Store {
     pub(super) fn open(root: &Path) -> Result<Self, ImageError> {
         let store = Self::attach(root)?;
         let tmp = root.join("tmp");
+        let unused = File::open(&tmp).ok().filter(|it| it.try_lock().is_ok());
         for entry in std::fs::read_dir(&tmp)
             .map_err(|e| failed("read", &tmp, &e))?
             .flatten()
+            .filter(|_| unused.is_some())
         {
             // Left by a process that died; what cannot be removed now only costs space.
             let _ = std::fs::remove_dir_all(entry.path())
@@ -124,18 +126,21 @@ impl Store {
             .canonicalize()
             .map_err(|e| failed("read", &layers, &e))?;
         let files = std::fs::read_dir(&dir).map_err(|e| failed("read", &dir, &e))?;
-        let read = |path: &Path| {
-            let text = std::fs::read(path).ok()?;
-            let record: ImageRecord = serde_json::from_slice(&text).ok()?;
-            let is_whole = record.layers.iter().all(|layer| is_layer(layer, &layers));
-            is_whole.then_some(record)
-        };
-        let records = files.flatten().map(|file| {
-            let path = file.path();
-            let record = read(&path);
-            (path, record)
-        });
-        Ok(records.collect())
+        let mut records = Vec::new();
+        for file in files {
+            let path = file.map_err(|e| failed("read", &dir, &e))?.path();
+            let text = match std::fs::read(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                // Were it taken for damaged, its layers could be deleted.
+                other => other.map_err(|e| failed("read", &path, &e))?,
+            };
+            let record = serde_json::from_slice::<ImageRecord>(&text).ok();
+            records.push((
+                path,
+                record.filter(|it| it.layers.iter().all(|layer| is_layer(layer, &layers))),
+            ));
+        }
+        Ok(records)
     }
 
     /// Keeps other processes from changing records until the file is dropped.
@@ -174,6 +179,14 @@ impl Store {
         self.root.join("downloads").join(name)
     }
 
+    /// Keeps a starting agent from removing this process's work in progress, until the file is dropped.
+    pub(super) fn hold_scratch(&self) -> Result<File, ImageError> {
+        let tmp = self.root.join("tmp");
+        File::open(&tmp)
+            .and_then(|it| it.lock_shared().map(|()| it))
+            .map_err(|e| failed("lock", &tmp, &e))
+    }
+
     /// A fresh path for work in progress, on the same file system as the rest.
     pub(super) fn scratch(&self) -> Scratch {
         Scratch(self.root.join("tmp").join(uuid::Uuid::new_v4().to_string()))
@@ -197,7 +210,8 @@ impl Store {
         sync(&self.root).map_err(|e| failed("sync", &self.root, &e))?;
         for (scratch, name) in layers {
             let path = self.layer_path(name);
-            if let Err(error) = std::fs::rename(&scratch.0, &path)
+            // A plain rename would replace an empty layer, under the containers that have it.
+            if let Err(error) = renameat_with(CWD, &scratch.0, CWD, &path, RenameFlags::NOREPLACE)
                 && !path.is_dir()
             {
                 return Err(failed("keep layer", &path, &error));
@@ -281,6 +295,8 @@ impl Store {
 
     /// Removes a name. The image goes with its last tag, or by its ID, and so do the layers that no other image has.
     pub(super) fn remove(&self, key: &str) -> Result<(), ImageError> {
+        // It is declared first, so that the files are deleted after the locks are released.
+        let mut deleted = Vec::new();
         let _alone = self.lock()?;
         let mut known = self.known.write();
         self.reload(&mut known)?;
@@ -307,6 +323,7 @@ impl Store {
             // Rename before deleting, so that a crash cannot leave a partial layer under its final name.
             let aside = self.scratch();
             std::fs::rename(layer, &*aside).map_err(|e| failed("remove", layer, &e))?;
+            deleted.push(aside);
         }
         Ok(())
     }
@@ -370,6 +387,38 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_abandoned_work_is_removed() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let importer = Store::attach(dir.path()).expect("store");
+        let (held, scratch) = (importer.hold_scratch(), importer.scratch());
+        let paths = [
+            scratch.to_path_buf(),
+            importer.download_path("a"),
+            importer.layer_path("orphan"),
+            importer.layer_path("used"),
+        ];
+        paths
+            .iter()
+            .try_for_each(std::fs::create_dir)
+            .expect("made");
+        importer
+            .put(ImageRecord {
+                layers: vec![paths[3].clone()],
+                ..ImageRecord::default()
+            })
+            .expect("kept");
+        let left = |age| {
+            Store::open(dir.path())
+                .and_then(|it| it.sweep(age))
+                .expect("swept");
+            paths.each_ref().map(|it| it.exists())
+        };
+        assert_eq!(left(Duration::MAX), [true; 4]);
+        drop(held);
+        assert_eq!(left(Duration::ZERO), [false, false, false, true]);
+    }
+
+    #[test]
     fn a_layer_that_is_not_on_the_disk_yet_is_not_published() {
         let dir = tempfile::tempdir().expect("temp dir");
         let store = Store::open(dir.path()).expect("store");
@@ -382,11 +431,12 @@ mod tests {
         let kept = store.layer_path(&id);
         drop(scratch);
         assert!(kept.is_dir());
+        let inode = kept.metadata().expect("layer").ino();
         let late = store.scratch();
         std::fs::create_dir(&*late).expect("layer");
         let left = late.to_path_buf();
         store.commit_layers(&[(&late, &id)]).expect("as good");
         drop(late);
-        assert!(!left.exists() && kept.is_dir());
+        assert!(!left.exists() && kept.metadata().expect("layer").ino() == inode);
     }
 }

@@ -37,6 +37,8 @@ pub struct Repair {
     pub cluster_dns: Vec<IpAddr>,
     /// Whether rules are added to other programs' chains.
     pub open_firewall: bool,
+    /// Whether a packet is sent through them.
+    pub probe_firewall: bool,
     /// The admin port of this node's proxy, if it has one.
     pub proxy: Option<SocketAddr>,
 }
@@ -123,7 +125,9 @@ impl Repair {
         let cidrs: Vec<IpNet> = self.network.pools().iter().map(|it| it.cidr()).collect();
         if state.round == 0 {
             state.monitor = Monitor::open().ok();
-            self.renew_probe(state);
+            if self.probe_firewall {
+                self.renew_probe(state);
+            }
         }
         state.round += 1;
         let links =
@@ -153,7 +157,13 @@ impl Repair {
             sysctl::forwarding(family)?;
             sysctl::filter_bridge(&sysctl::bridge_filter(family))?;
         }
-        let blocked = cidrs.iter().position(|it| !self.passes(state, *it));
+        let blocked = cidrs
+            .iter()
+            .position(|it| !self.passes(state, *it) && !has_older_policies());
+        if blocked.is_some() && state.round.is_multiple_of(LEGACY_ROUNDS) {
+            // The last attempt to add the rules may have failed by chance.
+            state.generation = None;
+        }
         if self.open_firewall
             && (blocked.is_some() || state.round % LEGACY_ROUNDS == 1)
             && let Err(error) = firewall::open_legacy(&openings).await
@@ -238,4 +248,13 @@ impl Repair {
             .then_some(())
             .ok_or(NetworkError::NodeAddress(node_ip))
     }
+}
+
+/// During an upgrade the proxy may be of a version whose NetworkPolicy rules drop the probe.
+fn has_older_policies() -> bool {
+    let has = |chain| {
+        nftables::has_rules("inet", corten_api::rules::network_policy::TABLE, chain)
+            .unwrap_or(false)
+    };
+    has("forward") && !has("probe")
 }

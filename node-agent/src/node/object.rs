@@ -31,7 +31,12 @@ pub fn taints(texts: &[String]) -> Result<Vec<Taint>, String> {
         .map(|text| {
             let (left, effect) = text
                 .rsplit_once(':')
-                .ok_or_else(|| format!("taint {text:?} has no effect"))?;
+                .filter(|it| ["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&it.1))
+                .ok_or_else(|| {
+                    format!(
+                        "taint {text:?} must end in :NoSchedule, :PreferNoSchedule or :NoExecute"
+                    )
+                })?;
             let (key, value) = left
                 .split_once('=')
                 .map_or((left, None), |(k, v)| (k, Some(v)));
@@ -227,6 +232,12 @@ fn conditions(reporter: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<
         )
     };
     let ready = match reporter.network.ready() {
+        _ if *reporter.is_stopping.borrow() => make(
+            "Ready",
+            "False",
+            "KubeletNotReady",
+            super::SHUTTING_DOWN.to_owned(),
+        ),
         Ok(()) => make(
             "Ready",
             "True",

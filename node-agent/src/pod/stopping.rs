@@ -17,11 +17,16 @@ const KILL_AGAIN: Duration = Duration::from_secs(5);
 /// The minimum time before a warning that an evicted pod has not stopped.
 const OVERDUE_MIN: Duration = Duration::from_secs(10);
 
+/// The kubelet's message.
+const NODE_SHUTDOWN: &str = "Pod was terminated in response to imminent node shutdown.";
+
 /// The pod as a whole is being stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PodStop {
     pub deadline: Duration,
     pub deleted: bool,
+    /// It only waits for the host's next boot, so it keeps its phase and its volumes.
+    is_suspended: bool,
     /// When to warn that an evicted pod is still running.
     overdue_at: Option<Duration>,
 }
@@ -35,13 +40,14 @@ impl PodMachine {
             let deadline = now.mono + grace;
             match &mut self.stop {
                 Some(stop) => {
-                    stop.deleted = true;
+                    (stop.deleted, stop.is_suspended) = (true, false);
                     stop.deadline = stop.deadline.min(deadline);
                 }
                 None => {
                     self.stop = Some(PodStop {
                         deadline,
                         deleted: true,
+                        is_suspended: false,
                         overdue_at: None,
                     })
                 }
@@ -59,6 +65,7 @@ impl PodMachine {
             self.stop = Some(PodStop {
                 deadline: now.mono + grace,
                 deleted: false,
+                is_suspended: false,
                 overdue_at: self
                     .is_evicted()
                     .then(|| now.mono + (grace * 3 / 2).max(OVERDUE_MIN)),
@@ -72,8 +79,37 @@ impl PodMachine {
     }
 
     /// Nothing of the pod runs, and nothing will.
-    pub(super) fn is_stopped(&self) -> bool {
-        self.stop.is_some() && self.containers.iter().all(is_quiet)
+    pub fn is_stopped(&self) -> bool {
+        self.stop.is_some_and(|it| !it.is_suspended) && self.containers.iter().all(is_quiet)
+    }
+
+    /// Whether the host can go down without harm to the pod.
+    pub fn is_down(&self) -> bool {
+        self.containers.iter().all(is_quiet)
+            && self.stop.is_some_and(|it| {
+                it.is_suspended || self.may_return() || self.volumes == SetupState::Gone
+            })
+    }
+
+    /// Unless the API has taken note of its end at a shutdown, the pod runs again after the boot, and needs its emptyDirs.
+    fn may_return(&self) -> bool {
+        self.disruption.as_deref() == Some(NODE_SHUTDOWN) && !self.is_frozen() && !self.is_deleted()
+    }
+
+    pub(super) fn shut_down(&mut self, grace: Duration, is_final: bool, now: Now) {
+        if let Some(stop) = &mut self.stop {
+            stop.deadline = stop.deadline.min(now.mono + grace);
+            return;
+        }
+        self.stop = Some(PodStop {
+            deadline: now.mono + grace.min(self.grace()),
+            deleted: false,
+            is_suspended: !is_final,
+            overdue_at: None,
+        });
+        if is_final {
+            self.disruption = Some(NODE_SHUTDOWN.to_owned());
+        }
     }
 
     /// Every app container has ended for good, or an init container has failed for good.
@@ -243,11 +279,17 @@ impl PodMachine {
         if !self.is_stopped() {
             return;
         }
+        if self.disruption.as_deref() == Some(NODE_SHUTDOWN)
+            && super::status::phase(self) == "Failed"
+        {
+            self.failed
+                .get_or_insert(("Terminated".to_owned(), NODE_SHUTDOWN.to_owned()));
+        }
         if is_due(&self.sandbox, now) {
             self.sandbox = SetupState::Removing;
             self.actions.push(Action::RemoveSandbox);
         }
-        if is_due(&self.volumes, now) {
+        if is_due(&self.volumes, now) && !self.may_return() {
             self.volumes = SetupState::Removing;
             self.actions.push(Action::TeardownVolumes);
         }

@@ -64,6 +64,11 @@ pub enum Event {
     },
     /// A critical pod needs its resources.
     Preempted,
+    /// The host goes down within `grace`. Unless that `is_final` for the pod, it runs again after the boot.
+    NodeShutdown {
+        grace: Duration,
+        is_final: bool,
+    },
     /// The allocator's verdict; arrives before the pod update that requested the resize.
     Resize(Verdict),
     Resized(Box<Resized>),

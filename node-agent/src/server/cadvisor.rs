@@ -17,7 +17,18 @@ const USAGE: &[Series<CgroupUsage>] = &[
     ("spec_memory_limit_bytes", "Memory limit, or 0", |it| number(it.memory_limit_bytes.unwrap_or(0))),
     ("threads", "Threads", |it| number(it.stats.pids)),
 ];
-const SWAP: &[Series<Details>] = &[("memory_swap", "Swap in bytes", |it| number(it.swap_bytes))];
+#[rustfmt::skip]
+const DETAILS: &[Series<Details>] = &[
+    ("memory_swap", "Swap in bytes", |it| number(it.swap_bytes)),
+    ("oom_events_total", "OOM kills", |it| number(it.oom_kills)),
+    ("fs_usage_bytes", "Files outside the pod's volumes", |it| number(it.disk_bytes)),
+    ("spec_cpu_period", "CFS period in microseconds", |it| number(it.limits.cpu_period_us)),
+    ("spec_cpu_shares", "CPU weight", |it| number(it.limits.cpu_shares.unwrap_or(0))),
+];
+#[rustfmt::skip]
+const QUOTA: &[Series<i64>] = &[("spec_cpu_quota", "CFS quota in microseconds", |it| number(it.unsigned_abs()))];
+#[rustfmt::skip]
+const SEEN: &[Series<jiff::Timestamp>] = &[("last_seen", "Time of this scrape", |it| number(it.as_second().unsigned_abs()))];
 #[rustfmt::skip]
 const THROTTLING: &[Series<Details>] = &[
     ("cpu_cfs_periods_total", "CFS periods under a quota", |it| number(it.periods)),
@@ -53,7 +64,13 @@ pub(super) fn page(usage: &NodeUsage) -> String {
             .first()
             .and_then(|container| container.cgroup.rsplit_once('/'));
         let of_pod = pod_labels(pod, first.unwrap_or_default().0);
-        let interface = |traffic| (format!("{of_pod},interface=\"eth0\""), traffic);
+        // The kubelet has these series on the sandbox's container, and dashboards ask for `image!=""`.
+        let interface = |traffic| {
+            (
+                format!("{of_pod},image=\"sandbox\",interface=\"eth0\""),
+                traffic,
+            )
+        };
         interfaces.extend(pod.traffic.iter().map(interface));
         groups.push((of_pod, &pod.used));
         for container in &pod.containers {
@@ -68,7 +85,38 @@ pub(super) fn page(usage: &NodeUsage) -> String {
     }
     let mut out = String::new();
     write(&mut out, USAGE, &groups);
-    write(&mut out, SWAP, &details);
+    write(&mut out, DETAILS, &details);
+    let quotas = details.iter().filter_map(|(labels, it)| {
+        Some((
+            labels.clone(),
+            it.limits.cpu_quota_us.as_ref().filter(|it| **it > 0)?,
+        ))
+    });
+    write(&mut out, QUOTA, &quotas.collect::<Vec<_>>());
+    write(
+        &mut out,
+        SEEN,
+        &groups
+            .iter()
+            .map(|(labels, _)| (labels.clone(), &usage.at))
+            .collect::<Vec<_>>(),
+    );
+    for (name, help, value) in [
+        ("machine_cpu_cores", "Logical CPUs", usage.cores as u64),
+        (
+            "machine_memory_bytes",
+            "Memory",
+            usage.used.memory_limit_bytes.unwrap_or(0),
+        ),
+    ] {
+        metric(
+            &mut out,
+            name,
+            "gauge",
+            help,
+            vec![(String::new(), number(value), None)],
+        );
+    }
     // Without a quota, the ratio of throttled periods would be 0/0.
     details.retain(|(_, details)| details.periods > 0);
     write(&mut out, THROTTLING, &details);

@@ -53,7 +53,9 @@ pub(super) struct Peer {
 /// The subresource of `nodes` that guards a path; `None` if scrapers cannot read it.
 pub(super) fn subresource(path: &str) -> Option<&'static str> {
     let first = path.strip_prefix('/')?.split('/').next()?;
-    ["metrics", "stats"].into_iter().find(|name| *name == first)
+    ["metrics", "stats", "pods"]
+        .into_iter()
+        .find(|name| *name == first)
 }
 
 impl Scrapers {
@@ -76,7 +78,13 @@ impl Scrapers {
     ) -> Result<(), HttpError> {
         let mut groups = peer.certificate.iter().flat_map(|(_, groups)| groups);
         if !(subresource == "metrics" && groups.any(|group| group == MONITORING_GROUP)) {
-            self.decide(peer, bearer(headers), subresource).await?;
+            match self.decide(peer, bearer(headers), subresource).await {
+                // `nodes/proxy` guarded this path before KEP-2862, and still opens it.
+                Err(HttpError(StatusCode::FORBIDDEN, _)) if subresource == "pods" => {
+                    self.decide(peer, bearer(headers), "proxy").await?
+                }
+                decision => decision?,
+            }
         }
         if let Ok(slot) = Arc::clone(&self.connections).try_acquire_owned() {
             drop(peer.slot.set(slot));

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use crate::host::pressure::Availability;
 use crate::stats::disk::DiskUsage;
-use crate::stats::usage::{CgroupUsage, NodeUsage, PodUsage};
+use crate::stats::usage::{CgroupUsage, NodeUsage, PodUsage, Traffic};
 
 /// The classic Prometheus text format, the only one that most consumers support.
 pub(super) const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -125,6 +125,7 @@ pub(super) fn summary(usage: &NodeUsage) -> Value {
     node.insert("fs".to_owned(), disk(used));
     let images = json!({"imageFs": disk(used), "containerFs": disk(used)});
     node.insert("runtime".to_owned(), images);
+    node.extend(network(&usage.interfaces, &at));
     let ids = usage.process_ids;
     let running = ids.all - ids.left;
     node.insert(
@@ -137,6 +138,18 @@ pub(super) fn summary(usage: &NodeUsage) -> Value {
         .map(|pod| of_pod(pod, &at, &disk))
         .collect();
     json!({"node": node, "pods": pods})
+}
+
+/// The field `network`, which repeats the first interface at its top level.
+fn network(interfaces: &[(String, Traffic)], at: &str) -> Option<(String, Value)> {
+    let interface = |(name, it): &(String, Traffic)| {
+        json!({"name": name, "rxBytes": it.received_bytes, "rxErrors": it.receive_errors,
+            "txBytes": it.sent_bytes, "txErrors": it.send_errors})
+    };
+    let mut network = interface(interfaces.first()?);
+    network["time"] = json!(at);
+    network["interfaces"] = interfaces.iter().map(interface).collect();
+    Some(("network".to_owned(), network))
 }
 
 fn of_pod(pod: &PodUsage, at: &str, disk: &dyn Fn(DiskUsage) -> Value) -> Value {
@@ -161,14 +174,10 @@ fn of_pod(pod: &PodUsage, at: &str, disk: &dyn Fn(DiskUsage) -> Value) -> Value 
     all.insert("containers".to_owned(), json!(containers));
     let processes = json!({"process_count": pod.used.stats.pids});
     all.insert("process_stats".to_owned(), processes);
-    if let Some(traffic) = pod.traffic {
-        let interface = json!({"name": "eth0", "rxBytes": traffic.received_bytes, "rxErrors": traffic.receive_errors,
-            "txBytes": traffic.sent_bytes, "txErrors": traffic.send_errors});
-        let mut network = interface.clone();
-        network["time"] = json!(at);
-        network["interfaces"] = json!([interface]);
-        all.insert("network".to_owned(), network);
-    }
+    all.extend(network(
+        pod.traffic.map(|it| ("eth0".to_owned(), it)).as_slice(),
+        at,
+    ));
     if let Some(files) = &pod.disk {
         let volumes = files.volumes.iter().map(|(name, taken)| {
             let mut volume = disk(*taken);

@@ -60,8 +60,7 @@ impl PodDisk {
             .into_iter()
             .map(|(_, spec)| {
                 let runs = dir.join("containers").join(&spec.name);
-                let latest = newest(&runs)
-                    .map(|run| below(&run.join("upper")) + below(&run.join("volumes")));
+                let latest = newest(&runs).map(|run| written_by(&run));
                 let disk = ContainerDisk {
                     root: latest.unwrap_or_default(),
                     logs: below(&logs.join(&spec.name)),
@@ -74,7 +73,7 @@ impl PodDisk {
             empty.is_some_and(|empty| empty.medium.as_deref().unwrap_or_default().is_empty())
         });
         let volumes = on_disk.map(|volume| {
-            let taken = below(&dir.join("volumes").join(&volume.name));
+            let taken = below(&crate::paths::volume_dir(&dir, "empty-dir", &volume.name));
             (volume.name.clone(), taken)
         });
         Self {
@@ -87,6 +86,11 @@ impl PodDisk {
         let containers = self.containers.values().map(|disk| disk.root + disk.logs);
         containers.chain(self.volumes.values().copied()).sum()
     }
+}
+
+/// What one run of a container has written outside the pod's volumes. Blocking.
+pub fn written_by(run: &Path) -> DiskUsage {
+    below(&run.join("upper")) + below(&run.join("volumes"))
 }
 
 /// The directory of a container's latest run.

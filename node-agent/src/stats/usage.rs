@@ -75,6 +75,9 @@ pub struct NodeUsage {
     pub disk: Availability,
     pub inodes: Availability,
     pub process_ids: Availability,
+    pub cores: usize,
+    /// The host's interfaces by name, without those of pods. That of the default route is first.
+    pub interfaces: Vec<(String, Traffic)>,
 }
 
 /// What to read besides CPU, memory and network.
@@ -95,7 +98,7 @@ pub fn sample(paths: &Paths, cgroups: &Cgroups, rates: &Rates, pods: &[PodView])
         .iter()
         .filter(|view| view.containers.iter().any(|c| c.running))
     {
-        let group = paths.pod_cgroup(&view.pod_ref.uid);
+        let group = paths.pod_cgroup(&view.pod);
         record(&group);
         for container in view.containers.iter().filter(|c| c.running) {
             record(&format!("{group}/{}", container.id));
@@ -113,18 +116,10 @@ pub fn read(
     pods: &[PodView],
     extra: Extra,
 ) -> NodeUsage {
-    let used = |group: &str| {
-        let stats = cgroups.stats(group);
-        let limit = cgroups.limits(group).memory_bytes;
-        CgroupUsage {
-            stats,
-            rate: rates.of(group, stats.cpu_usage_nanos, Instant::now()),
-            memory_limit_bytes: limit.and_then(|bytes| u64::try_from(bytes).ok()),
-        }
-    };
+    let used = |group: &str| of_cgroup(cgroups, rates, group);
     let of_pod = |view: &PodView| {
         let uid = &view.pod_ref.uid;
-        let group = paths.pod_cgroup(uid);
+        let group = paths.pod_cgroup(&view.pod);
         let mut traffic = None;
         let mut containers = Vec::new();
         for container in view.containers.iter().filter(|c| c.running) {
@@ -143,7 +138,7 @@ pub fn read(
                 started_at: started.started_at,
                 used: used(&cgroup),
                 image: image_of(view, &container.name),
-                details: (extra == Extra::Details).then(|| details(cgroups, &cgroup)),
+                details: (extra == Extra::Details).then(|| details(cgroups, &cgroup, &run.dir.0)),
                 cgroup,
             });
         }
@@ -173,7 +168,32 @@ pub fn read(
         disk: space,
         inodes,
         process_ids: host::process_ids(),
+        cores: std::thread::available_parallelism().map_or(1, usize::from),
+        interfaces: host_interfaces(),
     }
+}
+
+fn of_cgroup(cgroups: &Cgroups, rates: &Rates, group: &str) -> CgroupUsage {
+    let (stats, limit) = (cgroups.stats(group), cgroups.limits(group).memory_bytes);
+    CgroupUsage {
+        stats,
+        rate: rates.of(group, stats.cpu_usage_nanos, Instant::now()),
+        memory_limit_bytes: limit.and_then(|bytes| u64::try_from(bytes).ok()),
+    }
+}
+
+fn host_interfaces() -> Vec<(String, Traffic)> {
+    let [table, routes] = ["dev", "route"]
+        .map(|it| std::fs::read_to_string(format!("/proc/net/{it}")).unwrap_or_default());
+    let names = table
+        .lines()
+        .filter_map(|line| Some(line.split_once(':')?.0.trim()));
+    let mut all: Vec<_> = names
+        .filter(|it| *it != "lo" && !it.starts_with("ve"))
+        .filter_map(|it| Some((it.to_owned(), traffic_of(&table, it)?)))
+        .collect();
+    all.sort_by_key(|(name, _)| !routes.contains(&format!("\n{name}\t00000000\t")));
+    all
 }
 
 fn image_of(view: &PodView, container: &str) -> String {
@@ -184,12 +204,14 @@ fn image_of(view: &PodView, container: &str) -> String {
         .unwrap_or_default()
 }
 
-fn details(cgroups: &Cgroups, cgroup: &str) -> Details {
+fn details(cgroups: &Cgroups, cgroup: &str, run: &std::path::Path) -> Details {
     let path_of = |number: &str| {
         let link = std::fs::read_link(format!("/sys/dev/block/{number}")).ok()?;
         Some(format!("/dev/{}", link.file_name()?.display()))
     };
     let mut details = cgroups.details(cgroup);
+    (details.oom_kills, details.limits) = (cgroups.oom_kills(cgroup), cgroups.limits(cgroup));
+    details.disk_bytes = super::disk::written_by(run).bytes.unsigned_abs();
     let devices = std::mem::take(&mut details.io).into_iter();
     details.io = devices
         .map(|(number, io)| (path_of(&number).unwrap_or(number), io))

@@ -151,7 +151,7 @@ async fn downward_labels_and_tokens_are_projected_into_memory() {
         std::fs::read_to_string(root.join("labels")).expect("labels"),
         "a=\"1\\\"x\"\nb=\"2\""
     );
-    assert!(is_mount_point(root), "secrets never touch the disk");
+    assert!(is_file_system(root), "secrets never touch the disk");
     volumes
         .teardown(&request.pod_ref, dir.path())
         .await

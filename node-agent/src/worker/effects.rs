@@ -152,7 +152,7 @@ pub(super) fn refresh_volumes(shared: &Arc<Shared>, machine: &PodMachine) {
 
 async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     let dir = shared.pod_dir();
-    subpath::unmount_all(&dir.join("subpaths"));
+    subpath::unmount_all(&crate::paths::subpaths_dir(&dir));
     let result = shared.context.volumes.teardown(&shared.pod_ref, &dir).await;
     let mut error = result.err().map(|error| error.cause);
     if let Some(devices) = &shared.context.devices {
@@ -176,7 +176,7 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
     super::layout::write_record(shared, pod);
     let context = &shared.context;
     let sandbox = shared.sandbox(pod);
-    let cgroup = context.paths.pod_cgroup(&shared.pod_ref.uid);
+    let cgroup = shared.cgroup();
     let limits = resources::of_pod(pod, context.pod_pids_limit);
     let made = cgroup_of_pod(shared, &cgroup, &limits);
     made.map_err(SetupError::host(format!(

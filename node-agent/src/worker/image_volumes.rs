@@ -16,7 +16,7 @@ use crate::supervisor::record::write_atomic;
 use crate::traits::{
     ImageRecord, ImageRequest, PreparedVolume, PullPolicy, SetupError, VolumeError,
 };
-use crate::volumes::{directory, volumes};
+use crate::volumes::{directory, directory_of, volumes};
 
 /// Holds the image ID of each volume, which keeps the image from garbage collection.
 const RECORDS: &str = "image-volumes";
@@ -38,7 +38,7 @@ pub(super) async fn setup(
         let Some(source) = &volume.image else {
             continue;
         };
-        let host_path = directory(&shared.pod_dir(), &volume.name);
+        let host_path = directory_of(&shared.pod_dir(), volume);
         if !crate::host::mounts::is_mounted(&host_path)
             && let Err(cause) = pull_and_mount(shared, pod, &volume.name, source).await
         {
@@ -90,7 +90,10 @@ async fn pull_and_mount(
 
 fn mount_layers(pod_dir: &Path, name: &str, image: &ImageRecord) -> io::Result<()> {
     // An overlay without an upper directory needs two lower ones.
-    let (target, empty) = (directory(pod_dir, name), directory(pod_dir, ".empty"));
+    let (target, empty) = (
+        crate::paths::volume_dir(pod_dir, "image", name),
+        directory(pod_dir, ".empty"),
+    );
     [&target, &empty, &pod_dir.join(RECORDS)]
         .into_iter()
         .try_for_each(fs::create_dir_all)?;

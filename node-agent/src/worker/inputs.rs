@@ -117,7 +117,7 @@ fn localhost_seccomp(
     else {
         return Ok(None);
     };
-    let path = shared.context.paths.data_dir.join("seccomp").join(&name);
+    let path = shared.context.paths.kubelet_dir.join("seccomp").join(&name);
     let text = std::fs::read(&path).map_err(|error| {
         SpecError::Create(format!(
             "cannot load seccomp profile {}: {error}",
@@ -270,9 +270,7 @@ fn bind_mounts(
         let host_path = if sub.is_empty() {
             volume.host_path.clone()
         } else {
-            let pin = shared
-                .pod_dir()
-                .join("subpaths")
+            let pin = crate::paths::subpaths_dir(&shared.pod_dir())
                 .join(&request.spec.name)
                 .join(index.to_string());
             subpath::pin(&volume.host_path, &sub, &pin).map_err(|error| {
@@ -309,12 +307,14 @@ async fn add_anonymous_volumes(
     mounts: &mut Vec<BindMount>,
 ) -> Result<(), SpecError> {
     for (index, path) in request.image.config.volumes.iter().enumerate() {
-        let path = absolute(path);
+        let (path, cleaned) = (absolute(path), |it: &str| {
+            RootFs(&[]).resolve(it.as_ref()).ok()
+        });
         if mounts
             .iter()
             .map(|it| it.container_path.as_str())
             .chain(["/"])
-            .any(|it| Path::new(it) == Path::new(&path))
+            .any(|it| cleaned(it) == cleaned(&path))
         {
             continue;
         }

@@ -8,7 +8,8 @@
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
 //! <data>/pods/<uid>/volumes-ready                  the boot in which all volumes were set up
 //! <data>/pods/<uid>/containers/<name>/<attempt>/   one run: see supervisor::record
-//! <data>/pods/<uid>/{etc,volumes,image-volumes,subpaths}/
+//! <data>/pods/<uid>/{etc,volumes,image-volumes}/
+//! <data>/pods/<uid>/kubelet                        a link to the directory with its mounts: see `paths`
 //! ```
 
 use std::collections::HashSet;
@@ -63,6 +64,10 @@ impl Shared {
         self.context.paths.pod_dir(&self.pod_ref.uid)
     }
 
+    pub(super) fn cgroup(&self) -> String {
+        self.context.paths.pod_cgroup(&self.first)
+    }
+
     pub(super) fn container(&self, name: &str, attempt: u32) -> Container {
         container_of(&self.pod_dir(), &self.pod_ref.uid, name, attempt)
     }
@@ -115,12 +120,14 @@ pub(super) fn write_record(shared: &Shared, pod: &Pod) {
     let dir = shared.pod_dir();
     let path = dir.join("pod.json");
     // The first record must survive a power loss, or the pod's IP would leak.
-    let write: fn(&Path, &Pod) -> io::Result<()> = if path.exists() {
-        write_json
-    } else {
-        write_json_durably
+    let written = match path.exists() {
+        true => write_json(&path, pod),
+        false => shared
+            .context
+            .paths
+            .create_pod_dirs(&shared.pod_ref.uid)
+            .and_then(|()| write_json_durably(&path, pod)),
     };
-    let written = std::fs::create_dir_all(&dir).and_then(|()| write(&path, pod));
     if let Err(error) = written {
         tracing::error!(pod = %shared.pod_ref, %error, "the pod's record could not be written");
     }
@@ -191,8 +198,8 @@ pub(super) async fn erase(shared: &Shared) {
             tracing::warn!(pod = %shared.pod_ref, container = name, %error, "container not removed");
         }
     }
-    super::subpath::unmount_all(&shared.pod_dir().join("subpaths"));
-    let cgroup = shared.context.paths.pod_cgroup(&shared.pod_ref.uid);
+    super::subpath::unmount_all(&crate::paths::subpaths_dir(&shared.pod_dir()));
+    let cgroup = shared.cgroup();
     let destroy = || shared.context.cgroups.remove(&cgroup);
     if let Err(error) = shared.context.metrics.operations.cgroup("destroy", destroy) {
         tracing::warn!(pod = %shared.pod_ref, %error, "the pod's cgroup was not removed");
@@ -203,6 +210,10 @@ pub(super) async fn erase(shared: &Shared) {
         // Deleting now would delete what is mounted: volumes of the host, in the worst case.
         tracing::error!(pod = %shared.pod_ref, ?mounted, "not deleting the pod directory: it still contains mounts");
         return;
+    }
+    if let Some(kubelet) = crate::paths::kubelet_pod_dir(&dir) {
+        // It is empty, unless a driver has left something that is not ours to delete.
+        let _ = std::fs::remove_dir(kubelet);
     }
     let logs = shared.context.paths.pod_logs(&shared.pod_ref);
     shared.unlink_logs(&logs);

@@ -34,7 +34,7 @@ pub(super) async fn resize(
     let cgroups = &shared.context.cgroups;
     sweep(&shared);
     let wanted = of_pod(&pod, None);
-    let group = shared.context.paths.pod_cgroup(&shared.pod_ref.uid);
+    let group = shared.cgroup();
     let change = |name: &str, path: String, to: GroupLimits| Change {
         name: name.to_owned(),
         from: cgroups.limits(&path),

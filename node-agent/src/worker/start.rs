@@ -258,9 +258,5 @@ pub(super) fn previous_run(
 
 /// The container's cgroup path.
 pub(super) fn cgroup_path(shared: &Shared, container: &Container) -> String {
-    format!(
-        "{}/{}",
-        shared.context.paths.pod_cgroup(&shared.pod_ref.uid),
-        container.id
-    )
+    format!("{}/{}", shared.cgroup(), container.id)
 }

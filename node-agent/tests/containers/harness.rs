@@ -95,7 +95,7 @@ impl Node {
             std::fs::create_dir_all(&path).expect("a directory");
             std::fs::set_permissions(&path, PermissionsExt::from_mode(0o700)).expect("a mode");
         }
-        for sub in ["data/pods", "run/pods"] {
+        for sub in ["data/pods", "data/kubelet/pods", "run/pods"] {
             share_mounts_of(&dir.join(sub)).expect("a shared mount");
         }
         let api = Arc::new(MemoryApi::default());
@@ -106,6 +106,7 @@ impl Node {
                 data_dir: dir.join("data"),
                 run_dir: dir.join("run"),
                 pod_log_dir: dir.join("logs"),
+                kubelet_dir: dir.join("data/kubelet"),
                 cgroup_prefix: prefix.clone(),
             },
             pod_pids_limit: None,

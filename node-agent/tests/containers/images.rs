@@ -82,7 +82,9 @@ async fn of_a_layer_that_is_listed_twice_the_topmost_copy_counts() {
         .clone()
         .and_then(|it| it.terminated);
     assert_eq!(ended.and_then(|it| it.message).as_deref(), Some("aa"));
-    let volume = node.context.paths.pod_dir("uid-twice").join("volumes/v");
+    let volume = node
+        .dir
+        .join("data/kubelet/pods/uid-twice/volumes/kubernetes.io~image/v");
     corten_node_agent::host::mounts::unmount_tree(&volume).expect("unmounted");
     node.delete(&worker, &pod, 1).await;
     images.remove("busybox:1").await.expect("removed");

@@ -187,7 +187,7 @@ async fn containers_do_not_swap_with_or_without_a_limit() {
     );
     let worker = node.start(&pod);
     node.wait(&pod, "running", is_running).await;
-    let group = node.context.paths.pod_cgroup("uid-swap");
+    let group = node.context.paths.pod_cgroup(&pod);
     let containers = node.context.cgroups.children(&group);
     assert_eq!(containers.len(), 2);
     for container in containers {

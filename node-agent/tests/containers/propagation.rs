@@ -48,7 +48,9 @@ async fn only_what_the_container_mounts_reaches_the_host() {
     let worker = node.start(&pod);
     node.wait(&pod, "ready", |s| first(s).ready).await;
     let mut found = mounts::below(&dir);
-    found.retain(|it| !it.starts_with(dir.join("run/pods/uid-both")));
+    found.retain(|it| {
+        !it.starts_with(dir.join("run/pods/uid-both")) && !it.ends_with("pods/uid-both/shm")
+    });
     assert_eq!(found, [dir.join("own")]);
     node.delete(&worker, &pod, 1).await;
     assert_eq!(mounts::below(&dir), [dir.join("own")]);

@@ -42,7 +42,7 @@ fn has(status: &PodStatus, pod: &Pod) -> bool {
 /// The limits of both cgroups are those of the pod.
 fn check_groups(node: &Node, pod: &Pod, attempt: u32) {
     let uid = pod.metadata.uid.as_deref().expect("a uid");
-    let group = node.context.paths.pod_cgroup(uid);
+    let group = node.context.paths.pod_cgroup(pod);
     let cgroups = &node.context.cgroups;
     assert_eq!(
         cgroups.limits(&group),

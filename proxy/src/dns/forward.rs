@@ -1,5 +1,5 @@
 //! Forwards DNS queries unchanged but for a new id, over the client's transport. Upstream resolvers are tried in order;
-//! one that has failed comes last until it answers again.
+//! one that has failed twice in a row comes last until it answers again.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -31,8 +31,8 @@ pub struct Upstreams {
     failed: Failed,
 }
 
-/// When each failed upstream was last asked.
-type Failed = Arc<Mutex<HashMap<SocketAddr, Instant>>>;
+/// When each failed upstream was last asked, and how often in a row it has failed. Once may be the fault of the name.
+type Failed = Arc<Mutex<HashMap<SocketAddr, (Instant, u32)>>>;
 
 /// What /etc/resolv.conf names, without addresses that would lead back here.
 fn system_resolvers(resolv_conf: &str, own: IpAddr) -> Vec<SocketAddr> {
@@ -84,15 +84,18 @@ impl Upstreams {
         question: &[u8],
         over_tcp: bool,
     ) -> Option<Vec<u8>> {
-        let (failed, healthy): (Vec<_>, Vec<_>) = servers
-            .into_iter()
-            .partition(|it| self.failed.lock().contains_key(it));
+        let (failed, healthy): (Vec<_>, Vec<_>) = servers.into_iter().partition(|it| {
+            self.failed
+                .lock()
+                .get(it)
+                .is_some_and(|(_, count)| *count > 1)
+        });
         for &upstream in failed.iter().filter(|_| !healthy.is_empty()) {
-            if let Some(asked) = self
+            if let Some((asked, _)) = self
                 .failed
                 .lock()
                 .get_mut(&upstream)
-                .filter(|it| it.elapsed() >= RECHECK)
+                .filter(|it| it.0.elapsed() >= RECHECK)
             {
                 *asked = Instant::now();
                 let (failed, question) = (Arc::clone(&self.failed), question.to_vec());
@@ -136,7 +139,9 @@ async fn ask_one(
         }
         Err(error) => {
             tracing::debug!(%upstream, %error, "upstream resolver failed");
-            failed.lock().insert(upstream, Instant::now());
+            let mut failed = failed.lock();
+            let (_, count) = failed.entry(upstream).or_insert((Instant::now(), 0));
+            *count = count.saturating_add(1);
             None
         }
     }

@@ -83,12 +83,13 @@ fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet) {
     let family = Family::of(cidr);
     let (ip, kind, known) = (family.nft(), family.nft_type(), known_set(family));
     let probe = corten_net::probe::address(cidr);
+    // This is how the node agent tests the host's firewall.
+    inet.chain("probe").push(format!(
+        "{ip} daddr {probe} udp dport {} accept",
+        corten_net::probe::PORT
+    ));
     inet.chain("forward").extend([
-        // This is how the node agent tests the host's firewall.
-        format!(
-            "{ip} saddr {probe} {ip} daddr {probe} udp dport {} accept",
-            corten_net::probe::PORT
-        ),
+        format!("{ip} saddr {probe} jump probe"),
         format!("{ip} saddr {cidr} {ip} saddr != @{known} drop"),
         format!("{ip} daddr {cidr} {ip} daddr != @{known} drop"),
         format!("{ip} saddr . {ip} daddr @self-{ip} accept"),

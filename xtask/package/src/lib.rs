@@ -90,6 +90,8 @@ impl Release {
         for (to, from) in [
             ("monitoring", "helm/corten/files"),
             ("runbooks", "docs/runbooks"),
+            ("guides", "docs/guides"),
+            ("examples", "examples"),
         ] {
             tree.copy(&format!("{prefix}/share/{to}"), &self.source.join(from))?;
         }

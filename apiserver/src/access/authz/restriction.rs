@@ -247,8 +247,8 @@ fn changed_labels(old: ObjectMeta, new: ObjectMeta) -> Vec<String> {
         .collect()
 }
 
-/// Labels in Kubernetes' domains are reserved, except those that a kubelet normally sets.
-fn may_set(label: &str) -> bool {
+/// Whether a node may set this label on itself. Those in Kubernetes' domains are reserved, except a kubelet's usual ones.
+pub fn may_set(label: &str) -> bool {
     const OWN: [&str; 12] = [
         LABEL_HOSTNAME,
         LABEL_ARCH,

@@ -13,6 +13,12 @@ use crate::cluster::roles::Role;
 use crate::host::layout::Layout;
 use crate::host::remove_path;
 
+const DIRECTORY: &str = "/etc/systemd/system";
+/// It stops before the roles, the network and the mounts, and has the pods stopped meanwhile.
+const PODS: &str = "corten-pods.service";
+/// The control plane's cgroup.
+const SLICE: &str = "corten.slice";
+
 /// The units of a host with systemd.
 pub(crate) struct Systemd;
 
@@ -22,19 +28,48 @@ impl Systemd {
         Path::new("/run/systemd/system").is_dir()
     }
 
-    /// Writes and enables the services; starts none.
+    /// Writes and enables the services; starts no role.
     pub(crate) async fn install(layout: &Layout, units: &[Unit]) -> Result<()> {
         for &unit in units {
             write_public(&path(unit), &unit_file(layout, unit))?;
         }
-        systemctl(&["enable"], units).await.map(drop)
+        write_public(&Path::new(DIRECTORY).join(PODS), &pods_file(layout, units))?;
+        // Pods together have a weight of 39 for each core, and the rest of the system has 100.
+        let weight = (400 * std::thread::available_parallelism()?.get()).min(10_000);
+        write_public(
+            &Path::new(DIRECTORY).join(SLICE),
+            &format!("[Unit]\nDescription=Corten control plane\n\n[Slice]\nCPUWeight={weight}\n"),
+        )?;
+        systemctl(&["enable", PODS], units).await?;
+        systemctl(&["start", "--no-block", PODS], &[])
+            .await
+            .map(drop)
+    }
+
+    /// Whether the services are of a release that did not stop pods at a shutdown.
+    pub(crate) fn is_outdated() -> bool {
+        !Path::new(DIRECTORY).join(PODS).exists()
+    }
+
+    /// Whether the host is shutting down.
+    pub(crate) async fn is_stopping() -> bool {
+        systemctl(&["show", "--property=SystemState", "--value"], &[])
+            .await
+            .is_ok_and(|it| it.trim() == "stopping")
     }
 
     /// Stops, disables and removes those of the services that exist.
     pub(crate) async fn uninstall(units: &[Unit]) -> Result<()> {
-        for &unit in units.iter().rev().filter(|unit| path(**unit).exists()) {
-            systemctl(&["disable", "--now"], &[unit]).await?;
-            remove_path(&path(unit))?;
+        let names = [PODS.to_owned()]
+            .into_iter()
+            .chain(units.iter().rev().copied().map(service))
+            .chain([SLICE.to_owned()]);
+        for (path, name) in names
+            .map(|it| (Path::new(DIRECTORY).join(&it), it))
+            .filter(|it| it.0.exists())
+        {
+            systemctl(&["disable", "--now", "--no-reload", &name], &[]).await?;
+            remove_path(&path)?;
         }
         systemctl(&["daemon-reload"], &[]).await.map(drop)
     }
@@ -70,7 +105,7 @@ fn service(unit: Unit) -> String {
 }
 
 fn path(unit: Unit) -> PathBuf {
-    Path::new("/etc/systemd/system").join(service(unit))
+    Path::new(DIRECTORY).join(service(unit))
 }
 
 fn unit_file(layout: &Layout, unit: Unit) -> String {
@@ -89,16 +124,24 @@ fn unit_file(layout: &Layout, unit: Unit) -> String {
         Unit::Host => "process",
         _ => "mixed",
     };
+    // These unpack images and serve the ingress, which is work for pods.
+    let slice = if matches!(unit, Unit::Role(Role::NodeAgent | Role::Proxy)) {
+        "system.slice"
+    } else {
+        SLICE
+    };
     format!(
         "# Written by corten init or join. Change it with `systemctl edit`.
 [Unit]
 Description=Corten {name}
 Wants=network-online.target
-After=network-online.target{after}
+After=network-online.target time-sync.target{after}
+RequiresMountsFor={data} /var/lib/kubelet /var/log {launcher}
 StartLimitIntervalSec=0
 
 [Service]
 Type=exec
+Slice={slice}
 ExecStart={launcher} host {arguments}
 SyslogIdentifier=corten-{name}
 Restart=always
@@ -113,10 +156,34 @@ OOMScoreAdjust=-999
 WantedBy=multi-user.target
 ",
         name = unit.name(),
+        data = layout.data_dir().join("store").display(),
         launcher = layout.launcher(unit).display(),
         arguments = unit.arguments().join(" "),
         restart = RESTART_DELAY.as_secs(),
         stop = STOP_TIMEOUT.as_secs(),
+    )
+}
+
+/// Its command keeps a shorter time limit, which follows from the node agent's settings.
+fn pods_file(layout: &Layout, units: &[Unit]) -> String {
+    let after: Vec<String> = units.iter().copied().map(service).collect();
+    format!(
+        "# Written by corten init or join.
+[Unit]
+Description=Corten pods, which stop first at a shutdown
+After=network-online.target remote-fs.target iscsid.service {}
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStop={} host stop-pods --at-shutdown
+TimeoutStopSec=15min
+
+[Install]
+WantedBy=multi-user.target
+",
+        after.join(" "),
+        layout.launcher(Role::NodeAgent.into()).display(),
     )
 }
 

@@ -53,6 +53,22 @@ pub fn profile(pod: &Pod, container: &Container) -> Option<Profile> {
     Some(Profile::of_field(&shared.type_, name))
 }
 
+/// The name for the runtime, which fails if the host has not loaded it. As in containerd, a privileged container is
+/// confined only by a profile that it names.
+pub fn name(
+    pod: &Pod,
+    container: &Container,
+    privileged: bool,
+    has_default: bool,
+) -> Option<String> {
+    match profile(pod, container) {
+        Some(Profile::Localhost(name)) => Some(name),
+        Some(Profile::Unconfined) => None,
+        asked => (!privileged && (has_default || asked.is_some()))
+            .then(|| crate::host::apparmor::DEFAULT.to_owned()),
+    }
+}
+
 /// Why this host cannot confine the pod as it asks, if it cannot.
 pub fn check(pod: &Pod, is_enabled: bool) -> Result<(), String> {
     let containers = crate::container::spec::containers(pod);
@@ -62,10 +78,6 @@ pub fn check(pod: &Pod, is_enabled: bool) -> Result<(), String> {
             _ if !is_enabled => "AppArmor is not enabled on the host",
             Profile::Localhost(name) if name.trim().is_empty() => {
                 "invalid empty AppArmor profile name"
-            }
-            Profile::RuntimeDefault => {
-                "this version of Corten has no profile for RuntimeDefault; load one on the host and name it with the \
-                 type Localhost"
             }
             _ => continue,
         };
@@ -109,7 +121,7 @@ mod tests {
         let default = Some(Profile::RuntimeDefault);
         assert_eq!(
             check("runtime/default", none(), none(), true),
-            (default, false)
+            (default, true)
         );
         let free = Some(Profile::Unconfined);
         let own = field("Unconfined");

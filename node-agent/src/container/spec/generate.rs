@@ -9,7 +9,7 @@ use oci_spec::runtime::{
     Root, Spec,
 };
 
-use super::apparmor::{self, Profile};
+use super::apparmor;
 use super::expand::expand;
 use super::mounts::{self, BindMount, MountOptions, PodFiles, Propagation};
 use super::user::ResolvedUser;
@@ -170,10 +170,12 @@ fn process(inputs: &ContainerInputs<'_>) -> Result<Process, SpecError> {
         .set_uid(inputs.user.uid)
         .set_gid(inputs.user.gid)
         .set_additional_gids(Some(inputs.user.additional_gids.clone()));
-    if let Some(Profile::Localhost(name)) = apparmor::profile(inputs.pod, container) {
-        // The runtime fails when the host has not loaded it.
-        process.set_apparmor_profile(Some(name));
-    }
+    process.set_apparmor_profile(apparmor::name(
+        inputs.pod,
+        container,
+        privileged,
+        inputs.host.apparmor_default,
+    ));
     Ok(process)
 }
 
@@ -253,7 +255,7 @@ fn linux(inputs: &ContainerInputs<'_>, privileged: bool) -> Linux {
     let mut linux: Linux = blank();
     linux
         .set_cgroups_path(Some(inputs.cgroup_path.into()))
-        .set_namespaces(Some(namespaces(inputs)))
+        .set_namespaces(Some(namespaces(inputs, privileged)))
         .set_resources(Some(limits(inputs, privileged)))
         .set_rootfs_propagation(Some(root_propagation(inputs.volumes).to_owned()))
         .set_seccomp(seccomp_profile(inputs, privileged));
@@ -295,7 +297,7 @@ fn root_propagation(volumes: &[BindMount]) -> &'static str {
     }
 }
 
-fn namespaces(inputs: &ContainerInputs<'_>) -> Vec<LinuxNamespace> {
+fn namespaces(inputs: &ContainerInputs<'_>, privileged: bool) -> Vec<LinuxNamespace> {
     // One without a path is created for the container.
     let namespace = |kind, path: Option<&PathBuf>| {
         let mut namespace = LinuxNamespace::default();
@@ -316,7 +318,8 @@ fn namespaces(inputs: &ContainerInputs<'_>) -> Vec<LinuxNamespace> {
         PidNamespace::Path(path) => list.push(namespace(LinuxNamespaceType::Pid, Some(path))),
         PidNamespace::Host => {}
     }
-    if inputs.host.cgroup_v2 {
+    // Node monitors are privileged, and map the host's processes to pods by their cgroups.
+    if inputs.host.cgroup_v2 && (!privileged || inputs.first_id.is_some()) {
         list.push(namespace(LinuxNamespaceType::Cgroup, None));
     }
     list

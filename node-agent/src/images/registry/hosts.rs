@@ -175,7 +175,13 @@ impl Settings {
             .unwrap_or_default();
         let timeout = |text: &String| {
             corten_syntax::duration::parse(text)
-                .map(|it| it.unsigned_abs())
+                .map(|it| {
+                    if it.is_zero() {
+                        DIAL_TIMEOUT
+                    } else {
+                        it.unsigned_abs()
+                    }
+                })
                 .map_err(io::Error::other)
         };
         let host = Host {
@@ -238,6 +244,7 @@ impl Settings {
 impl Strings {
     fn all(&self) -> Vec<&str> {
         match self {
+            Self::One(text) if text.is_empty() => Vec::new(),
             Self::One(text) => vec![text],
             Self::List(items) => items.iter().flat_map(Self::all).collect(),
         }

@@ -19,8 +19,11 @@ use crate::container::rootfs::{self, OPAQUE, RootFs};
 
 /// The writeback of a file of this size starts at once, so that the sync at the end has little to wait for.
 const WRITEBACK_BYTES_MIN: u64 = 256 << 10;
+/// The memory for the names of one layer's directories. A million of usual length fit.
+const NAME_BYTES_MAX: usize = 128 << 20;
 
 pub(super) struct Tree {
+    name_bytes: usize,
     root: PathBuf,
     position: Position,
     /// The previous entry's directory, as named and as resolved. Most entries share it.
@@ -36,6 +39,7 @@ impl Tree {
         Ok(Self {
             root: root.to_owned(),
             position,
+            name_bytes: 0,
             last_directory: None,
             directory_times: Vec::new(),
             unpacked: Unpacked::default(),
@@ -43,6 +47,9 @@ impl Tree {
     }
 
     pub(super) fn apply(&mut self, entry: &mut Entry<'_>) -> io::Result<()> {
+        if self.name_bytes > NAME_BYTES_MAX {
+            return Err(io::Error::other("the layer has too many directories"));
+        }
         let named = clean(&entry.header.path);
         let (Some(directory), Some(name)) = (named.parent(), named.file_name()) else {
             // The root's owner and mode are those of the container's writable layer.
@@ -69,6 +76,7 @@ impl Tree {
             Ok(()) => {}
         }
         if entry.header.is_dir() {
+            self.name_bytes += named.capacity() + size_of::<(PathBuf, Timespec)>();
             self.directory_times.push((named, entry.time()));
         }
         set_metadata(entry, &path)
@@ -102,13 +110,16 @@ impl Tree {
                 .is_some_and(|it| !it.has_entry);
             relative.push(name);
             match rootfs::make_directory(&self.root.join(&relative)) {
-                Ok(()) => drop(self.unpacked.parents.insert(
-                    relative.clone(),
-                    Parent {
-                        has_entry: false,
-                        is_nested,
-                    },
-                )),
+                Ok(()) => {
+                    self.name_bytes += relative.as_os_str().len() + size_of::<(PathBuf, Parent)>();
+                    self.unpacked.parents.insert(
+                        relative.clone(),
+                        Parent {
+                            has_entry: false,
+                            is_nested,
+                        },
+                    );
+                }
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }

@@ -51,6 +51,7 @@ impl PodMachine {
                 let message = "Preempted in order to admit critical pod".to_owned();
                 self.end_for("Preempting", message);
             }
+            Event::NodeShutdown { grace, is_final } => self.shut_down(grace, is_final, now),
             Event::Resize(verdict) => self.take_verdict(verdict, now),
             Event::Resized(result) => self.resized(*result, now),
             Event::Tick => {}

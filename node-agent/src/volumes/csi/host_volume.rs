@@ -10,6 +10,7 @@ use corten_api::rules::storage::volume;
 use k8s_openapi::api::core::v1::{PersistentVolume, Volume};
 
 use super::{ownership, request, run};
+use crate::paths::{kubelet_pod_dir, volume_dir};
 use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::{PreparedVolume, VolumeRequest};
 use crate::volumes::{directory, host_path};
@@ -18,7 +19,7 @@ use crate::volumes::{directory, host_path};
 pub(super) fn prepared(request: &VolumeRequest, wanted: &Volume) -> Option<PreparedVolume> {
     let (boot, prepared): (String, PreparedVolume) = read_json(&record(request, wanted)).ok()?;
     let path = &prepared.host_path;
-    let is_there = match path.starts_with(&request.pod_dir) {
+    let is_there = match path.starts_with(volume_dir(&request.pod_dir, "local-volume", "")) {
         true => crate::host::mounts::is_mounted(path),
         false => path.exists(),
     };
@@ -63,7 +64,13 @@ fn make(
             is_file: true,
         });
     }
-    let target = directory(&request.pod_dir, &wanted.name);
+    // The kubelet names it after the PersistentVolume.
+    let name = kubelet_pod_dir(&request.pod_dir).and(volume.metadata.name.as_ref());
+    let target = volume_dir(
+        &request.pod_dir,
+        "local-volume",
+        name.unwrap_or(&wanted.name),
+    );
     // Written last, so that a restarted agent neither skips fsGroup nor applies it under running containers.
     let complete = directory(&request.pod_dir, &format!(".{}.ready", wanted.name));
     if !crate::host::mounts::is_mounted(&target) {
@@ -91,6 +98,7 @@ fn make(
     }
     if !complete.exists() && !request::is_read_only(wanted) {
         ownership::apply(&request.pod, &target)?;
+        std::fs::create_dir_all(directory(&request.pod_dir, ""))?;
         std::fs::write(complete, "")?;
     }
     Ok(PreparedVolume {

@@ -12,6 +12,10 @@ pub struct Details {
     pub throttled_periods: u64,
     pub throttled_nanos: u64,
     pub swap_bytes: u64,
+    pub oom_kills: u64,
+    pub limits: super::GroupLimits,
+    /// The container's own files. The cgroup does not know them, so the caller fills this in.
+    pub disk_bytes: u64,
     /// By device number, `major:minor`.
     pub io: BTreeMap<String, DeviceIo>,
 }

@@ -102,6 +102,12 @@ async fn other_names_are_forwarded_past_a_silent_upstream() {
     let (addr, shutdown) = start(ours, upstreams).await;
     let answer = ask(addr, &question("big.d.svc.cluster.local.")).await;
     assert_eq!((answer.metadata.id, answer.answers.len()), (77, 1));
+    // After two failures it only gets a copy of a query each second, and nobody waits for it.
+    for _ in 0..20 {
+        ask(addr, &question("big.d.svc.cluster.local.")).await;
+    }
+    let asked = std::iter::from_fn(|| silent.try_recv(&mut [0; 512]).ok()).count();
+    assert!((2..21).contains(&asked), "{asked}");
     shutdown.trigger();
     upstream_shutdown.trigger();
 }

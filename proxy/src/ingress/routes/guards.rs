@@ -12,7 +12,8 @@ const GUARDS: &str = "auth authn authz authentication authorization basicauth oa
 const CONTROLLER_GUARDS: &str = "allow allowed deny block acl cidrs middleware middlewares plugin plugins modules policy \
     policies filter predicate waf wafv2 modsecurity owasp csrf protect protection security private";
 /// Parts of keys that have such a word, and restrict nothing or only tune a guard that another key asks for.
-const HARMLESS: &str = "cors allow-http allow-websockets allow-spdy allow-public ssl-policy traffic-policy content-security referrer-policy";
+const HARMLESS: &str = "auth-realm auth-cache auth-signin auth-response-headers \
+    cors allow-http allow-websockets allow-spdy allow-public ssl-policy traffic-policy content-security referrer-policy";
 /// Keys that ask for a guard without such a word.
 const OTHERS: &str = "router.tls.options client-ca verify-client tls-client source-range";
 /// The directives of nginx that cannot refuse a request.
@@ -27,7 +28,9 @@ pub(super) fn is_guard(key: &str, value: &str) -> bool {
         name.split(['-', '.'])
             .any(|word| words.split(' ').any(|it| it == word))
     };
-    if ["", "false", "no", "off", "none"].contains(&value.to_lowercase().as_str())
+    let value = &value.to_lowercase();
+    if ["", "false", "off"].contains(&value.as_str())
+        || value == "none" && name.ends_with("type")
         || has_part(name, HARMLESS)
     {
         return false;

@@ -158,9 +158,9 @@ async fn annotations_rewrite_redirect_and_restrict() {
     }
     let expected = [
         "auth UnsupportedAnnotation",
-        "regex UnsupportedPath",
         "typo UnsupportedAnnotation",
         "unknown UnsupportedAnnotation",
+        "regex UnsupportedPath",
     ];
     assert_eq!(warnings(&mut fixture), expected);
 }
@@ -234,4 +234,33 @@ async fn a_rotation_never_shows_the_fallback_certificate() {
     fixture.sent = None;
     fixture.apply();
     assert_eq!(presented(&handshake(address, "a.x.test").await), old);
+}
+
+#[tokio::test]
+async fn another_controllers_guard_closes_an_ingress() {
+    let key = "traefik.ingress.kubernetes.io/router.middlewares";
+    let [mut guarded, mut waived] =
+        ["guarded", "waived"].map(|it| ingress(it, &[&format!("{it} / Prefix a")], &[]));
+    guarded["metadata"]["annotations"] = json!({key: "login@file"});
+    waived["metadata"]["annotations"] =
+        json!({key: "compress@file", "ingress.corten.dev/ignore-annotations": key});
+    let mut fixture = Fixture::new([guarded, waived]);
+    assert_eq!(warnings(&mut fixture), ["guarded UnsupportedAnnotation"]);
+    fixture
+        .check("GET guarded / -> 503\nGET waived / -> a /")
+        .await;
+}
+
+#[tokio::test]
+async fn a_canary_gets_no_requests_and_dot_star_is_the_rest_of_the_path() {
+    let canary = ingress("a-canary", &["x / Prefix c"], &[("canary", "true")]);
+    let rules = [
+        "x /.* ImplementationSpecific a",
+        "x /api/.* ImplementationSpecific b",
+        "y /()(.*) ImplementationSpecific b",
+    ];
+    let cases = "GET x /p -> a /p\nGET x /api/v1 -> b /api/v1\nGET y /p -> b /p";
+    Fixture::new([canary, ingress("main", &rules, &[("use-regex", "true")])])
+        .check(cases)
+        .await;
 }

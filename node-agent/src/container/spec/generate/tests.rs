@@ -21,6 +21,7 @@ fn check(pod_spec: Value, container: Value, image: &ImageConfig) -> Result<Value
         user_namespaces: true,
         recursive_read_only: true,
         apparmor: false,
+        apparmor_default: false,
         huge_pages: true,
     };
     let namespaces = SharedNamespaces {

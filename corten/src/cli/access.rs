@@ -1,0 +1,134 @@
+//! The subcommands that work both on an installed host and beside `corten up`: `status` and `kubeconfig`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use corten::cluster::backup::parse_period;
+use corten::cluster::pki::user_kubeconfig;
+use corten::dev::status;
+use corten::host::config::{HostConfig, Installation};
+use corten::host::layout::Layout;
+use corten::host::{self, Paths, detach};
+use corten_client::ClientConfig;
+
+/// Where to look for a cluster: an installation below the root, or else the directories of `corten up`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Place {
+    #[command(flatten)]
+    layout: Layout,
+    #[command(flatten)]
+    paths: Paths,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum KubeconfigSubcommands {
+    /// Print a kubeconfig with a new certificate. It cannot be revoked, so give rights by role bindings.
+    Create {
+        /// The user's name.
+        user: String,
+        /// A group of the user; may be repeated.
+        #[arg(long = "group", value_name = "GROUP")]
+        groups: Vec<String>,
+        /// How long it is valid.
+        #[arg(long, value_name = "TIME", value_parser = parse_period, default_value = "90d")]
+        ttl: Duration,
+    },
+}
+
+impl Place {
+    /// Directories that were named are those of another cluster than the installed one.
+    fn installation(&self) -> Result<Option<Installation>> {
+        let is_named = self.layout.is_system() && self.paths.config_dir != self.layout.config_dir();
+        (!is_named && HostConfig::load(&self.layout)?.is_some())
+            .then(|| Installation::load(&self.layout))
+            .transpose()
+    }
+
+    pub(super) fn paths(&self) -> Paths {
+        if self.layout.is_system() {
+            self.paths.clone()
+        } else {
+            self.layout.paths()
+        }
+    }
+
+    /// An administrator's client settings.
+    pub(super) fn admin(&self) -> Result<ClientConfig> {
+        host::require_root()?;
+        if self.installation()?.is_some() {
+            super::hosts::server(&self.layout)?;
+        }
+        self.client()
+    }
+
+    /// The host's own client settings, which are a node's on a worker.
+    pub(super) fn client(&self) -> Result<ClientConfig> {
+        if let Some(installation) = self.installation()? {
+            return Ok(installation.client_config());
+        }
+        let file = |name| Some(self.paths.config_dir.join("pki").join(name));
+        Ok(ClientConfig {
+            servers: vec![format!("https://127.0.0.1:{}", corten::cluster::ports::API)],
+            ca: file("ca.crt"),
+            cert: file("admin.crt"),
+            key: file("admin.key"),
+            servers_file: None,
+        })
+    }
+
+    pub(super) async fn status(&self) -> Result<()> {
+        let Some(installation) = self.installation()? else {
+            let pid = detach::running(&self.paths).context(
+                "no cluster is running; start one with `corten up --detach`, or `corten init`",
+            )?;
+            println!(
+                "running (pid {pid}), log in {}\n",
+                self.paths.log_file().display()
+            );
+            print!("{}", status::report(&self.admin()?, None).await?);
+            return Ok(());
+        };
+        host::require_root()?;
+        let units = super::hosts::status(&installation).await;
+        let only = (!installation.is_server()).then_some(installation.host.name.as_str());
+        print!(
+            "\n{}",
+            status::report(&installation.client_config(), only)
+                .await
+                .context("the API does not answer")?
+        );
+        units
+    }
+
+    pub(super) fn kubeconfig(&self, subcommand: Option<KubeconfigSubcommands>) -> Result<()> {
+        let path: PathBuf = self.paths().kubeconfig();
+        ensure!(
+            self.installation()?.is_none_or(|it| it.is_server()),
+            "this host is a worker; run this on a server"
+        );
+        ensure!(
+            path.exists(),
+            "there is no kubeconfig yet; `corten up` or `corten init` makes one"
+        );
+        let Some(KubeconfigSubcommands::Create { user, groups, ttl }) = subcommand else {
+            println!("{}", path.display());
+            return Ok(());
+        };
+        host::require_root()?;
+        println!(
+            "{}",
+            user_kubeconfig(
+                &path,
+                &self.paths().config_dir.join("pki"),
+                &user,
+                groups,
+                ttl
+            )?
+        );
+        eprintln!(
+            "To give rights: kubectl create clusterrolebinding {user} --clusterrole=view --user={user}"
+        );
+        Ok(())
+    }
+}

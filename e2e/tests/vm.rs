@@ -1,0 +1,261 @@
+//! The package on real hosts: Debian 13 with its own kernel, systemd, cgroup v2, AppArmor, swap and resolved.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use corten_e2e::cluster::{binary, step};
+use corten_e2e::vm::{TIMEOUT, Vm, output};
+use corten_e2e::wait::{has, until};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+/// Runs the commands that `corten check` prints, each on an indented line.
+const FOLLOW_ADVICE: &str = "corten check | sed -n 's/^    //p' | bash -e";
+
+struct Hosts {
+    server: Vm,
+    worker: Vm,
+    dir: PathBuf,
+}
+
+type Stage = (&'static str, fn(&mut Hosts) -> Result<()>);
+
+#[test]
+#[ignore = "emulates two machines, and needs the package"]
+fn the_package_works_on_real_hosts() {
+    let dir = binary()
+        .expect("a build")
+        .with_file_name("test-logs")
+        .join("vm");
+    let [server, worker] = Vm::pair(&dir).expect("machines");
+    let mut hosts = Hosts {
+        server,
+        worker,
+        dir,
+    };
+    let stages: [Stage; 10] = [
+        ("boot and install", |it| install(&mut it.server, &it.dir)),
+        ("init and pods", Hosts::init),
+        ("confinement", Hosts::confinement),
+        ("unit restarts", Hosts::restarts),
+        ("nftables, Docker and ufw", Hosts::firewalls),
+        ("a second machine", Hosts::join),
+        ("firewalld", Hosts::firewalld),
+        ("reboot", Hosts::reboot),
+        ("power cut", Hosts::power_cut),
+        ("reset and purge", Hosts::reset),
+    ];
+    for (name, stage) in stages {
+        let begin = Instant::now();
+        if let Err(error) = stage(&mut hosts) {
+            let _ = std::fs::write(
+                hosts.dir.join("journal.log"),
+                hosts.server.run("journalctl").unwrap_or_default(),
+            );
+            panic!("{name}: {error:#}\nthe logs are in {}", hosts.dir.display());
+        }
+        step(&format!("{name}: {:.0?}", begin.elapsed()));
+    }
+}
+
+fn install(vm: &mut Vm, dir: &Path) -> Result<()> {
+    let version = env!("CARGO_PKG_VERSION");
+    let package = std::env::var("CORTEN_DEB")
+        .unwrap_or_else(|_| format!("{ROOT}/dist/corten-{version}_{version}_amd64.deb"));
+    output(Command::new(format!("{ROOT}/examples/demo/image.sh")).arg(dir.join("demo.tar")))?;
+    vm.boot()?;
+    vm.upload(package.as_ref(), "corten.deb")?;
+    vm.upload(&dir.join("demo.tar"), "demo.tar")?;
+    vm.run("apt-get install -y ./corten*.deb; corten check; corten image import - < demo.tar")
+        .map(drop)
+}
+
+impl Hosts {
+    /// kubectl runs outside, where it is fast.
+    fn kubectl(&self, line: &str, more: &[&str]) -> Result<String> {
+        let server = format!("--server=https://127.0.0.1:{}", self.server.api_port);
+        output(
+            Command::new("kubectl")
+                .env("HOME", &self.dir)
+                .env("KUBECONFIG", self.dir.join("kubeconfig"))
+                .arg(server)
+                .args(line.split(' '))
+                .args(more),
+        )
+    }
+
+    fn shows(&self, line: &str, parts: &[&str]) -> Result<()> {
+        until(line, TIMEOUT, || {
+            self.kubectl(line, &[])
+                .and_then(|it| has(&it, parts))
+                .map_err(|error| error.to_string())
+        })
+    }
+
+    /// DNS, a Service, a node port and a host port.
+    fn works(&self) -> Result<()> {
+        self.shows("exec db -- timeout 10 wget -qO- demo", &["hello"])?;
+        self.server
+            .eventually("curl --fail-early -fsSm5 192.168.9.1:30080 127.0.0.1:8088/log")
+            .map(drop)
+    }
+
+    fn init(&mut self) -> Result<()> {
+        step(&self.server.run("corten init --no-taint")?);
+        std::fs::write(
+            self.dir.join("kubeconfig"),
+            self.server.run("cat $(corten kubeconfig)")?,
+        )?;
+        self.server
+            .run("corten apply -f /opt/corten/[0-9]*/share/examples/demo/demo.yaml")?;
+        self.kubectl("apply -f", &[&format!("{ROOT}/e2e/tests/vm/pods.yaml")])?;
+        self.works()?;
+        has(
+            &self
+                .server
+                .eventually("corten status; corten member list")?,
+            &["vm1"],
+        )?;
+        has(
+            &self
+                .server
+                .run("! setpriv --reuid nobody corten member list 2>&1")?,
+            &["as root"],
+        )
+    }
+
+    fn confinement(&mut self) -> Result<()> {
+        self.shows("get pods deaf greedy", &["3/3", "OOMKilled"])?;
+        let inside = |container, script| {
+            self.kubectl(&format!("exec deaf -c {container} -- sh -ec"), &[script])
+        };
+        let own =
+            "cat /proc/1/attr/current /etc/resolv.conf; sleep 9 & kill $!; readlink /proc/1/exe";
+        for container in ["confined", "restricted"] {
+            let seen = inside(container, own)?;
+            has(&seen, &["corten-default", "nameserver 192.168.9.254"])?;
+            ensure!(!seen.contains("search"), "{seen}");
+        }
+        inside("confined", "! mount -t tmpfs none /etc")?;
+        has(
+            &inside(
+                "privileged",
+                "mkdir /m; mount -t tmpfs none /m; cat /proc/1/cgroup",
+            )?,
+            &["0::/kubepods/besteffort/pod"],
+        )?;
+        self.server
+            .run(
+                "grep vdb /proc/swaps; cd /sys/fs/cgroup; grep . kubepods/memory.max {kubepods,corten.slice}/cpu.weight
+                 [ $(cat kubepods/memory.max) -lt 2400000000 ]; [ $(cat kubepods/cpu.weight) -lt 100 ]
+                 [ $(cat corten.slice/cpu.weight) = 800 ]; [ -d corten.slice/corten-store.service ]
+                 ! findmnt -lt tmpfs | grep corten",
+            )
+            .map(drop)
+    }
+
+    fn restarts(&mut self) -> Result<()> {
+        let processes = "cat /sys/fs/cgroup/corten/supervisors/cgroup.procs /sys/fs/cgroup/kubepods/{memory.max,cpu.weight} | sort";
+        let before = self.server.run(processes)?;
+        self.server
+            .run("systemctl daemon-reload; systemctl restart 'corten-*'")?;
+        self.server.eventually("corten status")?;
+        self.works()?;
+        ensure!(
+            self.server.run(processes)? == before,
+            "containers or limits have changed"
+        );
+        Ok(())
+    }
+
+    fn firewalls(&mut self) -> Result<()> {
+        for change in [
+            "systemctl restart nftables",
+            // Docker sets the policy only if it is the one to turn forwarding on.
+            "systemctl start docker; iptables -P FORWARD DROP",
+            &format!("ufw allow ssh; ufw --force enable; {FOLLOW_ADVICE}; ufw reload"),
+        ] {
+            self.server.run(change)?;
+            self.works()?;
+        }
+        self.server
+            .run("systemctl stop docker.socket docker containerd; ! corten check | grep ufw")
+            .map(drop)
+    }
+
+    fn join(&mut self) -> Result<()> {
+        install(&mut self.worker, &self.dir)?;
+        let token = self.server.run("corten token create node")?;
+        self.worker.run(&format!(
+            "echo {} | corten join --token-file -",
+            token.trim()
+        ))?;
+        self.kubectl(
+            "run far --image=corten/demo:1 --overrides",
+            &[r#"{"spec": {"nodeName": "vm2"}}"#],
+        )?;
+        self.shows("exec far -- timeout 10 wget -qO- demo", &["hello"])?;
+        self.worker
+            .run("systemctl restart systemd-networkd; sleep 3; ip route | grep 'via 192.168.9.1 '")
+            .map(drop)
+    }
+
+    fn firewalld(&mut self) -> Result<()> {
+        self.worker.run("systemctl start firewalld")?;
+        self.shows("describe node vm2", &["a firewall of this host drops"])?;
+        self.worker.run(FOLLOW_ADVICE)?;
+        self.worker.eventually("corten check")?;
+        self.shows("exec far -- timeout 10 wget -qO- demo", &["hello"])?;
+        has(&self.worker.run("corten reset")?, &["pods    stopped"])?;
+        self.worker.cut_power();
+        self.kubectl("delete node vm2", &[]).map(drop)
+    }
+
+    fn reboot(&mut self) -> Result<()> {
+        let (took, console) = self.server.power_off()?;
+        step(&format!("off after {took:.0?}"));
+        let trouble = console
+            .lines()
+            .find(|it| it.contains("Waiting for process") || it.contains("Failed unmounting"));
+        ensure!(
+            trouble.is_none() && took < Duration::from_secs(80),
+            "{trouble:?}"
+        );
+        self.server.boot()?;
+        self.works()?;
+        self.shows("exec db -- cat /d/log", &["start\nhook\nflushed\nstart"])?;
+        self.shows("describe node vm1", &["Shutdown", "Rebooted"])
+    }
+
+    fn power_cut(&mut self) -> Result<()> {
+        self.kubectl("create configmap last", &[])?;
+        self.kubectl(
+            "exec db -- sh -c",
+            &["echo synced | dd of=/d/last conv=fsync"],
+        )?;
+        self.server.cut_power();
+        self.server.boot()?;
+        self.works()?;
+        self.shows("get configmap/last pod/greedy", &["last", "OOMKilled"])?;
+        self.shows("exec db -- cat /d/last", &["synced"])
+    }
+
+    fn reset(&mut self) -> Result<()> {
+        self.server
+            .run("corten reset --force; apt-get purge -y 'corten-*'")?;
+        let all = "findmnt -l; losetup; ip -o link; ip route; nft list ruleset; ps -eo comm; systemctl list-unit-files
+            ls /sys/fs/cgroup /usr/bin; find /var/lib/kubelet/pods -mindepth 1";
+        let all = self.server.run(all)?;
+        let left: Vec<_> = all
+            .lines()
+            .filter(|line| {
+                ["corten", "kube", "10.244."]
+                    .iter()
+                    .any(|it| line.contains(it))
+            })
+            .collect();
+        ensure!(left.is_empty(), "{left:#?}");
+        Ok(())
+    }
+}

@@ -1,0 +1,42 @@
+//! The AppArmor profile of containers that ask for no other. It restricts what containerd's default does: mounts, tracing
+//! and signalling the host's processes, and writes to the kernel's settings.
+
+use corten_base::command::run;
+
+/// The profile's name.
+pub const DEFAULT: &str = "corten-default";
+
+/// Under `no_new_privs` the kernel stacks it with the runtime's own profile, so peers are named by a pattern.
+/// Denials win over `file`, so the IPC namespace's `shm*` settings and the cgroups are spared letter by letter.
+const RULES: &str = "
+  file, capability, network, unix, umount,
+  signal (receive),
+  signal (send) peer={corten-default,crun,runc}{,//&*},
+  ptrace (tracedby, readby),
+  ptrace (trace, read) peer={corten-default,crun,runc}{,//&*},
+  deny mount,
+  deny /proc/{kcore,kmem,mem,sysrq-trigger} rwlkx,
+  deny /proc/{*,[^0-9s]*/**,scsi/**} w,
+  deny /proc/sys/{[^k]**,kernel/[^s]**,kernel/s[^h]**} w,
+  deny /sys/{[^f]*,fs/[^c]*,fs/c[^g]*}/** wlkx,
+  deny /sys/{firmware,kernel/security,devices/virtual/powercap}/** rwlkx,
+";
+
+/// Whether the kernel enforces profiles.
+pub fn is_enabled() -> bool {
+    std::fs::read_to_string("/sys/module/apparmor/parameters/enabled")
+        .is_ok_and(|it| it.starts_with('Y'))
+}
+
+/// Loads or replaces the profile, and says whether containers can have it.
+pub async fn load_default() -> bool {
+    let profile =
+        format!("profile {DEFAULT} flags=(attach_disconnected, mediate_deleted) {{{RULES}}}\n");
+    is_enabled()
+        && run("apparmor_parser", &["--replace", "--skip-cache"], &profile)
+            .await
+            .inspect_err(
+                |error| tracing::warn!(%error, "containers get no default AppArmor profile"),
+            )
+            .is_ok()
+}

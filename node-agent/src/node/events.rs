@@ -1,0 +1,50 @@
+//! The events of a Node, with the kubelet's reasons, from two statuses. Pure.
+
+use corten_client::events::EventKind;
+use k8s_openapi::api::core::v1::NodeStatus;
+
+/// Kind, reason and message of each thing that happened between `old` and `new`.
+pub(super) fn between(
+    name: &str,
+    old: &NodeStatus,
+    new: &NodeStatus,
+) -> Vec<(EventKind, String, String)> {
+    let mut events = Vec::new();
+    if let Some((before, now)) = old.node_info.as_ref().zip(new.node_info.as_ref())
+        && !before.boot_id.is_empty()
+        && before.boot_id != now.boot_id
+    {
+        events.push((
+            EventKind::Warning,
+            "Rebooted".to_owned(),
+            format!("Node {name} has been rebooted, boot id: {}", now.boot_id),
+        ));
+    }
+    for condition in new.conditions.iter().flatten() {
+        let before = old
+            .conditions
+            .iter()
+            .flatten()
+            .find(|it| it.type_ == condition.type_);
+        let (reason, message) = (
+            condition.reason.as_deref().unwrap_or_default(),
+            condition.message.as_deref().unwrap_or_default(),
+        );
+        let is_healthy = (condition.status == "True") == (condition.type_ == "Ready");
+        if before.is_none_or(|it| it.status != condition.status || it.message != condition.message)
+        {
+            let reason = reason.replace("Kubelet", "Node");
+            let now = format!("Node {name} status is now: {reason}");
+            events.push(match is_healthy {
+                true => (EventKind::Normal, reason, now),
+                false if message == super::SHUTTING_DOWN => (
+                    EventKind::Normal,
+                    "Shutdown".to_owned(),
+                    format!("{now}: {message}"),
+                ),
+                false => (EventKind::Warning, reason, format!("{now}: {message}")),
+            });
+        }
+    }
+    events
+}

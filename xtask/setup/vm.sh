@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Builds the disk, kernel and SSH key of the tests' virtual machines in the cache's `vm`: Debian 13 as people install it.
+. "$(dirname "$0")/env.sh"
+"$CORTEN_ROOT/xtask/setup/packages.sh" vm
+vm="$CORTEN_CACHE/vm"
+stamp="$(sha256sum < "$0")"
+[ "$(cat "$vm/stamp" 2>/dev/null)" = "$stamp" ] && exit
+step "building the virtual machines' disk"
+rm -rf --one-file-system "$vm"
+mkdir -p "$vm/files"
+cd "$vm"
+ssh-keygen -q -t ed25519 -N '' -C test -f key
+write() { install -D -m 644 /dev/stdin "files/$1"; }
+write root/.ssh/authorized_keys < key.pub
+printf '%s\n' MODULES=list COMPRESS=zstd | write etc/initramfs-tools/conf.d/small
+printf '%s\n' virtio_pci virtio_blk ext4 | write usr/share/initramfs-tools/modules.d/virtio
+printf '%s\n' '/dev/vda / ext4 defaults 0 1' '/dev/vdb none swap x-systemd.makefs 0 0' | write etc/fstab
+# eth0 is the test's way in. eth1 joins the machines, and has their default route.
+printf '%s\n' '[Match]' Name=eth0 '[Network]' Address=10.0.2.15/24 IPv6AcceptRA=no | write etc/systemd/network/eth0.network
+for n in 1 2; do
+    printf '%s\n' '[Match]' Name=eth1 "KernelCommandLine=systemd.hostname=vm$n" '[Network]' "Address=192.168.9.$n/24" \
+        Gateway=192.168.9.254 DNS=192.168.9.254 IPv6AcceptRA=no | write "etc/systemd/network/vm$n.network"
+done
+packages=(linux-image-amd64 initramfs-tools zstd systemd-sysv systemd-resolved dbus udev apparmor openssh-server curl procps
+    ufw firewalld docker.io crun nftables conntrack iproute2 e2fsprogs ca-certificates)
+mmdebstrap --quiet --variant=minbase --include="${packages[*]}" --setup-hook='sync-in files /' trixie root
+rm -f root/etc/hostname
+ln -sf ../run/systemd/resolve/stub-resolv.conf root/etc/resolv.conf
+chroot root systemctl --quiet enable systemd-networkd
+chroot root systemctl --quiet disable firewalld docker docker.socket containerd apt-daily.timer apt-daily-upgrade.timer
+cp root/boot/vmlinuz-* kernel
+cp root/boot/initrd.img-* initrd
+mkfs.ext4 -q -d root disk 12G
+rm -rf --one-file-system root files
+echo "$stamp" > stamp
