@@ -46,7 +46,8 @@ fn the_package_works_on_real_hosts() {
         ("power cut", Hosts::power_cut),
         ("reset and purge", Hosts::reset),
     ];
-    for (name, stage) in stages {
+    let skipped = std::env::var("CORTEN_VM_SKIP").unwrap_or_default();
+    for (name, stage) in stages.into_iter().filter(|it| !skipped.contains(it.0)) {
         let begin = Instant::now();
         if let Err(error) = stage(&mut hosts) {
             let _ = std::fs::write(

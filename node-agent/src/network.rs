@@ -64,7 +64,7 @@ pub struct BridgeNetwork {
     configured: AtomicBool,
     /// Keeps a repair from undoing a change of the pod CIDRs.
     configuring: tokio::sync::Mutex<()>,
-    /// What [`Repair`] could not mend, by the part that it concerns.
+    /// What [`Repair`] could not repair, by the part that it concerns.
     faults: Mutex<BTreeMap<&'static str, Arc<NetworkError>>>,
     host_ports: tokio::sync::Mutex<HashMap<String, Vec<HostPort>>>,
 }

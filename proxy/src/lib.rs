@@ -13,7 +13,8 @@
 //! services   Services as nftables verdict maps
 //! policy     NetworkPolicies
 //! announce   addresses of load balancers
-//! host, nft  sysctls and routes; calls of `nft`
+//! host       sysctls and routes
+//! nft        calls of `nft`
 //! ```
 
 pub mod announce;

@@ -220,33 +220,37 @@ async fn firewalls(networks: &Networks, ports: Vec<&str>) -> Vec<Finding> {
             )
         }));
     } else {
-        let list = |protocol| {
-            ports
-                .iter()
-                .filter_map(|it| it.strip_suffix(protocol))
-                .collect::<Vec<_>>()
-                .join(",")
-        };
         for chain in firewall::dropping_chains("input").await.unwrap_or_default() {
-            let commands =
-                [("tcp", list("/tcp")), ("udp", list("/udp"))].map(|(protocol, list)| match chain
-                    .strip_suffix(" filter INPUT")
-                {
-                    Some(family) => format!(
-                        "{family}tables -I INPUT -p {protocol} -m multiport --dports {} -j ACCEPT",
-                        list.replace('-', ":")
-                    ),
-                    None => {
-                        format!("nft 'insert rule {chain} {protocol} dport {{ {list} }} accept'")
-                    }
-                });
             found.push(warning(
                 &format!("the chain `{chain}` drops by default, and"),
-                commands.join("; "),
+                commands_to_open(&chain, &ports),
             ));
         }
     }
     found
+}
+
+fn commands_to_open(chain: &str, ports: &[&str]) -> String {
+    let list = |protocol| {
+        ports
+            .iter()
+            .filter_map(|it| it.strip_suffix(protocol))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    let commands =
+        [("tcp", list("/tcp")), ("udp", list("/udp"))].map(|(protocol, list)| {
+            match chain.strip_suffix(" filter INPUT") {
+                Some(family) => format!(
+                    "{family}tables -I INPUT -p {protocol} -m multiport --dports {} -j ACCEPT",
+                    list.replace('-', ":")
+                ),
+                None => {
+                    format!("nft 'insert rule {chain} {protocol} dport {{ {list} }} accept'")
+                }
+            }
+        });
+    commands.join("; ")
 }
 
 fn is_installed(program: &str) -> bool {

@@ -100,10 +100,10 @@ impl Settings {
                 }
             }
             "hosts" => {
-                for mut words in text.lines().map(|it| it.split('#').next().unwrap_or_default().split_whitespace()) {
-                    let Some(ip) = words.next() else { continue };
+                for mut fields in text.lines().map(|it| it.split('#').next().unwrap_or_default().split_whitespace()) {
+                    let Some(ip) = fields.next() else { continue };
                     let ip = ip.parse().map_err(|_| format!("{ip:?} is not an IP address"))?;
-                    for host in words {
+                    for host in fields {
                         self.hosts.entry(name(host)?).or_default().push(ip);
                     }
                 }

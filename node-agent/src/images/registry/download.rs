@@ -17,7 +17,7 @@ use super::{Endpoint, RETRIES_MAX, RETRY_DELAY_MAX, RETRY_DELAY_MIN, RegistryErr
 /// Chunks between the connection and the reader. hyper's have up to 400 KiB.
 const CHUNKS_MAX: usize = 4;
 
-/// The side of a download that talks to the registry.
+/// The side of a download that reads from the registry.
 pub(crate) struct Download {
     chunks: mpsc::Sender<Bytes>,
     offset: u64,

@@ -173,17 +173,6 @@ impl Settings {
             .and_then(Strings::first)
             .map(Strings::all)
             .unwrap_or_default();
-        let timeout = |text: &String| {
-            corten_syntax::duration::parse(text)
-                .map(|it| {
-                    if it.is_zero() {
-                        DIAL_TIMEOUT
-                    } else {
-                        it.unsigned_abs()
-                    }
-                })
-                .map_err(io::Error::other)
-        };
         let host = Host {
             url,
             resolves: can("resolve"),
@@ -199,10 +188,7 @@ impl Settings {
                 .zip(pair.last())
                 .map(|(cert, key)| (directory.join(cert), directory.join(key))),
             headers: self.headers()?,
-            dial_timeout: self
-                .dial_timeout
-                .as_ref()
-                .map_or(Ok(DIAL_TIMEOUT), timeout)?,
+            dial_timeout: self.dial_timeout()?,
             is_guess: false,
         };
         let has_tls_settings =
@@ -225,6 +211,18 @@ impl Settings {
             }
             _ => vec![host],
         })
+    }
+
+    fn dial_timeout(&self) -> io::Result<Duration> {
+        let given = self
+            .dial_timeout
+            .as_deref()
+            .map(corten_syntax::duration::parse)
+            .transpose()
+            .map_err(io::Error::other)?;
+        Ok(given
+            .filter(|it| !it.is_zero())
+            .map_or(DIAL_TIMEOUT, |it| it.unsigned_abs()))
     }
 
     fn headers(&self) -> io::Result<HeaderMap> {

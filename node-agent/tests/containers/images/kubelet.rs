@@ -154,6 +154,10 @@ fn case(seed: u64) -> [Value; 4] {
     ]
 }
 
+fn only<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
+    one.iter().filter(|it| !other.contains(it)).collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs upstream's kubelet"]
 async fn containers_see_what_they_see_under_the_kubelet() {
@@ -211,12 +215,6 @@ async fn containers_see_what_they_see_under_the_kubelet() {
             }
         }
         if ours != theirs {
-            let only = |one: &[String], other: &[String]| {
-                one.iter()
-                    .filter(|it| !other.contains(it))
-                    .cloned()
-                    .collect::<Vec<_>>()
-            };
             differences.push(format!(
                 "{name}: {:?} here, {:?} there: {}",
                 only(&ours, &theirs),

@@ -49,6 +49,58 @@ fn with_tls(peers: &Peers, registry: &Registry) -> [Registry; 2] {
         .map(|auth| registry.mirror(Some(server_config(&files, auth).expect("TLS"))))
 }
 
+/// A `hosts.toml`, and a part of the error if the pull must fail.
+const HOSTS_FILES: &[(&str, &str)] = &[
+    ("server = 'https://TLS'\nca = 'server.pem'\n[host]", ""),
+    ("server = 'TLS'\nskip_verify = true\n[host]", ""),
+    ("[host.'https://TLS']\nca = ['other.pem', 'server.pem']", ""),
+    (
+        "[host.'https://MUTUAL']\nca = 'server.pem'\nclient = [['client.pem', 'client.key']]",
+        "",
+    ),
+    (
+        "[host.'https://MUTUAL']\nskip_verify = true\nclient = 'both.pem'",
+        "",
+    ),
+    ("[host.'http://PLAIN/v2']", ""),
+    ("[host.'http://PLAIN/prefix/']", ""),
+    ("[host.'http://PLAIN/v2/cache']\noverride_path = true", ""),
+    (
+        "[host.'http://PLAIN']\n[host.'http://PLAIN'.header]\nx-team = ['a']",
+        "",
+    ),
+    ("[host.'http://PLAIN']\n[host.'http://OTHER']", ""),
+    ("[host.'http://OTHER']\n[host.'http://PLAIN']", ""),
+    (
+        "server = 'http://PLAIN'\n[host.'http://OTHER']\ncapabilities = ['pull']",
+        "",
+    ),
+    (
+        "server = 'http://PLAIN'\n[host.'http://127.0.0.1:1']\n[host.'https://TLS']",
+        "",
+    ),
+    (
+        "server = 'https://TLS'\n[host]",
+        "its certificate is not accepted",
+    ),
+    (
+        "server = 'https://TLS'\nca = 'other.pem'\n[host]",
+        "its certificate is not accepted",
+    ),
+    (
+        "server = 'https://TLS'\nca = 'absent.pem'\n[host]",
+        "absent.pem: No such file",
+    ),
+    (
+        "server = 'https://MUTUAL'\nca = 'server.pem'\n[host]",
+        "needs a client certificate",
+    ),
+    (
+        "server = 'https://TLS'\n[host.'https://PLAIN']",
+        "does not speak TLS",
+    ),
+];
+
 #[test]
 fn hosts_toml_means_what_it_means_to_containerd() {
     let (peers, plain) = (Peers::start(), Registry::start());
@@ -70,56 +122,7 @@ fn hosts_toml_means_what_it_means_to_containerd() {
         all.map(|(name, it)| format!("{name} {} {}", it.path, it.header("x-team")))
             .collect()
     };
-    for (text, error) in [
-        ("server = 'https://TLS'\nca = 'server.pem'\n[host]", ""),
-        ("server = 'TLS'\nskip_verify = true\n[host]", ""),
-        ("[host.'https://TLS']\nca = ['other.pem', 'server.pem']", ""),
-        (
-            "[host.'https://MUTUAL']\nca = 'server.pem'\nclient = [['client.pem', 'client.key']]",
-            "",
-        ),
-        (
-            "[host.'https://MUTUAL']\nskip_verify = true\nclient = 'both.pem'",
-            "",
-        ),
-        ("[host.'http://PLAIN/v2']", ""),
-        ("[host.'http://PLAIN/prefix/']", ""),
-        ("[host.'http://PLAIN/v2/cache']\noverride_path = true", ""),
-        (
-            "[host.'http://PLAIN']\n[host.'http://PLAIN'.header]\nx-team = ['a']",
-            "",
-        ),
-        ("[host.'http://PLAIN']\n[host.'http://OTHER']", ""),
-        ("[host.'http://OTHER']\n[host.'http://PLAIN']", ""),
-        (
-            "server = 'http://PLAIN'\n[host.'http://OTHER']\ncapabilities = ['pull']",
-            "",
-        ),
-        (
-            "server = 'http://PLAIN'\n[host.'http://127.0.0.1:1']\n[host.'https://TLS']",
-            "",
-        ),
-        (
-            "server = 'https://TLS'\n[host]",
-            "its certificate is not accepted",
-        ),
-        (
-            "server = 'https://TLS'\nca = 'other.pem'\n[host]",
-            "its certificate is not accepted",
-        ),
-        (
-            "server = 'https://TLS'\nca = 'absent.pem'\n[host]",
-            "absent.pem: No such file",
-        ),
-        (
-            "server = 'https://MUTUAL'\nca = 'server.pem'\n[host]",
-            "needs a client certificate",
-        ),
-        (
-            "server = 'https://TLS'\n[host.'https://PLAIN']",
-            "does not speak TLS",
-        ),
-    ] {
+    for &(text, error) in HOSTS_FILES {
         set_hosts(
             &peers,
             &servers.iter().fold(text.to_owned(), |text, (name, it)| {

@@ -55,7 +55,7 @@ fn compare(first: u64, count: u64) {
             ),
         }
         if equal == count {
-            return println!(
+            return eprintln!(
                 "{equal} images are equal; containerd refused {} more",
                 seed + 1 - first - equal
             );
