@@ -1,4 +1,4 @@
-//! Finds out whether the host's firewalls let two ports of a bridge talk, by sending a packet through them.
+//! Finds out whether the host's firewalls pass packets between two ports of a bridge, by sending one.
 //!
 //! A TAP device on the bridge sends a frame to its own MAC address. In hairpin mode it comes back, after the same
 //! netfilter hooks as any other. It takes no IP address, and the device goes away with the process.
@@ -15,13 +15,15 @@ use nix::libc;
 use crate::error::{Result, during};
 use crate::link::{self, Mac};
 
-/// The UDP port at both ends: discard.
+/// The UDP destination port: discard.
 pub const PORT: u16 = 9;
+/// With equal ports conntrack takes each packet for the reply to the last, and stateful firewalls accept it.
+const SOURCE_PORT: u16 = PORT + 1;
 /// Frames that a TAP device queues. The bridge floods it with broadcasts, like any port.
 const QUEUE: usize = 1000;
 const UDP: u8 = 17;
 
-/// A port of a bridge that talks to itself.
+/// A port of a bridge that sends to itself.
 pub struct Probe {
     tap: File,
     name: String,
@@ -109,7 +111,7 @@ fn frame(mac: Mac, ip: IpAddr) -> Vec<u8> {
         let sum = checksum(&[&header, &addresses]);
         header[10..].copy_from_slice(&sum);
     }
-    let udp = [PORT, PORT, 8].map(u16::to_be_bytes).concat();
+    let udp = [SOURCE_PORT, PORT, 8].map(u16::to_be_bytes).concat();
     let sum = checksum(&[&addresses, &[0, UDP, 0, 8], &udp]);
     [&mac[..], &mac, &ether_type, &header, &addresses, &udp, &sum].concat()
 }
