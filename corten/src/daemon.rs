@@ -3,6 +3,7 @@
 //!
 //! Invariant: it starts without the API, and killing it stops no role.
 
+mod address;
 mod manifests;
 pub(crate) mod members;
 mod metrics;
@@ -112,6 +113,12 @@ fn start_tasks(context: &Context) {
             "backups",
             TaskKind::Critical,
             Box::pin(backups::run(context.clone())),
+        );
+    } else {
+        spawn(
+            "address",
+            TaskKind::Background,
+            Box::pin(address::run(context.clone())),
         );
     }
 }

@@ -74,6 +74,7 @@ impl HostOptions {
         Ok(HostConfig {
             name,
             ip: ips.primary(),
+            is_ip_detected: self.node_ip.is_none(),
             secondary_ip: ips.secondary(),
             kind,
             manager: if systemd {

@@ -54,7 +54,7 @@ fn pods_work_beside_firewalls_and_a_dns_server_or_the_node_says_why_not() {
     .expect("a lab");
     let _dnsmasq = mess_up(&cluster).expect("messy hosts");
     let cluster = cluster.run().expect("a cluster");
-    for part in [traffic, names, repairs, not_ready, leaving] {
+    for part in [traffic, names, repairs, not_ready, new_address, leaving] {
         part(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
     }
 }
@@ -264,7 +264,11 @@ fn not_ready(cluster: &Cluster) -> Result<()> {
         )
     };
     step("an administrator's rule against pods stays, and so does a stopped proxy");
-    shell(cluster, "h1", "iptables -I FORWARD -s 10.0.0.0/8 -j DROP")?;
+    shell(
+        cluster,
+        "h1",
+        "iptables -I FORWARD -s 10.0.0.0/8 -m conntrack --ctstate NEW -j DROP",
+    )?;
     cluster.lab().kill_host("h2", Some(Role::Proxy))?;
     says("h1", &["False", "a firewall of this host drops"])?;
     has(
@@ -282,6 +286,33 @@ fn not_ready(cluster: &Cluster) -> Result<()> {
     ["h1", "h2"]
         .into_iter()
         .try_for_each(|node| says(node, &["True"]))
+}
+
+fn new_address(cluster: &Cluster) -> Result<()> {
+    step("a worker follows its new address, and its pod keeps running");
+    let old: std::net::Ipv4Addr = cluster.lab().plan().hosts[1].ip.to_string().parse()?;
+    let new = std::net::Ipv4Addr::from_bits(old.to_bits() + 10).to_string();
+    shell(
+        cluster,
+        "h2",
+        &format!(
+            "prefix=$(ip -br -4 address show u0 | cut -d/ -f2); route=$(ip route show default)
+        ip -4 address flush u0; ip address add {new}/$prefix dev u0; ip route add $route"
+        ),
+    )?;
+    eventually(
+        "the Node",
+        || cluster.field("node", "h2", "/status/addresses/0/address"),
+        &[&new],
+    )?;
+    works(cluster)?;
+    eventually(
+        "the node's certificate",
+        || cluster.shell("far", "true"),
+        &[],
+    )?;
+    ensure!(cluster.get("pod", "far")?["status"]["containerStatuses"][0]["restartCount"] == 0);
+    Ok(())
 }
 
 fn leaving(cluster: &Cluster) -> Result<()> {

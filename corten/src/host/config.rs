@@ -196,6 +196,9 @@ pub struct HostConfig {
     pub name: String,
     /// The address under which other hosts reach this one.
     pub ip: IpAddr,
+    /// Whether that is the default route's source, and not `--node-ip`. A worker then follows it.
+    #[serde(default)]
+    pub is_ip_detected: bool,
     /// Its address in the second IP family, if `--node-ip` named one.
     pub secondary_ip: Option<IpAddr>,
     /// Which roles run here.
