@@ -1,7 +1,7 @@
 //! Incrementally maintained per-node counts of matching pods, for affinity and topology spread. A group is built by one
 //! scan on first use and evicted when many newer ones are in use. Invariant: its counts equal those of a fresh scan.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use corten_api::rules::selector::LabelMap;
 
@@ -72,6 +72,11 @@ pub struct Groups {
     counted: HashMap<Kind, Group>,
     /// Terms of placed pods: never forgotten while a pod has them.
     declared: HashMap<Kind, Group>,
+    /// The pods that are not terminating, by controller and node. Nearly every pod is spread by these, and a large
+    /// cluster has more controllers than groups.
+    owned: HashMap<String, BTreeMap<usize, u32>>,
+    /// The counts of the controller that was last asked for.
+    last_owned: Vec<u32>,
     clock: u64,
 }
 
@@ -83,6 +88,9 @@ impl Groups {
         nodes: &[NodeInfo],
         namespaces: &Namespaces,
     ) -> (&[u32], u64) {
+        if let Kind::Siblings(Siblings::Owned { uid }) = kind {
+            return self.count_owned(uid, nodes.len());
+        }
         self.clock += 1;
         if !self.counted.contains_key(kind) {
             self.make_room();
@@ -109,6 +117,17 @@ impl Groups {
         (&group.per_node, group.total)
     }
 
+    fn count_owned(&mut self, uid: &str, slots: usize) -> (&[u32], u64) {
+        self.last_owned.clear();
+        self.last_owned.resize(slots, 0);
+        let mut total = 0;
+        for (slot, count) in self.owned.get(uid).into_iter().flatten() {
+            self.last_owned[*slot] = *count;
+            total += u64::from(*count);
+        }
+        (&self.last_owned, total)
+    }
+
     /// Terms of placed pods, and how many pods on each node have them.
     pub fn declared(&self) -> impl Iterator<Item = (&Kind, &[u32])> {
         self.declared
@@ -118,6 +137,15 @@ impl Groups {
 
     /// A pod came to a node (`sign` 1) or left it (-1).
     pub fn adjust(&mut self, pod: &PodInfo, slot: usize, sign: i64, namespaces: &Namespaces) {
+        if let Some(uid) = pod.owner.as_ref().filter(|_| !pod.terminating) {
+            let per_node = self.owned.entry(uid.clone()).or_default();
+            let count = i64::from(per_node.remove(&slot).unwrap_or(0)) + sign;
+            if let Ok(count @ 1..) = u32::try_from(count) {
+                per_node.insert(slot, count);
+            } else if per_node.is_empty() {
+                self.owned.remove(uid);
+            }
+        }
         for (kind, group) in &mut self.counted {
             if counts(kind, pod, namespaces) {
                 group.change(slot, sign);

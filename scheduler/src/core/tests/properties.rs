@@ -137,6 +137,21 @@ fn check_groups(cluster: &mut Cluster, kinds: &[Kind]) {
             .to_vec();
         assert_eq!(kept, fresh, "{kind:?}");
     }
+    for uid in ["1", "2"].map(str::to_owned) {
+        let siblings = crate::core::pod::Siblings::Owned { uid };
+        let per_node = cluster.nodes.iter().map(|node| {
+            let pods = node.pods.values();
+            pods.map(|it| u32::from(!it.terminating && siblings.include(it)))
+                .sum()
+        });
+        let scanned: Vec<u32> = per_node.collect();
+        let (kept, _) = cluster.groups.count(
+            &Kind::Siblings(siblings),
+            &cluster.nodes,
+            &cluster.namespaces,
+        );
+        assert_eq!(kept, scanned);
+    }
     let mut expected: HashMap<Kind, u32> = HashMap::new();
     for pod in cluster.nodes.iter().flat_map(|node| node.pods.values()) {
         for kind in declared_kinds(pod) {
@@ -188,7 +203,8 @@ fn play(steps: Vec<Step>, seed: u64) {
                 ];
                 fields.extend(port.as_deref().map(|port| ("host-port", port)));
                 fields.extend([("priority", priority.as_str()), ("spec", rules.as_str())]);
-                let (pod, _) = pod(&format!("p{turn}"), &fields);
+                let (mut pod, _) = pod(&format!("p{turn}"), &fields);
+                Arc::make_mut(&mut pod).owner = (turn % 3 > 0).then(|| (turn % 3).to_string());
                 kinds.extend(kinds_of(&pod));
                 attempt(&mut cluster, &pod, &mut rng, &mut placed);
             }
