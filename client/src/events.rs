@@ -3,6 +3,7 @@
 
 mod correlate;
 
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,23 +13,27 @@ use corten_api::rules::MetaExt;
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::object::{Object, reference};
+use crate::object::{Object, Target, reference};
 use crate::options::Patch;
 use correlate::{Correlator, Decision};
 
 /// Tasks that write events, so that one slow call does not hold up all.
 const WRITERS: usize = 8;
 /// Events waiting per writer; beyond that they are dropped.
-const BACKLOG: usize = 512;
+const BACKLOG: usize = 4096;
+/// Events about different objects that a writer sends at once. They share system calls, and the store's fsync.
+const BATCH_MAX: usize = 8;
 /// Maximum attempts to write one event on retryable errors.
 const ATTEMPTS: u32 = 5;
 
@@ -79,7 +84,7 @@ impl Recorder {
                         component: Some(component.to_owned()),
                         host: (!host.is_empty()).then(|| host.to_owned()),
                     },
-                    correlator: Correlator::default(),
+                    correlator: Mutex::default(),
                     dropped: Arc::clone(&dropped),
                 };
                 spawn(
@@ -146,37 +151,43 @@ impl Recorder {
 struct Writer {
     client: Client,
     source: EventSource,
-    correlator: Correlator,
+    correlator: Mutex<Correlator>,
     dropped: Arc<AtomicU64>,
 }
 
 impl Writer {
-    async fn run(mut self, mut receiver: mpsc::Receiver<Occurrence>, shutdown: Shutdown) {
-        loop {
-            let occurrence = tokio::select! {
-                biased;
-                () = shutdown.wait() => break,
-                occurrence = receiver.recv() => occurrence,
-            };
-            let Some(occurrence) = occurrence else { return };
-            tokio::select! {
-                biased;
-                () = shutdown.wait() => break,
-                () = self.write(occurrence) => {}
+    async fn run(self, receiver: mpsc::Receiver<Occurrence>, shutdown: Shutdown) {
+        tokio::select! {
+            biased;
+            () = shutdown.wait() => {}
+            () = self.write_all(receiver) => {}
+        }
+    }
+
+    async fn write_all(&self, mut receiver: mpsc::Receiver<Occurrence>) {
+        let mut waiting = Vec::new();
+        while receiver.recv_many(&mut waiting, BATCH_MAX).await > 0 {
+            while !waiting.is_empty() {
+                let mut names = HashSet::new();
+                let firsts = waiting.extract_if(.., |it| names.insert(it.regarding.name.clone()));
+                join_all(firsts.map(|it| self.write(it))).await;
             }
         }
     }
 
-    async fn write(&mut self, occurrence: Occurrence) {
+    async fn write(&self, occurrence: Occurrence) {
         let now = Timestamp::now();
-        let decision = self.correlator.decide(&occurrence, now, Instant::now());
+        let decision = self
+            .correlator
+            .lock()
+            .decide(&occurrence, now, Instant::now());
         let result = match &decision {
             Decision::Spam => Ok(false),
             Decision::Create { name, message } => {
                 let event = self.event(&occurrence, name, message, now, now, 1);
                 self.persist(|client| {
                     let event = event.clone();
-                    async move { client.create(&event).await.map(drop) }
+                    async move { create(&client, &event).await }
                 })
                 .await
             }
@@ -201,7 +212,7 @@ impl Writer {
             }
             Err(error) => {
                 self.dropped.fetch_add(1, Ordering::Relaxed);
-                self.correlator.forget(&occurrence);
+                self.correlator.lock().forget(&occurrence);
                 tracing::debug!(reason = occurrence.reason, %error, "event not recorded");
             }
         }
@@ -254,6 +265,13 @@ impl Writer {
     }
 }
 
+/// Like [`Client::create`], but it does not decode the response.
+async fn create(client: &Client, event: &Event) -> Result<()> {
+    let target = Target::of::<Event>().in_namespace(event.metadata.namespace());
+    let json = serde_json::to_vec(event).expect("an Event has only string keys");
+    client.create_raw(&target, json).await.map(drop)
+}
+
 /// Increments an Event's count, or recreates it if it has expired.
 async fn repeat(client: &Client, event: Event) -> Result<()> {
     let patch = json!({"count": event.count, "lastTimestamp": event.last_timestamp, "message": event.message});
@@ -264,7 +282,7 @@ async fn repeat(client: &Client, event: Event) -> Result<()> {
         .await
     {
         Ok(_) => Ok(()),
-        Err(Error::NotFound(_)) => client.create(&event).await.map(drop),
+        Err(Error::NotFound(_)) => create(client, &event).await,
         Err(error) => Err(error),
     }
 }

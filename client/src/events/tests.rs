@@ -116,3 +116,22 @@ async fn events_reach_the_server_with_a_count() {
     assert_eq!(recorder.dropped(), 0);
     shutdown.trigger();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_about_many_objects_loses_and_reorders_nothing() {
+    let (client, shutdown) = start(Script::new(Vec::new())).await;
+    let recorder = Recorder::start(&client, "kube-scheduler", "", &shutdown);
+    for number in 0..300 {
+        let one = occurrence(&format!("p{}", number / 3), "no room");
+        recorder.record(one.regarding, one.kind, &one.reason, one.message);
+    }
+    // Paused time passes only when all writers are idle.
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let events = client
+        .list::<Event>(&Default::default())
+        .await
+        .expect("list");
+    let counts: Vec<_> = events.items.iter().map(|event| event.count).collect();
+    assert_eq!((counts, recorder.dropped()), (vec![Some(3); 100], 0));
+    shutdown.trigger();
+}
