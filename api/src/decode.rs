@@ -5,8 +5,8 @@
 //! are canonicalized. Further validation is up to each kind. Invariant: every field of a decoded object is in the
 //! schema and has the schema's type.
 
+use corten_json::Value;
 use serde::de::DeserializeSeed;
-use serde_json::Value;
 
 use crate::meta::{self, GroupVersion, GroupVersionKind};
 use crate::quote::quote;
@@ -112,7 +112,7 @@ pub fn check(
 ) -> Result<Decoded, Status> {
     let context = walk::Context::default();
     let result = walk::root(gvk, &context)
-        .deserialize(object)
+        .deserialize(&object)
         .map_err(|error: serde_json::Error| error.to_string());
     finish(result, context, None, gvk, validation)
 }

@@ -6,7 +6,7 @@ mod path;
 
 use std::fmt;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::quote::{quote, quote_list};
 
@@ -215,7 +215,7 @@ pub fn aggregate(errors: &[FieldError]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use corten_json::json;
 
     #[test]
     fn errors_read_as_upstreams_do() {

@@ -5,8 +5,8 @@
 
 mod harness;
 
+use corten_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use crate::decode::{self, Encoding, FieldValidation};
 use crate::managed::{self, Managers, Operation, Writer};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a handle never changes. A request that holds one sees one state of the CustomResourceDefinition.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::custom::CustomKind;
 use crate::decode::{self, Decoded, FieldValidation};

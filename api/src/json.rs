@@ -1,10 +1,11 @@
-//! Reading and filling in `serde_json::Value` objects without ceremony.
+//! Reading and filling in JSON objects without ceremony.
 //!
 //! Absent, null and wrongly typed all read as empty: the structural decoder has rejected wrong types before, and
 //! code here must not panic on what slips through. A misspelt key reads as empty too, so `xtask tidy` checks literal keys against the
 //! schema.
 
-use serde_json::{Map, Value};
+use corten_json::Map;
+pub use corten_json::{Value, json};
 
 /// What absent fields read as.
 pub(crate) static NULL: Value = Value::Null;
@@ -84,7 +85,7 @@ impl Get for Value {
     }
 }
 
-impl Get for Map<String, Value> {
+impl Get for Map {
     fn at(&self, key: &str) -> &Value {
         self.get(key).unwrap_or(&NULL)
     }
@@ -92,15 +93,8 @@ impl Get for Map<String, Value> {
 
 /// Sets `key` when it is absent, null, or an empty string.
 pub(crate) fn default_to(object: &mut Value, key: &str, value: impl Into<Value>) {
-    let Some(map) = object.as_object_mut() else {
-        return;
-    };
-    match map.get_mut(key) {
-        None => {
-            map.insert(key.to_owned(), value.into());
-        }
-        Some(slot) if slot.is_null() || slot.as_str() == Some("") => *slot = value.into(),
-        Some(_) => {}
+    if object.opt(key).is_none_or(|it| it == "") {
+        set(object, key, value);
     }
 }
 
@@ -114,13 +108,13 @@ pub(crate) fn default_absent(object: &mut Value, key: &str, value: impl Into<Val
 /// Sets `key` whatever was there; does nothing to what is not an object.
 pub(crate) fn set(object: &mut Value, key: &str, value: impl Into<Value>) {
     if let Some(map) = object.as_object_mut() {
-        map.insert(key.to_owned(), value.into());
+        map.insert(key, value.into());
     }
 }
 
 /// Removes `key`, keeping the order of the others.
 pub(crate) fn remove(object: &mut Value, key: &str) -> Option<Value> {
-    object.as_object_mut()?.shift_remove(key)
+    object.as_object_mut()?.remove(key)
 }
 
 /// Makes `key` of `new` what it is in `old`, absence included.
@@ -135,10 +129,7 @@ pub(crate) fn keep(new: &mut Value, old: &Value, key: &str) {
 
 /// The object at `key`, made when absent. `None` when `object` or the field is something else.
 pub(crate) fn object_at<'a>(object: &'a mut Value, key: &str) -> Option<&'a mut Value> {
-    let slot = object
-        .as_object_mut()?
-        .entry(key.to_owned())
-        .or_insert(Value::Null);
+    let slot = object.as_object_mut()?.get_or_insert(key, Value::Null);
     if slot.is_null() {
         *slot = Value::Object(Map::new());
     }
@@ -157,6 +148,7 @@ pub(crate) fn items_at<'a>(object: &'a mut Value, key: &str) -> std::slice::Iter
 /// comparison of two decoded objects would.
 pub(crate) fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
+        (Value::Object(a), Value::Object(b)) if a.ptr_eq(b) => true,
         (Value::Object(a), Value::Object(b)) => {
             a.iter().all(|(k, v)| same(v, b.get(k).unwrap_or(&NULL)))
                 && b.iter().all(|(k, v)| a.contains_key(k) || blank(v))
@@ -182,7 +174,7 @@ fn collect(path: &str, new: &Value, old: &Value, lines: &mut Vec<String>) {
             for (key, value) in a {
                 collect(&format!("{path}.{key}"), value, old.at(key), lines);
             }
-            for (key, value) in b.iter().filter(|(key, _)| !a.contains_key(*key)) {
+            for (key, value) in b.iter().filter(|(key, _)| !a.contains_key(key)) {
                 collect(&format!("{path}.{key}"), &Value::Null, value, lines);
             }
         }
@@ -208,8 +200,6 @@ fn blank(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -12,7 +12,7 @@
 //!  and are taken from all others                      changed fields that others own: conflict, or force
 //! ```
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::custom::Conversions;
 use crate::schema::Type;
@@ -100,7 +100,7 @@ pub fn update<'a>(
         return managers;
     }
     let seen = VersionedChanges::new(ty.into(), (old, new), &managers, writer);
-    managers.take_from_others(None, &seen);
+    managers.take_from_others(writer, &seen);
     let set = &seen.own().changed;
     if !set.is_empty() {
         managers.add(writer, set, now);

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use crate::json::Get;
 
@@ -24,31 +24,29 @@ pub(crate) use time::{
 
 /// The namespace an object lands in when none is named.
 pub const NAMESPACE_DEFAULT: &str = "default";
+/// The namespace of the Leases that nodes renew as their heartbeat.
+pub const NAMESPACE_NODE_LEASE: &str = "kube-node-lease";
 /// The finalizer that keeps an owner until its dependents are gone.
 pub const FINALIZER_FOREGROUND: &str = "foregroundDeletion";
 /// The finalizer that keeps an owner until its dependents have been orphaned.
 pub const FINALIZER_ORPHAN: &str = "orphan";
 
 /// The object's `metadata`.
-pub fn metadata(object: &Value) -> Option<&Map<String, Value>> {
+pub fn metadata(object: &Value) -> Option<&Map> {
     object.get("metadata")?.as_object()
 }
 
 /// The object's `metadata`, made when missing. An object that is not a JSON object becomes one.
-pub fn metadata_mut(object: &mut Value) -> &mut Map<String, Value> {
+pub fn metadata_mut(object: &mut Value) -> &mut Map {
     child_mut(as_map_mut(object), "metadata")
 }
 
 /// The map at `key`, made when missing or of another type.
-pub fn child_mut<'a>(object: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
-    as_map_mut(
-        object
-            .entry(key)
-            .or_insert_with(|| Value::Object(Map::new())),
-    )
+pub fn child_mut<'a>(object: &'a mut Map, key: &str) -> &'a mut Map {
+    as_map_mut(object.get_or_insert(key, Value::Object(Map::new())))
 }
 
-fn as_map_mut(value: &mut Value) -> &mut Map<String, Value> {
+fn as_map_mut(value: &mut Value) -> &mut Map {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -66,9 +64,9 @@ fn set_text(object: &mut Value, key: &str, value: impl Into<String>) {
     let value = value.into();
     let metadata = metadata_mut(object);
     if value.is_empty() {
-        metadata.shift_remove(key);
+        metadata.remove(key);
     } else {
-        metadata.insert(key.to_owned(), Value::String(value));
+        metadata.insert(key, value.into());
     }
 }
 
@@ -137,9 +135,9 @@ pub fn generation(object: &Value) -> i64 {
 pub fn set_generation(object: &mut Value, generation: i64) {
     let metadata = metadata_mut(object);
     if generation == 0 {
-        metadata.shift_remove("generation");
+        metadata.remove("generation");
     } else {
-        metadata.insert("generation".to_owned(), Value::from(generation));
+        metadata.insert("generation", Value::from(generation));
     }
 }
 
@@ -166,10 +164,7 @@ pub fn is_deleting(object: &Value) -> bool {
 /// Sets `metadata.deletionTimestamp` and `metadata.deletionGracePeriodSeconds`.
 pub fn set_deletion(object: &mut Value, at: jiff::Timestamp, grace_seconds: i64) {
     set_text(object, "deletionTimestamp", format_time(at));
-    metadata_mut(object).insert(
-        "deletionGracePeriodSeconds".to_owned(),
-        Value::from(grace_seconds),
-    );
+    metadata_mut(object).insert("deletionGracePeriodSeconds", Value::from(grace_seconds));
 }
 
 /// `metadata.deletionGracePeriodSeconds`.
@@ -179,12 +174,12 @@ pub fn deletion_grace_seconds(object: &Value) -> Option<i64> {
         .as_i64()
 }
 
-fn map<'a>(object: &'a Value, key: &str) -> Option<&'a Map<String, Value>> {
+fn map<'a>(object: &'a Value, key: &str) -> Option<&'a Map> {
     metadata(object)?.get(key)?.as_object()
 }
 
 /// `metadata.labels`, when there are any.
-pub fn labels(object: &Value) -> Option<&Map<String, Value>> {
+pub fn labels(object: &Value) -> Option<&Map> {
     map(object, "labels")
 }
 
@@ -195,11 +190,11 @@ pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
 
 /// Sets one label.
 pub fn set_label(object: &mut Value, key: &str, value: impl Into<String>) {
-    child_mut(metadata_mut(object), "labels").insert(key.to_owned(), Value::String(value.into()));
+    child_mut(metadata_mut(object), "labels").insert(key, value.into().into());
 }
 
 /// `metadata.annotations`, when there are any.
-pub fn annotations(object: &Value) -> Option<&Map<String, Value>> {
+pub fn annotations(object: &Value) -> Option<&Map> {
     map(object, "annotations")
 }
 
@@ -210,8 +205,7 @@ pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
 
 /// Sets one annotation.
 pub fn set_annotation(object: &mut Value, key: &str, value: impl Into<String>) {
-    child_mut(metadata_mut(object), "annotations")
-        .insert(key.to_owned(), Value::String(value.into()));
+    child_mut(metadata_mut(object), "annotations").insert(key, value.into().into());
 }
 
 /// `metadata.finalizers` in order.
@@ -233,9 +227,7 @@ pub fn add_finalizer(object: &mut Value, finalizer: &str) -> bool {
     if has_finalizer(object, finalizer) {
         return false;
     }
-    let list = metadata_mut(object)
-        .entry("finalizers")
-        .or_insert_with(|| Value::Array(Vec::new()));
+    let list = metadata_mut(object).get_or_insert("finalizers", Value::Array(Vec::new()));
     match list.as_array_mut() {
         Some(list) => list.push(Value::from(finalizer)),
         None => *list = Value::Array(vec![Value::from(finalizer)]),
@@ -254,7 +246,7 @@ pub fn remove_finalizer(object: &mut Value, finalizer: &str) -> bool {
     };
     list.retain(|item| item.as_str() != Some(finalizer));
     if list.is_empty() {
-        metadata.shift_remove("finalizers");
+        metadata.remove("finalizers");
     }
     true
 }
@@ -347,22 +339,19 @@ pub fn gvk(object: &Value) -> Option<GroupVersionKind> {
 /// Writes `apiVersion` and `kind`, first in the object when they were missing.
 pub fn set_gvk(object: &mut Value, gvk: &GroupVersionKind) {
     let map = as_map_mut(object);
-    let (api_version, kind) = (
-        Value::from(gvk.api_version().into_owned()),
-        Value::from(gvk.kind.to_string()),
-    );
+    let (api_version, kind) = (Value::from(gvk.api_version()), Value::from(&*gvk.kind));
     if let (Some(old_version), true) = (map.get("apiVersion"), map.contains_key("kind")) {
         if *old_version != api_version {
-            map.insert("apiVersion".to_owned(), api_version);
+            map.insert("apiVersion", api_version);
         }
-        map.insert("kind".to_owned(), kind);
+        map.insert("kind", kind);
         return;
     }
-    let mut ordered = Map::with_capacity(map.len() + 2);
-    ordered.insert("apiVersion".to_owned(), api_version);
-    ordered.insert("kind".to_owned(), kind);
+    let mut ordered = Map::new();
+    ordered.insert("apiVersion", api_version);
+    ordered.insert("kind", kind);
     for (key, value) in std::mem::take(map) {
-        ordered.entry(key).or_insert(value);
+        ordered.get_or_insert(&key, value);
     }
     *map = ordered;
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use crate::meta::GroupVersion;
 use crate::strategy::ResourceDescriptor;
@@ -110,7 +110,7 @@ fn bearer_token() -> Value {
 /// A document being built: its paths and the definitions that they reference.
 struct Document {
     dialect: Dialect,
-    paths: Map<String, Value>,
+    paths: Map,
     used: BTreeSet<String>,
 }
 
@@ -149,7 +149,7 @@ impl Document {
     }
 
     /// The definitions that are used, and those they use.
-    fn definitions(&self) -> Map<String, Value> {
+    fn definitions(&self) -> Map {
         let mut all: BTreeSet<&str> = BTreeSet::new();
         let mut open: Vec<&str> = self.used.iter().map(String::as_str).collect();
         while let Some(name) = open.pop() {

@@ -3,7 +3,7 @@
 //! Results are not checked here; the caller passes them to `decode`. Invariant: time and output size are limited by the
 //! sizes of the object and the patch.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use crate::decode;
 use crate::meta::GroupVersionKind;
@@ -96,7 +96,7 @@ pub fn strategic_merge_patch(
     strategic::apply(ty, target.clone(), object(patch)?.clone())
 }
 
-fn object(patch: &Value) -> Result<&Map<String, Value>, PatchError> {
+fn object(patch: &Value) -> Result<&Map, PatchError> {
     let found = match patch {
         Value::Object(patch) => return Ok(patch),
         Value::Null => "null",
@@ -111,17 +111,23 @@ fn object(patch: &Value) -> Result<&Map<String, Value>, PatchError> {
     Err(PatchError::Malformed(message))
 }
 
-fn merge(target: &mut Value, patch: &Map<String, Value>) {
+/// Removes the fields that are null in the patch. One by one, that would take quadratic time.
+fn remove_nulled(target: &mut Map, patch: &Map) {
+    if patch.values().any(Value::is_null) {
+        target.retain(|key, _| !patch.get(key).is_some_and(Value::is_null));
+    }
+}
+
+fn merge(target: &mut Value, patch: &Map) {
     if !target.is_object() {
         *target = Value::Object(Map::new());
     }
     let target = target.as_object_mut().expect("it was just made an object");
+    remove_nulled(target, patch);
     for (key, value) in patch {
         match value {
-            Value::Null => {
-                target.shift_remove(key);
-            }
-            Value::Object(value) => merge(target.entry(key.as_str()).or_insert(Value::Null), value),
+            Value::Null => {}
+            Value::Object(value) => merge(target.get_or_insert(key.as_str(), Value::Null), value),
             value => {
                 target.insert(key.clone(), value.clone());
             }

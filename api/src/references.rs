@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::json::Get;
 

@@ -34,6 +34,6 @@ pub mod taint;
 pub use metadata::MetaExt;
 
 #[cfg(test)]
-fn typed<T: serde::de::DeserializeOwned>(value: &serde_json::Value) -> T {
+fn typed<T: serde::de::DeserializeOwned>(value: &corten_json::Value) -> T {
     T::deserialize(value).expect("the test case has the shape of its type")
 }

@@ -8,7 +8,7 @@ pub(crate) mod pointers;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::meta::GroupVersionKind;
 
@@ -199,11 +199,8 @@ impl TypeId {
 impl Type {
     /// The field called `name` in JSON.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        let found = self
-            .fields
-            .binary_search_by(|field| field.name.cmp(name))
-            .ok()?;
-        Some(&self.fields[found])
+        // Most comparisons end at the length, so this beats a binary search.
+        self.fields.iter().find(|field| field.name == name)
     }
 
     /// The fields, sorted by name.
@@ -213,12 +210,23 @@ impl Type {
 
     /// Removes the fields that the type does not have, at any depth. Values are not checked.
     pub fn prune(&self, object: &mut Value) {
-        if let Some(fields) = object.as_object_mut() {
+        // Looking first keeps the object shared with its other states.
+        if !self.knows(object)
+            && let Some(fields) = object.as_object_mut()
+        {
             fields.retain(|name, value| {
                 let field = self.field(name);
                 field.inspect(|field| field.shape.prune(value)).is_some()
             });
         }
+    }
+
+    fn knows(&self, object: &Value) -> bool {
+        let mut fields = object.as_object().into_iter().flatten();
+        fields.all(|(name, value)| {
+            self.field(name)
+                .is_some_and(|field| field.shape.knows(value))
+        })
     }
 
     /// The last part of the name, as Go calls the struct: `DeploymentSpec`.
@@ -235,6 +243,15 @@ impl Type {
 }
 
 impl Shape {
+    fn knows(&self, value: &Value) -> bool {
+        match (self, value) {
+            (Shape::Object(id), value) => id.get().knows(value),
+            (Shape::List(item), Value::Array(items)) => items.iter().all(|it| item.knows(it)),
+            (Shape::Map(item), Value::Object(map)) => map.values().all(|it| item.knows(it)),
+            _ => true,
+        }
+    }
+
     fn prune(&self, value: &mut Value) {
         match (self, value) {
             (Shape::Object(id), value) => id.get().prune(value),

@@ -12,8 +12,8 @@ mod operation;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 use smallvec::SmallVec;
 
 use crate::field::{Errors, Path};

@@ -9,7 +9,7 @@ pub(crate) mod validate;
 use std::sync::OnceLock;
 
 use corten_cel::Pattern;
-use serde_json::{Map, Number, Value};
+use corten_json::{Map, Number, Value};
 
 use crate::json::Get;
 
@@ -165,9 +165,7 @@ impl Schema {
             Some((key.to_owned(), value.clone()))
         };
         Some(Value::Object(
-            keys.iter()
-                .filter_map(|key| part(key))
-                .collect::<Map<_, _>>(),
+            keys.iter().filter_map(|key| part(key)).collect::<Map>(),
         ))
     }
 }
@@ -224,7 +222,7 @@ impl Check {
 }
 
 /// Calls `visit` on each node of a schema in JSON, parents first.
-pub(crate) fn visit_nodes(node: &mut Value, visit: &mut impl FnMut(&mut Map<String, Value>)) {
+pub(crate) fn visit_nodes(node: &mut Value, visit: &mut impl FnMut(&mut Map)) {
     let Some(node) = node.as_object_mut() else {
         return;
     };

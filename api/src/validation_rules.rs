@@ -9,7 +9,7 @@ mod rule;
 mod tests;
 
 use corten_cel::Decl;
-use serde_json::Value;
+use corten_json::Value;
 
 use self::compile::Compiler;
 pub use self::declare::declare;

@@ -26,9 +26,9 @@ use corten_api::meta;
 use corten_api::rules::ip::PerFamily;
 use corten_api::status::{Reason, Status};
 use corten_base::shutdown::Shutdown;
+use corten_json::Value;
 use futures::TryStreamExt as _;
 use ipnet::IpNet;
-use serde_json::Value;
 
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::policy::{Rule, rules_of};

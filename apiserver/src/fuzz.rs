@@ -14,12 +14,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corten_base::clock::SystemClock;
 use corten_base::jwt::Keys;
+use corten_json::{Value, json};
 use corten_proto::corten::api::v1 as pb;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use proptest::prelude::*;
 use prost::Message;
-use serde_json::{Value, json};
 
 use crate::access::authn::bearer;
 use crate::access::tokens::Tokens;
@@ -262,7 +262,7 @@ fn bearer_tokens() {
         "iss": ISSUER, "aud": [ISSUER], "exp": 4_000_000_000_u64, "nbf": 1, "jti": "1", "sub": "system:serviceaccount:a:sa",
         "kubernetes.io": {"namespace": "a", "serviceaccount": {"name": "sa", "uid": "u"}},
     });
-    let good = signer.sign(&claims);
+    let good = signer.sign(&(&claims).into());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .expect("a runtime");
@@ -272,8 +272,8 @@ fn bearer_tokens() {
         let token = text(changed(&good, &edits));
         prop_assert!(token == good || verify(&token).is_err(), "{token}");
         // Arbitrary claims with a valid signature must be handled safely too.
-        if let Ok(claims) = serde_json::from_slice(&changed(&claims.to_string(), &edits))
-            && let Ok(verified) = verify(&signer.sign(&claims))
+        if let Ok(claims) = Value::parse(&changed(&claims.to_string(), &edits))
+            && let Ok(verified) = verify(&signer.sign(&(&claims).into()))
         {
             prop_assert_eq!(verified.user.name, "system:serviceaccount:a:sa");
         }

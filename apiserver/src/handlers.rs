@@ -17,7 +17,7 @@ pub(crate) mod version;
 fn list_for_audit(
     target: &crate::registry::Target,
     list: &crate::registry::List,
-) -> serde_json::Value {
+) -> corten_json::Value {
     /// Decoding a longer list would cost much memory, for an event that is too large to keep.
     const BYTES_MAX: usize = 8 << 20;
     let bytes: usize = list.items.iter().map(|item| item.json.len()).sum();
@@ -28,5 +28,5 @@ fn list_for_audit(
             .collect::<Vec<_>>()
     });
     let kind = &target.descriptor;
-    serde_json::json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "items": items})
+    corten_json::json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "items": items})
 }

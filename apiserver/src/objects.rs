@@ -7,8 +7,9 @@
 pub(crate) mod fake;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 use tokio::sync::mpsc;
 
 /// A resource by group and plural name.
@@ -39,7 +40,7 @@ impl Resource {
 #[derive(Debug, Clone)]
 pub enum Change {
     /// The complete current state, which replaces the previous one.
-    Reset(Vec<Value>),
+    Reset(Listed),
     /// A new or changed object.
     Set(Value),
     /// A deleted object.
@@ -51,8 +52,28 @@ pub enum Change {
     },
 }
 
+/// All objects of a resource, as the cache's JSON. The trees of all pods at once would take gigabytes.
+#[derive(Debug, Clone, Default)]
+pub struct Listed(pub(crate) Vec<Bytes>);
+
+impl Listed {
+    /// Parses one object after the other.
+    pub fn iter(&self) -> impl Iterator<Item = Value> {
+        self.0
+            .iter()
+            .map(|json| Value::parse(json).expect("the cache's bytes are JSON"))
+    }
+}
+
+#[cfg(test)]
+impl FromIterator<Value> for Listed {
+    fn from_iter<I: IntoIterator<Item = Value>>(all: I) -> Self {
+        Self(all.into_iter().map(|it| it.to_vec().into()).collect())
+    }
+}
+
 /// Capacity of a change channel; the sender waits when it is full.
-pub const FOLLOW_QUEUE: usize = 1024;
+pub const FOLLOW_QUEUE: usize = 64;
 
 /// Access to API objects with the server's own identity.
 #[async_trait]

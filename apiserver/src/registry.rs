@@ -37,8 +37,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use corten_api::status::Status;
+use corten_json::Value;
 use parking_lot::RwLock;
-use serde_json::Value;
 
 pub use bootstrap::create_system_objects;
 pub use context::{Context, FieldValidation};

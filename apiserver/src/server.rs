@@ -39,8 +39,8 @@ use crate::http::request::Body;
 use crate::server::chain::FilterChain;
 use drain::Drain;
 
-/// Maximum number of concurrent connections.
-const CONNECTIONS: usize = 10_000;
+/// Maximum number of concurrent connections. A node has two: its agent's and its proxy's.
+const CONNECTIONS: usize = 50_000;
 /// Streams of one HTTP/2 connection: as upstream, so that clients open a second one at the same point.
 const STREAMS_PER_CONNECTION: u32 = 250;
 /// Timeout for request headers, idle HTTP/1.1 connections and a connection's first request. It matches upstream and the

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::handlers::rest::Api;

@@ -1,7 +1,7 @@
 //! Tests of the public interface and of the limits. Values and costs are compared with cel-go's in `e2e/upstream`.
 
+use corten_json::{Value as Json, json};
 use proptest::prelude::*;
-use serde_json::{Value as Json, json};
 
 use crate::cost::Meter;
 use crate::*;

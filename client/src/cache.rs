@@ -75,6 +75,16 @@ impl<T: Cached> CacheOptions<T> {
     }
 }
 
+impl CacheOptions<k8s_openapi::api::core::v1::Node> {
+    /// All Nodes, for a program that runs on each of them: see [`ListOptions::network_view`].
+    pub fn network_view() -> Self {
+        Self::all().select(ListOptions {
+            network_view: true,
+            ..ListOptions::default()
+        })
+    }
+}
+
 impl CacheOptions<PartialObject> {
     /// All objects, without their labels and annotations, to save memory.
     pub fn without_labels() -> Self {

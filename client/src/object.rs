@@ -289,7 +289,7 @@ pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
 }
 
 /// Decodes an object without building the trees of its `managedFields`, which take longer than all the rest.
-pub(crate) fn without_managed_fields<T>(json: &[u8], decode: impl FnOnce(&[u8]) -> T) -> T {
+pub fn without_managed_fields<T>(json: &[u8], decode: impl FnOnce(&[u8]) -> T) -> T {
     #[derive(Deserialize)]
     struct Object<'a> {
         #[serde(borrow)]

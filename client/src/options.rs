@@ -12,6 +12,9 @@ pub struct ListOptions {
     pub label_selector: String,
     /// A field selector, or empty.
     pub field_selector: String,
+    /// For a watch of Nodes: only their addresses, pod CIDRs, the statuses of their conditions and the ingress's label and
+    /// annotation. Other changes send no event, so a resourceVersion may be outdated.
+    pub network_view: bool,
 }
 
 impl ListOptions {

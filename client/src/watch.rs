@@ -66,6 +66,7 @@ impl WatchStream {
             target: Some(target.clone().in_namespace(&options.namespace).wire()),
             label_selector: options.label_selector.clone(),
             field_selector: options.field_selector.clone(),
+            network_view: options.network_view,
             resource_version: from
                 .map(|revision| revision.to_string())
                 .unwrap_or_default(),

@@ -14,6 +14,7 @@ use std::time::Duration;
 use corten_api::kinds;
 use corten_api::rules::MetaExt;
 use corten_client::cache::{Cache, Caches, Change};
+use corten_client::object::without_managed_fields;
 use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use corten_client::queue::RetryPolicy;
 use corten_client::runner::{Reconciler, Run, Step};
@@ -256,7 +257,9 @@ impl Namespaces {
         Ok(list
             .items
             .iter()
-            .map(|item| serde_json::from_slice(item).unwrap_or_default())
+            .map(|item| {
+                without_managed_fields(item, |it| serde_json::from_slice(it).unwrap_or_default())
+            })
             .collect())
     }
 

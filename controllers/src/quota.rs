@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::codec::Encode;
+use corten_api::json::{Value, json};
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::MetaExt;
@@ -24,7 +25,6 @@ use k8s_openapi::api::core::v1::{
     ContainerStatus, PersistentVolumeClaim, Pod, ResourceQuota, Service,
 };
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::charges::{IN_FLIGHT, RecentCharges};
@@ -263,18 +263,18 @@ impl Controller for Quotas {
         let may_lag = self.pods.revision() < charged_at;
         let pods = self.pods.list_namespace(&key.namespace);
         let services = self.services.list_namespace(&key.namespace);
-        let pods = pods.iter().map(|pod| ("", "pods", pod.to_value()));
+        let pods = pods.iter().map(|pod| ("", "pods", pod.to_value().into()));
         let services = services
             .iter()
-            .map(|service| ("", "services", service.to_value()));
+            .map(|service| ("", "services", service.to_value().into()));
         let claims = self.claims.list_namespace(&key.namespace);
         let claims = claims
             .iter()
-            .map(|claim| ("", "persistentvolumeclaims", claim.to_value()));
+            .map(|claim| ("", "persistentvolumeclaims", claim.to_value().into()));
         let devices = self.device_claims.list_namespace(&key.namespace);
         let devices = devices
             .iter()
-            .map(|claim| ("resource.k8s.io", "resourceclaims", claim.to_value()));
+            .map(|claim| ("resource.k8s.io", "resourceclaims", claim.to_value().into()));
         View {
             objects: pods.chain(services).chain(claims).chain(devices).collect(),
             counts: self.counts(&key.namespace, &hard),
@@ -298,10 +298,10 @@ impl Controller for Quotas {
         if let Some(next) = releases.filter(|time| *time > now).min() {
             plan.requeue(next.duration_since(now).unsigned_abs());
         }
-        let (hard, before) = (hard_of(quota), json!(quota.status));
+        let (hard, before) = (hard_of(quota), Value::of(&quota.status));
         // A name that nothing counts keeps its last value, or stays absent, which shows that the limit has no effect.
         let mut all = quota::quantities(&before["used"]);
-        for (name, mut amount) in used(&json!(quota.spec), &hard, view, now) {
+        for (name, mut amount) in used(&Value::of(&quota.spec), &hard, view, now) {
             if let Some(charged) = all.get(&name).filter(|charged| **charged > amount) {
                 if let Some(in_flight) = view.in_flight.get(&name) {
                     amount = amount.plus(*in_flight).min(*charged);
@@ -317,7 +317,7 @@ impl Controller for Quotas {
             |which: &str| quota::quantities(&status[which]) == quota::quantities(&before[which]);
         if !(same("hard") && same("used")) {
             let mut changed = (**quota).clone();
-            changed.status = serde_json::from_value(status).ok();
+            changed.status = serde_json::from_value(status.into()).ok();
             plan.push(Action::update_status(&changed));
         }
         plan
@@ -325,7 +325,7 @@ impl Controller for Quotas {
 }
 
 fn hard_of(quota: &ResourceQuota) -> Quantities {
-    quota::quantities(&json!(quota.spec)["hard"])
+    quota::quantities(&Value::of(&quota.spec)["hard"])
 }
 
 fn used(spec: &Value, hard: &Quantities, view: &View, now: Timestamp) -> Quantities {

@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
-use serde_json::Value;
+use corten_json::Value;
 
 mod parse;
 #[cfg(test)]

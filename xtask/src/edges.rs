@@ -38,14 +38,20 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &[],
         dev: &[],
     },
+    // The API server's JSON tree: docs/decisions/0039.
     Edges {
-        name: "corten-syntax",
+        name: "corten-json",
         normal: &[],
         dev: &[],
     },
     Edges {
+        name: "corten-syntax",
+        normal: &["corten-json"],
+        dev: &[],
+    },
+    Edges {
         name: "corten-cel",
-        normal: &["corten-syntax"],
+        normal: &["corten-json", "corten-syntax"],
         dev: &[],
     },
     // The JSON code of the typed kinds, compiled once: docs/decisions/0033.
@@ -56,7 +62,7 @@ pub(crate) const TABLE: &[Edges] = &[
     },
     Edges {
         name: "corten-api",
-        normal: &["corten-syntax", "corten-cel", "corten-codec"],
+        normal: &["corten-json", "corten-syntax", "corten-cel", "corten-codec"],
         dev: &[],
     },
     Edges {
@@ -105,6 +111,7 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &[
             "corten-base",
             "corten-proto",
+            "corten-json",
             "corten-syntax",
             "corten-cel",
             "corten-api",

@@ -20,7 +20,7 @@ pub trait Decode: DeserializeOwned {
     /// # Errors
     /// The text is not JSON, or a field has the wrong type.
     fn from_json(json: &[u8]) -> serde_json::Result<Self> {
-        serde_json::from_slice(json)
+        decode(json)
     }
 
     /// Like [`Decode::from_json`]. It goes through text, because a second decoder would double the code.
@@ -40,6 +40,11 @@ pub trait Encode: Serialize {
     }
 }
 
+/// One check for UTF-8 is quicker than one for each string.
+fn decode<K: DeserializeOwned>(json: &[u8]) -> serde_json::Result<K> {
+    serde_json::from_str(str::from_utf8(json).map_err(serde::de::Error::custom)?)
+}
+
 fn encode(object: &(impl Serialize + ?Sized)) -> Value {
     serde_json::to_value(object).expect("API objects have string keys and finite numbers only")
 }
@@ -48,7 +53,7 @@ macro_rules! compile_here {
     ($($kind:ty),* $(,)?) => {$(
         impl Decode for $kind {
             fn from_json(json: &[u8]) -> serde_json::Result<Self> {
-                serde_json::from_slice(json)
+                decode(json)
             }
         }
 

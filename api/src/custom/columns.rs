@@ -4,9 +4,9 @@
 
 use std::sync::{LazyLock, OnceLock};
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::CustomKind;
 use super::json_path::JsonPath;
@@ -42,7 +42,7 @@ impl CustomKind {
         let name = json!({"name": "Name", "type": "string", "format": "name", "description": description, "priority": 0});
         [name]
             .into_iter()
-            .chain(self.columns().iter().map(|column| json!(column)))
+            .chain(self.columns().iter().map(Value::of))
             .collect()
     }
 

@@ -3,8 +3,8 @@
 //! Merging is pure, but a webhook is IO. So a merge notes the conversions that it lacks; the caller fetches them and
 //! merges again. Invariant: the result of a merge counts only if it lacked none.
 
+use corten_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use super::CustomKind;
 use crate::structural::Schema;

@@ -2,7 +2,7 @@
 //!
 //! Wrong types are left to validation, as upstream. Invariant: a decoded object has well-formed metadata.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::custom::CustomKind;
 use crate::decode::patched::refuse_patch;

@@ -6,9 +6,9 @@ use std::cmp::Reverse;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use corten_json::Value;
 use serde::Deserialize;
 use serde::de::Error as _;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::CustomKind;

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use serde_json::Value;
+use corten_json::Value;
 
 /// The value at a dotted path such as `.spec.replicas`; `None` if it is absent or null.
 pub fn field_at<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
@@ -128,7 +128,7 @@ fn filter(text: &str) -> Option<Step> {
     };
     let literal = unquoted(right.trim())
         .map(Value::from)
-        .or_else(|| right.parse().ok())?;
+        .or_else(|| serde_json::from_str(right).ok())?;
     Some(Step::Filter(path, Some((orders, literal))))
 }
 

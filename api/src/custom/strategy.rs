@@ -2,8 +2,8 @@
 //!
 //! Invariant: objects are compared exactly. Unlike in built-in kinds, an empty value differs from an absent one.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{CustomKind, field_at};
 use crate::field::{Errors, Path};

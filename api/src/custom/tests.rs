@@ -1,6 +1,6 @@
 //! Pruning, defaulting, validation, columns and field ownership of custom objects.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::json_path::JsonPath;
 use super::version_priority;

@@ -2,15 +2,16 @@
 //!
 //! Invariant: errors are attributed to the patch, never to the live object.
 
+use corten_json::Value;
 use serde::Deserializer;
 use serde::de::DeserializeSeed;
-use serde_json::Value;
 
 use super::walk::{self, StrictError};
 use super::yaml::from_yaml;
 use super::{Decoded, FieldValidation, apply_field_validation, check_kind, strict_error};
 use crate::field::{FieldError, Path};
 use crate::meta::{self, GroupKind, GroupVersionKind};
+use crate::schema::{self, Shape, Type};
 use crate::status::Status;
 
 /// Parses YAML or JSON without a schema. Also returns one message per duplicate field.
@@ -45,21 +46,24 @@ pub fn parse_patch(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
 }
 
 /// Checks a patched object against the schema. `errors` are the unknown and duplicate fields of the patch itself.
-/// Errors are 422, as upstream.
+/// Fields that equal those of `live` are not checked again, and stay shared with it. Errors are 422, as upstream.
 pub fn check_patched(
     object: Value,
+    live: &Value,
     gvk: &GroupVersionKind,
     validation: FieldValidation,
     mut errors: Vec<String>,
 ) -> Result<Decoded, Status> {
     let refuse = |why: String| refuse_patch(object.to_string(), why);
     let context = walk::Context::default();
-    let result: Result<Value, serde_json::Error> = walk::root(gvk, &context).deserialize(&object);
+    let ty = schema::lookup(gvk);
+    let result = walk::root(gvk, &context).deserialize(&changed(ty, &object, live));
     let (failure, found) = context.finish();
     if let Some(failure) = failure {
         return Err(refuse(failure));
     }
-    let mut checked = result.map_err(|error| refuse(error.to_string()))?;
+    let checked = result.map_err(|error| refuse(error.to_string()))?;
+    let mut checked = with_unchanged(ty, checked, &object, live);
     check_kind(&checked, gvk).map_err(|status| refuse(status.message))?;
     meta::set_gvk(&mut checked, gvk);
     errors.extend(found.iter().map(StrictError::to_string));
@@ -74,6 +78,52 @@ pub fn check_patched(
             warnings: Vec::new(),
         }),
     }
+}
+
+/// The type of a field that holds a struct.
+fn struct_at(ty: &Type, name: &str) -> Option<&'static Type> {
+    match ty.field(name)?.shape {
+        Shape::Object(id) => Some(id.get()),
+        _ => None,
+    }
+}
+
+/// `new` without the fields of its structs that `old` has too. Lists and maps are kept or left out as a whole.
+fn changed(ty: Option<&Type>, new: &Value, old: &Value) -> Value {
+    let (Some(ty), Value::Object(fields)) = (ty, new) else {
+        return new.clone();
+    };
+    let differing = fields
+        .iter()
+        .filter(|(name, value)| old.get(name) != Some(value));
+    differing
+        .map(|(name, value)| {
+            (
+                name.clone(),
+                changed(struct_at(ty, name), value, &old[name]),
+            )
+        })
+        .collect()
+}
+
+/// Puts back what [`changed`] left out, in the order of `new`.
+fn with_unchanged(ty: Option<&Type>, checked: Value, new: &Value, old: &Value) -> Value {
+    let (Some(ty), Value::Object(fields)) = (ty, new) else {
+        return checked;
+    };
+    let restored = fields.iter().filter_map(|(name, value)| {
+        let value = match old.get(name).filter(|old| *old == value) {
+            Some(old) => old.clone(),
+            None => with_unchanged(
+                struct_at(ty, name),
+                checked.get(name)?.clone(),
+                value,
+                &old[name],
+            ),
+        };
+        Some((name.clone(), value))
+    });
+    restored.collect()
 }
 
 /// Decodes an applied configuration from YAML or JSON. Also returns the paths of its unknown fields.

@@ -83,7 +83,7 @@ fn time_error(text: &str, micro: bool) -> String {
 }
 
 /// Reads what Go's JSON decoder takes for `[]byte`: base64 with any line breaks, a list of numbers, or null.
-pub fn read_bytes(value: &serde_json::Value) -> Option<Vec<u8>> {
+pub fn read_bytes(value: &corten_json::Value) -> Option<Vec<u8>> {
     match value.as_str() {
         Some(text) => BASE64.decode(text.replace(['\r', '\n'], "")).ok(),
         None => Some(

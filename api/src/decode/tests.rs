@@ -2,7 +2,7 @@
 
 mod go;
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 
@@ -390,4 +390,27 @@ fn an_eighth_of_the_depth_limit_takes_less_than_a_tenth_of_the_stack() {
     };
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES / 10);
     thread.spawn(decode_all).unwrap().join().unwrap();
+}
+
+#[test]
+fn a_patched_object_is_checked_like_a_whole_one_and_shares_the_rest() {
+    let live = object(
+        &POD,
+        r#"{"metadata": {"name": "a", "labels": {"a": "b"}}, "spec": {"containers": [{"name": "c"}]}}"#,
+    );
+    for patch in [
+        json!({}),
+        json!({"metadata": {"labels": {"a": null}, "finalizers": [], "unknown": 1}}),
+        json!({"status": {"startTime": "2026-01-01T01:00:00+01:00"}}),
+        json!({"metadata": {"labels": {"c": 1}}}),
+        json!({"metadata": []}),
+        json!({"kind": "Secret"}),
+    ] {
+        let new = crate::patch::merge_patch(&live, &patch).expect("an object");
+        let whole = check(new.clone(), &POD, FieldValidation::Warn).ok();
+        let patched = check_patched(new, &live, &POD, FieldValidation::Warn, Vec::new()).ok();
+        assert_eq!(patched, whole, "{patch}");
+        let spec = |pod: &Value| pod["spec"].as_object().cloned().expect("a spec");
+        assert!(patched.is_none_or(|it| spec(&it.object).ptr_eq(&spec(&live))));
+    }
 }

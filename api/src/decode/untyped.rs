@@ -1,7 +1,7 @@
 //! The parts of decoding that objects without a built-in schema need.
 
+use corten_json::Value;
 use serde::de::DeserializeSeed;
-use serde_json::Value;
 
 use super::walk::{self, AnyVisitor, Context, StrictError};
 use super::{parse_with_duplicates, repair_json, syntax_error, unrecognized, yaml};
@@ -56,7 +56,7 @@ pub(crate) fn object_meta(
     } else {
         Context::default()
     };
-    let result = walk::typed(schema::object_meta(), &context).deserialize(metadata);
+    let result = walk::typed(schema::object_meta(), &context).deserialize(&metadata);
     let (failure, errors) = context.finish();
     let metadata = result.map_err(|error| failure.unwrap_or_else(|| error.to_string()))?;
     Ok((

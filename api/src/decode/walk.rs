@@ -7,9 +7,9 @@ mod special;
 
 use std::fmt;
 
+use corten_json::{Map, Number, Text, Value};
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
 
 pub(super) use any::{AnyVisitor, whole};
 pub(super) use path::{Context, StrictError};
@@ -152,7 +152,7 @@ impl Walk<'_> {
             _ => return Err(self.wrong("string")),
         };
         canonical
-            .map(Value::String)
+            .map(Value::from)
             .map_err(|error| self.context.fail(error))
     }
 
@@ -194,10 +194,10 @@ impl Walk<'_> {
                 && !special::means_empty(ty, field);
             let is_unset = value.is_null() || is_empty;
             if is_unset && self.context.drops_empty() {
-                out.shift_remove(field.name);
+                out.remove(field.name);
                 dropped.push(field.name);
             } else {
-                out.insert(field.name.to_owned(), value);
+                out.insert(field.name, value);
             }
         }
         Ok(Value::Object(out))
@@ -209,7 +209,7 @@ impl Walk<'_> {
         mut map: A,
     ) -> Result<Value, A::Error> {
         let mut out = Map::new();
-        while let Some(key) = map.next_key::<String>()? {
+        while let Some(key) = map.next_key::<Text>()? {
             let path = self.path.step(Step::Key(&key));
             let value = map.next_value_seed(Walk {
                 goal: Expected::Shape(item),
@@ -291,13 +291,6 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
         self.text(value)
-    }
-
-    fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
-        match self.goal {
-            Expected::Shape(Shape::String | Shape::IntOrString) => Ok(Value::String(value)),
-            _ => self.text(&value),
-        }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {

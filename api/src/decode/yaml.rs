@@ -85,7 +85,8 @@ fn word_at(error: &Error, bytes: &[u8]) -> Option<std::ops::Range<usize>> {
 pub(super) fn first_duplicate(bytes: &[u8]) -> Option<String> {
     let mut options = options();
     options.duplicate_keys = DuplicateKeyPolicy::Error;
-    let error = serde_saphyr::from_slice_with_options::<serde_json::Value>(bytes, options).err()?;
+    let error =
+        serde_saphyr::from_slice_with_options::<corten_json::Value>(bytes, options).err()?;
     let Error::DuplicateMappingKey {
         key: Some(key),
         location,

@@ -1,6 +1,6 @@
 //! Collects the errors and warnings of a validation.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{ErrorKind, FieldError, Path};
 
@@ -193,7 +193,7 @@ impl IntoValue for bool {
 pub(crate) mod testing {
     //! What tests of kinds share.
 
-    use serde_json::Value;
+    use corten_json::Value;
 
     use crate::strategy::{Operation, Strategy};
 
@@ -230,7 +230,7 @@ pub(crate) mod testing {
         let parent = object.pointer_mut(parent).expect("the parent exists");
         match (parent, value) {
             (Value::Object(map), Value::Null) => {
-                map.shift_remove(last);
+                map.remove(last);
             }
             (Value::Object(map), value) => {
                 map.insert(last.to_owned(), value);

@@ -5,7 +5,7 @@ pub mod self_subject_access_review;
 pub mod self_subject_rules_review;
 pub mod subject_access_review;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::selectors::{validate_label_requirement, validate_value_count};
 use crate::field::{Errors, Path};
@@ -126,7 +126,7 @@ fn validate_no_metadata(review: &Value, scope: Scope, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Conditions as most kinds have them: type, status, reason, message and the time of the last change.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -4,7 +4,7 @@ pub mod flow_schema;
 pub mod mandatory;
 pub mod priority_level_configuration;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -6,7 +6,7 @@ pub mod ip_address;
 pub mod network_policy;
 pub mod service_cidr;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

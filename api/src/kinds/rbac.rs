@@ -5,8 +5,8 @@ pub mod cluster_role_binding;
 pub mod role;
 pub mod role_binding;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, same};
@@ -216,7 +216,7 @@ fn validate_role_ref_stays(new: &Value, old: &Value, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -303,7 +303,7 @@ mod tests {
         let mut seen: HashMap<&str, &ResourceDescriptor> = HashMap::new();
         for descriptor in registry().all().filter(|d| !d.is_virtual()) {
             let first = seen.entry(descriptor.storage_prefix).or_insert(descriptor);
-            let view = serde_json::json!({
+            let view = corten_json::json!({
                 "apiVersion": descriptor.api_version(), "kind": descriptor.kind, "metadata": {"name": "x"}});
             let mut stored = view.clone();
             descriptor.strategy.encode_for_storage(&mut stored);
@@ -320,7 +320,7 @@ mod tests {
     fn every_stored_kind_prints_as_many_cells_as_columns() {
         let now = jiff::Timestamp::UNIX_EPOCH;
         for descriptor in registry().all().filter(|d| !d.is_virtual()) {
-            let object = serde_json::json!({"metadata": {"name": "x"}});
+            let object = corten_json::json!({"metadata": {"name": "x"}});
             let cells = super::super::table::row(descriptor, &object, now);
             assert_eq!(cells.len(), descriptor.columns.len(), "{descriptor:?}");
         }

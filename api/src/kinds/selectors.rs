@@ -1,6 +1,6 @@
 //! Validation of label selectors and node selectors, shared by all kinds. Matching is in `crate::rules`.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

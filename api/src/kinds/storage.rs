@@ -7,7 +7,7 @@ pub mod storage_class;
 pub mod volume_attachment;
 pub mod volume_attributes_class;
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -2,8 +2,8 @@
 //!
 //! Upstream sends narrow and wide columns alike and lets the client choose by priority; so do we.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::json::Get;
 use crate::strategy::ResourceDescriptor;
@@ -22,7 +22,7 @@ pub fn row(descriptor: &ResourceDescriptor, object: &Value, now: Timestamp) -> V
 /// The columns as the API shows them in `columnDefinitions`.
 pub fn column_definitions(descriptor: &ResourceDescriptor) -> Vec<Value> {
     let definition = |column: &Column| {
-        serde_json::json!({
+        corten_json::json!({
             "name": column.name,
             "type": column.r#type,
             "format": column.format,
@@ -96,7 +96,7 @@ pub(crate) fn containers_and_images(pod_spec: &Value) -> (String, String) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::kinds::registry;

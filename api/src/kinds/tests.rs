@@ -2,8 +2,8 @@
 //! would have rejected.
 
 use crate::strategy::{Fields, Operation};
+use corten_json::{Map, Value, json};
 use proptest::prelude::*;
-use serde_json::{Map, Value, json};
 
 use super::registry;
 
@@ -183,8 +183,7 @@ fn json() -> impl Strategy<Value = Value> {
         prop_oneof![
             prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
             prop::collection::vec((prop::sample::select(KEYS), inner), 0..8).prop_map(|pairs| {
-                let map: Map<String, Value> =
-                    pairs.into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
+                let map: Map = pairs.into_iter().map(|(k, v)| (k.to_owned(), v)).collect();
                 Value::Object(map)
             }),
         ]

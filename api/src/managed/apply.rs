@@ -2,7 +2,7 @@
 //!
 //! Invariant: without force, no field owned by another manager changes its value.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::compare::compare;
 use super::entries::{Entry, Managers, Operation, Writer};
@@ -71,7 +71,7 @@ pub fn apply<'a>(
     let owned = |entry: &Entry| owned_of(ty, &merged, &writer.api_version, entry);
     let last = managers.entry_of(writer).map(owned).unwrap_or_default();
     let first = last.is_empty();
-    managers.replace(writer, applied_fields.clone(), now);
+    managers.replace(writer, &applied_fields, now);
     let all = managers.entries().map(owned);
     let all = all.fold(Set::default(), |all, set| all.union(&set));
     let object = prune(view, &merged, &last, &all);
@@ -81,7 +81,7 @@ pub fn apply<'a>(
     let mut conflicts = Vec::new();
     for entry in managers.others(writer) {
         let done = seen.by(&entry.writer.api_version);
-        let theirs = entry.set.intersection(&done.changed);
+        let theirs = entry.set().intersection(&done.changed);
         let theirs = match entry.writer.manager.as_str() {
             CLIENT_SIDE => theirs.difference(&forgiven),
             _ => theirs,
@@ -96,7 +96,7 @@ pub fn apply<'a>(
         conflicts.sort();
         return Err(conflicts);
     }
-    managers.take_from_others(Some(writer), &seen);
+    managers.take_from_others(writer, &seen);
     let same = seen.own().is_nothing() && managers.owns_the_same(&before);
     Ok(Applied {
         object,
@@ -112,7 +112,7 @@ fn made_before(ty: ObjectType<'_>, live: &Value, writer: &Writer) -> Set {
         .as_object_mut()
         .filter(|_| writer.subresource.is_empty())
     {
-        fields.shift_remove("status");
+        fields.remove("status");
     }
     let changes = compare(ty, &Value::Object(Map::new()), &made);
     without_untracked(changes.added.union(&changes.modified))
@@ -130,7 +130,7 @@ pub fn keep_parts<'a>(ty: impl Into<ObjectType<'a>>, live: &Value, object: &mut 
         .filter(|name| is_gone(name))
         .collect();
     for name in gone {
-        fields.insert(name.to_owned(), Value::Object(Map::new()));
+        fields.insert(name, Value::Object(Map::new()));
     }
 }
 
@@ -155,13 +155,13 @@ fn prune(view: View, merged: &Value, last: &Set, owned: &Set) -> Value {
     let untracked = fields.difference(&without_untracked(fields.clone()));
     let (last, owned) = (
         with_parents(view, last),
-        with_parents(view, &owned.union(&untracked)),
+        with_parents(view, &untracked.union(owned)),
     );
     let present = with_parents(view, &fields);
     // Removing a struct or list item removes its contents. So keep those that contain other managers' fields, and
     // remove unowned fields only where this manager owned them.
     let gone = |pruned: &Value| present.difference(&with_parents(view, &fields_of(view, pruned)));
-    let empty = || Value::Object(serde_json::Map::new());
+    let empty = || Value::Object(corten_json::Map::new());
     let pruned = without(view, merged, &last).unwrap_or_else(empty);
     let without_owned = gone(&pruned).difference(&owned);
     let pruned = without(view, merged, &without_owned).unwrap_or_else(empty);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Text, Value};
 
 use super::ObjectType;
 use super::set::{Element, Set};
@@ -36,7 +36,9 @@ impl Changes {
             (&mut self.removed, ChangeKind::Removed, below.removed),
         ];
         for (set, own, below) in parts {
-            set.put(element.clone(), mark == own, below);
+            if mark == own || !below.is_empty() {
+                set.put(element.clone(), mark == own, below);
+            }
         }
     }
 }
@@ -55,7 +57,7 @@ impl<'a> Side<'a> {
         Self { value, there }
     }
 
-    fn fields(self) -> Option<&'a Map<String, Value>> {
+    fn fields(self) -> Option<&'a Map> {
         self.value.and_then(Value::as_object)
     }
 
@@ -127,10 +129,7 @@ fn list(value: Option<&Value>) -> &[Value] {
 fn keys(view: View, old: Side, new: Side) -> Changes {
     let mut changes = Changes::default();
     let here = new.fields().into_iter().flat_map(Map::keys);
-    let is_gone = |name: &&String| {
-        new.fields()
-            .is_none_or(|fields| !fields.contains_key(*name))
-    };
+    let is_gone = |name: &&Text| new.fields().is_none_or(|fields| !fields.contains_key(name));
     let gone = old.fields().into_iter().flat_map(Map::keys).filter(is_gone);
     for name in here.chain(gone) {
         let (before, after) = (old.child(view, name), new.child(view, name));
@@ -181,7 +180,7 @@ fn items(view: View, old: &[Value], new: &[Value]) -> Changes {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::super::{Managers, Operation, Writer, update};
     use super::*;

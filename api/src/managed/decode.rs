@@ -1,7 +1,7 @@
 //! Decodes applied configurations, which must be typed exactly: ownership of an unknown field or of a repeated list key
 //! would be ambiguous.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{ObjectType, repeated};
 use crate::custom::CustomKind;

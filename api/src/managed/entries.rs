@@ -2,7 +2,7 @@
 //!
 //! Invariant: there is one entry per writer, and no entry is empty.
 
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use super::set::Set;
 use super::versions::VersionedChanges;
@@ -68,9 +68,26 @@ impl Writer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) writer: Writer,
-    pub(super) set: Set,
+    /// As `FieldsV1`. Most writes change no set, so it is parsed only where it must be.
+    fields: Value,
     /// When the set last changed, as text of RFC 3339; it sorts by time.
     time: String,
+}
+
+impl Entry {
+    pub(super) fn set(&self) -> Set {
+        Set::from_json(&self.fields).unwrap_or_default()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.fields.as_object().is_none_or(Map::is_empty)
+    }
+
+    fn remove(&mut self, gone: &Set) {
+        if gone.count_in(&self.fields) > 0 {
+            self.fields = self.set().difference(gone).to_json();
+        }
+    }
 }
 
 /// All managers of an object.
@@ -80,13 +97,21 @@ pub struct Managers {
 }
 
 impl Managers {
-    /// Reads an object's managedFields. Empty if they are absent or malformed.
+    /// Reads a stored object's managedFields. Empty if they are absent or malformed.
     pub fn of(object: &Value) -> Self {
-        Self::read(&object["metadata"]["managedFields"]).unwrap_or_default()
+        Self::read_stored(&object["metadata"]["managedFields"]).unwrap_or_default()
     }
 
-    /// Reads the list of a stored object or of a client's.
+    /// Reads a client's list, and gives its sets their canonical form. `None` if it is malformed.
     pub fn read(list: &Value) -> Option<Self> {
+        let mut managers = Self::read_stored(list)?;
+        for entry in &mut managers.entries {
+            entry.fields = Set::from_json(&entry.fields)?.to_json();
+        }
+        Some(managers)
+    }
+
+    fn read_stored(list: &Value) -> Option<Self> {
         let entries = list.as_array()?.iter().map(read_entry);
         Some(Self {
             entries: entries.collect::<Option<_>>()?,
@@ -102,7 +127,8 @@ impl Managers {
         {
             return Self::default();
         }
-        match given.and_then(Self::read) {
+        let changed = given.filter(|given| **given != live["metadata"]["managedFields"]);
+        match changed.and_then(Self::read) {
             Some(managers) if !managers.entries.is_empty() => managers,
             _ => Self::of(live),
         }
@@ -117,7 +143,7 @@ impl Managers {
     pub fn owns(&self, api_version: &str, path: &str) -> bool {
         let path: Vec<&str> = path.split('.').skip(1).collect();
         self.entries()
-            .any(|entry| entry.writer.api_version == api_version && entry.set.has_path(&path))
+            .any(|entry| entry.writer.api_version == api_version && entry.set().has_path(&path))
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
@@ -126,10 +152,6 @@ impl Managers {
 
     pub(super) fn entry_of(&self, writer: &Writer) -> Option<&Entry> {
         self.entries.iter().find(|entry| entry.writer.is(writer))
-    }
-
-    fn set_of(&self, writer: &Writer) -> Option<&Set> {
-        Some(&self.entry_of(writer)?.set)
     }
 
     /// All entries except the writer's.
@@ -144,24 +166,26 @@ impl Managers {
     pub(super) fn all(&self) -> Set {
         self.entries
             .iter()
-            .fold(Set::default(), |all, entry| all.union(&entry.set))
+            .fold(Set::default(), |all, entry| all.union(&entry.set()))
     }
 
-    /// Removes the changed and removed fields from every entry except `but`.
-    pub(super) fn take_from_others(&mut self, but: Option<&Writer>, seen: &VersionedChanges) {
+    /// Removes the changed and removed fields from the entries of others. An updater loses what it removed, too.
+    pub(super) fn take_from_others(&mut self, writer: &Writer, seen: &VersionedChanges) {
         if seen.own().is_nothing() {
             return;
         }
-        for entry in &mut self.entries {
-            if but.is_none_or(|writer| !entry.writer.is(writer)) {
-                let done = seen.by(&entry.writer.api_version);
-                let left = entry.set.difference(&done.changed);
-                entry.set = left.difference(&done.removed);
+        // A client may have sent several entries for one writer. The first is the one that grows.
+        let own = self.entries.iter().position(|it| it.writer.is(writer));
+        for (at, entry) in self.entries.iter_mut().enumerate() {
+            let (done, is_other) = (seen.by(&entry.writer.api_version), own != Some(at));
+            if is_other {
+                entry.remove(&done.changed);
+            }
+            if is_other || writer.operation == Operation::Update {
+                entry.remove(&done.removed);
             }
         }
-        self.entries.retain(|entry| {
-            !entry.set.is_empty() || but.is_some_and(|writer| entry.writer.is(writer))
-        });
+        self.entries.retain(|entry| !entry.is_empty());
     }
 
     /// Adds fields to what a manager owns.
@@ -171,25 +195,27 @@ impl Managers {
             .iter_mut()
             .find(|entry| entry.writer.is(writer));
         if let Some(entry) = known {
-            entry.set = entry.set.union(set);
+            if set.count_in(&entry.fields) < set.count() {
+                entry.fields = entry.set().union(set).to_json();
+            }
             now.clone_into(&mut entry.time);
             return;
         }
-        self.push(writer, set.clone(), now);
+        self.push(writer, set, now);
     }
 
     /// Replaces what a manager owns.
-    pub(super) fn replace(&mut self, writer: &Writer, set: Set, now: &str) {
+    pub(super) fn replace(&mut self, writer: &Writer, set: &Set, now: &str) {
         self.entries.retain(|entry| !entry.writer.is(writer));
         if !set.is_empty() {
             self.push(writer, set, now);
         }
     }
 
-    fn push(&mut self, writer: &Writer, set: Set, now: &str) {
+    fn push(&mut self, writer: &Writer, set: &Set, now: &str) {
         self.entries.push(Entry {
             writer: writer.clone(),
-            set,
+            fields: set.to_json(),
             time: now.to_owned(),
         });
     }
@@ -209,38 +235,37 @@ impl Managers {
             let oldest = self.entries.remove(ages[0].1);
             let second = ages[1].1 - usize::from(ages[1].1 > ages[0].1);
             let second = self.entries.remove(second);
+            let set = oldest.set().union(&second.set());
             let writer = Writer {
                 manager: ANCIENT.to_owned(),
                 subresource: String::new(),
                 ..second.writer
             };
-            self.push(&writer, oldest.set.union(&second.set), &second.time);
+            self.push(&writer, &set, &second.time);
         }
     }
 
     /// Whether both know the same managers with the same fields, whenever they wrote.
     pub fn owns_the_same(&self, other: &Self) -> bool {
         self.entries.len() == other.entries.len()
-            && self
-                .entries
-                .iter()
-                .all(|entry| other.set_of(&entry.writer) == Some(&entry.set))
+            && self.entries.iter().all(|entry| {
+                other
+                    .entry_of(&entry.writer)
+                    .is_some_and(|it| it.fields == entry.fields || it.set() == entry.set())
+            })
     }
 
     /// The JSON form; null if there are no entries.
     pub fn to_json(&self) -> Value {
         let mut entries: Vec<&Entry> = self.entries.iter().collect();
-        entries.sort_by(|a, b| {
-            let rank = |entry: &Entry| (entry.writer.operation, entry.time.clone());
-            let name = |entry: &Entry| {
-                let writer = &entry.writer;
-                (
-                    writer.manager.clone(),
-                    writer.api_version.clone(),
-                    writer.subresource.clone(),
-                )
-            };
-            (rank(a), name(a)).cmp(&(rank(b), name(b)))
+        entries.sort_by_key(|&Entry { writer, time, .. }| {
+            (
+                writer.operation,
+                time,
+                &writer.manager,
+                &writer.api_version,
+                &writer.subresource,
+            )
         });
         let list: Vec<Value> = entries.into_iter().map(entry_json).collect();
         if list.is_empty() {
@@ -265,7 +290,7 @@ fn read_entry(entry: &Value) -> Option<Entry> {
             api_version: text("apiVersion"),
             subresource: text("subresource"),
         },
-        set: Set::from_json(&entry["fieldsV1"])?,
+        fields: entry["fieldsV1"].as_object()?.clone().into(),
         time: text("time"),
     })
 }
@@ -273,16 +298,16 @@ fn read_entry(entry: &Value) -> Option<Entry> {
 fn entry_json(entry: &Entry) -> Value {
     let writer = &entry.writer;
     let mut out = Map::new();
-    out.insert("manager".to_owned(), json!(writer.manager));
-    out.insert("operation".to_owned(), json!(writer.operation.text()));
-    out.insert("apiVersion".to_owned(), json!(writer.api_version));
+    out.insert("manager", json!(writer.manager));
+    out.insert("operation", json!(writer.operation.text()));
+    out.insert("apiVersion", json!(writer.api_version));
     if !entry.time.is_empty() {
-        out.insert("time".to_owned(), json!(entry.time));
+        out.insert("time", json!(entry.time));
     }
-    out.insert("fieldsType".to_owned(), json!("FieldsV1"));
-    out.insert("fieldsV1".to_owned(), entry.set.to_json());
+    out.insert("fieldsType", json!("FieldsV1"));
+    out.insert("fieldsV1", entry.fields.clone());
     if !writer.subresource.is_empty() {
-        out.insert("subresource".to_owned(), json!(writer.subresource));
+        out.insert("subresource", json!(writer.subresource));
     }
     Value::Object(out)
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::compare::is_bare;
 use super::set::Element;
@@ -27,11 +27,7 @@ pub(super) fn merge(view: View, live: Value, config: &Value) -> Value {
     }
 }
 
-fn maps(
-    view: View,
-    mut live: Map<String, Value>,
-    config: &Map<String, Value>,
-) -> Map<String, Value> {
+fn maps(view: View, mut live: Map, config: &Map) -> Map {
     for (name, desired) in config {
         let merged = match live.get_mut(name).map(Value::take) {
             Some(present) => merge(view.child(name), present, desired),

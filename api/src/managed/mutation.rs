@@ -2,7 +2,7 @@
 //!
 //! Invariant: it replaces no atomic list, map or struct, which would silently drop what the client sent.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::ObjectType;
 use super::merge::merge;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use corten_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::tests::{applied, written};
 use super::*;
@@ -56,12 +56,9 @@ impl AppliedConfig {
         if pod.is_null() {
             // Indexing created this key, but the configuration has no pod fields.
             let spec = object["spec"].as_object_mut().expect("it was just made");
-            spec.shift_remove("template");
+            spec.remove("template");
             if spec.is_empty() {
-                object
-                    .as_object_mut()
-                    .expect("an object")
-                    .shift_remove("spec");
+                object.as_object_mut().expect("an object").remove("spec");
             }
         }
         object
@@ -122,7 +119,7 @@ fn bare(object: &Value) -> Value {
     object["metadata"]
         .as_object_mut()
         .expect("metadata")
-        .shift_remove("managedFields");
+        .remove("managedFields");
     object
 }
 
@@ -138,7 +135,7 @@ fn part(tree: &Value, stays: &mut impl FnMut() -> bool) -> Option<Value> {
     let kept = fields
         .iter()
         .filter_map(|(name, value)| Some((name.clone(), part(value, stays)?)));
-    let kept: serde_json::Map<String, Value> = kept.collect();
+    let kept: corten_json::Map = kept.collect();
     (!kept.is_empty()).then_some(Value::Object(kept))
 }
 
@@ -240,8 +237,8 @@ proptest! {
     fn sets_are_sets(a in configs(), b in configs()) {
         let set = |configs: &AppliedConfig| without_untracked(walk::fields_of(walk::View::of_type(tests::deployment()), &configs.object()));
         let (a, b) = (set(&a), set(&b));
-        let union = a.union(&b);
-        prop_assert_eq!(&union, &b.union(&a));
+        let union = a.clone().union(&b);
+        prop_assert_eq!(&union, &b.clone().union(&a));
         prop_assert_eq!(a.difference(&b).union(&a.intersection(&b)), a.clone());
         prop_assert!(a.difference(&union).is_empty() && a.difference(&b).intersection(&b).is_empty());
         prop_assert_eq!(Set::from_json(&union.to_json()), Some(union));

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Text, Value};
 
 /// One step of a path, in upstream's order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Element {
     /// A field or a key of a map.
-    Field(String),
+    Field(Text),
     /// An item of a list, by the fields that identify it: a JSON object with its keys sorted.
     Key(String),
     /// An item of a set, as JSON.
@@ -28,7 +28,7 @@ impl Element {
             Some(canonical(value))
         };
         match kind {
-            "f" => Some(Self::Field(rest.to_owned())),
+            "f" => Some(Self::Field(rest.into())),
             "k" => canonical(rest).map(Self::Key),
             "v" => canonical(rest).map(Self::Value),
             "i" => rest.parse().ok().map(Self::Index),
@@ -38,9 +38,9 @@ impl Element {
 
     fn text(&self) -> String {
         match self {
-            Self::Field(name) => format!("f:{name}"),
-            Self::Key(key) => format!("k:{key}"),
-            Self::Value(value) => format!("v:{value}"),
+            Self::Field(name) => ["f:", name].concat(),
+            Self::Key(key) => ["k:", key].concat(),
+            Self::Value(value) => ["v:", value].concat(),
             Self::Index(index) => format!("i:{index}"),
         }
     }
@@ -54,7 +54,7 @@ impl fmt::Display for Element {
             Self::Value(value) => write!(f, "[={value}]"),
             Self::Index(index) => write!(f, "[{index}]"),
             Self::Key(key) => {
-                let keys: Map<String, Value> = serde_json::from_str(key).unwrap_or_default();
+                let keys: BTreeMap<String, Value> = serde_json::from_str(key).unwrap_or_default();
                 let keys: Vec<String> = keys
                     .iter()
                     .map(|(name, value)| format!("{name}={value}"))
@@ -66,16 +66,17 @@ impl fmt::Display for Element {
 }
 
 /// JSON with sorted keys, so that equal values have equal strings.
-pub(super) fn canonical(value: Value) -> String {
-    match value {
-        Value::Object(map) => {
-            let mut pairs: Vec<(String, Value)> = map.into_iter().collect();
-            pairs.sort_by(|(a, _), (b, _)| a.cmp(b));
-            let sorted: Map<String, Value> = pairs.into_iter().collect();
-            Value::Object(sorted).to_string()
-        }
-        other => other.to_string(),
+pub(super) fn canonical(mut value: Value) -> String {
+    if let Value::Object(map) = &mut value {
+        map.sort_keys();
     }
+    value.to_string()
+}
+
+/// Whether a node of `FieldsV1` is a member itself.
+fn is_member(node: &Value) -> bool {
+    node.as_object()
+        .is_some_and(|it| it.is_empty() || it.contains_key("."))
 }
 
 /// A set of paths.
@@ -112,7 +113,7 @@ impl Set {
         if node.below.is_empty() {
             node.below = below;
         } else {
-            node.below = node.below.union(&below);
+            node.below = std::mem::take(&mut node.below).union(&below);
         }
     }
 
@@ -136,7 +137,7 @@ impl Set {
 
     /// Whether a path of fields is a member.
     pub(super) fn has_path(&self, path: &[&str]) -> bool {
-        let field = |name: &str| Element::Field(name.to_owned());
+        let field = |name: &str| Element::Field(name.into());
         match path {
             [] => false,
             [last] => self.has(&field(last)),
@@ -151,7 +152,7 @@ impl Set {
         let Some((first, rest)) = path.split_first() else {
             return;
         };
-        let element = Element::Field((*first).to_owned());
+        let element = Element::Field((*first).into());
         let Some(node) = self.nodes.get_mut(&element) else {
             return;
         };
@@ -167,12 +168,13 @@ impl Set {
 
     /// Paths of either.
     #[must_use]
-    pub fn union(&self, other: &Self) -> Self {
-        let mut out = self.clone();
-        for (element, node) in &other.nodes {
-            out.put(element.clone(), node.member, node.below.clone());
+    pub fn union(mut self, other: &Self) -> Self {
+        for (element, theirs) in &other.nodes {
+            let node = self.nodes.entry(element.clone()).or_default();
+            node.member |= theirs.member;
+            node.below = std::mem::take(&mut node.below).union(&theirs.below);
         }
-        out
+        self
     }
 
     /// Paths of this one that the other has not.
@@ -225,19 +227,34 @@ impl Set {
         }
     }
 
+    /// The number of members.
+    pub(super) fn count(&self) -> usize {
+        let nodes = self.nodes.values();
+        nodes
+            .map(|node| usize::from(node.member) + node.below.count())
+            .sum()
+    }
+
+    /// The number of members that a `FieldsV1` has too. Only the paths of this set are followed.
+    pub(super) fn count_in(&self, fields: &Value) -> usize {
+        let fields = fields.as_object().filter(|_| !self.is_empty());
+        let counts = fields.into_iter().flatten().filter_map(|(key, theirs)| {
+            let node = self.nodes.get(&Element::parse(key)?)?;
+            Some(usize::from(node.member && is_member(theirs)) + node.below.count_in(theirs))
+        });
+        counts.sum()
+    }
+
     /// Serializes to `FieldsV1`.
     pub fn to_json(&self) -> Value {
-        let nodes = self.nodes.iter().map(|(element, node)| {
-            let below = match node.below.to_json() {
-                Value::Object(below) if node.member && !below.is_empty() => {
-                    let own = std::iter::once((".".to_owned(), Value::Object(Map::new())));
-                    Value::Object(own.chain(below).collect())
-                }
-                below => below,
-            };
-            (element.text(), below)
-        });
-        Value::Object(nodes.collect())
+        self.to_node(false)
+    }
+
+    fn to_node(&self, member: bool) -> Value {
+        let own = (member && !self.is_empty()).then(|| (".".to_owned(), Map::new().into()));
+        let below = self.nodes.iter();
+        let below = below.map(|(element, node)| (element.text(), node.below.to_node(node.member)));
+        own.into_iter().chain(below).collect()
     }
 
     /// Parses `FieldsV1`; `None` if it is malformed.
@@ -247,9 +264,11 @@ impl Set {
             if key == "." {
                 continue; // the parent has seen it
             }
-            let below_map = below.as_object()?;
-            let member = below_map.is_empty() || below_map.contains_key(".");
-            set.put(Element::parse(key)?, member, Self::from_json(below)?);
+            set.put(
+                Element::parse(key)?,
+                is_member(below),
+                Self::from_json(below)?,
+            );
         }
         Some(set)
     }

@@ -2,7 +2,7 @@
 
 mod repeated;
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::meta::GroupVersionKind;
@@ -77,7 +77,7 @@ pub(super) fn applied_as(
 ) -> Result<Value, Vec<Conflict>> {
     let mut bare = live.clone();
     if let Some(metadata) = bare["metadata"].as_object_mut() {
-        metadata.shift_remove("managedFields");
+        metadata.remove("managedFields");
     }
     let writer = writer(by, Operation::Apply);
     let applied = apply(ty, &bare, config, Managers::of(live), &writer, force, T2)?;
@@ -152,7 +152,7 @@ fn whoever_changes_a_field_takes_it() {
     less["spec"]
         .as_object_mut()
         .expect("a spec")
-        .shift_remove("replicas");
+        .remove("replicas");
     let managers = update(deployment(), &changed, &less, managers, &scaler, T2);
     assert_eq!(owned(&stored(less, &managers), "two"), Vec::<String>::new());
 }
@@ -300,7 +300,7 @@ fn applying_the_same_again_changes_nothing() {
     bare["metadata"]
         .as_object_mut()
         .expect("metadata")
-        .shift_remove("managedFields");
+        .remove("managedFields");
     assert_eq!(bare, config);
     let by = writer("me", Operation::Apply);
     let again = apply(
@@ -407,7 +407,7 @@ fn pruning_preserves_name_and_uid() {
     config["metadata"]
         .as_object_mut()
         .expect("metadata")
-        .shift_remove("finalizers");
+        .remove("finalizers");
     let left = applied(&live, &config, "one", false).expect("there is nobody else");
     assert_eq!(left["metadata"]["name"], "web", "{left}");
     assert_eq!(left["metadata"]["uid"], "u1", "{left}");

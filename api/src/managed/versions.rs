@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::compare::{Changes, compare};
 use super::entries::{Entry, Managers, Writer};
@@ -84,7 +84,7 @@ pub(super) fn owned_of(ty: ObjectType<'_>, object: &Value, version: &str, entry:
     let without_theirs = || {
         let (theirs, converted_object) = converted(ty, object, &entry.writer.api_version)?;
         let view = View::of(theirs);
-        let mut rest = without(view, &converted_object, &entry.set)?;
+        let mut rest = without(view, &converted_object, &entry.set())?;
         // Keep the fields that identify the object, which conversion needs.
         for name in ["apiVersion", "kind", "metadata"] {
             if rest.get(name).is_none() {
@@ -94,10 +94,10 @@ pub(super) fn owned_of(ty: ObjectType<'_>, object: &Value, version: &str, entry:
         converted(ty, &rest, version)
     };
     if entry.writer.api_version == version {
-        return entry.set.clone();
+        return entry.set();
     }
     let Some((_, rest)) = without_theirs() else {
-        return entry.set.clone();
+        return entry.set();
     };
     let changes = compare(ty, &rest, object);
     changes.added.union(&changes.modified)
@@ -133,7 +133,7 @@ fn converted_built_in(object: &Value, api_version: &str) -> Option<(ObjectType<'
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::super::{Conflict, Operation, apply, update};
     use super::*;
@@ -177,7 +177,7 @@ mod tests {
     fn owned(managers: &Managers, manager: &str) -> Vec<String> {
         let mut entries = managers.entries();
         let entry = entries.find(|entry| entry.writer.manager == manager);
-        entry.map_or_else(Vec::new, |entry| entry.set.paths())
+        entry.map_or_else(Vec::new, |entry| entry.set().paths())
     }
 
     /// Made by somebody who applied the CPU target in one version.
@@ -248,10 +248,7 @@ mod tests {
             false,
         );
         let mut nothing = autoscaler(V2, json!({}));
-        nothing
-            .as_object_mut()
-            .expect("an object")
-            .shift_remove("spec");
+        nothing.as_object_mut().expect("an object").remove("spec");
         let left = applied(&both.expect("the same value"), &nothing, "two", false);
         let (object, managers) = left.expect("to let go is no conflict");
         assert_eq!(object["spec"]["metrics"], cpu(50));

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::ObjectType;
 use super::set::{Element, Set, canonical};
@@ -152,8 +152,8 @@ impl<'a> View<'a> {
                 let map = item.as_object()?;
                 let mut parts = Map::new();
                 for key in keys {
-                    let value = map.get(*key).cloned().or_else(|| default_of(ty, key))?;
-                    parts.insert((*key).to_owned(), value);
+                    let value = map.get(key).cloned().or_else(|| default_of(ty, key))?;
+                    parts.insert(*key, value);
                 }
                 Some(Element::Key(canonical(Value::Object(parts))))
             }
@@ -186,7 +186,7 @@ fn default_of(ty: &'static Type, key: &str) -> Option<Value> {
 }
 
 fn field(name: &str) -> Element {
-    Element::Field(name.to_owned())
+    Element::Field(name.into())
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -278,7 +278,7 @@ pub(super) fn without(view: View, value: &Value, gone: &Set) -> Option<Value> {
         (View::Struct(_) | View::Map(_) | View::Custom(_) | View::Deduced, Value::Object(map))
             if !map.is_empty() =>
         {
-            let kept: Map<String, Value> = map
+            let kept: Map = map
                 .iter()
                 .filter_map(|(name, value)| {
                     let element = field(name);

@@ -1,7 +1,7 @@
 //! Tests of metadata access, ids and times. Invariant: what is set is what is read.
 
 use super::*;
-use serde_json::json;
+use corten_json::json;
 
 #[test]
 fn reads_and_writes_metadata() {

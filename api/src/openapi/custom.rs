@@ -1,6 +1,6 @@
 //! Custom kinds in OpenAPI. Version 3 has their whole schemas; version 2 has what its clients can check correctly.
 
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use super::definitions::kind_json;
 use super::{Dialect, Document};
@@ -49,7 +49,7 @@ pub(super) fn definition_name(gvk: &GroupVersionKind) -> String {
 
 impl Document {
     /// Adds the kinds' paths and returns their definitions.
-    fn add_custom(&mut self, custom: &[CustomKind]) -> Map<String, Value> {
+    fn add_custom(&mut self, custom: &[CustomKind]) -> Map {
         let mut definitions = Map::new();
         for kind in custom {
             self.add_resource(&Descriptor::Custom(kind.clone()));
@@ -113,7 +113,7 @@ impl Document {
     }
 
     /// The schemas of `apiVersion`, `kind` and `metadata`. Conformance tests look for the descriptions' first words.
-    fn resource_fields(&mut self, metadata_type: &str, description: &str) -> Map<String, Value> {
+    fn resource_fields(&mut self, metadata_type: &str, description: &str) -> Map {
         let reference = self.refer(&format!("{META_V1}.{metadata_type}"));
         let mut metadata = match self.dialect {
             Dialect::V2 => reference,
@@ -137,7 +137,7 @@ impl Document {
 }
 
 /// Removes what v2 cannot express, and what would make kubectl's client-side validation refuse valid objects.
-fn reduce_to_v2(node: &mut Map<String, Value>) {
+fn reduce_to_v2(node: &mut Map) {
     let (nullable, preserves) = (node.flag("nullable"), node.flag(PRESERVE));
     let mut required = node.list("required").to_vec();
     required.retain(|name| {

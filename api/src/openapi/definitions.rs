@@ -1,7 +1,7 @@
 //! Definitions: each type as a JSON schema, with upstream's extensions for list and map merging. Invariant: a
 //! definition references only those that `referred` returns.
 
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use super::descriptions::Descriptions;
 use super::{Dialect, enums};
@@ -61,12 +61,12 @@ pub(super) fn define(dialect: Dialect, name: &str, descriptions: &Descriptions) 
         None => define_scalar(dialect, name),
     };
     if let Some(description) = descriptions.of_type(name) {
-        out.insert("description".to_owned(), Value::from(description));
+        out.insert("description", Value::from(description));
     }
     Value::Object(out)
 }
 
-fn define_scalar(dialect: Dialect, name: &str) -> Map<String, Value> {
+fn define_scalar(dialect: Dialect, name: &str) -> Map {
     let v3 = dialect == Dialect::V3;
     let value = match name {
         QUANTITY if v3 => json!({"oneOf": [{"type": "string"}, {"type": "number"}]}),
@@ -85,9 +85,9 @@ fn define_scalar(dialect: Dialect, name: &str) -> Map<String, Value> {
     }
 }
 
-fn define_type(dialect: Dialect, ty: &Type, descriptions: &Descriptions) -> Map<String, Value> {
+fn define_type(dialect: Dialect, ty: &Type, descriptions: &Descriptions) -> Map {
     let mut out = Map::new();
-    out.insert("type".to_owned(), json!("object"));
+    out.insert("type", json!("object"));
     let required: Vec<&str> = ty
         .fields()
         .iter()
@@ -95,7 +95,7 @@ fn define_type(dialect: Dialect, ty: &Type, descriptions: &Descriptions) -> Map<
         .map(|field| field.name)
         .collect();
     if !required.is_empty() {
-        out.insert("required".to_owned(), json!(required));
+        out.insert("required", json!(required));
     }
     let property = |field: &Field| {
         let description = descriptions
@@ -106,19 +106,16 @@ fn define_type(dialect: Dialect, ty: &Type, descriptions: &Descriptions) -> Map<
             define_field(dialect, ty, field, description),
         )
     };
-    let properties: Map<String, Value> = ty.fields().iter().map(property).collect();
+    let properties: Map = ty.fields().iter().map(property).collect();
     if !properties.is_empty() {
-        out.insert("properties".to_owned(), Value::Object(properties));
+        out.insert("properties", Value::Object(properties));
     }
     if ty.atomic {
-        out.insert("x-kubernetes-map-type".to_owned(), json!("atomic"));
+        out.insert("x-kubernetes-map-type", json!("atomic"));
     }
     let kinds = kinds_of(ty);
     if !kinds.is_empty() {
-        out.insert(
-            "x-kubernetes-group-version-kind".to_owned(),
-            Value::Array(kinds),
-        );
+        out.insert("x-kubernetes-group-version-kind", Value::Array(kinds));
     }
     out
 }
@@ -169,7 +166,7 @@ fn is_required(ty: &Type, field: &Field) -> bool {
 fn define_field(dialect: Dialect, ty: &Type, field: &Field, description: Option<String>) -> Value {
     let mut out = shape(dialect, &field.shape);
     if let Some(description) = description {
-        out.insert("description".to_owned(), Value::from(description));
+        out.insert("description", Value::from(description));
     }
     let default = match field.default {
         Some(text) => serde_json::from_str(text).ok(),
@@ -185,10 +182,10 @@ fn define_field(dialect: Dialect, ty: &Type, field: &Field, description: Option<
         // Of a list or a map it is the values that are of this type.
         let holder = ["items", "additionalProperties"]
             .into_iter()
-            .find(|part| out.contains_key(*part));
+            .find(|part| out.contains_key(part));
         match holder.and_then(|part| out.get_mut(part)) {
             Some(part) => part["enum"] = json!(values),
-            None => drop(out.insert("enum".to_owned(), json!(values))),
+            None => drop(out.insert("enum", json!(values))),
         }
     }
     extensions(field, &mut out);
@@ -215,24 +212,24 @@ fn zero(shape: &Shape) -> Option<Value> {
     }
 }
 
-fn wrap_reference(out: &mut Map<String, Value>) {
+fn wrap_reference(out: &mut Map) {
     if let Some(reference) = out.remove("$ref") {
-        out.insert("allOf".to_owned(), json!([{"$ref": reference}]));
+        out.insert("allOf", json!([{"$ref": reference}]));
     }
 }
 
-fn extensions(field: &Field, out: &mut Map<String, Value>) {
+fn extensions(field: &Field, out: &mut Map) {
     let list_type = match &field.list {
         ListKind::Unset => None,
         ListKind::Atomic => Some("atomic"),
         ListKind::Set => Some("set"),
         ListKind::Map(keys) => {
-            out.insert("x-kubernetes-list-map-keys".to_owned(), json!(keys));
+            out.insert("x-kubernetes-list-map-keys", json!(keys));
             Some("map")
         }
     };
     if let Some(list_type) = list_type {
-        out.insert("x-kubernetes-list-type".to_owned(), json!(list_type));
+        out.insert("x-kubernetes-list-type", json!(list_type));
     }
     let map_type = match (field.atomic, field.granular) {
         (true, _) => Some("atomic"),
@@ -240,10 +237,10 @@ fn extensions(field: &Field, out: &mut Map<String, Value>) {
         _ => None,
     };
     if let Some(map_type) = map_type {
-        out.insert("x-kubernetes-map-type".to_owned(), json!(map_type));
+        out.insert("x-kubernetes-map-type", json!(map_type));
     }
     if let Some(key) = field.merge_key {
-        out.insert("x-kubernetes-patch-merge-key".to_owned(), json!(key));
+        out.insert("x-kubernetes-patch-merge-key", json!(key));
     }
     let strategy = field.strategy;
     let words = [
@@ -257,14 +254,11 @@ fn extensions(field: &Field, out: &mut Map<String, Value>) {
         .map(|(_, word)| *word)
         .collect();
     if !words.is_empty() {
-        out.insert(
-            "x-kubernetes-patch-strategy".to_owned(),
-            json!(words.join(",")),
-        );
+        out.insert("x-kubernetes-patch-strategy", json!(words.join(",")));
     }
 }
 
-fn shape(dialect: Dialect, shape: &Shape) -> Map<String, Value> {
+fn shape(dialect: Dialect, shape: &Shape) -> Map {
     let value = match shape {
         Shape::Bool => json!({"type": "boolean"}),
         Shape::Int32 => json!({"type": "integer", "format": "int32"}),
@@ -288,12 +282,12 @@ fn shape(dialect: Dialect, shape: &Shape) -> Map<String, Value> {
 }
 
 /// The values of a list or map.
-fn part(dialect: Dialect, item: &Shape) -> Map<String, Value> {
+fn part(dialect: Dialect, item: &Shape) -> Map {
     let mut out = shape(dialect, item);
     if dialect == Dialect::V3
         && let Some(default) = zero(item)
     {
-        out.insert("default".to_owned(), default);
+        out.insert("default", default);
         wrap_reference(&mut out);
     }
     out

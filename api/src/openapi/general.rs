@@ -1,7 +1,7 @@
 //! Paths outside any group version: discovery, the server version, and service account issuer discovery. Invariant:
 //! each has its own v3 document, named after the path.
 
-use serde_json::json;
+use corten_json::json;
 
 use super::Document;
 use super::operations::{group, tag};

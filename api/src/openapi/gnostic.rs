@@ -4,7 +4,7 @@
 pub(super) mod v2;
 pub(super) mod v3;
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 /// Protobuf's wire format: what is needed of it.
 #[derive(Default)]
@@ -80,7 +80,7 @@ impl Writer {
     }
 
     /// The value validations of a schema. Both versions number them in the same order, from the tag `first` on.
-    fn validations(&mut self, first: u32, schema: &Map<String, Value>) {
+    fn validations(&mut self, first: u32, schema: &Map) {
         const KEYWORDS: [&str; 13] = [
             "multipleOf",
             "maximum",
@@ -117,7 +117,7 @@ impl Writer {
         }
     }
 
-    fn extensions(&mut self, tag: u32, object: &Map<String, Value>) {
+    fn extensions(&mut self, tag: u32, object: &Map) {
         for (name, value) in object.iter().filter(|(name, _)| name.starts_with("x-")) {
             self.named(tag, name, |named| named.any(2, value));
         }
@@ -132,7 +132,7 @@ impl Writer {
     }
 }
 
-fn entries(value: Option<&Value>) -> impl Iterator<Item = (&String, &Map<String, Value>)> {
+fn entries(value: Option<&Value>) -> impl Iterator<Item = (&corten_json::Text, &Map)> {
     let object = value.and_then(Value::as_object);
     object
         .into_iter()

@@ -1,7 +1,7 @@
 //! Parameters of paths and queries. Their descriptions are ours. Invariant: kubectl looks for `dryRun`, `fieldManager` and
 //! `fieldValidation` here before it sends them.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::Dialect;
 

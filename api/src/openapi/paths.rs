@@ -1,7 +1,7 @@
 //! Paths and operations, one for each verb of each resource and subresource.
 //! Invariant: an operation carries its action and kind, which is how kubectl finds it.
 
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use super::definitions::kind_json;
 use super::operations::{self, Operation, collection_operation, definition, item_operation};
@@ -27,7 +27,7 @@ pub(super) fn drop_empty(object: &mut Value, key: &str) {
         _ => false,
     };
     if let Some(fields) = object.as_object_mut().filter(|_| is_empty) {
-        fields.shift_remove(key);
+        fields.remove(key);
     }
 }
 
@@ -157,8 +157,7 @@ impl Document {
         parameters.extend(streams::options(dialect, operation.subresource));
         let item = self
             .paths
-            .entry(path)
-            .or_insert_with(|| json!({"parameters": parameters}));
+            .get_or_insert(path, json!({"parameters": parameters}));
         drop_empty(item, "parameters");
         item[operation.method] = out;
     }
@@ -191,7 +190,7 @@ impl Document {
             }
             Dialect::V3 => {
                 let Some(body) = body else { return };
-                let content: Map<String, Value> = types
+                let content: Map = types
                     .iter()
                     .map(|ty| ((*ty).to_owned(), json!({"schema": body})))
                     .collect();
@@ -218,7 +217,7 @@ impl Document {
             match self.dialect {
                 Dialect::V2 => response["schema"] = schema.clone(),
                 Dialect::V3 => {
-                    let content: Map<String, Value> = types
+                    let content: Map = types
                         .iter()
                         .map(|ty| ((*ty).to_owned(), json!({"schema": schema})))
                         .collect();
@@ -227,7 +226,7 @@ impl Document {
             }
             out.insert((*code).to_owned(), response);
         }
-        out.insert("401".to_owned(), json!({"description": "Unauthorized"}));
+        out.insert("401", json!({"description": "Unauthorized"}));
         operation["responses"] = Value::Object(out);
         if self.dialect == Dialect::V2 {
             operation["produces"] = json!(types);

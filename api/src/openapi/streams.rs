@@ -2,7 +2,7 @@
 //!
 //! Invariant: a generated client can pass every option that the server accepts.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Dialect;
 use super::operations::{Names, Operation, camel};

@@ -1,8 +1,8 @@
 //! JSON patch with the leniencies of the library upstream uses, which clients have come to rely on: `replace` creates, `test`
 //! for null holds for what is absent, a missing value is null, and indexes may count from the end.
-//! Invariant: the copied bytes and the number of operations are bounded.
+//! Invariant: the depth, the copied bytes and the number of operations are bounded.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::PatchError;
 use crate::quote::quote;
@@ -56,15 +56,11 @@ pub(super) fn unknown_fields(patch: &Value) -> impl Iterator<Item = String> {
         .map(|(index, name)| format!("unknown field {}", quote(&format!("[{index}].{name}"))))
 }
 
-fn text<'a>(operation: &'a Map<String, Value>, key: &str) -> Option<&'a str> {
+fn text<'a>(operation: &'a Map, key: &str) -> Option<&'a str> {
     operation.get(key).and_then(Value::as_str)
 }
 
-fn run(
-    document: &mut Value,
-    operation: &Map<String, Value>,
-    copied_bytes: &mut usize,
-) -> Result<(), PatchError> {
+fn run(document: &mut Value, operation: &Map, copied_bytes: &mut usize) -> Result<(), PatchError> {
     let kind = text(operation, "op").unwrap_or("unknown");
     let path =
         text(operation, "path").ok_or_else(|| fail(kind, "", "the operation has no path"))?;
@@ -74,11 +70,16 @@ fn run(
     };
     let value = operation.get("value").cloned().unwrap_or(Value::Null);
     match kind {
-        "add" => put(document, path, value, Put::Add),
-        "replace" => put(document, path, value, Put::Replace),
+        "add" => put(document, path, fitting(path, value)?, Put::Add),
+        "replace" => put(document, path, fitting(path, value)?, Put::Replace),
         "remove" => take(document, path).map(drop),
         "move" => {
-            let value = take(document, from()?)?;
+            let mut value = take(document, from()?)?;
+            // Measuring the depth takes as long as a copy.
+            if depth(path) > depth(from()?) {
+                charge(&value, copied_bytes)?;
+                value = fitting(path, value)?;
+            }
             put(document, path, value, Put::Add)
         }
         "copy" => {
@@ -86,14 +87,8 @@ fn run(
             let value = get(document, from)
                 .cloned()
                 .ok_or_else(|| fail("copy", from, "missing value"))?;
-            *copied_bytes = copied_bytes.saturating_add(value.to_string().len());
-            if *copied_bytes > COPY_BYTES_MAX {
-                return Err(PatchError::TooLarge(format!(
-                    "Unable to complete the copy, the accumulated size increase of copy is {copied_bytes}, exceeding \
-                     the limit {COPY_BYTES_MAX}"
-                )));
-            }
-            put(document, path, value, Put::Add)
+            charge(&value, copied_bytes)?;
+            put(document, path, fitting(path, value)?, Put::Add)
         }
         "test" => {
             let found = get(document, path).unwrap_or(&Value::Null);
@@ -107,6 +102,29 @@ fn run(
         other => Err(PatchError::DoesNotApply(format!(
             "Unexpected kind: {other}"
         ))),
+    }
+}
+
+fn charge(copy: &Value, copied_bytes: &mut usize) -> Result<(), PatchError> {
+    *copied_bytes = copied_bytes.saturating_add(copy.to_vec().len());
+    if *copied_bytes > COPY_BYTES_MAX {
+        return Err(PatchError::TooLarge(format!(
+            "Unable to complete the copy, the accumulated size increase of copy is {copied_bytes}, exceeding \
+             the limit {COPY_BYTES_MAX}"
+        )));
+    }
+    Ok(())
+}
+
+fn depth(path: &str) -> usize {
+    path.matches('/').count()
+}
+
+/// The value, unless it would make the document too deep at `path`.
+fn fitting(path: &str, value: Value) -> Result<Value, PatchError> {
+    match value.is_deeper_than(Value::DEPTH_MAX.saturating_sub(depth(path))) {
+        true => Err(PatchError::DoesNotApply("exceeded max depth".to_owned())),
+        false => Ok(value),
     }
 }
 
@@ -225,7 +243,7 @@ fn put(document: &mut Value, path: &str, value: Value, how: Put) -> Result<(), P
 fn take(document: &mut Value, path: &str) -> Result<Value, PatchError> {
     let (holder, step) = holder(document, path, "remove")?;
     match holder {
-        Value::Object(map) => map.shift_remove(&step).ok_or_else(|| {
+        Value::Object(map) => map.remove(&step).ok_or_else(|| {
             fail(
                 "remove",
                 path,

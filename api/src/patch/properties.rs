@@ -1,8 +1,8 @@
 //! Property tests of JSON patch (RFC 6902) and merge patch (RFC 7396). Diffs are computed here, independently of the
 //! code under test.
 
+use corten_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
 
@@ -38,11 +38,11 @@ fn merge_difference(from: &Value, to: &Value) -> Value {
     let (Value::Object(from), Value::Object(to)) = (from, to) else {
         return to.clone();
     };
-    let gone = from.keys().filter(|name| !to.contains_key(*name));
+    let gone = from.keys().filter(|name| !to.contains_key(name));
     let gone = gone.map(|name| (name.clone(), Value::Null));
     let there = to
         .iter()
-        .filter(|(name, value)| from.get(*name) != Some(value));
+        .filter(|(name, value)| from.get(name) != Some(value));
     let there = there.map(|(name, value)| {
         let old = from.get(name).unwrap_or(&Value::Null);
         (name.clone(), merge_difference(old, value))
@@ -56,7 +56,7 @@ fn operations(from: &Value, to: &Value, path: &str, out: &mut Vec<Value>) {
     match (from, to) {
         _ if from == to => {}
         (Value::Object(from), Value::Object(to)) => {
-            for name in from.keys().filter(|name| !to.contains_key(*name)) {
+            for name in from.keys().filter(|name| !to.contains_key(name)) {
                 out.push(json!({"op": "remove", "path": below(name)}));
             }
             for (name, value) in to {

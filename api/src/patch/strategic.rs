@@ -3,7 +3,7 @@
 //! Directives are keys that start with `$`; they steer the merge and never reach the result. Invariant: recursion is as deep as
 //! the patch, whose depth the decoder has bounded.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Text, Value};
 
 use super::PatchError;
 use crate::schema::{Shape, Strategy, Type};
@@ -58,11 +58,7 @@ impl MapSchema {
     }
 }
 
-pub(super) fn apply(
-    ty: &'static Type,
-    target: Value,
-    patch: Map<String, Value>,
-) -> Result<Value, PatchError> {
+pub(super) fn apply(ty: &'static Type, target: Value, patch: Map) -> Result<Value, PatchError> {
     let target = match target {
         Value::Object(target) => target,
         _ => Map::new(),
@@ -74,22 +70,19 @@ fn malformed(message: impl Into<String>) -> PatchError {
     PatchError::Malformed(message.into())
 }
 
-fn merge_maps(
-    mut target: Map<String, Value>,
-    mut patch: Map<String, Value>,
-    known: MapSchema,
-) -> Result<Map<String, Value>, PatchError> {
-    if let Some(directive) = patch.shift_remove(PATCH) {
+fn merge_maps(mut target: Map, mut patch: Map, known: MapSchema) -> Result<Map, PatchError> {
+    if let Some(directive) = patch.remove(PATCH) {
         return match directive.as_str() {
             Some("replace") => Ok(patch),
             Some("delete") => Ok(Map::new()),
             _ => Err(unknown_directive(&directive, &patch)),
         };
     }
-    if let Some(keys) = patch.shift_remove(RETAIN_KEYS) {
+    if let Some(keys) = patch.remove(RETAIN_KEYS) {
         retain_keys(&mut target, &patch, &keys)?;
     }
     lists::apply_orders(&mut target, &mut patch, known)?;
+    super::remove_nulled(&mut target, &patch);
     for (key, value) in patch {
         if let Some(name) = key.strip_prefix(DELETE_FROM_PRIMITIVES) {
             if let (Some(Value::Array(items)), Value::Array(gone)) = (target.get_mut(name), &value)
@@ -98,18 +91,16 @@ fn merge_maps(
             }
             continue;
         }
-        if value.is_null() {
-            target.shift_remove(&key);
-            continue;
+        if !value.is_null() {
+            merge_field(&mut target, key, value, known)?;
         }
-        merge_field(&mut target, key, value, known)?;
     }
     Ok(target)
 }
 
 fn merge_field(
-    target: &mut Map<String, Value>,
-    key: String,
+    target: &mut Map,
+    key: Text,
     value: Value,
     known: MapSchema,
 ) -> Result<(), PatchError> {
@@ -128,7 +119,7 @@ fn merge_field(
             target.insert(key, merged);
         }
         None => {
-            target.shift_remove(&key);
+            target.remove(&key);
         }
     }
     Ok(())
@@ -155,11 +146,11 @@ fn without_directives(value: Value) -> Option<Value> {
     }
 }
 
-fn unknown_directive(directive: &Value, patch: &Map<String, Value>) -> PatchError {
+fn unknown_directive(directive: &Value, patch: &Map) -> PatchError {
     let directive = directive
         .as_str()
         .map_or_else(|| directive.to_string(), str::to_owned);
-    let keys: Vec<&str> = patch.keys().map(String::as_str).collect();
+    let keys: Vec<&str> = patch.keys().map(Text::as_str).collect();
     malformed(format!(
         "unknown patch type: {directive} in map with keys: [{}]",
         keys.join(" ")
@@ -167,11 +158,7 @@ fn unknown_directive(directive: &Value, patch: &Map<String, Value>) -> PatchErro
 }
 
 /// Only the listed keys stay in the target, and the patch may set no others.
-fn retain_keys(
-    target: &mut Map<String, Value>,
-    patch: &Map<String, Value>,
-    keys: &Value,
-) -> Result<(), PatchError> {
+fn retain_keys(target: &mut Map, patch: &Map, keys: &Value) -> Result<(), PatchError> {
     let wrong = || malformed("invalid patch format of retainKeys");
     let keys: Vec<&str> = keys
         .as_array()
@@ -179,7 +166,7 @@ fn retain_keys(
         .iter()
         .filter_map(Value::as_str)
         .collect();
-    let foreign = |key: &String| !key.starts_with('$') && !keys.contains(&key.as_str());
+    let foreign = |key: &Text| !key.starts_with('$') && !keys.contains(&key.as_str());
     if patch
         .iter()
         .any(|(key, value)| !value.is_null() && foreign(key))

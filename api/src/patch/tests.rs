@@ -1,7 +1,7 @@
 //! Table and property tests for each patch type. Expected results come from upstream's library.
 
+use corten_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
 
@@ -171,5 +171,18 @@ proptest! {
         prop_assert_eq!(strategic_merge_patch(&gvk, &pod.object(), &json!({})), Ok(pod.object()));
         prop_assert_eq!(merge_patch(&pod.object(), &json!({})), Ok(pod.object()));
         prop_assert_eq!(merge_patch(&json!({}), &pod.object()), Ok(pod.object()));
+    }
+}
+
+#[test]
+fn no_operation_nests_deeper_than_a_body_may() {
+    let nested = (0..70).fold(json!(0), |inner, _| json!([inner]));
+    for op in ["add", "replace", "move", "copy"] {
+        for (levels, fits) in [(50, true), (70, false)] {
+            let path = format!("/a{}", "/0".repeat(levels));
+            let patch = json!([{"op": op, "path": path, "from": "/b", "value": nested}]);
+            let patched = json_patch(&json!({"a": nested, "b": nested}), &patch);
+            assert_eq!(patched.is_ok(), fits, "{op} {levels}");
+        }
     }
 }

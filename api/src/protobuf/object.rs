@@ -5,8 +5,8 @@
 
 use std::fmt;
 
+use corten_json::Value;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
-use serde_json::Value;
 
 use super::value::Item;
 use super::wire::bytes_field;
@@ -23,7 +23,9 @@ pub fn message(object: &Value, ty: &'static Type) -> Vec<u8> {
 pub fn message_of_json(json: &[u8], ty: &'static Type) -> Result<Vec<u8>, serde_json::Error> {
     // Protobuf is almost always smaller than the JSON.
     let mut out = Vec::with_capacity(json.len());
-    let mut reader = serde_json::Deserializer::from_slice(json);
+    // One check for UTF-8 is quicker than one for each string.
+    let json = str::from_utf8(json).map_err(serde::de::Error::custom)?;
+    let mut reader = serde_json::Deserializer::from_str(json);
     reader.deserialize_any(Fields { ty, out: &mut out })?;
     Ok(out)
 }

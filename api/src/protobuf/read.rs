@@ -5,7 +5,7 @@
 //! in JSON.
 
 use base64::Engine;
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use super::MAGIC;
 use crate::decode::DEPTH_MAX;
@@ -38,7 +38,7 @@ fn read(body: &[u8], expected: &GroupVersionKind) -> Result<Value> {
     let envelope = body
         .strip_prefix(MAGIC)
         .ok_or(Malformed("it does not begin with k8s"))?;
-    let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
+    let (mut api_version, mut kind, mut raw) = ("", "", &[][..]);
     let mut rest = envelope;
     while let Some((tag, wire)) = next(&mut rest)? {
         match (tag, wire) {
@@ -61,11 +61,11 @@ fn read(body: &[u8], expected: &GroupVersionKind) -> Result<Value> {
     let named = if kind == "DeleteOptions" {
         schema::by_name(&format!("{}.DeleteOptions", schema::META_V1))
     } else {
-        let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         schema::lookup(&GroupVersionKind::new(
             group.to_owned(),
             version.to_owned(),
-            kind.clone(),
+            kind.to_owned(),
         ))
     };
     let ty = named
@@ -73,8 +73,8 @@ fn read(body: &[u8], expected: &GroupVersionKind) -> Result<Value> {
         .ok_or(Malformed("its kind is not known"))?;
     let mut object = Map::new();
     if !kind.is_empty() {
-        object.insert("apiVersion".to_owned(), api_version.into());
-        object.insert("kind".to_owned(), kind.into());
+        object.insert("apiVersion", api_version.into());
+        object.insert("kind", kind.into());
     }
     message(raw, ty, &mut Vec::new(), &mut object, 0)?;
     Ok(Value::Object(object))
@@ -85,7 +85,7 @@ fn message(
     mut bytes: &[u8],
     ty: &'static Type,
     inside: &mut Vec<u32>,
-    into: &mut Map<String, Value>,
+    into: &mut Map,
     depth: usize,
 ) -> Result<()> {
     if depth > DEPTH_MAX {
@@ -128,12 +128,12 @@ fn set(
     ty: &'static Type,
     field: &'static Field,
     wire: &Wire<'_>,
-    into: &mut Map<String, Value>,
+    into: &mut Map,
     depth: usize,
 ) -> Result<()> {
     match &field.shape {
         Shape::List(item) => {
-            let list = into.entry(field.name).or_insert_with(|| json!([]));
+            let list = into.get_or_insert(field.name, json!([]));
             let list = list
                 .as_array_mut()
                 .ok_or(Malformed("a list is also something else"))?;
@@ -151,7 +151,7 @@ fn set(
             let Wire::Bytes(mut entry) = *wire else {
                 return Err(Malformed("a map is no message"));
             };
-            let (mut key, mut payload) = (String::new(), Value::Null);
+            let (mut key, mut payload) = ("", Value::Null);
             while let Some((tag, wire)) = next(&mut entry)? {
                 match (tag, &wire) {
                     (1, Wire::Bytes(bytes)) => key = text(bytes)?,
@@ -162,7 +162,7 @@ fn set(
             if payload.is_null() {
                 payload = zero_of(item);
             }
-            let map = into.entry(field.name).or_insert_with(|| json!({}));
+            let map = into.get_or_insert(field.name, json!({}));
             map.as_object_mut()
                 .ok_or(Malformed("a map is also something else"))?
                 .insert(key, payload);
@@ -181,7 +181,7 @@ fn set(
             };
             let means = field.required || zero_means(ty, field);
             if !zero || (means && !value.is_null()) {
-                into.insert(field.name.to_owned(), value);
+                into.insert(field.name, value);
             }
         }
     }
@@ -233,7 +233,7 @@ fn value(shape: &Shape, wire: &Wire<'_>, depth: usize) -> Result<Value> {
             if text.is_empty() {
                 return Ok(Value::Null);
             }
-            serde_json::from_str(&text).map_err(|_| Malformed("embedded JSON cannot be read"))?
+            serde_json::from_str(text).map_err(|_| Malformed("embedded JSON cannot be read"))?
         }
         (
             Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrStrings,
@@ -275,17 +275,17 @@ fn schema_or(shape: &Shape, mut bytes: &[u8], depth: usize) -> Result<Value> {
     })
 }
 
-fn first_text(mut bytes: &[u8]) -> Result<String> {
+fn first_text(mut bytes: &[u8]) -> Result<&str> {
     while let Some((tag, wire)) = next(&mut bytes)? {
         if let (1, Wire::Bytes(bytes)) = (tag, wire) {
             return text(bytes);
         }
     }
-    Ok(String::new())
+    Ok("")
 }
 
 fn int_or_string(mut bytes: &[u8]) -> Result<Value> {
-    let (mut is_text, mut number, mut words) = (false, 0, String::new());
+    let (mut is_text, mut number, mut words) = (false, 0, "");
     while let Some((tag, wire)) = next(&mut bytes)? {
         match (tag, wire) {
             (1, Wire::Varint(kind)) => is_text = kind == 1,
@@ -318,8 +318,8 @@ fn time(mut bytes: &[u8], micro: bool) -> Result<Value> {
     })
 }
 
-fn text(bytes: &[u8]) -> Result<String> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| Malformed("a text is not UTF-8"))
+fn text(bytes: &[u8]) -> Result<&str> {
+    str::from_utf8(bytes).map_err(|_| Malformed("a text is not UTF-8"))
 }
 
 /// Takes the next field off the bytes.

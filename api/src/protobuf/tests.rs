@@ -1,6 +1,6 @@
 //! Round-trip tests for every kind, and comparisons with hand-encoded bytes.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::meta::GroupVersionKind;
@@ -53,7 +53,7 @@ pub(crate) fn sample(ty: &'static Type, depth: usize, n: &mut i64) -> Value {
     };
     fields
         .filter_map(|field| value(field, n))
-        .collect::<serde_json::Map<_, _>>()
+        .collect::<corten_json::Map>()
         .into()
 }
 

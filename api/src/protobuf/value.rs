@@ -5,10 +5,10 @@
 use std::fmt;
 
 use base64::Engine;
+use corten_json::{Number, Text, Value};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
-use serde_json::{Number, Value};
 
 use super::object::{Fields, fields_of};
 use super::wire::{FIXED_64, bytes_field, key, nested, varint_field};
@@ -132,7 +132,7 @@ impl<'de> Visitor<'de> for Item<'_> {
                 nested(out, tag, |out| Fields { ty: id.get(), out }.visit_map(map))
             }
             Shape::Map(shape) => {
-                while let Some(name) = map.next_key::<String>()? {
+                while let Some(name) = map.next_key::<Text>()? {
                     nested(out, tag, |out| {
                         bytes_field(out, 1, name.as_bytes());
                         map.next_value_seed(Entry { shape, out })

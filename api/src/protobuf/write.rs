@@ -1,6 +1,6 @@
 //! Framing around encoded objects: envelopes, lists and watch events.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::MAGIC;
 use super::object::{message, message_of_json};

@@ -2,10 +2,10 @@
 //!
 //! Invariant: `lastTransitionTime` changes only when `status` does, as in upstream's `meta.SetStatusCondition`.
 
+use corten_json::Value;
 use jiff::Timestamp;
 use k8s_openapi::api::{apps, autoscaling, batch, core};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{self as meta, Time};
-use serde_json::Value;
 
 use crate::json::{self, Get};
 
@@ -115,7 +115,7 @@ impl Condition for Value {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;
@@ -135,7 +135,7 @@ mod tests {
             let expected = json!([ready(status, "New", Some(time)), other]);
             let mut conditions: Vec<core::v1::PodCondition> = typed(&old);
             set(&mut conditions, typed(&new));
-            assert_eq!(json!(conditions), expected);
+            assert_eq!(Value::of(&conditions), expected);
             let mut status = json!({"conditions": old});
             set_in_status(&mut status, new, now.parse().unwrap());
             assert_eq!(status["conditions"], expected);

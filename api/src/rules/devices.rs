@@ -143,7 +143,7 @@ pub fn refers_to(reference: &str, request: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;

@@ -46,7 +46,7 @@ pub fn of_pod(pod: &Pod) -> Vec<HostPort> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;

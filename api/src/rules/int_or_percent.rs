@@ -23,7 +23,7 @@ pub fn scaled(value: &IntOrString, total: i32, round_up: bool) -> i32 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;

@@ -254,7 +254,7 @@ pub fn source_ranges(service: &Service, family: Family) -> Option<Vec<IpNet>> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;
@@ -262,7 +262,10 @@ mod tests {
     #[test]
     fn a_setting_has_at_most_one_value_per_family() {
         for text in ["10.0.0.0/8", "fd00::/64,10.0.0.0/8"] {
-            assert_eq!(json!(typed::<PerFamily<IpNet>>(&json!(text))), text);
+            assert_eq!(
+                corten_json::Value::of(&typed::<PerFamily<IpNet>>(&json!(text))),
+                text
+            );
         }
         for text in ["", "10.0.0.0/8,", "fd00::/64,fd01::/64", "10.0.0.1"] {
             assert!(text.parse::<PerFamily<IpNet>>().is_err(), "{text}");
@@ -285,7 +288,10 @@ mod tests {
                 "metadata": {"annotations": {SOURCE_RANGES: annotation}},
                 "spec": {"loadBalancerSourceRanges": field},
             }));
-            assert_eq!(json!(source_ranges(&service, Family::V4)), expected);
+            assert_eq!(
+                corten_json::Value::of(&source_ranges(&service, Family::V4)),
+                expected
+            );
         }
     }
 }

@@ -3,11 +3,11 @@
 //! Deserializing a whole pod would slow down every write, so only the fields that a rule reads are converted. The
 //! tests of each rule run their cases through both forms, which catches a field that is missing or misspelt here.
 
+use corten_json::{Text, Value};
 use k8s_openapi::api::core::v1::{
     Container, ContainerStatus, Pod, PodCondition, PodSpec, PodStatus, ResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use serde_json::Value;
 
 use super::pod;
 use super::qos::QosClass;
@@ -104,12 +104,12 @@ fn requirements(resources: &Value) -> ResourceRequirements {
 }
 
 fn resource_list(list: &Value) -> Option<ResourceList> {
-    let convert = |(name, value): (&String, &Value)| {
+    let convert = |(name, value): (&Text, &Value)| {
         let text = match value {
             Value::String(text) => text.trim().to_owned(),
             number => number.to_string(),
         };
-        (name.clone(), Quantity(text))
+        (name.to_string(), Quantity(text))
     };
     Some(list.as_object()?.iter().map(convert).collect())
 }

@@ -2,7 +2,7 @@
 //!
 //! Messages and comparisons match upstream's LimitRanger admission plugin.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::json::{Get, items_at, object_at};
 use crate::quantity::Quantity;

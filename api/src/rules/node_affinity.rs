@@ -109,7 +109,7 @@ fn all_of(requirements: &[NodeSelectorRequirement]) -> LabelSelector {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;

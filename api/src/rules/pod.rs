@@ -82,7 +82,7 @@ fn ready_condition(pod: &Pod) -> Option<&PodCondition> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::{self, typed};

@@ -60,7 +60,7 @@ impl QosClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use corten_json::{Value, json};
 
     use super::QosClass::{BestEffort, Burstable, Guaranteed};
     use super::*;

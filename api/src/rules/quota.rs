@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::json::Get;
 use crate::quantity::{Format, Quantity};
@@ -147,7 +147,7 @@ pub fn matches_scopes(spec: &Value, group: &str, resource: &str, object: &Value)
 pub fn quantities(map: &Value) -> Quantities {
     let entries = map.as_object().into_iter().flatten();
     entries
-        .filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value).ok()?)))
+        .filter_map(|(name, value)| Some((name.to_string(), Quantity::from_json(value).ok()?)))
         .collect()
 }
 

@@ -72,7 +72,7 @@ fn is_subset(required: &LabelMap, labels: Option<&LabelMap>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;

@@ -6,10 +6,10 @@ pub mod claim;
 pub mod local;
 pub mod volume;
 
+use corten_json::Value;
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Pod, Volume};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::selector::LabelMap;

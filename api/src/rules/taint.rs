@@ -30,7 +30,7 @@ fn text(field: &Option<String>) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::rules::typed;

@@ -3,7 +3,7 @@
 //! There a by-value struct is always present (`resources: {}`) and an optional zero value never is (`paused: false`).
 //! Invariant: both forms of an object mean the same.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::pointers::zero_means;
 use super::{Field, Shape, Type};

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::SelectorError;
 use crate::names;
@@ -49,7 +49,7 @@ pub trait Labels {
     fn get_label(&self, key: &str) -> Option<&str>;
 }
 
-impl Labels for Map<String, Value> {
+impl Labels for Map {
     fn get_label(&self, key: &str) -> Option<&str> {
         self.get(key)?.as_str()
     }

@@ -1,7 +1,7 @@
 //! Reading the JSON form of label selectors, `{matchLabels, matchExpressions}`. Not its validation with field paths,
 //! which kinds do. Invariant: a missing selector selects nothing, an empty one everything.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::SelectorError;
 use super::labels::{LabelSelector, Operator, Requirement};

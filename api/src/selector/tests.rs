@@ -1,8 +1,8 @@
 //! Tests of selectors: tables of strings, and that text and selector agree. Expectations are upstream's.
 
 use super::*;
+use corten_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 #[test]
 fn label_selectors_parse() {

@@ -1,6 +1,6 @@
 //! The wire form in JSON, both ways. Fields that are empty are left out.
 
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use super::{Cause, Details, Reason, Status};
 
@@ -9,14 +9,14 @@ impl Status {
     pub fn to_json(&self) -> Value {
         let mut metadata = Map::new();
         if let Some(token) = &self.continue_token {
-            metadata.insert("continue".to_owned(), json!(token));
+            metadata.insert("continue", json!(token));
         }
         let mut out = Map::new();
-        out.insert("kind".to_owned(), json!("Status"));
-        out.insert("apiVersion".to_owned(), json!("v1"));
-        out.insert("metadata".to_owned(), Value::Object(metadata));
+        out.insert("kind", json!("Status"));
+        out.insert("apiVersion", json!("v1"));
+        out.insert("metadata", Value::Object(metadata));
         out.insert(
-            "status".to_owned(),
+            "status",
             json!(if self.is_success() {
                 "Success"
             } else {
@@ -28,10 +28,10 @@ impl Status {
             put(&mut out, "reason", reason.as_str());
         }
         if let Some(details) = &self.details {
-            out.insert("details".to_owned(), details.to_json());
+            out.insert("details", details.to_json());
         }
         if !self.is_success() {
-            out.insert("code".to_owned(), json!(self.code));
+            out.insert("code", json!(self.code));
         }
         Value::Object(out)
     }
@@ -79,13 +79,10 @@ impl Details {
                 put(&mut out, "field", &cause.field);
                 Value::Object(out)
             });
-            out.insert("causes".to_owned(), causes.collect());
+            out.insert("causes", causes.collect());
         }
         if self.retry_after_seconds > 0 {
-            out.insert(
-                "retryAfterSeconds".to_owned(),
-                json!(self.retry_after_seconds),
-            );
+            out.insert("retryAfterSeconds", json!(self.retry_after_seconds));
         }
         Value::Object(out)
     }
@@ -113,7 +110,7 @@ impl Details {
     }
 }
 
-fn put(out: &mut Map<String, Value>, key: &str, value: &str) {
+fn put(out: &mut Map, key: &str, value: &str) {
     if !value.is_empty() {
         out.insert(key.to_owned(), json!(value));
     }

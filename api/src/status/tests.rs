@@ -122,7 +122,7 @@ fn invalid_names_every_field() {
         FieldError::invalid(&Path::new("spec.b"), 3, "must be 4"),
     ];
     let status = Status::invalid(&GroupKind::new("apps", "Deployment"), "web", &errors);
-    let want = serde_json::json!({
+    let want = corten_json::json!({
         "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "Deployment.apps \"web\" is invalid: [spec.a: Required value, spec.b: Invalid value: 3: must be 4]",
         "reason": "Invalid",
@@ -149,7 +149,7 @@ fn success_and_continue() {
     let status = Status::success(Some(details));
     assert_eq!(
         status.to_json(),
-        serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
+        corten_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",
             "details": {"name": "x", "kind": "pods", "uid": "u"}})
     );
     assert_eq!(Status::from_json(&status.to_json()), Some(status));
@@ -165,5 +165,8 @@ fn success_and_continue() {
         Status::too_many_requests("slow", 7).retry_after_seconds(),
         Some(7)
     );
-    assert_eq!(Status::from_json(&serde_json::json!({"kind": "Pod"})), None);
+    assert_eq!(
+        Status::from_json(&corten_json::json!({"kind": "Pod"})),
+        None
+    );
 }

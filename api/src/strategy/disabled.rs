@@ -3,7 +3,7 @@
 //! Invariant: an object that already uses a feature keeps it. A newer release may have written it, and dropping a
 //! field of an immutable spec would refuse every later update, even the removal of a finalizer.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::FieldError;
 use crate::json::{Get, remove};

@@ -1,7 +1,7 @@
 //! Ages as people read them: two significant units at most, as kubectl prints them.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 /// Text for times that are not known.
 pub const UNKNOWN: &str = "<unknown>";

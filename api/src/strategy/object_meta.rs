@@ -1,6 +1,6 @@
 //! Checks of `metadata`, the same for every kind.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{KindProperties, MetadataRule, NameRule, immutable};
 use crate::field::{Errors, Path};
@@ -236,7 +236,7 @@ fn validate_no_new_finalizers(new: &Value, old: &Value, path: &Path<'_>, errors:
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! What a write does to an object of any kind, and in which order it calls the hooks of the kind's [`Strategy`].
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::disabled::rejects_value_in_use;
 use super::{

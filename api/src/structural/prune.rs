@@ -2,7 +2,7 @@
 //!
 //! Invariant: `apiVersion`, `kind` and `metadata` of the root and of embedded resources are never pruned by the schema.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Schema;
 use crate::decode::untyped::object_meta;
@@ -122,7 +122,7 @@ impl Schema {
             (Value::Object(fields), _) => {
                 for (name, schema) in &self.properties {
                     if let Some(default) = schema.default.as_deref() {
-                        fields.entry(&**name).or_insert_with(|| default.clone());
+                        fields.get_or_insert(name, default.clone());
                     }
                 }
                 for (name, value) in fields {

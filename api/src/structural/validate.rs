@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
 use corten_cel::Pattern;
-use serde_json::{Number, Value};
+use corten_json::{Number, Value};
 
 use super::{Check, Merge, Schema, Type};
 use crate::field::{Errors, FieldError, Path};
@@ -156,7 +156,7 @@ impl Node<'_> {
                 ));
             }
             (Check::Required(names), Value::Object(fields)) => {
-                for name in names.iter().filter(|name| !fields.contains_key(&***name)) {
+                for name in names.iter().filter(|name| !fields.contains_key(name)) {
                     self.errors.required(&self.path.child(name), "");
                 }
             }

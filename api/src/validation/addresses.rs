@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::names::{NOT_A_CIDR, NOT_AN_IP};
 use crate::field::{Errors, Path};

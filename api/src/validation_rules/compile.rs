@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use corten_cel::Decl;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::declare::{bound, declare, elements, list_keys, occurrences_max};
 use super::evaluate::Evaluation;

@@ -1,7 +1,7 @@
 //! CEL types from OpenAPI schemas. Where a schema sets no bound, the size is what fits into the largest request.
 
 use corten_cel::{Decl, ListType};
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::json::Get;
 use crate::structural::{EMBEDDED, INT_OR_STRING, LIST_KEYS, LIST_TYPE};

@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use std::collections::HashMap;
 
 use corten_cel::{Bindings, Budget, Decl, EvalError, RUNTIME_BUDGET};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::rule::Rule;
 use super::{Node, Outcome};

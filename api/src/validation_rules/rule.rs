@@ -1,7 +1,7 @@
 //! One entry of `x-kubernetes-validations`: the checks of its fields, and its compiled form.
 
 use corten_cel::{Decl, Env, Program, Type};
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{ErrorKind, Errors, Path};
 use crate::json::Get;

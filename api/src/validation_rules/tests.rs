@@ -1,6 +1,6 @@
 //! Tests of validation rules, each on a schema with one field `f`.
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 

@@ -12,10 +12,10 @@ use corten_api::kinds::registry;
 use corten_api::meta::{self, GroupKind};
 use corten_api::status::Status;
 use corten_api::strategy::Operation;
+use corten_json::{Value, json};
 use k8s_openapi::api::authentication::v1::{TokenReviewStatus, UserInfo};
 use k8s_openapi::api::authorization::v1::{SubjectAccessReviewSpec, SubjectAccessReviewStatus};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use self::selectors::Selectors;
 use crate::access::authn::Authenticator;
@@ -62,18 +62,18 @@ impl Reviewer<'_> {
             return Err(Status::bad_request(format!("the body is not a {kind}")));
         }
         let status = match kind {
-            "TokenReview" => json!(self.token(review.at("spec")).await?),
-            "SelfSubjectReview" => json!({"userInfo": user_info(user)}),
+            "TokenReview" => Value::of(&self.token(review.at("spec")).await?),
+            "SelfSubjectReview" => json!({"userInfo": Value::of(&user_info(user))}),
             "SelfSubjectRulesReview" => self.rules(user, review.at("spec"))?,
             "SelfSubjectAccessReview" => {
-                json!(self.access(user, &validated(kind, &review)?).await)
+                Value::of(&self.access(user, &validated(kind, &review)?).await)
             }
             "SubjectAccessReview" | "LocalSubjectAccessReview" => {
                 if kind == "LocalSubjectAccessReview" {
                     place(&mut review, namespace)?;
                 }
                 let spec = validated(kind, &review)?;
-                json!(self.access(&subject(&spec), &spec).await)
+                Value::of(&self.access(&subject(&spec), &spec).await)
             }
             _ => return Err(Status::no_such_path()),
         };
@@ -87,7 +87,7 @@ impl Reviewer<'_> {
         let metadata = meta::metadata_mut(&mut review);
         if kind == "SelfSubjectReview" {
             metadata.insert(
-                "creationTimestamp".into(),
+                "creationTimestamp",
                 meta::format_time(jiff::Timestamp::now()).into(),
             );
         }
@@ -215,7 +215,7 @@ fn subject(spec: &SubjectAccessReviewSpec) -> User {
 }
 
 /// A user as the authentication group shows it.
-pub fn user_info(user: &User) -> UserInfo {
+fn user_info(user: &User) -> UserInfo {
     UserInfo {
         username: Some(user.name.clone()),
         uid: present(&user.uid),

@@ -20,8 +20,8 @@ use corten_api::meta;
 use corten_api::status::Status;
 use corten_base::clock::Clock;
 use corten_base::jwt::Keys;
+use corten_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use self::claims::{Claims, Reference};
 use crate::access::user::User;
@@ -124,7 +124,7 @@ impl Tokens {
     /// Verifies a token for one of `audiences`.
     pub async fn verify(&self, token: &str, audiences: &[String]) -> Result<Verified, TokenError> {
         let claims = self.keys.verify(token).ok_or(TokenError::Signature)?;
-        if claims.text("iss") == account_token::ISSUER {
+        if claims["iss"] == account_token::ISSUER {
             return self.verify_legacy(token, &claims, audiences).await;
         }
         let claims = Claims::deserialize(&claims).map_err(|_| TokenError::Signature)?;
@@ -219,7 +219,7 @@ impl Tokens {
 
     /// The public keys.
     pub fn jwks(&self) -> Value {
-        self.keys.jwks()
+        self.keys.jwks().into()
     }
 }
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use corten_api::kinds::authentication::token_request;
 use corten_api::meta;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::access::authn::Authenticator;
 use crate::access::authz::live::ClusterAuthorizer;

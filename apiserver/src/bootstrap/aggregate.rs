@@ -12,7 +12,7 @@ use corten_api::json::Get;
 use corten_api::selector::LabelSelector;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use serde_json::Value;
+use corten_json::Value;
 use tokio::sync::mpsc;
 
 use crate::access::authz::policy::{Rule, rules_of};
@@ -65,7 +65,7 @@ async fn run(objects: Arc<dyn Objects>, mut changes: mpsc::Receiver<Change>) {
 fn take(roles: &mut BTreeMap<String, Value>, change: Change) {
     let name = |role: &Value| role.at("metadata").text("name").to_owned();
     match change {
-        Change::Reset(all) => *roles = all.into_iter().map(|role| (name(&role), role)).collect(),
+        Change::Reset(all) => *roles = all.iter().map(|role| (name(&role), role)).collect(),
         Change::Set(role) => drop(roles.insert(name(&role), role)),
         Change::Removed { name, .. } => drop(roles.remove(&name)),
     }

@@ -14,10 +14,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::{Value, json};
 use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use serde_json::{Value, json};
 
 use crate::access::authn::front_proxy;
 use crate::objects::{Objects, Resource};

@@ -15,7 +15,7 @@ use corten_api::rules::keys::{LABEL_SERVICE_NAME, LABEL_SKIP_MIRROR};
 use corten_api::status::{Reason, Status};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::objects::{Objects, Resource};
 use crate::storage::Store;

@@ -4,7 +4,7 @@
 //! schema references a level in this file or a mandatory one.
 
 use corten_api::kinds::flowcontrol::mandatory;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 /// A queuing priority level: name, concurrency shares, lendable percent, queue count and hand size.
 struct Level {

@@ -4,7 +4,7 @@
 use corten_api::kinds::networking::GROUP;
 use corten_api::rules::ingress::{CLASS, CONTROLLER, DEFAULT_ANNOTATION};
 use corten_api::status::Status;
-use serde_json::json;
+use corten_json::json;
 
 use super::create_if_missing;
 use crate::objects::{Objects, Resource};

@@ -46,7 +46,7 @@ async fn ensure(objects: &dyn Objects, name: &str) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::objects::fake::Fake;

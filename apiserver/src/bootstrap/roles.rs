@@ -6,7 +6,7 @@
 mod controllers;
 mod namespaced;
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::access::authz::policy::Rule;
 
@@ -500,7 +500,7 @@ mod tests {
             let named = &binding.object["roleRef"]["name"];
             let mut known = roles.iter();
             assert!(
-                known.any(|role| role.name == *named && role.namespace == binding.namespace),
+                known.any(|role| *named == role.name && role.namespace == binding.namespace),
                 "{}",
                 binding.name
             );

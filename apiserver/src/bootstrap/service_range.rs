@@ -7,9 +7,9 @@ use corten_api::kinds::networking::GROUP;
 use corten_api::meta;
 use corten_api::rules::ip::PerFamily;
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use ipnet::IpNet;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::create_if_missing;
 use crate::objects::{Objects, Resource};
@@ -27,10 +27,10 @@ pub(super) async fn ensure(objects: &dyn Objects, range: PerFamily<IpNet>) -> Re
         return create_if_missing(objects, RESOURCE, "", NAME, wanted).await;
     };
     let ranges = &present["spec"]["cidrs"];
-    if range.secondary().is_some() && *ranges == json!([range.primary()]) {
-        present["spec"]["cidrs"] = json!(range.to_vec());
+    if range.secondary().is_some() && *ranges == Value::of(&[range.primary()]) {
+        present["spec"]["cidrs"] = Value::of(&range.to_vec());
         objects.update(RESOURCE, "", present).await?;
-    } else if *ranges != json!(range.to_vec()) {
+    } else if *ranges != Value::of(&range.to_vec()) {
         tracing::warn!(%ranges, %range, "the ServiceCIDR kubernetes has another range than this server; both are used");
     }
     Ok(())
@@ -42,7 +42,7 @@ fn object(range: PerFamily<IpNet>, now: Timestamp) -> Value {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "ServiceCIDR",
         "metadata": {"name": NAME},
-        "spec": {"cidrs": range.to_vec()},
+        "spec": {"cidrs": Value::of(&range.to_vec())},
         "status": {"conditions": [{
             "type": "Ready",
             "status": "True",

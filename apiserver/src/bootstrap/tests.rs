@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 use crate::access::authz::live::ClusterAuthorizer;
@@ -137,7 +137,10 @@ async fn defaults() -> Arc<ClusterAuthorizer> {
     }
     let live = ClusterAuthorizer::new();
     live.apply("clusterroles", Change::Reset(roles.into_values().collect()));
-    live.apply("clusterrolebindings", Change::Reset(objects.all(BINDINGS)));
+    live.apply(
+        "clusterrolebindings",
+        Change::Reset(objects.all(BINDINGS).into_iter().collect()),
+    );
     live
 }
 

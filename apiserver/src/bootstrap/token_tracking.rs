@@ -10,8 +10,8 @@ use corten_api::account_token::{self, TRACKED_SINCE, TRACKING};
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::json;
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::create_if_missing;
 use crate::objects::{Objects, Resource};

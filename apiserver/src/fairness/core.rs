@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::kinds::flowcontrol::mandatory;
-use serde_json::Value;
+use corten_json::Value;
 
 use self::classify::{Classifier, Flow};
 use self::demand::Demand;

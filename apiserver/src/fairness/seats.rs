@@ -11,6 +11,7 @@
 //! ```
 
 mod config_sync;
+mod heartbeats;
 mod metrics;
 mod permit;
 #[cfg(test)]
@@ -27,9 +28,9 @@ use corten_api::status::Status;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
-use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -42,6 +43,7 @@ use crate::http::REQUEST_TIMEOUT;
 use crate::http::metrics::Metrics;
 use crate::http::request::RequestInfo;
 use crate::objects::Objects;
+use heartbeats::Heartbeats;
 use metrics::{FlowMetrics, Route};
 pub(crate) use permit::RequestPermit;
 use permit::{OpenResponses, STALL_CHECK_INTERVAL};
@@ -58,6 +60,7 @@ pub struct Seats {
     routes: ArcSwap<Routes>,
     /// Streamed responses that still hold seats.
     open_responses: OpenResponses,
+    heartbeats: Heartbeats,
     objects: ObjectCounter,
     flows: FlowMetrics,
     requests: Metrics,
@@ -164,6 +167,7 @@ impl Seats {
                 waiting: HashMap::new(),
             }),
             open_responses: OpenResponses::default(),
+            heartbeats: Heartbeats::default(),
             objects,
             flows,
             requests: requests.clone(),

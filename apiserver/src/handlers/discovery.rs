@@ -13,9 +13,9 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use corten_api::kinds;
 use corten_api::status::Status;
+use corten_json::Value;
 use http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY};
 use http::{HeaderMap, HeaderValue, Request, Response};
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::http::accept::{Accept, Range};

@@ -58,7 +58,7 @@ pub async fn serve(
             })
     });
     changed.await.map_err(Status::internal)??;
-    Ok(respond::json(&serde_json::json!({})))
+    Ok(respond::json(&corten_json::Value::of(&{})))
 }
 
 async fn census(store: &Store, rewrite: bool) -> Result<Response<Body>, Status> {
@@ -67,7 +67,7 @@ async fn census(store: &Store, rewrite: bool) -> Result<Response<Body>, Status> 
             .await
             .map_err(|error| Status::service_unavailable(error.to_string()))?;
     }
-    Ok(respond::json(&serde_json::json!(
-        store.census(rewrite).await?
+    Ok(respond::json(&corten_json::Value::of(
+        &store.census(rewrite).await?,
     )))
 }

@@ -5,7 +5,7 @@
 //! before its exact verb and target are authorized.
 
 mod errors;
-mod pod_network;
+mod network_view;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -86,7 +86,7 @@ impl Resources {
                 &target.resource,
                 &target.namespace,
                 &target.name,
-                if pod_network::is_requested(target, verb) {
+                if network_view::is_of_pods(target, verb) {
                     ""
                 } else {
                     &target.subresource
@@ -332,7 +332,7 @@ impl Call {
         self.context.dry_run = dry_run;
     }
 
-    fn decode(&self, object: &[u8]) -> Result<(serde_json::Value, Vec<String>), Status> {
+    fn decode(&self, object: &[u8]) -> Result<(corten_json::Value, Vec<String>), Status> {
         body::decode(object, JSON, &self.target, self.context.validation)
     }
 }
@@ -422,9 +422,6 @@ impl resources_server::Resources for Resources {
         let stream = watch::open(&self.registry, call.target, message)
             .await
             .map_err(to_grpc)?;
-        if target.is_some_and(|target| pod_network::is_requested(target, "watch")) {
-            return Ok(Response::new(pod_network::project(stream)));
-        }
         Ok(Response::new(stream))
     }
 

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use corten_api::kinds;
 use corten_api::openapi::{self, V2_PROTOBUF, V2_PROTOBUF_ACCEPT, V3_PROTOBUF, V3_PROTOBUF_ACCEPT};
 use corten_api::status::Status;
+use corten_json::{Map, Value, json};
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, LOCATION, VARY};
 use http::{HeaderValue, Request, Response, StatusCode};
-use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::handlers::discovery::matches_etag;
@@ -107,7 +107,7 @@ pub(super) static V3_INDEX: LazyLock<Document> = LazyLock::new(|| {
         let url = format!("/openapi/v3/{path}?hash={}", document.json.hash);
         (path.clone(), json!({"serverRelativeURL": url}))
     };
-    let paths: Map<String, Value> = V3.iter().map(entry).collect();
+    let paths: Map = V3.iter().map(entry).collect();
     Document::of(&json!({"paths": paths}))
 });
 

@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use corten_api::meta::GroupResource;
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use http::header::ACCEPT;
 use http::{HeaderMap, Request, Response};
-use serde_json::{Value, json};
 
 use self::scrape::Scraper;
 use super::streaming::Agents;

@@ -19,10 +19,10 @@ mod tests;
 use std::sync::Arc;
 
 use corten_api::status::Status;
+use corten_json::Value;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response};
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::access::audit;
 use crate::access::user::Caller;

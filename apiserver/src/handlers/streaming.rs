@@ -18,11 +18,11 @@ use corten_api::json::Get;
 use corten_api::meta::GroupResource;
 use corten_api::status::{Reason, Status};
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use serde_json::Value;
 
 pub use agent::Agents;
 use location::Location;

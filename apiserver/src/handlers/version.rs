@@ -4,7 +4,7 @@
 //! from.
 
 use corten_base::version;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 pub(crate) fn document() -> Value {
     let (major, minor) = numbers(version::kubernetes());

@@ -6,11 +6,11 @@
 use base64::Engine;
 use bytes::Bytes;
 use corten_api::status::Status;
+use corten_json::Value;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body::Body as _;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use serde_json::Value;
 
 use crate::http::request::{Body, empty, full};
 

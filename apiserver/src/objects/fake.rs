@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use async_trait::async_trait;
 use corten_api::status::Status;
+use corten_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::{Change, Objects, Resource};
@@ -131,7 +131,10 @@ impl Objects for Fake {
     }
 
     async fn follow(&self, resource: Resource, into: mpsc::Sender<Change>) {
-        drop(into.send(Change::Reset(self.all(resource))).await);
+        drop(
+            into.send(Change::Reset(self.all(resource).into_iter().collect()))
+                .await,
+        );
         into.closed().await;
     }
 }

@@ -4,8 +4,8 @@
 
 use std::fmt;
 
+use corten_json::Value;
 use http::Uri;
-use serde_json::Value;
 
 use super::Error;
 

@@ -22,7 +22,7 @@ mod storage;
 
 use corten_api::kinds::scheduling::priority_class::SYSTEM_CLASSES;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 pub use progress::Progress;
 

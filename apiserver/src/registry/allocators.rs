@@ -20,9 +20,9 @@ use corten_api::kinds::core::service::{
 };
 use corten_api::rules::ip::{Family, PerFamily};
 use corten_api::validation::addresses::meant_ip;
+use corten_json::{Value, json};
 use ipnet::IpNet;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 pub use addresses::AddressPool;
 pub use pick::PortRange;

@@ -6,7 +6,7 @@ use corten_api::custom::Conversions;
 use corten_api::managed::{self, Managers, ObjectType, Operation};
 use corten_api::status::Status;
 use corten_api::{meta, patch};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::managed_fields::{self, writer_of};
 use super::patch::check_identity;
@@ -73,7 +73,7 @@ impl Registry {
         };
         let mut compute = |old: &Value| {
             let (mut live, managers) = (old.clone(), Managers::of(old));
-            meta::metadata_mut(&mut live).shift_remove("managedFields");
+            meta::metadata_mut(&mut live).remove("managedFields");
             let mut applied = merge(&live, &config, managers)?;
             managed::keep_parts(ty, old, &mut applied.object);
             let mut new = descriptor
@@ -102,7 +102,7 @@ impl Registry {
                 // A configuration exported from another cluster may still have its resourceVersion.
                 let mut config = config.clone();
                 meta::set_revision(&mut config, None);
-                let empty = Value::Object(serde_json::Map::new());
+                let empty = Value::Object(corten_json::Map::new());
                 let applied = merge(&empty, &config, Managers::default())?;
                 let mut new = descriptor
                     .check(applied.object, FieldValidation::Ignore)?
@@ -153,7 +153,7 @@ pub(super) fn decode_configuration(
                 }
             }
             _ if status => {
-                fields.shift_remove("status");
+                fields.remove("status");
             }
             _ => {}
         }

@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 
 use corten_api::meta;
 use corten_api::status::Status;
+use corten_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::oneshot;
 
 use super::update::ATTEMPTS_MAX;

@@ -3,7 +3,7 @@
 //! Invariant: existing objects are left unchanged, so servers can run this concurrently and operators' edits stay.
 
 use corten_api::status::{Reason, Status};
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::{Context, Registry, Target};
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use corten_api::json::Get;
 use corten_api::meta::GroupResource;
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
 
 use super::{List, Registry, Target};
 use crate::storage::Revision;

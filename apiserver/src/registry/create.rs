@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use corten_api::meta;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::admission::Operation;
 use super::admission::dynamic::Attributes;

@@ -14,7 +14,7 @@ use corten_api::custom::ANY_VERSION;
 use corten_api::handle::Descriptor;
 use corten_api::kinds;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 pub use cleanup::maintain_definitions;
 pub(super) use convert::Converter;

@@ -11,10 +11,10 @@ use corten_api::json::Get;
 use corten_api::meta;
 use corten_api::status::{Details, Status};
 use corten_api::strategy::GracefulDelete;
+use corten_json::Value;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
 
 use super::write::{encode, time_to_live};
 use super::{Context, List, ListOptions, Registry, Reply, Target};
@@ -412,7 +412,7 @@ fn plan_deletion(
     descriptor.strategy().prepare_for_delete(&mut new, now);
     if is_namespace(descriptor) {
         // A Namespace has no grace period; it is removed once it is empty.
-        meta::metadata_mut(&mut new).shift_remove("deletionGracePeriodSeconds");
+        meta::metadata_mut(&mut new).remove("deletionGracePeriodSeconds");
     }
     if is_released(descriptor, &new) {
         return Deletion::Remove;

@@ -3,7 +3,7 @@
 use corten_api::field::{FieldError, Path};
 use corten_api::meta::{self, Revision, Uid};
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Context, Target};
 
@@ -18,7 +18,7 @@ pub(super) fn assign(context: &Context, target: &Target, object: &mut Value) -> 
         "deletionGracePeriodSeconds",
         "selfLink",
     ] {
-        metadata.shift_remove(owned);
+        metadata.remove(owned);
     }
     meta::set_uid(object, &Uid::random());
     meta::set_creation_timestamp(object, context.now);

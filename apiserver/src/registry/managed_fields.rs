@@ -4,7 +4,7 @@
 
 use corten_api::managed::{self, Managers, Operation, Writer};
 use corten_api::meta;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Context, Target};
 
@@ -28,18 +28,18 @@ pub(super) fn writer_of(context: &Context, target: &Target, operation: Operation
 pub(super) fn set(object: &mut Value, managers: Value) {
     let metadata = meta::metadata_mut(object);
     if managers.is_null() {
-        metadata.shift_remove("managedFields");
+        metadata.remove("managedFields");
     } else {
-        metadata.insert("managedFields".to_owned(), managers);
+        metadata.insert("managedFields", managers);
     }
 }
 
 /// `managedFields` of a new object. The creator does not own the status if the kind has a status subresource.
 pub(super) fn after_create(context: &Context, target: &Target, object: &mut Value) -> Value {
-    let nothing = Value::Object(serde_json::Map::new());
+    let nothing = Value::Object(corten_json::Map::new());
     let rules = target.descriptor.strategy().properties();
     let fields = object.as_object_mut().filter(|_| rules.status);
-    let status = fields.and_then(|fields| fields.shift_remove("status"));
+    let status = fields.and_then(|fields| fields.remove("status"));
     let managers = after_update(context, target, &nothing, object, None);
     if let Some(status) = status {
         object["status"] = status;

@@ -6,11 +6,11 @@
 use async_trait::async_trait;
 use corten_api::custom::ANY_VERSION;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 use tokio::sync::mpsc;
 
 use super::{Context, Registry, Target, WatchOptions};
-use crate::objects::{Change, Objects, Resource};
+use crate::objects::{Change, Listed, Objects, Resource};
 use crate::storage::Revision;
 use crate::storage::cache::{Delivery, EventType, Item, Selection, Watch, WatchStart};
 
@@ -118,11 +118,11 @@ async fn relay(
     watch: &mut Watch,
     into: &mpsc::Sender<Change>,
 ) -> Result<(), mpsc::error::SendError<Change>> {
-    let mut state = Vec::new();
+    let mut state = Listed::default();
     while let Some(delivery) = watch.next().await {
         let change = match delivery {
             Delivery::Initial(item) => {
-                state.push(item.value());
+                state.0.push(item.json.clone());
                 continue;
             }
             Delivery::Bookmark {

@@ -7,7 +7,7 @@
 use corten_api::field::{FieldError, Path};
 use corten_api::status::Status;
 use corten_api::{custom, decode, meta, patch};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::write::part_of;
 use super::{Context, Registry, Reply, Target};
@@ -56,7 +56,7 @@ impl Registry {
             let (validation, errors) = (context.validation, errors.clone());
             let patched = match target.custom_kind() {
                 Some(custom) => custom::decode::check_patched(patched, custom, validation, errors)?,
-                None => decode::check_patched(patched, &target_gvk, validation, errors)?,
+                None => decode::check_patched(patched, old, &target_gvk, validation, errors)?,
             };
             warnings = patched.warnings;
             check_identity(target, &patched.object)?;

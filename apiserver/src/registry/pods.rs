@@ -13,7 +13,7 @@ use corten_api::rules::conditions;
 use corten_api::rules::json::is_ready;
 use corten_api::selector::LabelSelector;
 use corten_api::status::{Reason, Status};
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use super::write::Part;
 use super::{Context, DeleteOptions, Registry, Reply, Target};
@@ -168,7 +168,7 @@ impl Registry {
             }
             if let Some(revision) = &options.resource_version {
                 let metadata = meta::metadata_mut(&mut new);
-                metadata.insert("resourceVersion".to_owned(), revision.clone().into());
+                metadata.insert("resourceVersion", revision.clone().into());
             }
             set_disruption_target(&mut new, context.now);
             Ok(new)

@@ -265,15 +265,6 @@ struct Page<'a> {
 
 impl Page<'_> {
     async fn of_snapshot(&self, snapshot: &Arc<Snapshot>, throttle: &Arc<Throttle>) -> List {
-        if let Some(item) = self.only(snapshot) {
-            let items = item.into_iter().collect();
-            return List {
-                revision: self.revision,
-                items,
-                continue_token: None,
-                remaining: None,
-            };
-        }
         let participant = throttle.participant();
         let (mut items, mut following) = (Vec::new(), 0);
         for (seen, item) in (1_usize..).zip(snapshot.candidates(self.selection, self.start)) {
@@ -307,21 +298,6 @@ impl Page<'_> {
     fn all(&self, snapshot: &Snapshot) -> Option<usize> {
         let whole = self.start.is_none() && self.selection.namespace.is_none();
         whole.then(|| snapshot.len())
-    }
-
-    /// The object that the field selector names: no need to walk the others.
-    fn only(&self, snapshot: &Snapshot) -> Option<Option<Arc<Item>>> {
-        let name = self.selection.pinned_name()?;
-        let namespace = match (
-            &self.selection.namespace,
-            self.cache.descriptor.namespaced(),
-        ) {
-            (Some(namespace), true) => namespace.as_str(),
-            (None, true) => return None,
-            (_, false) => "",
-        };
-        let found = snapshot.get(namespace, name);
-        Some(found.filter(|item| self.selection.matches(item)).cloned())
     }
 
     async fn of_store(&self, store: &storage::Store) -> Result<List, Status> {
@@ -420,7 +396,7 @@ pub(super) fn selection(target: &Target, labels: &str, fields: &str) -> Result<S
         LabelSelector::parse(labels).map_err(|error| Status::bad_request(error.to_string()))?;
     let fields =
         FieldSelector::parse(fields).map_err(|error| Status::bad_request(error.to_string()))?;
-    let nothing = serde_json::json!({});
+    let nothing = corten_json::json!({});
     let known = Fields::of(target.descriptor.strategy(), &nothing);
     for field in fields.fields() {
         let is_custom = target

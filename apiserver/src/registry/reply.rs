@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::storage::cache::Item;
 

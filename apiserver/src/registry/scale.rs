@@ -10,7 +10,7 @@ use corten_api::meta::{self, GroupKind};
 use corten_api::patch;
 use corten_api::selector::{LabelSelector, Operator, Requirement};
 use corten_api::status::Status;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::apply::decode_configuration;
 use super::identity::check_names;
@@ -101,7 +101,7 @@ impl Registry {
         let now = meta::format_time(context.now);
         let mut compute = |old: &Value| {
             let (mut live, managers) = (old.clone(), Managers::of(old));
-            meta::metadata_mut(&mut live).shift_remove("managedFields");
+            meta::metadata_mut(&mut live).remove("managedFields");
             let applied =
                 managed::apply(ty, &live, &config, managers, &writer, context.force, &now)
                     .map_err(|conflicts| managed::conflicts_status(&conflicts))?;
@@ -180,7 +180,7 @@ pub(super) fn scale_of(target: &Target, object: &Value) -> Value {
     let metadata = kept
         .into_iter()
         .filter_map(|key| Some((key.to_owned(), object["metadata"].get(key)?.clone())));
-    let metadata: serde_json::Map<String, Value> = metadata.collect();
+    let metadata: corten_json::Map = metadata.collect();
     let count = |path| field_at(object, path).and_then(Value::as_i64).unwrap_or(0);
     let (observed, selector) = match custom_paths(target) {
         Some(paths) => {

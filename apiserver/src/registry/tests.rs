@@ -9,7 +9,7 @@ mod stored;
 mod watches;
 
 use corten_api::status::Reason;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::testing::{TestApi, config_map};
@@ -85,7 +85,7 @@ async fn updates_conflict_only_when_they_should() {
     change["metadata"]
         .as_object_mut()
         .unwrap()
-        .shift_remove("resourceVersion");
+        .remove("resourceVersion");
     let third = api
         .registry
         .update(&context, &maps("a"), change)
@@ -250,7 +250,7 @@ async fn finalizers_hold_and_their_removal_deletes() {
     released["metadata"]
         .as_object_mut()
         .unwrap()
-        .shift_remove("finalizers");
+        .remove("finalizers");
     api.registry
         .update(&context, &maps("a"), released)
         .await

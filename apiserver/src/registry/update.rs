@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use corten_api::meta;
 use corten_api::status::{Reason, Status};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::admission::{Operation, Review};
 use super::identity::{check_names, check_uid};

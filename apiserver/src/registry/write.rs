@@ -14,7 +14,7 @@ use corten_api::kinds::core::service;
 use corten_api::meta;
 use corten_api::status::Status;
 use corten_api::strategy;
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::admission::dynamic::Attributes;
 use super::admission::namespace::commit_while_active;
@@ -89,7 +89,7 @@ impl Write<'_> {
 
         // Preconditions come first, so that a stale object gets a conflict and not a validation error.
         self.identify(&mut object)?;
-        let given = meta::metadata_mut(&mut object).shift_remove("managedFields");
+        let given = meta::metadata_mut(&mut object).remove("managedFields");
         if self.part == Part::Internal {
             managed_fields::set(&mut object, given.unwrap_or_default());
             return self.finish(object, Vec::new());
@@ -364,6 +364,10 @@ impl Write<'_> {
             let storage = &self.registry.cache(target)?.descriptor;
             storage.strategy().default(&mut object);
         }
+        // What is stored must be readable. JSON inside protobuf, defaults and managedFields add levels to a body's own.
+        if object.is_deeper_than(Value::DEPTH_MAX) {
+            return Err(Status::bad_request("exceeded max depth"));
+        }
         meta::set_revision(&mut object, None);
         Ok(Prepared {
             object,
@@ -449,10 +453,7 @@ pub(super) fn part_of(target: &Target) -> Result<Part<'_>, Status> {
 
 /// Serializes an object for the store. The caller has removed its resourceVersion.
 pub(super) fn encode(object: &Value) -> bytes::Bytes {
-    let encoded = serde_json::to_vec(object);
-    encoded
-        .expect("a tree of JSON values always encodes")
-        .into()
+    object.to_vec().into()
 }
 
 pub(super) fn time_to_live(target: &Target) -> Option<Duration> {

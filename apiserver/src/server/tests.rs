@@ -27,7 +27,7 @@ fn whoami() -> Handler {
     Arc::new(|caller: Caller, _| {
         Box::pin(async move {
             respond::json(
-                &serde_json::json!({"user": caller.user.name, "groups": caller.user.groups}),
+                &corten_json::json!({"user": caller.user.name, "groups": caller.user.groups}),
             )
         })
     })
@@ -92,7 +92,7 @@ async fn client_certificates_work_over_both_protocols_until_shutdown() {
     assert_eq!(h1["user"], "kubernetes-admin");
     assert_eq!(
         h1["groups"],
-        serde_json::json!(["system:masters", "system:authenticated"])
+        corten_json::json!(["system:masters", "system:authenticated"])
     );
     let h2 = ask(address, &config, true).await;
     assert_eq!(h2["user"], "kubernetes-admin");
@@ -109,7 +109,7 @@ async fn ask(
     address: SocketAddr,
     config: &Arc<rustls::ClientConfig>,
     h2: bool,
-) -> serde_json::Value {
+) -> corten_json::Value {
     let mut config = (**config).clone();
     config.alpn_protocols = vec![if h2 {
         b"h2".to_vec()

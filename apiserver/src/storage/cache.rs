@@ -28,6 +28,7 @@ mod resolver;
 mod selection;
 #[cfg(test)]
 mod tests;
+mod trees;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -89,7 +90,7 @@ pub struct Caches {
 }
 
 impl Caches {
-    /// Empty caches forevery stored kind; [`Caches::run`] fills them.
+    /// Empty caches for every stored kind; [`Caches::run`] fills them.
     pub fn new(store: Store) -> Arc<Self> {
         Self::with_limits(store, Limits::default())
     }

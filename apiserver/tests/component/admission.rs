@@ -81,7 +81,9 @@ fn with_spec(name: &str, spec: Value) -> Value {
 
 /// `base` with a merge patch applied.
 fn with(base: Value, changes: Value) -> Value {
-    corten_api::patch::merge_patch(&base, &changes).expect("both are objects")
+    corten_api::patch::merge_patch(&base.into(), &changes.into())
+        .expect("both are objects")
+        .into()
 }
 
 /// Rules for all operations on these resources.

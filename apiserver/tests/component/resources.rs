@@ -408,3 +408,55 @@ async fn an_expired_revision_is_410() {
     let refused = refused.err().expect("the revision is forgotten");
     assert_status(&refused, Code::OutOfRange, 410, "Expired");
 }
+
+#[tokio::test]
+async fn the_network_view_of_nodes_has_events_only_for_its_own_fields() {
+    let api = Api::start(|_| {}).await;
+    let mut client = api.grpc("jane");
+    let status = |time, ip| {
+        let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": time});
+        json!({"conditions": [ready], "addresses": [{"type": "InternalIP", "address": ip}]})
+    };
+    let node =
+        json!({"metadata": {"name": "a"}, "status": status("2026-01-01T00:00:00Z", "10.0.0.1")});
+    let create = pb::CreateRequest {
+        target: target("", "nodes", "", ""),
+        object: node.to_string().into(),
+        ..Default::default()
+    };
+    client.create(create).await.expect("created");
+    let watch = pb::WatchRequest {
+        target: target("", "nodes", "", ""),
+        network_view: true,
+        ..Default::default()
+    };
+    let mut replies = client.watch(watch).await.expect("a watch").into_inner();
+    for ip in ["10.0.0.1", "10.0.0.2"] {
+        let subresource = "status".to_owned();
+        let patch = pb::PatchRequest {
+            target: target("", "nodes", "", "a").map(|it| pb::Target { subresource, ..it }),
+            kind: pb::patch_request::Kind::Merge.into(),
+            patch: json!({"status": status("2026-01-01T00:05:00Z", ip)})
+                .to_string()
+                .into(),
+            ..Default::default()
+        };
+        client.patch(patch).await.expect("patched");
+    }
+    for ip in ["10.0.0.1", "10.0.0.2"] {
+        let reply = loop {
+            let reply = tokio::time::timeout(LIMIT, replies.message()).await;
+            let reply = reply.expect("in time").expect("no error").expect("open");
+            if reply.r#type() != Type::Bookmark {
+                break reply;
+            }
+        };
+        let node = parse(&reply.object);
+        assert_eq!(node["metadata"]["resourceVersion"], reply.resource_version);
+        assert_eq!(node["status"]["addresses"][0]["address"], ip);
+        assert_eq!(
+            node["status"]["conditions"],
+            json!([{"type": "Ready", "status": "True"}])
+        );
+    }
+}

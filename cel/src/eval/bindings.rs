@@ -36,7 +36,7 @@ impl<'a> Bindings<'a> {
     }
 
     /// Binds `name` to [`Value::from_json`].
-    pub fn json(self, name: &'a str, json: &'a serde_json::Value) -> Self {
+    pub fn json(self, name: &'a str, json: &'a corten_json::Value) -> Self {
         self.value(name, Value::from_json(json))
     }
 

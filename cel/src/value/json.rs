@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use corten_json::Value as Json;
 use corten_syntax::formats;
-use serde_json::Value as Json;
 
 use super::list::List;
 use super::map::Map;
@@ -126,7 +126,7 @@ fn write_map(map: &Map<'_>, path: Option<&str>, meter: &mut Meter) -> Result<Jso
             "unexpected type name {name:?}, expected {path:?}, which matches field name path from root Object type"
         )));
     }
-    let mut object = serde_json::Map::new();
+    let mut object = corten_json::Map::new();
     for (key, value) in map.iter() {
         let key = key.as_str().ok_or_else(|| {
             failed(format!(

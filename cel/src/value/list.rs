@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde_json::Value as Json;
+use corten_json::Value as Json;
 
 use super::Value;
 use crate::cost::Meter;

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::Value as Json;
+use corten_json::Value as Json;
 
 use super::{Text, Value};
 use crate::cost::Meter;
@@ -18,7 +18,7 @@ pub struct Map<'a>(Entries<'a>);
 
 #[derive(Debug, Clone)]
 enum Entries<'a> {
-    Json(&'a serde_json::Map<String, Json>, Option<&'a Decl>),
+    Json(&'a corten_json::Map, Option<&'a Decl>),
     Built(Arc<MapBuilder<'a>>),
 }
 
@@ -55,10 +55,7 @@ impl<'a> Value<'a> {
 }
 
 impl<'a> Map<'a> {
-    pub(super) fn borrowed(
-        entries: &'a serde_json::Map<String, Json>,
-        decl: Option<&'a Decl>,
-    ) -> Self {
+    pub(super) fn borrowed(entries: &'a corten_json::Map, decl: Option<&'a Decl>) -> Self {
         Map(Entries::Json(entries, decl))
     }
 

@@ -90,7 +90,7 @@ impl Cleaner {
     /// The names of the Secrets that pods of a namespace use.
     fn used(&self, namespace: &str) -> HashSet<String> {
         let pods = self.pods.list_namespace(namespace);
-        let specs = pods.iter().map(|pod| pod.to_value()["spec"].take());
+        let specs = pods.iter().map(|pod| (&pod.to_value()["spec"]).into());
         specs
             .flat_map(|spec| {
                 let found = references_of(&spec).into_iter();

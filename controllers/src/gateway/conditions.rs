@@ -36,11 +36,12 @@ impl<'a> Conditions<'a> {
 
     pub(super) fn with(&self, type_: &str, holds: bool, reason: &str, message: &str) -> Value {
         let status = if holds { "True" } else { "False" };
-        let new = json!({
+        let new = corten_api::json::json!({
             "type": type_, "status": status, "reason": reason, "message": message,
             "observedGeneration": self.generation, "lastTransitionTime": format_time(self.now),
         });
-        conditions::succeed(self.before.as_array().into_iter().flatten(), new)
+        let before = corten_api::json::Value::from(self.before);
+        conditions::succeed(before.as_array().into_iter().flatten(), new).into()
     }
 }
 

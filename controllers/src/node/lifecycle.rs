@@ -36,7 +36,7 @@ use crate::starter::Starter;
 pub use heartbeats::Heartbeats;
 
 /// Where nodes renew their leases.
-pub const LEASE_NAMESPACE: &str = "kube-node-lease";
+pub const LEASE_NAMESPACE: &str = corten_api::meta::NAMESPACE_NODE_LEASE;
 
 /// Two missed renewals. Nodes that are cut off together reach the end of their grace periods up to one renewal apart, so
 /// the first must count the others as silent sooner.

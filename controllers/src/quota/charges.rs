@@ -6,12 +6,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use corten_api::json::Value;
 use corten_api::rules::quota::{self, Quantities};
 use corten_client::cache::Change;
 use corten_client::{ObjectName, Revision};
 use k8s_openapi::api::core::v1::ResourceQuota;
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::time::Instant;
 
 /// How long an object may take from its charge into the caches. A longer time would delay the release of short-lived ones.
@@ -86,5 +86,5 @@ impl RecentCharges {
 }
 
 fn usage(quota: &ResourceQuota) -> Quantities {
-    quota::quantities(&json!(quota.status)["used"])
+    quota::quantities(&Value::of(&quota.status)["used"])
 }

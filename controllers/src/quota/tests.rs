@@ -1,6 +1,7 @@
 //! Plans of the quota controller, and which changes make it count.
 
 use corten_client::cache::CacheOptions;
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -23,7 +24,10 @@ fn plan(
 ) -> Plan {
     let view = View {
         quota: Some(Arc::new(serde_json::from_value(quota).expect("quota"))),
-        objects,
+        objects: objects
+            .iter()
+            .map(|it| (it.0, it.1, (&it.2).into()))
+            .collect(),
         counts: counts
             .iter()
             .map(|(name, count)| ((*name).to_owned(), *count))
@@ -175,8 +179,8 @@ fn a_pod_that_moves_between_quotas_or_was_resized_is_counted_again() {
 fn only_what_exceeds_the_charges_in_flight_is_released() {
     let view = View {
         quota: serde_json::from_value(quota(json!({"used": {"pods": "4", "cpu": "1"}}))).ok(),
-        objects: vec![pod("1", "Running")],
-        in_flight: quota::quantities(&json!({"pods": "1", "cpu": "1"})),
+        objects: vec![("", "pods", pod("1", "Running").2.into())],
+        in_flight: quota::quantities(&json!({"pods": "1", "cpu": "1"}).into()),
         ..View::default()
     };
     let plan = controller().plan(&view, Timestamp::UNIX_EPOCH);
@@ -203,10 +207,14 @@ fn a_charge_is_in_flight_for_a_while_even_if_it_follows_a_release() {
     let in_flight = |now| quota::to_json(&charges.sum(&charged, now).0);
     charges.record(&Change::Added(Arc::clone(&full)), began);
     charges.record(&update(&full, &released), now);
-    assert_eq!(in_flight(now), json!({"pods": "5"}), "not recorded yet");
+    assert_eq!(
+        Value::from(in_flight(now)),
+        json!({"pods": "5"}),
+        "not recorded yet"
+    );
     charges.record(&update(&released, &charged), now);
-    assert_eq!(in_flight(now), json!({"pods": "1"}));
-    assert_eq!(in_flight(now + IN_FLIGHT), json!({}));
+    assert_eq!(Value::from(in_flight(now)), json!({"pods": "1"}));
+    assert_eq!(Value::from(in_flight(now + IN_FLIGHT)), json!({}));
 }
 
 #[test]

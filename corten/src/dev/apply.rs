@@ -30,7 +30,7 @@ pub(crate) async fn apply_with(client: &Client, file: &Path) -> Result<Vec<Strin
         }
         let object = decode::parse(document.as_bytes(), Encoding::Yaml)
             .with_context(|| format!("document {} is not valid YAML", index + 1))?;
-        lines.push(apply_one(&client, &object).await?);
+        lines.push(apply_one(&client, &object.into()).await?);
     }
     Ok(lines)
 }

@@ -28,8 +28,9 @@ const UNBOUNDED: u64 = 1 << 60;
 static INPUT: LazyLock<Value> = LazyLock::new(|| {
     serde_json::from_str(include_str!("../data/cel-self.json")).expect("it is JSON")
 });
-static SELF: LazyLock<Decl> =
-    LazyLock::new(|| declare(&INPUT["schema"], "selfType", false).expect("it has a type"));
+static SELF: LazyLock<Decl> = LazyLock::new(|| {
+    declare(&(&INPUT["schema"]).into(), "selfType", false).expect("it has a type")
+});
 
 #[test]
 fn expressions_match_upstreams_recorded_answers() {
@@ -121,7 +122,8 @@ fn evaluate(source: &str) -> Value {
         .expect("any value fits into a list");
     let mut answer =
         json!({"type": program.result_type().to_string(), "estimate": rule.estimated_cost()});
-    let this = corten_cel::Value::typed(&INPUT["self"], &SELF).expect("it is an object");
+    let this = (&INPUT["self"]).into();
+    let this = corten_cel::Value::typed(&this, &SELF).expect("it is an object");
     let mut budget = Budget::new(RUNTIME_BUDGET);
     match program.eval(&Bindings::new().value("self", this), &mut budget) {
         Ok(value) => {

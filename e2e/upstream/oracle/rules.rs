@@ -17,10 +17,13 @@ pub(super) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
         .random_bool(0.8)
         .then(|| value(&schema, &Value::Null, random));
     let new = value(&schema, old.as_ref().unwrap_or(&Value::Null), random);
-    let errors = check_schema(&schema, &Path::new("spec.validation.openAPIV3Schema"));
-    let rules = CompiledRules::compile(&schema).filter(|_| errors.is_empty());
+    let errors = check_schema(
+        &(&schema).into(),
+        &Path::new("spec.validation.openAPIV3Schema"),
+    );
+    let rules = CompiledRules::compile(&(&schema).into()).filter(|_| errors.is_empty());
     let outcome = rules
-        .map(|rules| rules.validate(&new, old.as_ref()))
+        .map(|rules| rules.validate(&(&new).into(), old.as_ref().map(Into::into).as_ref()))
         .unwrap_or_default();
     let warnings = outcome
         .warnings

@@ -172,7 +172,7 @@ fn difference(ours: &Normalized, theirs: &Normalized) -> String {
         .collect::<BTreeSet<_>>()
     {
         let paths = |seen: &Normalized| {
-            let set = managed::Set::from_json(seen.1.get(name).unwrap_or(&nothing));
+            let set = managed::Set::from_json(&seen.1.get(name).unwrap_or(&nothing).into());
             set.map(|set| set.paths()).unwrap_or_default()
         };
         let (ours, theirs) = (paths(ours), paths(theirs));
@@ -229,10 +229,10 @@ fn normalize(kind: &ResourceDescriptor, object: &Value) -> Normalized {
     kind.strategy.default(&mut object);
     let metadata = object["metadata"].as_object_mut().expect("it has a name");
     for own in ["uid", "creationTimestamp", "managedFields"] {
-        metadata.shift_remove(own);
+        metadata.remove(own);
     }
     object.sort_all_objects();
-    (object, owned)
+    (object.into(), owned)
 }
 
 /// The object after a write, including its managedFields.
@@ -243,10 +243,10 @@ fn written(
 ) -> Result<Value, String> {
     let ty = schema::lookup(&kind.gvk()).expect("the kind has a type");
     let bytes = write.object.to_string();
-    let mut old = live.clone();
+    let mut old = corten_api::json::Value::from(live);
     let managers = Managers::of(&old);
-    if let Some(metadata) = old.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.shift_remove("managedFields");
+    if let Some(metadata) = old.get_mut("metadata").and_then(|it| it.as_object_mut()) {
+        metadata.remove("managedFields");
     }
     let writer = Writer {
         manager: write.manager.clone(),
@@ -290,5 +290,5 @@ fn written(
     kind.strategy.default(&mut new);
     new["metadata"]["uid"] = "1".into();
     new["metadata"]["managedFields"] = managers.to_json();
-    Ok(new)
+    Ok(new.into())
 }

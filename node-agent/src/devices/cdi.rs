@@ -127,7 +127,7 @@ fn read_specs(dir: &Path) -> Vec<SpecFile> {
         };
         let skip = |error: &dyn std::fmt::Display| tracing::warn!(path = %path.display(), %error, "skipping a CDI spec");
         let spec = parse(&std::fs::read(&path).ok()?, encoding).inspect_err(|error| skip(error));
-        serde_json::from_value(spec.ok()?)
+        serde_json::from_value(spec.ok()?.into())
             .inspect_err(|error| skip(error))
             .ok()
     };

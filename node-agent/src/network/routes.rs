@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
+use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::Cache;
 use corten_net::link::Vxlan;
@@ -90,6 +91,7 @@ impl RouteReconciler {
             false,
         );
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut retries = Backoff::new(repair::INTERVAL, RESYNC);
         loop {
             let reconciler = self.clone();
             let synced = netlink(move || {
@@ -101,6 +103,11 @@ impl RouteReconciler {
             });
             let Ok(now) = synced.await else { return };
             (applied, has_changed) = (now, false);
+            let retry = retries.next_delay();
+            let has_failed = applied.routed.len() < applied.peers.len();
+            if !has_failed {
+                retries.reset();
+            }
             let kernel_change = async {
                 loop {
                     checks.tick().await;
@@ -114,6 +121,7 @@ impl RouteReconciler {
                 () = shutdown.wait() => return,
                 _ = resync.tick() => applied.routed.clear(),
                 () = kernel_change => has_changed = true,
+                () = tokio::time::sleep(retry), if has_failed => {}
                 change = changes.next() => if change.is_none() { return },
             }
             while changes.try_next().is_some() {}

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::fence::Fence;
 use crate::supervisor::fence::now;
 
-const NAMESPACE: &str = "kube-node-lease";
+const NAMESPACE: &str = corten_api::meta::NAMESPACE_NODE_LEASE;
 const RENEW: Duration = Duration::from_secs(10);
 const RENEW_FENCED: Duration = Duration::from_secs(1);
 /// With fenced pods, this leaves time to try another API server before their deadline.

@@ -57,6 +57,9 @@ pub struct WatchRequest {
     /// "" streams the current state first; else only what follows it
     #[prost(string, tag = "4")]
     pub resource_version: ::prost::alloc::string::String,
+    /// of Nodes, only addresses, pod CIDRs, conditions and the ingress's keys; older servers send all
+    #[prost(bool, tag = "5")]
+    pub network_view: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateRequest {

@@ -147,8 +147,6 @@ fn servers(list: Vec<String>, own: SocketAddr) -> Result<Vec<SocketAddr>, Cause>
 }
 
 fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, Cause> {
-    Ok(serde_json::from_value(decode::parse(
-        text.as_bytes(),
-        Encoding::Yaml,
-    )?)?)
+    let parsed = decode::parse(text.as_bytes(), Encoding::Yaml)?;
+    Ok(serde_json::from_value(parsed.into())?)
 }

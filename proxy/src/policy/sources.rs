@@ -91,7 +91,7 @@ impl Sources {
             let by_ip = CacheOptions::all().index(BY_IP, |pod: &PodInfo| {
                 pod.ips.iter().map(ToString::to_string).collect()
             });
-            let only_addresses = CacheOptions::all().strip(|node: &mut Node| {
+            let only_addresses = CacheOptions::network_view().strip(|node: &mut Node| {
                 let addresses = node.status.take().and_then(|it| it.addresses);
                 node.status.get_or_insert_default().addresses = addresses;
             });

@@ -44,7 +44,7 @@ fn selected(cache: &Contents, history: &History) -> BTreeMap<ObjectName, Revisio
         let field = |path: &str| Some(text(path.split('.').fold(object, |it, name| &it[name])));
         let [namespace, name] = ["namespace", "name"].map(|it| text(&object["metadata"][it]));
         let is_selected = ["", namespace].contains(&&*select.namespace)
-            && labels.matches_object(object)
+            && (labels.is_everything() || labels.matches_object(&object.into()))
             && fields.matches(field);
         is_selected.then(|| {
             (

@@ -90,11 +90,11 @@ fn refused_texts() {
         );
     }
     assert_eq!(
-        Quantity::from_json(&serde_json::json!(true)).err(),
+        Quantity::from_json(&corten_json::json!(true)).err(),
         Some(QuantityError::Type)
     );
     assert_eq!(
-        Quantity::from_json(&serde_json::json!(1.5)).map(|q| q.to_string()),
+        Quantity::from_json(&corten_json::json!(1.5)).map(|q| q.to_string()),
         Ok("1500m".to_owned())
     );
 }

@@ -136,6 +136,12 @@ impl Crate<'_> {
                         self.reexports.insert(name, source.to_string());
                     }
                 }
+                // An exported macro has its name at the root.
+                (TokenTree::Ident(word), [_, TokenTree::Ident(name), ..])
+                    if word == "macro_rules" && !path.is_empty() =>
+                {
+                    self.reexports.insert(name.to_string(), path[0].clone());
+                }
                 (TokenTree::Ident(word), _)
                     if !path.is_empty() && (word == "crate" || word == "super") =>
                 {

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
+use corten_json::{Map, Value};
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Value};
 
 use super::path::{Context, Path, Step};
 
@@ -88,7 +88,7 @@ impl<'de> Visitor<'de> for AnyVisitor<'_> {
     }
 
     fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
-        Ok(Value::String(value))
+        Ok(value.into())
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
@@ -101,7 +101,7 @@ impl<'de> Visitor<'de> for AnyVisitor<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut out = Map::new();
-        while let Some(key) = map.next_key::<String>()? {
+        while let Some(key) = map.next_key::<corten_json::Text>()? {
             let value = map.next_value_seed(self.inside(Step::Key(&key)))?;
             if let Some((context, path)) = &self.at
                 && out.contains_key(&key)

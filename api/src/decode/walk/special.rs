@@ -2,7 +2,7 @@
 //!
 //! Invariant: each follows from an upstream type or default, which its comment names.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::scalar;
 use crate::schema::{Field, Shape, Type};
@@ -16,10 +16,10 @@ pub(super) fn round_quantities(ty: &Type, field: &Field, value: &mut Value) {
     for quantity in value
         .as_object_mut()
         .into_iter()
-        .flat_map(serde_json::Map::values_mut)
+        .flat_map(corten_json::Map::values_mut)
     {
         if let Value::String(text) = quantity {
-            *text = scalar::resource_quantity(text);
+            *text = scalar::resource_quantity(text).into();
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use corten_cel::{Decl, Env, Program, Type};
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

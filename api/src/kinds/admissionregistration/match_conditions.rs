@@ -1,6 +1,6 @@
 //! Validation of match conditions.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::expressions::{Compiler, Purpose};
 use crate::field::{Errors, Path};

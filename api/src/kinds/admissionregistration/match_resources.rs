@@ -1,6 +1,6 @@
 //! Defaults and validation of the resources that a policy or binding matches.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::MATCH_POLICIES;
 use super::rules::{default_rules, validate_rule};

@@ -1,8 +1,8 @@
 //! MutatingAdmissionPolicy: CEL expressions that change objects before they are stored. It takes effect through a
 //! binding.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::expressions::{Compiler, Purpose};
 use super::match_resources::forbid_delete;

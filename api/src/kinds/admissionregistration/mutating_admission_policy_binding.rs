@@ -1,7 +1,7 @@
 //! MutatingAdmissionPolicyBinding: a ValidatingAdmissionPolicyBinding without `validationActions`.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::match_resources::forbid_delete;
 use super::validating_admission_policy_binding::{DESCRIPTOR as VALIDATING, validate_shared};

@@ -1,7 +1,7 @@
 //! MutatingWebhookConfiguration: webhooks that may change what is about to be stored.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::webhook::{COLUMNS, PROPERTIES, default_webhooks, row, validate_webhooks};
 use super::{CATEGORIES, GROUP};

@@ -1,8 +1,8 @@
 //! Defaults, validation and printing shared by validating and mutating admission policies.
 
 use corten_cel::is_identifier;
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::FAILURE_POLICIES;
 use super::expressions::Compiler;

@@ -1,6 +1,6 @@
 //! Admission rules: which operations on which resources are intercepted.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at};
@@ -105,7 +105,7 @@ fn validate_resources(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::with;

@@ -3,7 +3,7 @@
 //! The result is advice for `status.typeChecking`. Invariant: it never affects admission, where objects are untyped.
 
 use corten_cel::Decl;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::expressions::{COMPILATION_FAILED, Compiler, Purpose};
 use crate::json::Get;

@@ -3,8 +3,8 @@
 mod status;
 mod validate;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use self::status::validate_status;
 use self::validate::validate_spec;

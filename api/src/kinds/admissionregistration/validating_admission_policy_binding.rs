@@ -1,7 +1,7 @@
 //! ValidatingAdmissionPolicyBinding: puts a policy to use, with parameters, for some objects.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::match_resources::{default_match_resources, validate_match_resources};
 use super::{CATEGORIES, GROUP};
@@ -174,7 +174,7 @@ fn selector_text(selector: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, with};

@@ -1,7 +1,7 @@
 //! Defaults, validation and printing shared by mutating and validating webhook configurations.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::expressions::Compiler;
 use super::match_conditions::validate_match_conditions;

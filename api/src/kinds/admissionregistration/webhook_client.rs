@@ -1,6 +1,6 @@
 //! A webhook's `clientConfig`: a URL or a Service reference.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to};
@@ -161,7 +161,7 @@ fn validate_service(service: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

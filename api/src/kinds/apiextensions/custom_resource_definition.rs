@@ -12,9 +12,9 @@ mod versions;
 
 use std::collections::BTreeSet;
 
+use corten_json::{Map, Value, json};
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 
 use crate::decode::untyped::normalize_numbers;
 use crate::field::Errors;
@@ -153,7 +153,7 @@ impl Strategy for CustomResourceDefinition {
 }
 
 /// Drops what Go omits when it encodes a definition, so that a typed client's update is not taken for a change.
-fn drop_zero_values(fields: &mut Map<String, Value>) {
+fn drop_zero_values(fields: &mut Map) {
     fields.retain(|name, value| match name.as_str() {
         "default"
         | "example"

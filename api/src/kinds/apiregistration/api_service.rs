@@ -1,7 +1,7 @@
 //! APIService: says who serves a group version, this server or an aggregated one behind a Service.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::GROUP;
 use crate::field::{Errors, Path};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: `data` is immutable; only `revision` changes, when an old template is used again.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to};
@@ -90,7 +90,7 @@ fn controller(meta: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

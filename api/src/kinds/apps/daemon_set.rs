@@ -3,8 +3,8 @@
 //! Invariant: the generation of the template, which an annotation keeps for old clients, grows with each change of the
 //! template and with nothing else.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::workload::{
     is_zero, validate_collisions, validate_int_or_percent, validate_non_negative,

@@ -1,7 +1,7 @@
 //! Deployment: replicated pods with rollouts when their template changes.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::workload::{
     is_zero, percent, validate_collisions, validate_counts, validate_int_or_percent,
@@ -196,7 +196,7 @@ fn validate_rolling(rolling: &Value, path: &Path<'_>, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use crate::strategy::Operation;
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -1,7 +1,7 @@
 //! ReplicaSet: a number of pods from one template.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::workload::{
     validate_counts, validate_pod_template, validate_selector, validate_selector_stays,

@@ -3,8 +3,8 @@
 mod claim;
 mod validate;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::workload::{validate_collisions, validate_counts};
 use crate::field::{Errors, Path};

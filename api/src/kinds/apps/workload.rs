@@ -1,6 +1,6 @@
 //! Validation shared by workloads: selectors, pod templates and int-or-percent values.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;
@@ -39,7 +39,7 @@ pub(crate) fn validate_not_empty(selector: &Value, kind: &str, errors: &mut Erro
 /// everything.
 pub(crate) fn validate_selector_matches(spec: &Value, errors: &mut Errors) {
     let labels = spec.at("template").at("metadata").at("labels");
-    let none = serde_json::Map::new();
+    let none = corten_json::Map::new();
     if let Ok(selector) = LabelSelector::from_json(spec.at("selector"))
         && !selector.matches(labels.as_object().unwrap_or(&none))
     {

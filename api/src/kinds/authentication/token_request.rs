@@ -1,6 +1,6 @@
 //! TokenRequest: asks for a service account's token; posted to `serviceaccounts/token`, never stored.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, FieldError, Path};
 use crate::json::{Get, default_to, object_at};
@@ -41,7 +41,7 @@ pub fn validate(request: &Value) -> Vec<FieldError> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

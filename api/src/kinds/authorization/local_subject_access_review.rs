@@ -1,6 +1,6 @@
 //! LocalSubjectAccessReview: checks a subject's permission in one namespace.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Scope, validate_review};
 use crate::field::Errors;

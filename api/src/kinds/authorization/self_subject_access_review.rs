@@ -1,6 +1,6 @@
 //! SelfSubjectAccessReview: checks the caller's permission.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Scope, validate_review};
 use crate::field::Errors;

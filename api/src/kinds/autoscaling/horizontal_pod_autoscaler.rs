@@ -9,8 +9,8 @@ mod convert;
 mod row;
 mod validate;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use self::validate::{Options, validate_spec};
 use crate::field::{Errors, Path};

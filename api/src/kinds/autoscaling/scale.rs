@@ -1,6 +1,6 @@
 //! Scale: the replica count of a workload, seen through its `scale` subresource. Never stored.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::field::{Errors, FieldError, Path};
 use crate::json::{Get, object_at, set};

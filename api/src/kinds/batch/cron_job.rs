@@ -1,7 +1,7 @@
 //! CronJob: a Job at each time of a schedule.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::job;
 use crate::cron::{self, Schedule};

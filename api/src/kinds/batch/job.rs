@@ -7,8 +7,8 @@ mod selector;
 mod status;
 pub(crate) mod validate;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 pub use self::selector::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL};
 use crate::field::{Errors, Path};
@@ -106,7 +106,7 @@ impl Strategy for Job {
 
     /// Upstream's Job then shares one map with its template, and so gets the generated labels too.
     fn init_labels(&self, object: &mut Value) {
-        crate::meta::metadata_mut(object).shift_remove("labels");
+        crate::meta::metadata_mut(object).remove("labels");
         default_labels(object);
     }
 
@@ -205,7 +205,7 @@ pub(super) fn spec_warnings(spec: &Value, path: &Path<'_>) -> Vec<String> {
 /// A Job without labels has those of its template.
 fn default_labels(object: &mut Value) {
     let labels = object.at("spec").at("template").at("metadata").at("labels");
-    if labels.as_object().is_none_or(serde_json::Map::is_empty)
+    if labels.as_object().is_none_or(corten_json::Map::is_empty)
         || !object.at("metadata").is_empty_at("labels")
     {
         return;

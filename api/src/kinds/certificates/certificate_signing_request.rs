@@ -6,8 +6,8 @@
 mod contents;
 mod validate;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 pub use self::contents::{organizations, request_der};
 use self::validate::{WritePath, validate};

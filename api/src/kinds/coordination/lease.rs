@@ -1,7 +1,7 @@
 //! Lease: used for leader election and node heartbeats.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;
@@ -94,7 +94,7 @@ impl Strategy for Lease {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::create;

@@ -1,6 +1,6 @@
 //! Binding: a scheduler's decision, posted to `pods/binding`. Never stored.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -2,8 +2,8 @@
 //!
 //! Deprecated upstream since v1.19, but still served for `kubectl get componentstatuses`.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::json::Get;
 use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy};
@@ -63,7 +63,7 @@ impl Strategy for ComponentStatus {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! ConfigMap: configuration as keys and values.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};
@@ -107,7 +107,7 @@ pub(crate) fn decoded_len(base64: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at};
@@ -236,7 +236,7 @@ fn validate_port(port: &Value, name_required: bool, path: &Path<'_>, errors: &mu
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, with};

@@ -1,8 +1,8 @@
 //! Event: a report about an object, kept for an hour. `events.k8s.io` serves the same objects with different field
 //! names.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at};
@@ -237,7 +237,7 @@ fn validate_namespace(object: &Value, errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, with};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, object_at};
@@ -102,7 +102,7 @@ fn inherit(item: &mut Value, to: &str, from: &str) {
     }
     if let Some(existing) = object_at(item, to).and_then(Value::as_object_mut) {
         for (name, quantity) in given {
-            existing.entry(name).or_insert(quantity);
+            existing.get_or_insert(&name, quantity);
         }
     }
 }
@@ -221,7 +221,7 @@ fn validate_order(item: &Value, name: &str, path: &Path<'_>, errors: &mut Errors
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::create;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: `spec.finalizers` changes only through the `finalize` subresource.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, keep, object_at, set};

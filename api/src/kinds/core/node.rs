@@ -1,7 +1,7 @@
 //! Node: a host that runs pods.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::pod::{validate_quantity, validate_taint_effect};
 use crate::field::{Errors, Path};
@@ -311,7 +311,7 @@ fn validate_taints(taints: &[Value], path: &Path<'_>, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use crate::strategy::Operation;
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

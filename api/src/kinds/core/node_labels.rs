@@ -1,6 +1,6 @@
 //! Deprecated node labels, and the warnings for selectors that use them.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::Path;
 use crate::json::Get;

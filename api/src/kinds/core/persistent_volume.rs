@@ -5,8 +5,8 @@
 mod source;
 mod validate;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 pub(crate) use self::validate::{
     Context, validate_access_modes, validate_spec, validate_volume_mode,

@@ -5,8 +5,8 @@
 
 mod validate;
 
+use corten_json::{Map, Value, json};
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
 
 pub(crate) use self::validate::{validate_spec, validate_template};
 use self::validate::{validate_status, validate_update};
@@ -176,7 +176,7 @@ fn copied(reference: &Value) -> Value {
     let keys = ["apiGroup", "kind", "name"].into_iter();
     let given = keys.filter(|key| reference.has(key));
     let entry = |key: &str| (key.to_owned(), reference.at(key).clone());
-    Value::Object(given.map(entry).collect::<Map<_, _>>())
+    Value::Object(given.map(entry).collect::<Map>())
 }
 
 fn warnings(object: &Value) -> Vec<String> {

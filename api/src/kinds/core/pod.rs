@@ -17,8 +17,8 @@ mod warnings;
 
 use std::borrow::Cow;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 pub(crate) use defaults::canonicalize_quantities;
 pub use defaults::{default_spec, default_template};

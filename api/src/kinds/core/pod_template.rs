@@ -1,7 +1,7 @@
 //! PodTemplate: a stored pod template.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, object_at};
@@ -78,7 +78,7 @@ impl Strategy for PodTemplate {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, with};

@@ -1,7 +1,7 @@
 //! ReplicationController: the predecessor of ReplicaSet, with a map as its selector.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, object_at, set};

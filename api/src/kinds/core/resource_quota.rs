@@ -1,7 +1,7 @@
 //! ResourceQuota: limits on a namespace's total resource usage and object counts.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, set};

@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::config_map::{DATA_BYTES_MAX, decoded_len, validate_immutable};
 use crate::account_token;
@@ -142,7 +142,7 @@ fn validate_json(data: &Value, key: &str, path: &Path<'_>, errors: &mut Errors) 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -12,8 +12,8 @@ mod warnings;
 pub use families::assign_families;
 pub(crate) use validate::{validate_load_balancer_ingress, validate_port_reference};
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::Errors;
 use crate::json::{Get, default_to, items_at, object_at, remove, set};

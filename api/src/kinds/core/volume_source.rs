@@ -2,7 +2,7 @@
 //!
 //! The legacy in-tree plugins are validated as upstream does, although the node agent cannot mount them.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to};

@@ -1,7 +1,7 @@
 //! EndpointSlice: part of the addresses behind a Service.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, items_at, object_at, same};
@@ -210,7 +210,7 @@ fn validate_endpoint(endpoint: &Value, kind: &str, path: &Path<'_>, errors: &mut
     }
     let topology = endpoint.at("deprecatedTopology");
     let at = path.child("deprecatedTopology");
-    let labels = topology.as_object().map_or(0, serde_json::Map::len);
+    let labels = topology.as_object().map_or(0, corten_json::Map::len);
     if labels > TOPOLOGY_LABELS_MAX {
         errors.too_many(&at, labels, TOPOLOGY_LABELS_MAX);
     }
@@ -280,7 +280,7 @@ fn validate_ports(ports: &[Value], errors: &mut Errors) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -1,8 +1,8 @@
 //! Event of events.k8s.io: core events with newer field names. The core form is the one stored. Invariant: conversion
 //! round-trips without loss.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at, remove, same, set};
@@ -183,7 +183,7 @@ fn rename(object: &mut Value, from: &str, to: &str) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 mod validate;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use self::validate::validate_spec;
 use super::mandatory::{fixed_spec, schemas};

@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::GROUP;
 

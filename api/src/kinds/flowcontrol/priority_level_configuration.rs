@@ -1,7 +1,7 @@
 //! PriorityLevelConfiguration: a level's concurrency share, and whether excess requests are queued or rejected.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::mandatory::{EXEMPT, fixed_spec, levels};
 use super::{ENTROPY_BITS_MAX, GROUP, entropy_bits, validate_conditions};

@@ -2,8 +2,8 @@
 
 mod validate;
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use self::validate::{relaxed_names, validate_class_annotation, validate_spec};
 use super::GROUP;

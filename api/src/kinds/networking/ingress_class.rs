@@ -1,7 +1,7 @@
 //! IngressClass: a controller that serves ingresses, and its parameters.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{GROUP, validate_typed_reference};
 use crate::field::{Errors, Path};
@@ -143,7 +143,7 @@ fn validate_parameters(parameters: &Value, path: &Path<'_>, errors: &mut Errors)
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -1,7 +1,7 @@
 //! IPAddress: an allocated Service IP, named after the address.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{GROUP, validate_segment};
 use crate::field::{Errors, Path};
@@ -89,7 +89,7 @@ fn parent_text(parent: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

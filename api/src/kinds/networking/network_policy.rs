@@ -2,8 +2,8 @@
 
 mod validate;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use self::validate::{DIRECTIONS, validate_spec};
 use super::GROUP;

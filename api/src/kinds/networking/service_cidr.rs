@@ -1,7 +1,7 @@
 //! ServiceCIDR: a range from which Services get their addresses.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::GROUP;
 use crate::field::{Errors, Path};

@@ -1,7 +1,7 @@
 //! RuntimeClass: a container runtime handler, with its overhead and scheduling constraints.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

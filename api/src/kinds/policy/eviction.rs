@@ -1,6 +1,6 @@
 //! Eviction: a request to delete a pod, subject to its disruption budgets. Posted to `pods/eviction` and never stored.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;
@@ -33,7 +33,7 @@ pub fn ignores_budgets(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

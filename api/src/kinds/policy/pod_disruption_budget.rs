@@ -1,7 +1,7 @@
 //! PodDisruptionBudget: limits voluntary disruptions of a set of pods.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, set};
@@ -106,7 +106,7 @@ impl Strategy for PodDisruptionBudget {
         let meta = object.at("metadata");
         let spec = object.at("spec");
         let quantity = |key: &str| match spec.at(key) {
-            Value::String(percent) => percent.clone(),
+            Value::String(percent) => percent.to_string(),
             Value::Number(number) => number.to_string(),
             _ => "N/A".to_owned(),
         };
@@ -126,7 +126,7 @@ impl Strategy for PodDisruptionBudget {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::create;

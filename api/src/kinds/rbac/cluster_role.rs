@@ -1,7 +1,7 @@
 //! ClusterRole: permissions that apply cluster-wide or are shared by several namespaces.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{CLUSTER, GROUP, ROLE_COLUMNS, role_row, validate_aggregation, validate_rules};
 use crate::field::Errors;

@@ -1,7 +1,7 @@
 //! ClusterRoleBinding: grants a role everywhere.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{
     BINDING_COLUMNS, CLUSTER, GROUP, binding_row, default_binding, validate_binding,

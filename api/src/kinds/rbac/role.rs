@@ -1,7 +1,7 @@
 //! Role: permissions within one namespace.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{GROUP, NAMESPACED, ROLE_COLUMNS, role_row, validate_rules};
 use crate::field::Errors;

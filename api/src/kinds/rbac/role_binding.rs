@@ -1,7 +1,7 @@
 //! RoleBinding: grants a role in one namespace.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{
     BINDING_COLUMNS, GROUP, NAMESPACED, binding_row, default_binding, validate_binding,

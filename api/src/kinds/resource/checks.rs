@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

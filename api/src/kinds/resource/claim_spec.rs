@@ -1,6 +1,6 @@
 //! The spec of a ResourceClaim or its template: device requests, constraints and configuration.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::checks::{bounded, configuration, fully_qualified_name, label, selectors, unique};
 use crate::field::{Errors, Path};

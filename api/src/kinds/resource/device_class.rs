@@ -1,6 +1,6 @@
 //! DeviceClass: devices of one sort, by the expressions that choose them, with configuration for their drivers.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::checks::{bounded, configuration, selectors};
 use super::claim_spec::CONFIGS_MAX;
@@ -70,7 +70,7 @@ fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use crate::strategy::Operation;
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::create;

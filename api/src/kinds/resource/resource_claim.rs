@@ -4,8 +4,8 @@
 
 mod status;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use self::status::{drop_stale, validate_status};
 use super::claim_spec::{DISABLED, default_spec, validate_spec};
@@ -60,7 +60,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn init(&self, object: &mut Value) {
-        set(object, "status", serde_json::json!({}));
+        set(object, "status", corten_json::json!({}));
     }
 
     fn drop_disabled(&self, new: &mut Value, old: &Value) {

@@ -1,6 +1,6 @@
 //! ResourceClaimTemplate: the template for per-pod ResourceClaims.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::claim_spec::{DISABLED, default_spec, validate_spec};
 use crate::field::{Errors, Path};
@@ -66,7 +66,7 @@ impl Strategy for ResourceClaimTemplate {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -2,8 +2,8 @@
 
 mod device;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use self::device::validate_device;
 use super::checks::{bounded, pool_name, unique};
@@ -205,7 +205,7 @@ fn nodes(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use crate::strategy::Operation;
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

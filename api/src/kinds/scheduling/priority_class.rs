@@ -1,7 +1,7 @@
 //! PriorityClass: a named pod priority.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, remove};

@@ -1,7 +1,7 @@
 //! CSIDriver: how the cluster is to treat a driver of the container storage interface.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at, remove, set};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::validate_driver_name;
 use crate::field::{Errors, Path};
@@ -133,7 +133,7 @@ fn validate_driver(driver: &Value, twice: bool, path: &Path<'_>, errors: &mut Er
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update};

@@ -1,7 +1,7 @@
 //! CSIStorageCapacity: the capacity available for a storage class in a topology segment.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};
@@ -87,7 +87,7 @@ impl Strategy for CsiStorageCapacity {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{forbid_change, validate_parameters, validate_provisioner};
 use crate::field::{Errors, Path};
@@ -171,7 +171,7 @@ fn topology_values<'a>(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

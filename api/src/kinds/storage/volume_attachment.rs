@@ -1,7 +1,7 @@
 //! VolumeAttachment: a volume is to be attached to a node, and whether it is.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::validate_driver_name;
 use crate::field::{Errors, Path};
@@ -68,7 +68,7 @@ impl Strategy for VolumeAttachment {
     }
 
     fn init(&self, object: &mut Value) {
-        set(object, "status", serde_json::json!({"attached": false}));
+        set(object, "status", corten_json::json!({"attached": false}));
     }
 
     fn carry_over_status(&self, new: &mut Value, old: &Value) {
@@ -164,7 +164,7 @@ fn validate_results(status: &Value, errors: &mut Errors) {
 #[cfg(test)]
 mod tests {
     use crate::strategy::Operation;
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -1,7 +1,7 @@
 //! VolumeAttributesClass: properties of volumes that can be changed while they are in use.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{forbid_change, validate_parameters, validate_provisioner};
 use crate::field::{Errors, Path};
@@ -64,7 +64,7 @@ impl Strategy for VolumeAttributesClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::field::errors::testing::{create, update, with};

@@ -1,6 +1,6 @@
 //! The v2 document in protobuf. Invariant: see the parent.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::{Writer, entries};
 
@@ -49,14 +49,14 @@ pub(in super::super) fn encode(document: &Value) -> Vec<u8> {
     out.bytes
 }
 
-fn api_key(out: &mut Writer, scheme: &Map<String, Value>) {
+fn api_key(out: &mut Writer, scheme: &Map) {
     out.text(1, scheme.get("type"));
     out.text(2, scheme.get("name"));
     out.text(3, scheme.get("in"));
     out.text(4, scheme.get("description"));
 }
 
-fn path_item(out: &mut Writer, item: &Map<String, Value>) {
+fn path_item(out: &mut Writer, item: &Map) {
     let methods = [
         (2, "get"),
         (3, "put"),
@@ -75,7 +75,7 @@ fn path_item(out: &mut Writer, item: &Map<String, Value>) {
     out.extensions(10, item);
 }
 
-fn write_operation(out: &mut Writer, operation: &Map<String, Value>) {
+fn write_operation(out: &mut Writer, operation: &Map) {
     out.texts(1, operation.get("tags"));
     out.text(3, operation.get("description"));
     out.text(5, operation.get("operationId"));
@@ -95,7 +95,7 @@ fn write_operation(out: &mut Writer, operation: &Map<String, Value>) {
     out.extensions(13, operation);
 }
 
-fn write_response(out: &mut Writer, response: &Map<String, Value>) {
+fn write_response(out: &mut Writer, response: &Map) {
     out.text(1, response.get("description"));
     if let Some(found) = response.get("schema").and_then(Value::as_object) {
         out.message(2, |item| item.message(1, |out| schema(out, found)));
@@ -116,7 +116,7 @@ fn parameters(out: &mut Writer, tag: u32, list: Option<&Value>) {
     }
 }
 
-fn write_parameter(out: &mut Writer, parameter: &Map<String, Value>) {
+fn write_parameter(out: &mut Writer, parameter: &Map) {
     let place = parameter.get("in").and_then(Value::as_str).unwrap_or("");
     if place == "body" {
         out.message(1, |body| {
@@ -146,7 +146,7 @@ fn write_parameter(out: &mut Writer, parameter: &Map<String, Value>) {
     });
 }
 
-fn schema(out: &mut Writer, found: &Map<String, Value>) {
+fn schema(out: &mut Writer, found: &Map) {
     out.text(1, found.get("$ref"));
     out.text(2, found.get("format"));
     out.text(4, found.get("description"));

@@ -1,10 +1,10 @@
 //! A v3 document in protobuf. Invariant: see the parent.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::{Writer, entries};
 
-type Object = Map<String, Value>;
+type Object = Map;
 
 pub(in super::super) fn encode(document: &Value) -> Vec<u8> {
     let mut out = Writer::default();

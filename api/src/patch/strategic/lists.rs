@@ -3,7 +3,7 @@
 //! Patched items follow the patch's order; others stay before the patched items that they preceded. Invariant: only a
 //! directive removes an item.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::{
     MapSchema, PATCH, Rule, SET_ELEMENT_ORDER, malformed, merge_maps, unknown_directive,
@@ -13,17 +13,17 @@ use crate::patch::PatchError;
 
 /// Merges every list for which the patch holds a `$setElementOrder`, and takes both out of the patch.
 pub(super) fn apply_orders(
-    target: &mut Map<String, Value>,
-    patch: &mut Map<String, Value>,
+    target: &mut Map,
+    patch: &mut Map,
     known: MapSchema,
 ) -> Result<(), PatchError> {
-    let orders: Vec<String> = patch
+    let orders: Vec<_> = patch
         .keys()
         .filter(|key| key.starts_with(SET_ELEMENT_ORDER))
         .cloned()
         .collect();
     for directive in orders {
-        let order = patch.shift_remove(&directive).unwrap_or_default();
+        let order = patch.remove(&directive).unwrap_or_default();
         let name = &directive[SET_ELEMENT_ORDER.len()..];
         let rule = known.rule(name);
         if !rule.strategy.merge {
@@ -37,7 +37,7 @@ pub(super) fn apply_orders(
             .iter()
             .try_for_each(|item| keyed.key(item).map(drop))?;
         let changes = match patch.get(name) {
-            Some(Value::Array(_)) => match patch.shift_remove(name) {
+            Some(Value::Array(_)) => match patch.remove(name) {
                 Some(Value::Array(changes)) => changes,
                 _ => Vec::new(),
             },
@@ -49,16 +49,13 @@ pub(super) fn apply_orders(
         let old = match target.get_mut(name).map(Value::take) {
             Some(Value::Array(old)) => old,
             _ if changes.is_empty() => {
-                target.shift_remove(name);
+                target.remove(name);
                 continue;
             }
             _ => Vec::new(),
         };
         let merged = merge_items(&old, changes, rule, keyed)?;
-        target.insert(
-            name.to_owned(),
-            Value::Array(in_order(merged, &order, &old, keyed)?),
-        );
+        target.insert(name, Value::Array(in_order(merged, &order, &old, keyed)?));
     }
     Ok(())
 }

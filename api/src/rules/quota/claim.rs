@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Quantities, one};
 use crate::json::Get;

@@ -1,6 +1,6 @@
 //! The quota usage of a ResourceClaim: the most devices of each class that it could be allocated.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Quantities;
 use crate::json::Get;
@@ -37,7 +37,7 @@ pub(super) fn usage(claim: &Value) -> Quantities {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     #[test]
     fn requests_add_up_and_alternatives_count_with_their_maximum() {

@@ -1,6 +1,6 @@
 //! Tests of quota usage and scopes.
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Cases for effective requests and limits, each run on a typed pod and through the JSON adapter.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::rules::json::pod_resources;

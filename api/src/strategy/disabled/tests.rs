@@ -1,6 +1,6 @@
 //! The disabled features of all kinds, through the strategies' entry points.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::kinds::registry;
 use crate::strategy::Operation;

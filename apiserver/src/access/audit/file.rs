@@ -4,6 +4,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 use prometheus_client::metrics::counter::Counter;
@@ -15,6 +16,8 @@ use super::{Queued, Settings, join, next_batch};
 
 /// Maximum number of lines per write.
 const BATCH: usize = 256;
+/// Lines gather for this long after a write, because each write wakes another thread.
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// Writes lines until shutdown, then what is left in the queue.
 pub(super) async fn write(
@@ -33,6 +36,10 @@ pub(super) async fn write(
             tracing::error!(%error, path = %log.settings.path.display(), "audit log cannot be written");
             dropped.inc_by(batch.len() as u64);
             log.file = None;
+        }
+        drop(batch);
+        if lines.len() < BATCH {
+            tokio::time::sleep(PAUSE).await;
         }
     }
 }

@@ -8,14 +8,13 @@ use std::sync::Arc;
 
 use corten_api::decode::{self, Encoding};
 use corten_api::json::Get;
+use corten_json::{Map, Value, json};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
 
 use super::Log;
 use super::policy::{self, Level, Selection, Stage};
 use crate::access::authz::Decision;
-use crate::access::reviews::user_info;
 use crate::access::user::User;
 use crate::http::request::RequestInfo;
 
@@ -62,7 +61,7 @@ struct State {
     /// Set once user and target are known.
     selection: Option<Selection>,
     decision: Option<Decision>,
-    annotations: Map<String, Value>,
+    annotations: Map,
     request_object: Option<Value>,
     response_object: Option<Value>,
     /// The path of a create has no name.
@@ -79,7 +78,7 @@ pub fn current() -> Option<Arc<Record>> {
 /// Annotates the current request's event, if there is one. The first value of a key stays.
 pub fn annotate(key: &str, value: &str) {
     at_level(Level::Metadata, |state| {
-        state.annotations.entry(key).or_insert_with(|| value.into());
+        state.annotations.get_or_insert(key, value.into());
     });
 }
 
@@ -87,7 +86,7 @@ pub fn annotate(key: &str, value: &str) {
 pub fn request_object(object: &Value) {
     let name = object.at("metadata").text("name");
     at_level(Level::Metadata, |state| {
-        state.created_name = truncate(name, NAME_CHARS_MAX)
+        state.created_name = truncate(name, NAME_CHARS_MAX).to_owned()
     });
     at_level(Level::Request, |state| {
         state.request_object = state.trimmed(object.clone())
@@ -202,7 +201,7 @@ impl Record {
             (state.request_object, state.response_object) = (None, None);
             state
                 .annotations
-                .insert("audit.k8s.io/truncated".to_owned(), "true".into());
+                .insert("audit.k8s.io/truncated", "true".into());
             json = self.event(state, selection.level, stage).to_string();
         }
         self.log.send(&json);
@@ -214,12 +213,12 @@ impl Record {
         let mut event = json!({
             "kind": "Event",
             "apiVersion": "audit.k8s.io/v1",
-            "level": level,
+            "level": Value::of(&level),
             "auditID": request.id,
-            "stage": stage,
+            "stage": Value::of(&stage),
             "requestURI": truncate(&request.uri, if is_allowed { URI_CHARS_MAX } else { HEADER_CHARS_MAX }),
             "verb": truncate(&info.verb, NAME_CHARS_MAX),
-            "user": state.user.as_deref().map(user_info).unwrap_or_default(),
+            "user": state.user.as_deref().map_or_else(|| json!({}), user_json),
             "sourceIPs": request.source.as_slice(),
             "userAgent": truncate(&request.user_agent, HEADER_CHARS_MAX),
             "requestReceivedTimestamp": format!("{:.6}", request.received),
@@ -228,19 +227,13 @@ impl Record {
         let mut annotations = state.annotations.clone();
         if let Some(decision) = &state.decision {
             let verdict = if is_allowed { "allow" } else { "forbid" };
-            annotations.insert("authorization.k8s.io/decision".to_owned(), verdict.into());
-            annotations.insert(
-                "authorization.k8s.io/reason".to_owned(),
-                decision.reason().into(),
-            );
+            annotations.insert("authorization.k8s.io/decision", verdict.into());
+            annotations.insert("authorization.k8s.io/reason", decision.reason().into());
         }
         for (field, value) in [
             (
                 "impersonatedUser",
-                state
-                    .impersonated
-                    .as_deref()
-                    .map(|user| json!(user_info(user))),
+                state.impersonated.as_deref().map(user_json),
             ),
             (
                 "objectRef",
@@ -283,7 +276,7 @@ impl State {
     fn trimmed(&self, mut body: Value) -> Option<Value> {
         let trim = |object: &mut Value| {
             if let Some(Value::Object(metadata)) = object.get_mut("metadata") {
-                metadata.shift_remove("managedFields");
+                metadata.remove("managedFields");
             }
         };
         if self.selection?.omit_managed_fields {
@@ -294,6 +287,15 @@ impl State {
         }
         (!body.is_null()).then_some(body)
     }
+}
+
+/// A `UserInfo`, without its empty fields.
+fn user_json(user: &User) -> Value {
+    let all =
+        json!({"extra": user.extra, "groups": user.groups, "uid": user.uid, "username": user.name});
+    let mut fields = all.as_object().cloned().unwrap_or_default();
+    fields.retain(|name, _| !all.is_empty_at(name));
+    fields.into()
 }
 
 fn object_ref(info: &RequestInfo, created_name: &str) -> Value {
@@ -315,11 +317,12 @@ fn object_ref(info: &RequestInfo, created_name: &str) -> Value {
     let present = fields.into_iter().filter(|(_, value)| !value.is_empty());
     Value::Object(
         present
-            .map(|(name, value)| (name.to_owned(), truncate(value, NAME_CHARS_MAX).into()))
+            .map(|(name, value)| (name, truncate(value, NAME_CHARS_MAX).into()))
             .collect(),
     )
 }
 
-fn truncate(text: &str, chars_max: usize) -> String {
-    text.chars().take(chars_max).collect()
+fn truncate(text: &str, chars_max: usize) -> &str {
+    let end = text.char_indices().nth(chars_max);
+    end.map_or(text, |(at, _)| &text[..at])
 }

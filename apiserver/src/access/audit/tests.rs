@@ -1,7 +1,7 @@
 //! Tests of policies, stages and file rotation. The component tests cover bodies and the webhook.
 
+use corten_json::{Value, json};
 use http::Method;
-use serde_json::{Value, json};
 
 use super::policy::Level;
 use super::*;

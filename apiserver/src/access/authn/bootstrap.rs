@@ -9,8 +9,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_api::json::Get;
 use corten_api::rules::keys::SECRET_TYPE_BOOTSTRAP_TOKEN;
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::access::user::User;
 use crate::objects::{Objects, Resource};
@@ -85,7 +85,7 @@ fn is_alphanumeric(character: char) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::objects::fake::Fake;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use corten_api::json::Get;
+use corten_json::Value;
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::access::user::User;
 use crate::outbound::{Destination, Trust};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_json::json;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use serde_json::json;
 
 use super::bearer::{Found, StaticTokens, find};
 use super::*;

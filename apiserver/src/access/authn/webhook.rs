@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
+use corten_json::json;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::access::tokens::Verified;
 use crate::access::user::User;

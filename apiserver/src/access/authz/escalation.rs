@@ -4,7 +4,7 @@
 //! they have the verb `escalate` (on the role) or `bind` (on the referenced role).
 
 use corten_api::json::Get;
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::access::authz::policy::{Policy, Rule, rules_of};
 use crate::access::authz::{Attributes, Authorizer, rbac};
@@ -110,7 +110,7 @@ fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
                 "managedFields",
                 "resourceVersion",
             ] {
-                metadata.shift_remove(field);
+                metadata.remove(field);
             }
         }
         object

@@ -14,9 +14,9 @@ use corten_api::rules::{gateway, ingress};
 use corten_api::selector::FieldSelector;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::Attributes;
@@ -66,7 +66,7 @@ pub(super) fn follow(
                     objects
                         .follow(Resource { group, name }, sender.clone())
                         .await;
-                    drop(sender.send(Change::Reset(Vec::new())).await);
+                    drop(sender.send(Change::Reset(Default::default())).await);
                     tokio::time::sleep(RETRY).await;
                 }
             };
@@ -159,7 +159,7 @@ impl Certificates {
 fn update<T>(map: &mut ByName<T>, change: Change, read: impl Fn(&Value) -> Option<T>) {
     let entry = |object: &Value| Some((key_of(object), read(object)?));
     match change {
-        Change::Reset(all) => *map = all.iter().filter_map(entry).collect(),
+        Change::Reset(all) => *map = all.iter().filter_map(|it| entry(&it)).collect(),
         Change::Removed { namespace, name } => drop(map.remove(&(namespace, name))),
         Change::Set(object) => {
             map.remove(&key_of(&object));

@@ -13,8 +13,8 @@ use corten_api::json::Get;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use parking_lot::{Mutex, RwLock};
-use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 
 use crate::access::authz::node::{self, Graph};
@@ -43,6 +43,8 @@ pub struct ClusterAuthorizer {
     policy: ArcSwap<Policy>,
     /// Serializes writers of `policy`. Tracks each resource's keys, so that a reset can remove stale entries.
     writer: Mutex<KeysByResource>,
+    /// The same for pods, whose reset takes seconds and must not delay a change of RBAC.
+    pods: Mutex<KeysByResource>,
     graph: RwLock<Graph>,
     certificates: Arc<RwLock<ingress::Certificates>>,
     synced: watch::Sender<usize>,
@@ -58,6 +60,7 @@ impl Default for ClusterAuthorizer {
         Self {
             policy: ArcSwap::default(),
             writer: Mutex::default(),
+            pods: Mutex::default(),
             graph: RwLock::default(),
             certificates: Arc::default(),
             synced: watch::Sender::new(0),
@@ -135,38 +138,53 @@ impl ClusterAuthorizer {
         }
     }
 
+    fn keys_of(&self, resource: &str) -> &Mutex<KeysByResource> {
+        match resource {
+            "pods" => &self.pods,
+            _ => &self.writer,
+        }
+    }
+
     /// Applies one change of a watched resource.
     pub fn apply(&self, resource: &'static str, change: Change) {
-        let mut known = self.writer.lock();
+        let mut known = self.keys_of(resource).lock();
         let present = known.entry(resource).or_default();
-        let (set, gone) = match change {
-            Change::Set(object) => (vec![object], Vec::new()),
-            Change::Removed { namespace, name } => (Vec::new(), vec![(namespace, name)]),
-            Change::Reset(all) => {
-                let fresh: HashSet<_> = all.iter().map(key_of).collect();
-                (all, present.difference(&fresh).cloned().collect())
-            }
+        // RBAC changes at once. The graph changes object by object, so that no request waits for all pods.
+        let mut policy = None;
+        let mut put =
+            |(namespace, name): &(String, String), object: Option<&Value>| match (resource, object)
+            {
+                ("pods", Some(pod)) => self.graph.write().set_pod(pod),
+                ("pods", None) => self.graph.write().remove_pod(namespace, name),
+                ("persistentvolumes" | "volumeattachments", _) => {
+                    self.graph.write().storage.set(resource, name, object)
+                }
+                _ => {
+                    let policy = policy.get_or_insert_with(|| Policy::clone(&self.policy.load()));
+                    match object {
+                        Some(object) => policy.set(resource, object),
+                        None => policy.remove(resource, namespace, name),
+                    }
+                }
+            };
+        let mut set = |object: Value| {
+            let key = key_of(&object);
+            put(&key, Some(&object));
+            key
         };
-        for key in &gone {
-            present.remove(key);
+        match change {
+            Change::Set(object) => drop(present.insert(set(object))),
+            Change::Removed { namespace, name } => {
+                let key = (namespace, name);
+                put(&key, None);
+                present.remove(&key);
+            }
+            Change::Reset(all) => {
+                let before = std::mem::replace(present, all.iter().map(set).collect());
+                before.difference(present).for_each(|key| put(key, None));
+            }
         }
-        present.extend(set.iter().map(key_of));
-        if resource == "pods" {
-            let mut graph = self.graph.write();
-            gone.iter()
-                .for_each(|(namespace, name)| graph.remove_pod(namespace, name));
-            set.iter().for_each(|pod| graph.set_pod(pod));
-        } else if matches!(resource, "persistentvolumes" | "volumeattachments") {
-            let edges = &mut self.graph.write().storage;
-            gone.iter()
-                .for_each(|(_, name)| edges.set(resource, name, None));
-            set.iter()
-                .for_each(|it| edges.set(resource, &key_of(it).1, Some(it)));
-        } else {
-            let mut policy = Policy::clone(&self.policy.load());
-            gone.iter()
-                .for_each(|(namespace, name)| policy.remove(resource, namespace, name));
-            set.iter().for_each(|object| policy.set(resource, object));
+        if let Some(policy) = policy {
             self.policy.store(Arc::new(policy));
         }
     }
@@ -178,7 +196,7 @@ impl ClusterAuthorizer {
 
     /// Whether the object has been indexed.
     pub fn has(&self, resource: &'static str, namespace: &str, name: &str) -> bool {
-        let known = self.writer.lock();
+        let known = self.keys_of(resource).lock();
         let key = (namespace.to_owned(), name.to_owned());
         known.get(resource).is_some_and(|held| held.contains(&key))
     }

@@ -11,7 +11,7 @@ use corten_api::references::Referent;
 use corten_api::rules::keys::MIRROR_POD;
 use corten_api::rules::{load_balancer, network_policy};
 use corten_api::selector::FieldSelector;
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::access::authz::policy::Rule;
 use crate::access::authz::{Attributes, Decision, rbac, storage};
@@ -261,7 +261,7 @@ impl NodeRequest<'_> {
     }
 
     fn lease(&self) -> Decision {
-        const NAMESPACE: &str = "kube-node-lease";
+        const NAMESPACE: &str = corten_api::meta::NAMESPACE_NODE_LEASE;
         let asked = self.attributes;
         let of_addresses = match asked.verb {
             "list" | "watch" => asked.label_selector == Some(load_balancer::LEASE_LABEL),

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use corten_api::json::Get;
+use corten_json::Value;
 use imbl::{HashMap, HashSet};
 use k8s_openapi::api::rbac::v1::{self as rbac, PolicyRule, RoleRef};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 /// One rule of a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

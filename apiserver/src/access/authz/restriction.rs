@@ -13,12 +13,12 @@ use corten_api::rules::keys::{
     MIRROR_POD,
 };
 use corten_api::rules::load_balancer::LEASE_LABEL;
+use corten_json::Value;
 use k8s_openapi::api::authentication::v1::BoundObjectReference;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::access::user::User;
 
@@ -338,7 +338,7 @@ fn lease(write: &Write<'_>, node: &str) -> Result<(), String> {
 /// The checks read types, where a misspelt key would make two objects look the same. Heartbeats and pod statuses are too
 /// frequent for that.
 fn typed<K: Decode + Default>(object: Option<&Value>) -> Result<K, String> {
-    let decoded = object.map(K::from_value).transpose();
+    let decoded = object.map(|it| K::from_json(&it.to_vec())).transpose();
     decoded
         .map(Option::unwrap_or_default)
         .map_err(|error| format!("cannot read the object: {error}"))

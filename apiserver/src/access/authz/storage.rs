@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use corten_api::json::Get;
 use corten_api::references::Referent;
 use corten_api::rules::storage::local;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Attributes;
 use super::node::Graph;

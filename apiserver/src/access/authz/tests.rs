@@ -5,7 +5,7 @@ mod faults;
 mod network;
 mod volumes;
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::live::ClusterAuthorizer;
 use super::*;
@@ -141,7 +141,7 @@ fn masters_are_allowed_and_removed_bindings_stop_applying() {
     assert!(!allowed(&live, &reader, "list pods"));
     let alice = User::authenticated("alice", Vec::<String>::new());
     assert!(allowed(&live, &alice, "get configmaps a/one"));
-    live.apply("rolebindings", Change::Reset(Vec::new()));
+    live.apply("rolebindings", Change::Reset(Default::default()));
     assert!(!allowed(&live, &alice, "get configmaps a/one"));
 }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use corten_api::json::Get;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::{Attributes, Decision};
 use crate::access::webhook::ReviewWebhook;

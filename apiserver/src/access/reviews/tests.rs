@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 use crate::access::authn::bearer::StaticTokens;

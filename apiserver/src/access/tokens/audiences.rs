@@ -4,7 +4,7 @@
 
 use corten_api::json::Get;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::objects::{Objects, Resource};
 

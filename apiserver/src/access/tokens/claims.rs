@@ -41,7 +41,7 @@ pub(super) struct Reference {
 }
 
 impl Reference {
-    pub(super) fn to(name: &str, object: &serde_json::Value) -> Self {
+    pub(super) fn to(name: &str, object: &corten_json::Value) -> Self {
         Self {
             name: name.to_owned(),
             uid: corten_api::meta::uid(object).to_owned(),

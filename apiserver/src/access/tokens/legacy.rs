@@ -14,9 +14,9 @@ use corten_api::account_token::{self, Claims, INVALID_SINCE, LAST_USED};
 use corten_api::json::Get;
 use corten_api::meta;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use jiff::ToSpan as _;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use super::{TokenError, Tokens, Verified, accepted, groups_of};
 use crate::access::user::User;
@@ -30,7 +30,7 @@ impl Tokens {
     pub(super) async fn verify_legacy(
         &self,
         token: &str,
-        claims: &Value,
+        claims: &serde_json::Value,
         audiences: &[String],
     ) -> Result<Verified, TokenError> {
         let claims = Claims::of_json(claims).ok_or(TokenError::Signature)?;

@@ -7,7 +7,7 @@ use corten_api::json::Get;
 use corten_api::kinds::authentication::token_request;
 use corten_api::meta::{self, GroupKind, GroupResource};
 use corten_api::status::Status;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::claims::{Bound, Claims, Reference};
 use super::{Tokens, USER_PREFIX, audiences};
@@ -65,7 +65,7 @@ impl Tokens {
             .into();
         request["spec"]["audiences"] = json!(audiences);
         request["status"] = json!({
-            "token": self.keys.sign(&json!(claims)),
+            "token": self.keys.sign(&serde_json::json!(claims)),
             "expirationTimestamp": expires.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         });
         Ok(request)

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use corten_base::clock::Clock;
+use corten_json::json;
 use parking_lot::Mutex;
-use serde_json::json;
 
 use super::*;
 use crate::objects::fake::Fake;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corten_api::json::Get;
 use corten_api::kinds::flowcontrol::mandatory;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::dealer::flow_hash;
 use crate::access::user::User;

@@ -1,7 +1,7 @@
 //! Parses PriorityLevelConfigurations.
 
 use corten_api::kinds::flowcontrol::{ENTROPY_BITS_MAX, entropy_bits, mandatory};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::classify::Id;
 
@@ -92,7 +92,7 @@ impl Discipline {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

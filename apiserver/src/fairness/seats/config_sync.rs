@@ -11,8 +11,8 @@ use corten_api::kinds::flowcontrol::GROUP;
 use corten_api::rules::conditions;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -76,7 +76,7 @@ impl WatchedObjects {
         let name = |object: &Value| corten_api::meta::name(object).to_owned();
         match change {
             Change::Reset(all) => {
-                self.objects = all.into_iter().map(|one| (name(&one), one)).collect();
+                self.objects = all.iter().map(|one| (name(&one), one)).collect();
                 self.synced = true;
             }
             Change::Set(object) => drop(self.objects.insert(name(&object), object)),

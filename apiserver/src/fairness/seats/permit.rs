@@ -58,6 +58,7 @@ impl RequestPermit {
     /// Waits for seats, or fails with 429.
     pub(crate) async fn enter(&self, info: &RequestInfo, work: WorkEstimate) -> Result<(), Status> {
         let Inner { seats, user, .. } = &*self.0;
+        seats.heartbeats.align(user, info).await;
         let (flow, route) = seats.classify(user, info);
         // A request enters once.
         drop(self.0.route.set(Arc::clone(&route)));

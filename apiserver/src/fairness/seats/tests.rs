@@ -4,11 +4,11 @@ use std::future::Future;
 use std::pin::Pin;
 
 use corten_api::kinds::flowcontrol::GROUP;
+use corten_json::json;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt};
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, StreamBody};
-use serde_json::json;
 
 use super::*;
 use crate::access::authn::Peer;

@@ -12,9 +12,9 @@ use corten_api::kinds::apiregistration::api_service::set_available;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use futures::FutureExt;
 use jiff::Timestamp;
-use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use corten_api::json::Get;
 use corten_api::status::{Reason, Status};
 use corten_base::tasks::{TaskKind, spawn};
+use corten_json::Value;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, LOCATION, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt;
-use serde_json::Value;
 
 use super::Aggregator;
 use crate::access::authn::front_proxy;

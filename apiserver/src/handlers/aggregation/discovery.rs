@@ -6,8 +6,8 @@ use std::cmp::Reverse;
 
 use corten_api::custom::version_priority;
 use corten_api::json::Get;
+use corten_json::{Value, json};
 use indexmap::IndexMap;
-use serde_json::{Value, json};
 
 use super::Routes;
 use super::backend::Backend;

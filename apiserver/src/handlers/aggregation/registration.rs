@@ -9,7 +9,7 @@ use std::time::Duration;
 use corten_api::kinds;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
-use serde_json::json;
+use corten_json::json;
 
 use super::API_SERVICES;
 use crate::objects::Objects;

@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use corten_api::custom::{CustomKind, version_priority};
 use corten_api::handle::Descriptor;
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use http::{Request, Response};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use super::Published;
 use crate::handlers::discovery::{Encoded, Form, built_in, documents, send, wanted};

@@ -10,10 +10,10 @@ use std::sync::{Arc, Weak};
 use corten_api::custom::CustomKind;
 use corten_api::openapi::{self, V2_PROTOBUF, V3_PROTOBUF};
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{Published, published};
@@ -178,7 +178,7 @@ fn v2_parts(kind: &[CustomKind], form: Form) -> Vec<Vec<u8>> {
         members(
             document
                 .as_object_mut()
-                .and_then(|fields| fields.shift_remove(key))
+                .and_then(|fields| fields.remove(key))
                 .expect("a v2 document has both"),
         )
     });

@@ -8,7 +8,7 @@ use corten_api::handle::Descriptor;
 use corten_api::kinds::{Group, Kinds};
 use corten_api::meta::GroupVersionKind;
 use corten_api::strategy::Subresource;
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::handlers::resource_metrics::discovery as metrics;
@@ -105,38 +105,38 @@ pub(crate) fn resources(descriptor: &Descriptor, stored: Option<GroupVersionKind
 
 fn resource(descriptor: &Descriptor) -> Value {
     let mut fields = Map::new();
-    fields.insert("name".into(), descriptor.resource().into());
-    fields.insert("singularName".into(), descriptor.singular().into());
-    fields.insert("namespaced".into(), descriptor.namespaced().into());
-    fields.insert("kind".into(), descriptor.kind().into());
-    fields.insert("verbs".into(), descriptor.verbs().into());
+    fields.insert("name", descriptor.resource().into());
+    fields.insert("singularName", descriptor.singular().into());
+    fields.insert("namespaced", descriptor.namespaced().into());
+    fields.insert("kind", descriptor.kind().into());
+    fields.insert("verbs", descriptor.verbs().into());
     add_names(&mut fields, descriptor);
     Value::Object(fields)
 }
 
-fn add_names(fields: &mut Map<String, Value>, descriptor: &Descriptor) {
+fn add_names(fields: &mut Map, descriptor: &Descriptor) {
     if !descriptor.short_names().is_empty() {
-        fields.insert("shortNames".into(), descriptor.short_names().into());
+        fields.insert("shortNames", descriptor.short_names().into());
     }
     if !descriptor.categories().is_empty() {
-        fields.insert("categories".into(), descriptor.categories().into());
+        fields.insert("categories", descriptor.categories().into());
     }
 }
 
 fn subresource(descriptor: &Descriptor, sub: &Subresource) -> Value {
     let mut fields = Map::new();
     fields.insert(
-        "name".into(),
+        "name",
         format!("{}/{}", descriptor.resource(), sub.name).into(),
     );
-    fields.insert("singularName".into(), "".into());
-    fields.insert("namespaced".into(), descriptor.namespaced().into());
+    fields.insert("singularName", "".into());
+    fields.insert("namespaced", descriptor.namespaced().into());
     if !sub.version.is_empty() {
-        fields.insert("group".into(), sub.group.into());
-        fields.insert("version".into(), sub.version.into());
+        fields.insert("group", sub.group.into());
+        fields.insert("version", sub.version.into());
     }
-    fields.insert("kind".into(), descriptor.gvk_of(sub).kind.into());
-    fields.insert("verbs".into(), sub.verbs.into());
+    fields.insert("kind", descriptor.gvk_of(sub).kind.into());
+    fields.insert("verbs", sub.verbs.into());
     Value::Object(fields)
 }
 
@@ -182,13 +182,10 @@ pub(crate) fn aggregated_resource(descriptor: impl Into<Descriptor>) -> Value {
     };
     let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     let mut fields = Map::new();
-    fields.insert("resource".into(), descriptor.resource().into());
+    fields.insert("resource", descriptor.resource().into());
+    fields.insert("responseKind", kind(group, version, descriptor.kind()));
     fields.insert(
-        "responseKind".into(),
-        kind(group, version, descriptor.kind()),
-    );
-    fields.insert(
-        "scope".into(),
+        "scope",
         if descriptor.namespaced() {
             "Namespaced"
         } else {
@@ -196,8 +193,8 @@ pub(crate) fn aggregated_resource(descriptor: impl Into<Descriptor>) -> Value {
         }
         .into(),
     );
-    fields.insert("singularResource".into(), descriptor.singular().into());
-    fields.insert("verbs".into(), descriptor.verbs().into());
+    fields.insert("singularResource", descriptor.singular().into());
+    fields.insert("verbs", descriptor.verbs().into());
     add_names(&mut fields, descriptor);
     let subresources: Vec<Value> = descriptor
         .subresources()
@@ -211,7 +208,7 @@ pub(crate) fn aggregated_resource(descriptor: impl Into<Descriptor>) -> Value {
         })
         .collect();
     if !subresources.is_empty() {
-        fields.insert("subresources".into(), subresources.into());
+        fields.insert("subresources", subresources.into());
     }
     Value::Object(fields)
 }

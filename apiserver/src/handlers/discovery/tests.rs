@@ -1,9 +1,9 @@
 //! The documents against the registry, and the forms by Accept header.
 
 use corten_api::kinds::registry;
+use corten_json::Value;
 use http::Request;
 use http_body_util::BodyExt;
-use serde_json::Value;
 
 use super::*;
 use crate::http::request::empty;
@@ -58,7 +58,7 @@ async fn classic_documents_list_every_resource_and_subresource() {
     }
     assert!(listed > 20);
     let core = body(get("/api", "").expect("served")).await;
-    assert_eq!(core["versions"], serde_json::json!(["v1"]));
+    assert_eq!(core["versions"], corten_json::json!(["v1"]));
 }
 
 #[tokio::test]

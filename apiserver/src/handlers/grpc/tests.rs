@@ -1,6 +1,6 @@
 //! Tests that a gRPC call does only what was authorized.
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 use crate::access::authz::live::ClusterAuthorizer;

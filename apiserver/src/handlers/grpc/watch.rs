@@ -11,6 +11,7 @@ use corten_api::status::Status;
 use corten_proto::corten::api::v1::{self as pb, watch_reply::Type};
 use futures::Stream;
 
+use super::network_view::Mask;
 use crate::registry::{Registry, RevisionMatch, Target, WatchOptions};
 use crate::storage::Revision;
 use crate::storage::cache::{Delivery, EventType, Watch};
@@ -41,15 +42,15 @@ pub(super) async fn open(
         watch.bookmark(current);
     }
     let state = Some((watch, Arc::clone(registry), target));
-    let replies = futures::stream::unfold(state, |state| async move {
+    let mask = Mask::of(message);
+    let replies = futures::stream::unfold(state, move |state| async move {
         let (mut watch, registry, target) = state?;
-        match watch.next().await {
-            Some(delivery) => {
-                let reply = reply(&registry, &target, &delivery);
-                Some((Ok(reply), Some((watch, registry, target))))
+        while let Some(delivery) = watch.next().await {
+            if let Some(reply) = reply(&registry, &target, mask, &delivery) {
+                return Some((Ok(reply), Some((watch, registry, target))));
             }
-            None => Some((Ok(cut(&mut watch)), None)),
         }
+        Some((Ok(cut(&mut watch)), None))
     });
     Ok(Box::pin(replies))
 }
@@ -78,11 +79,19 @@ pub(super) fn object_bytes(registry: &Registry, target: &Target, stored: Bytes) 
     Bytes::from(object.to_string())
 }
 
-fn reply(registry: &Registry, target: &Target, delivery: &Delivery) -> pb::WatchReply {
-    match delivery {
+fn reply(
+    registry: &Registry,
+    target: &Target,
+    mask: Option<&Mask>,
+    delivery: &Delivery,
+) -> Option<pb::WatchReply> {
+    Some(match delivery {
         Delivery::Initial(item) => pb::WatchReply {
             r#type: Type::Added.into(),
-            object: object_bytes(registry, target, item.json.clone()),
+            object: match mask {
+                Some(mask) => mask.item(item),
+                None => object_bytes(registry, target, item.json.clone()),
+            },
             resource_version: item.revision.to_string(),
             initial_events_end: false,
         },
@@ -93,7 +102,10 @@ fn reply(registry: &Registry, target: &Target, delivery: &Delivery) -> pb::Watch
                 EventType::Deleted => Type::Deleted,
             }
             .into(),
-            object: object_bytes(registry, target, event.object(*kind)),
+            object: match mask {
+                Some(mask) => mask.event(*kind, event)?,
+                None => object_bytes(registry, target, event.object(*kind)),
+            },
             resource_version: event.revision.to_string(),
             initial_events_end: false,
         },
@@ -106,7 +118,7 @@ fn reply(registry: &Registry, target: &Target, delivery: &Delivery) -> pb::Watch
             resource_version: revision.to_string(),
             initial_events_end: *initial_end,
         },
-    }
+    })
 }
 
 fn cut(watch: &mut Watch) -> pb::WatchReply {

@@ -1,6 +1,6 @@
 //! The discovery documents of `metrics.k8s.io`. Its resources are not stored, so the registry of kinds lacks them.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::{API_VERSION, GROUP, VERSION};
 

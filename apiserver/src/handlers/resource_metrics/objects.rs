@@ -2,9 +2,9 @@
 
 use corten_api::json::Get;
 use corten_api::quantity::{Format, Quantity};
+use corten_json::{Value, json};
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::API_VERSION;
 
@@ -83,7 +83,7 @@ impl Stats {
         let seconds = f64::from(self.cpu.window_millis.unwrap_or(WINDOW_DEFAULT_MILLIS)) / 1000.0;
         json!({
             "kind": kind, "apiVersion": API_VERSION, "metadata": {},
-            "timestamp": self.cpu.time, "window": format!("{seconds}s"),
+            "timestamp": self.cpu.time.to_string(), "window": format!("{seconds}s"),
         })
     }
 
@@ -138,7 +138,7 @@ mod tests {
             {"podRef": {"uid": "a"}, "containers": [stats(Some(5_000_000)), stats(Some(0))]},
             {"podRef": {"uid": "b"}, "containers": [stats(Some(1)), stats(None)]},
         ]});
-        let summary: Summary = serde_json::from_value(summary).unwrap();
+        let summary: Summary = serde_json::from_slice(&summary.to_vec()).unwrap();
         assert_eq!(
             [summary.node(), summary.pod("b"), summary.pod("c")],
             [None, None, None]

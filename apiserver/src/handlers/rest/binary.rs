@@ -6,7 +6,7 @@ use bytes::Bytes;
 use corten_api::handle::Descriptor;
 use corten_api::meta::GroupVersionKind;
 use corten_api::{protobuf, schema};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::table;
 use crate::storage::cache::Item;

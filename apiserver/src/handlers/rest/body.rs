@@ -8,10 +8,10 @@ use corten_api::decode::{self, BODY_BYTES_MAX, Decoded, Encoding};
 use corten_api::json::Get;
 use corten_api::meta::GroupVersionKind;
 use corten_api::status::Status;
+use corten_json::Value;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use http_body_util::BodyExt;
-use serde_json::Value;
 
 use crate::http::request::Body;
 use crate::registry::{FieldValidation, Target};
@@ -84,8 +84,8 @@ pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Valu
     }
     // DeleteOptions is identical in every API group.
     if let Some(fields) = options.as_object_mut() {
-        fields.insert("kind".to_owned(), "DeleteOptions".into());
-        fields.insert("apiVersion".to_owned(), DELETE_OPTIONS.api_version().into());
+        fields.insert("kind", "DeleteOptions".into());
+        fields.insert("apiVersion", DELETE_OPTIONS.api_version().into());
     }
     Ok(check(options, &DELETE_OPTIONS, FieldValidation::Ignore)?.0)
 }

@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use http::header::CONTENT_TYPE;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
-use serde_json::{Value, json};
 
 use super::negotiate::{Format, View};
 use super::{Call, binary, pretty, table};

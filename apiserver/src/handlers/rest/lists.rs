@@ -5,9 +5,9 @@ mod chunks;
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
 use corten_api::status::Status;
+use corten_json::{Map, Value, json};
 use http::Response;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
 
 use super::encode::{converts, set_headers};
 use super::negotiate::{Format, View};
@@ -68,13 +68,13 @@ fn metadata(list: &List) -> Value {
     let mut metadata = Map::new();
     if list.revision != Revision::ZERO {
         let revision = list.revision.to_string();
-        metadata.insert("resourceVersion".to_owned(), revision.into());
+        metadata.insert("resourceVersion", revision.into());
     }
     if let Some(token) = &list.continue_token {
-        metadata.insert("continue".to_owned(), token.as_str().into());
+        metadata.insert("continue", token.as_str().into());
     }
     if let Some(remaining) = list.remaining {
-        metadata.insert("remainingItemCount".to_owned(), remaining.into());
+        metadata.insert("remainingItemCount", remaining.into());
     }
     Value::Object(metadata)
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::binary;
 use super::negotiate::Format;

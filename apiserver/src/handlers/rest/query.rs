@@ -10,8 +10,8 @@ use std::time::Duration;
 use corten_api::field::{FieldError, Path};
 use corten_api::meta::GroupKind;
 use corten_api::status::Status;
+use corten_json::json;
 use rand::Rng;
-use serde_json::json;
 
 use crate::access::user::Caller;
 use crate::http::request::{parse_flag, query_pairs};

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use futures::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::encode::set_headers;
@@ -280,7 +280,7 @@ fn written(binary: bool, kind: &str, object: &Value) -> Bytes {
 }
 
 fn tree(json: &[u8]) -> Value {
-    serde_json::from_slice(json).expect("the cache's bytes are JSON")
+    Value::parse(json).expect("the cache's bytes are JSON")
 }
 
 fn line(kind: &str, object: &[u8]) -> Bytes {

@@ -5,8 +5,8 @@
 
 use corten_api::handle::Descriptor;
 use corten_api::strategy::duration;
+use corten_json::{Map, Value, json};
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
 
 use super::negotiate::Include;
 

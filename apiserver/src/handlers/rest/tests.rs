@@ -12,9 +12,9 @@ mod throttling;
 mod upstream;
 mod watches;
 
+use corten_json::{Value, json};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::access::user::User;
@@ -197,7 +197,7 @@ async fn bad_requests_get_the_code_that_upstream_gives() {
         let status = json_of(response).await;
         assert_eq!(
             (&status["kind"], &status["code"]),
-            (&serde_json::json!("Status"), &serde_json::json!(code)),
+            (&corten_json::json!("Status"), &corten_json::json!(code)),
             "{name}"
         );
     }

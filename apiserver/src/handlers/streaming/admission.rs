@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use http::{Request, Uri};
-use serde_json::{Value, json};
 
 use super::location::ports;
 use super::proxy::path_suffix;

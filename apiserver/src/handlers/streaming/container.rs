@@ -4,7 +4,7 @@
 
 use corten_api::json::Get;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 /// The container's name, checked or chosen.
 pub(super) fn choose(pod: &Value, wanted: &str) -> Result<String, Status> {

@@ -7,8 +7,8 @@ use corten_api::json::Get;
 use corten_api::meta::GroupKind;
 use corten_api::rules::pod::is_terminal_phase;
 use corten_api::status::Status;
+use corten_json::Value;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 
 use super::container;
 use crate::http::request::{query_flag, query_pairs, query_value};

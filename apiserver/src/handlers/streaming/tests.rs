@@ -3,7 +3,7 @@
 mod agent;
 
 use corten_api::status::Status;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::handlers::streaming::agent::endpoint;
 use crate::handlers::streaming::location::Location;

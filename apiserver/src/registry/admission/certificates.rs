@@ -6,7 +6,7 @@ use corten_api::json::Get;
 use corten_api::kinds::certificates::certificate_signing_request::organizations;
 use corten_api::rules::keys::SIGNER_CLIENT;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Operation, Review};
 use crate::access::authz::{Attributes, Authorizer as _, Decision};
@@ -81,7 +81,7 @@ fn require(
 mod tests {
     use std::sync::Arc;
 
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::access::user::User;

@@ -5,7 +5,7 @@ use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
 use corten_api::rules::devices::ADMIN_ACCESS_LABEL;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Review;
 use crate::registry::{Registry, Target};

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use corten_api::kinds::admissionregistration::GROUP;
 use corten_api::status::Status;
 use corten_base::admin::AdminServer;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Operation, Review};
 use crate::access::reviews;

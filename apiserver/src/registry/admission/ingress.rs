@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use corten_api::json::Get;
 use corten_api::rules::ingress::{CLASS, CLASS_ANNOTATION, DEFAULT_ANNOTATION};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Review;
 use crate::registry::Registry;

@@ -4,7 +4,7 @@
 
 use corten_api::rules::limit_range;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Operation, Review};
 use crate::registry::Registry;
@@ -54,7 +54,7 @@ pub(super) fn validate(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use crate::registry::{Context, Target};
     use crate::testing::{TestApi, pod};

@@ -4,14 +4,14 @@
 
 use corten_api::json::Get;
 use corten_api::rules::keys::TAINT_NOT_READY;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 const NO_SCHEDULE: &str = "NoSchedule";
 
 /// Adds the taint unless the node brings it.
 pub(super) fn taint(node: &mut Value) {
     let Some(spec) = node.as_object_mut().map(|node| {
-        let spec = node.entry("spec").or_insert_with(|| json!({}));
+        let spec = node.get_or_insert("spec", json!({}));
         if spec.is_null() {
             *spec = json!({});
         }

@@ -12,7 +12,7 @@ mod tests;
 use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use self::containers::Pod;
 use super::{Operation, Review};

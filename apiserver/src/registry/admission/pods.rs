@@ -5,7 +5,7 @@
 use corten_api::json::Get;
 use corten_api::rules::keys::{LABEL_REGION, LABEL_ZONE, TAINT_NOT_READY, TAINT_UNREACHABLE};
 use corten_api::status::Status;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::{Admission, Review};
 use crate::registry::Registry;
@@ -92,7 +92,7 @@ pub(super) fn add_default_tolerations(admission: &Admission, pod: &mut Value) {
     let Some(spec) = pod["spec"].as_object_mut() else {
         return;
     };
-    let tolerations = spec.entry("tolerations").or_insert_with(|| json!([]));
+    let tolerations = spec.get_or_insert("tolerations", json!([]));
     if tolerations.is_null() {
         *tolerations = json!([]);
     }

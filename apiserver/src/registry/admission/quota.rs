@@ -8,8 +8,8 @@ use std::sync::Arc;
 use corten_api::json::Get;
 use corten_api::rules::quota::{self, Quantities};
 use corten_api::status::Status;
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{Operation, Review};
 use crate::registry::{Registry, Target};

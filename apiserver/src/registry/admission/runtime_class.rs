@@ -5,7 +5,7 @@
 
 use corten_api::json::Get;
 use corten_api::status::Status;
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::Review;
 use crate::registry::{Registry, Target};
@@ -130,7 +130,7 @@ fn tolerate(class: &Value, pod: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use corten_api::json::Get;
 use corten_api::rules::keys::SECRET_TYPE_TLS;
 use corten_base::tls::check_pair;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Review;
 

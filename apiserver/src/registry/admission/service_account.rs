@@ -10,8 +10,8 @@ use corten_api::json::Get;
 use corten_api::references::{Referent, references_of};
 use corten_api::rules::keys::MIRROR_POD;
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use rand::Rng;
-use serde_json::{Value, json};
 
 use super::{Operation, Review};
 use crate::registry::{Registry, Target};
@@ -171,7 +171,7 @@ fn mount_token(pod: &mut Value) {
             continue;
         };
         for container in containers.iter_mut().filter_map(Value::as_object_mut) {
-            let mounts = container.entry("volumeMounts").or_insert_with(|| json!([]));
+            let mounts = container.get_or_insert("volumeMounts", json!([]));
             if mounts.is_null() {
                 *mounts = json!([]);
             }
@@ -190,7 +190,7 @@ fn mount_token(pod: &mut Value) {
     }
     if needed && present.is_none() {
         let spec = pod["spec"].as_object_mut().expect("checked by the caller");
-        let volumes = spec.entry("volumes").or_insert_with(|| json!([]));
+        let volumes = spec.get_or_insert("volumes", json!([]));
         if volumes.is_null() {
             *volumes = json!([]);
         }

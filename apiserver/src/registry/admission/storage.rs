@@ -8,7 +8,7 @@ use corten_api::rules::keys::{
 };
 use corten_api::rules::storage::DEFAULT_CLASS;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Operation, Review};
 use crate::registry::Registry;

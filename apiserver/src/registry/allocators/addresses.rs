@@ -12,9 +12,9 @@ use corten_api::kinds::networking::GROUP;
 use corten_api::meta::{self, Uid};
 use corten_api::rules::ip::{Family, PerFamily};
 use corten_api::rules::keys::LABEL_IP_MANAGED_BY;
+use corten_json::{Value, json};
 use ipnet::IpNet;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::storage::cache::{Caches, Snapshot};
 

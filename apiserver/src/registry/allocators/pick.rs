@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use corten_api::rules::ip;
+use corten_json::Value;
 use ipnet::IpNet;
 use rand::Rng;
-use serde_json::Value;
 
 use crate::storage::cache::Snapshot;
 

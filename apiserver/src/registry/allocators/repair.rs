@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::addresses::{IP_PREFIX, is_ours};
 use super::{PORT_PREFIX, keys_of, value_of};

@@ -12,9 +12,9 @@ use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, F
 use corten_api::meta;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
+use corten_json::Value;
 use futures::future::try_join_all;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::registry::{ListOptions, Registry, Target};
 use crate::storage::cache::Item;

@@ -15,8 +15,8 @@ use corten_api::json::Get;
 use corten_api::status::Status;
 use corten_api::strategy::object_meta;
 use corten_api::{custom, field, meta};
+use corten_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use crate::outbound::Client;
 use crate::storage::cache::{Caches, Item};
@@ -248,7 +248,7 @@ fn checked(object: Value, original: &Value, to: &CustomKind) -> Result<Value, St
     for key in ["labels", "annotations"] {
         match returned.get(key) {
             Some(value) => metadata.insert(key.to_owned(), value.clone()),
-            None => metadata.shift_remove(key),
+            None => metadata.remove(key),
         };
     }
     Ok(object)

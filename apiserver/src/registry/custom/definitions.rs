@@ -8,8 +8,8 @@ use corten_api::json::Get;
 use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, Names, status};
 use corten_api::meta;
 use corten_api::status::Status;
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::registry::write::encode;

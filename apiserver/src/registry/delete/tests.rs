@@ -1,7 +1,7 @@
 //! Tables of what a deletion does to an object.
 
 use corten_api::kinds;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 

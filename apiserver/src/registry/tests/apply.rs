@@ -212,7 +212,7 @@ async fn an_applied_configuration_must_identify_its_object() {
     let api = TestApi::start().await;
     let me = by("me", false);
     let mut nameless = deployment(None, "a");
-    nameless.as_object_mut().unwrap().shift_remove("kind");
+    nameless.as_object_mut().unwrap().remove("kind");
     assert_eq!(apply(&api, &me, &nameless).await.unwrap_err().code(), 400);
     let mut managed = deployment(None, "a");
     managed["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Apply"}]);

@@ -5,9 +5,9 @@
 //! admin endpoints. An unknown path gets a 404 Status.
 
 use corten_api::status::Status;
+use corten_json::json;
 use http::{Method, Request, Response};
 use http_body_util::BodyExt;
-use serde_json::json;
 
 use super::FilterChain;
 use crate::access::user::Caller;

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use corten_json::{Value, json};
 use futures::StreamExt;
 use http_body_util::BodyExt;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::http::REQUEST_TIMEOUT;

@@ -87,20 +87,22 @@ async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error
         tokio::select! {
             biased;
             error = &mut stalled => return Err(error),
+            // Before the changes, which never pause under overload. A client gives up a watch without bookmarks.
+            _ = bookmarks.tick() => {
+                let observed = caches.observed();
+                for cache in caches.all() {
+                    cache.progress(observed);
+                }
+                caches.budget.encodings.trees.clear();
+                // Encodings are made after their events were counted.
+                caches.trim();
+            }
             batch = watcher.next() => {
                 backoff.reset();
                 match batch? {
                     Batch::Changes(changes) => apply(caches, changes),
                     Batch::Progress(revision) => advance(caches, revision),
                 }
-            }
-            _ = bookmarks.tick() => {
-                let observed = caches.observed();
-                for cache in caches.all() {
-                    cache.progress(observed);
-                }
-                // Encodings are made after their events were counted.
-                caches.trim();
             }
         }
     }

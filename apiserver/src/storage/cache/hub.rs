@@ -106,12 +106,20 @@ impl Snapshot {
         }
     }
 
-    /// Like [`Snapshot::range`], narrowed by the node index if the selection allows it.
+    /// Like [`Snapshot::range`], narrowed to one name or one node if the selection allows it.
     pub fn candidates<'a>(
         &'a self,
         selection: &Selection,
         start: Option<&str>,
     ) -> Box<dyn Iterator<Item = &'a Arc<Item>> + Send + 'a> {
+        let is_namespaced = self
+            .iter()
+            .next()
+            .is_some_and(|it| !it.namespace.is_empty());
+        if let Scope::Key(key) = selection.scope(is_namespaced) {
+            let item = self.objects.get(&*key);
+            return Box::new(item.filter(|_| start <= Some(&*key)).into_iter());
+        }
         let namespace = selection.namespace.as_deref();
         match selection.pinned_node() {
             None => Box::new(part(&self.objects, namespace, start)),

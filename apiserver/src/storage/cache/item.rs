@@ -1,11 +1,11 @@
 //! A cached object: its JSON as clients receive it, and an index for keys and selectors.
 //!
-//! It does not keep the decoded tree, which would cost several times the bytes. Invariant: `json` carries `revision` as
+//! Its tree costs several times the bytes, and is kept only briefly (`trees`). Invariant: `json` carries `revision` as
 //! its `metadata.resourceVersion`, and the index was taken from the same bytes.
 
 mod custom;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
@@ -13,8 +13,9 @@ use corten_api::json::Get;
 use corten_api::selector::Labels;
 use corten_api::strategy::Fields;
 use corten_api::{kinds, meta, schema};
+use corten_json::{Text, Value};
+use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use custom::CustomIndex;
@@ -56,6 +57,9 @@ pub struct Item {
     protobuf_length: OnceLock<u32>,
     /// Precompressed entries for gzip lists.
     pub deflated: DeflatedEntries,
+    /// What all nodes are sent of a pod or a Node.
+    pub network_view: CachedEncoding<Bytes>,
+    tree: Mutex<Weak<Value>>,
     /// The encoding cache; `None` for an item outside the watch cache.
     encodings: Option<Arc<EncodingCache>>,
 }
@@ -78,25 +82,21 @@ impl Item {
         value: &[u8],
         revision: Revision,
     ) -> Result<Self, DecodeError> {
-        let object = serde_json::from_slice(value).map_err(|source| DecodeError {
-            key: key.to_owned(),
-            source: Some(source),
-        })?;
-        Self::from_stored(descriptor, key, object, revision)
+        Self::from_stored(descriptor, key, &mut parse(key, value)?, revision)
     }
 
-    /// Like [`Item::decode`], for a stored value that is already parsed.
+    /// Like [`Item::decode`], for a stored value that is already parsed. It leaves the item's tree in `object`.
     pub(super) fn from_stored(
         descriptor: &Descriptor,
         key: &str,
-        mut object: Value,
+        object: &mut Value,
         revision: Revision,
     ) -> Result<Self, DecodeError> {
         match descriptor.custom() {
-            Some(kind) => custom::read_stored(kind, &mut object),
-            None => read_built_in(descriptor, &mut object),
+            Some(kind) => custom::read_stored(kind, object),
+            None => read_built_in(descriptor, object),
         }
-        Self::from_value(descriptor, key, object, revision)
+        Self::index(descriptor, key, object, revision)
     }
 
     /// An item of an object as it is, without pruning or defaults.
@@ -104,6 +104,15 @@ impl Item {
         descriptor: &Descriptor,
         key: &str,
         mut object: Value,
+        revision: Revision,
+    ) -> Result<Self, DecodeError> {
+        Self::index(descriptor, key, &mut object, revision)
+    }
+
+    fn index(
+        descriptor: &Descriptor,
+        key: &str,
+        object: &mut Value,
         revision: Revision,
     ) -> Result<Self, DecodeError> {
         let not_an_object = || DecodeError {
@@ -116,7 +125,7 @@ impl Item {
             .ok_or_else(not_an_object)?;
         // Virtual objects have no resourceVersion.
         if revision != Revision::ZERO {
-            metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
+            metadata.insert("resourceVersion", revision.to_string().into());
         }
         let text = |name: &str| -> Box<str> {
             metadata
@@ -130,7 +139,7 @@ impl Item {
             .get("labels")
             .and_then(Value::as_object)
             .map(|labels| {
-                let pair = |(key, value): (&String, &Value)| {
+                let pair = |(key, value): (&Text, &Value)| {
                     (key.as_str().into(), value.as_str().unwrap_or("").into())
                 };
                 labels.iter().map(pair).collect()
@@ -141,16 +150,12 @@ impl Item {
         let owners = owners.into_iter().flatten().filter_map(uid_of).collect();
         let custom = descriptor
             .custom()
-            .map(|kind| CustomIndex::of(kind, &mut object));
-        let fields = Fields::of(descriptor.strategy(), &object);
+            .map(|kind| CustomIndex::of(kind, object));
+        let fields = Fields::of(descriptor.strategy(), object);
         let fields = fields
             .iter()
             .map(|(name, value)| (name, value.into()))
             .collect();
-        let json = serde_json::to_vec(&object).map_err(|source| DecodeError {
-            key: key.to_owned(),
-            source: Some(source),
-        })?;
         Ok(Self {
             key: key.into(),
             namespace,
@@ -158,7 +163,7 @@ impl Item {
             uid,
             revision,
             // Copy to an exact-size allocation: the vector has excess capacity, and shrinking it fragments the heap.
-            json: Bytes::copy_from_slice(&json),
+            json: Bytes::copy_from_slice(&object.to_vec()),
             labels,
             fields,
             custom,
@@ -166,6 +171,8 @@ impl Item {
             protobuf: CachedEncoding::default(),
             protobuf_length: OnceLock::new(),
             deflated: DeflatedEntries::default(),
+            network_view: CachedEncoding::default(),
+            tree: Mutex::default(),
             encodings: None,
         })
     }
@@ -176,9 +183,21 @@ impl Item {
         Arc::new(self)
     }
 
-    /// Parses the object's JSON.
+    /// The object's tree, which is parsed unless it was used recently.
     pub fn value(&self) -> Value {
-        serde_json::from_slice(&self.json).expect("the bytes were encoded by this type")
+        if let Some(tree) = self.tree.lock().upgrade() {
+            return Value::clone(&tree);
+        }
+        let tree = Value::parse(&self.json).expect("the bytes were encoded by this type");
+        self.keep_tree(tree.clone());
+        tree
+    }
+
+    /// Remembers the tree of `json` for a while.
+    pub(super) fn keep_tree(&self, tree: Value) {
+        if let Some(encodings) = &self.encodings {
+            *self.tree.lock() = encodings.trees.keep(tree, self.json.len());
+        }
     }
 
     /// The JSON of its metadata.
@@ -248,12 +267,18 @@ impl Item {
     pub fn json_at(&self, revision: Revision) -> Bytes {
         let mut object = self.value();
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-            metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
+            metadata.insert("resourceVersion", revision.to_string().into());
         }
-        serde_json::to_vec(&object)
-            .expect("a tree of JSON values always encodes")
-            .into()
+        Bytes::copy_from_slice(&object.to_vec())
     }
+}
+
+/// Parses a stored value.
+pub(super) fn parse(key: &str, value: &[u8]) -> Result<Value, DecodeError> {
+    Value::parse(value).map_err(|source| DecodeError {
+        key: key.to_owned(),
+        source: Some(source),
+    })
 }
 
 fn read_built_in(descriptor: &Descriptor, object: &mut Value) {

@@ -13,8 +13,9 @@ use tokio::sync::Notify;
 use super::{Event, Item};
 use crate::storage::Revision;
 
-/// Maximum number of queued events. A slower watcher is closed and must resume or relist.
-const QUEUE_MAX: usize = 1024;
+/// Maximum number of queued events. A slower watcher is closed and must resume or relist, which adds load just
+/// when there is too much. So this is several seconds of the highest write rate; bytes have a limit of their own.
+const QUEUE_MAX: usize = 8192;
 
 /// Capacity that an empty queue may keep, in events.
 const QUEUE_KEPT: usize = 16;

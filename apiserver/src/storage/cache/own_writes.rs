@@ -7,9 +7,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corten_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 
+use super::item::parse;
 use super::{DecodeError, Item, ResourceCache};
 use crate::storage::Revision;
 
@@ -77,8 +78,27 @@ impl ResourceCache {
     ) -> Result<Arc<Item>, DecodeError> {
         match self.own_writes.take_if(key, |entry| entry.value == value) {
             Some(entry) => entry.item(self, key, revision),
-            None => Ok(self.share(Item::decode(&self.descriptor, key, value, revision)?)),
+            None => self.written(key, parse(key, value)?, revision),
         }
+    }
+
+    fn written(
+        &self,
+        key: &str,
+        mut stored: Value,
+        revision: Revision,
+    ) -> Result<Arc<Item>, DecodeError> {
+        let item = self.share(Item::from_stored(
+            &self.descriptor,
+            key,
+            &mut stored,
+            revision,
+        )?);
+        // Events and Leases are most writes, and nobody reads them again soon.
+        if !matches!(self.descriptor.resource(), "events" | "leases") {
+            item.keep_tree(stored);
+        }
+        Ok(item)
     }
 }
 
@@ -94,11 +114,10 @@ impl Entry {
         if let Some(item) = item.as_ref().filter(|it| it.revision == revision) {
             return Ok(Arc::clone(item));
         }
-        let made = match object.take() {
-            Some(object) => Item::from_stored(&cache.descriptor, key, object, revision)?,
-            None => Item::decode(&cache.descriptor, key, &self.value, revision)?,
-        };
-        Ok(Arc::clone(item.insert(cache.share(made))))
+        let stored = object.take().map_or_else(|| parse(key, &self.value), Ok)?;
+        Ok(Arc::clone(
+            item.insert(cache.written(key, stored, revision)?),
+        ))
     }
 }
 

@@ -4,7 +4,7 @@
 
 use corten_api::json::Get;
 use corten_api::rules::keys::LABEL_SERVICE_NAME;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Caches;
 use crate::outbound::{Address, Resolver, ServiceReference, Unresolved};
@@ -81,7 +81,7 @@ fn name_of(port: &Value) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

@@ -54,7 +54,7 @@ impl Selection {
     }
 
     /// The name that the field selector demands, if it does.
-    pub fn pinned_name(&self) -> Option<&str> {
+    fn pinned_name(&self) -> Option<&str> {
         self.fields.required_value("metadata.name")
     }
 

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use corten_api::selector::FieldSelector;
-use serde_json::json;
+use corten_json::json;
 
 use super::mailbox::Next;
 use super::*;
@@ -307,7 +307,48 @@ fn a_write_shares_its_item_only_with_the_event_of_the_same_bytes_and_revision() 
             );
             assert_eq!(Arc::ptr_eq(&reply, &event), is_shared);
             assert_eq!(reply.json, decoded("AAAA", own));
+            assert_eq!(reply.json, reply.value().to_vec());
             assert_eq!(event.json, decoded(data, revision));
         }
     }
+}
+
+#[test]
+fn a_name_is_looked_up_without_a_scan() {
+    let cache = cache("configmaps", &Arc::new(Budget::new(limits())));
+    for (revision, name) in [(1, "a"), (2, "b"), (3, "c")] {
+        write(&cache, name, 1, revision);
+    }
+    let candidates = |namespace: Option<&str>, start| {
+        let selection = Selection {
+            namespace: namespace.map(str::to_owned),
+            fields: FieldSelector::parse("metadata.name=b").expect("a selector"),
+            ..Selection::default()
+        };
+        let snapshot = cache.snapshot();
+        let found = snapshot.candidates(&selection, start);
+        found.map(|item| &*item.name).collect::<String>()
+    };
+    assert_eq!(candidates(Some("n"), None), "b");
+    assert_eq!(candidates(Some("n"), Some("n/b")), "b");
+    assert_eq!(candidates(Some("n"), Some("n/c")), "");
+    assert_eq!(candidates(None, None), "abc", "each namespace may have one");
+}
+
+#[test]
+fn a_tree_is_shared_until_newer_ones_displace_it() {
+    let cache = cache("configmaps", &Arc::new(Budget::new(limits())));
+    let tree = |name| {
+        let tree = cache.snapshot().get("n", name).expect("written").value();
+        tree.as_object().expect("an object").clone()
+    };
+    write(&cache, "a", KIB, 1);
+    let first = tree("a");
+    assert!(tree("a").ptr_eq(&first));
+    for revision in 2..20 {
+        write(&cache, "b", 64 * KIB, revision);
+        tree("b");
+    }
+    assert!(!tree("a").ptr_eq(&first));
+    assert_eq!(tree("a"), first);
 }

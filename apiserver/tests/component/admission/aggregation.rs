@@ -42,7 +42,7 @@ fn tea(head: &http::request::Parts, body: &Value) -> Option<Response<Body>> {
                     .ok();
             }
             path => json!({"path": path, "received": body}),
-        },
+        }.into(),
     ))
 }
 

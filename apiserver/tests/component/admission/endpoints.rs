@@ -27,7 +27,7 @@ impl Resolver for Ports {
 async fn calls_spread_over_the_current_endpoints_and_reuse_connections() {
     let mut remotes = Vec::new();
     for _ in 0..3 {
-        remotes.push(Remote::start(None, |_, body| Some(respond::json(body))).await);
+        remotes.push(Remote::start(None, |_, body| Some(respond::json(&body.into()))).await);
     }
     // The third is not trusted, so connecting to it fails.
     let engine = base64::engine::general_purpose::STANDARD;
@@ -36,7 +36,7 @@ async fn calls_spread_over_the_current_endpoints_and_reuse_connections() {
         .concat();
     let ports = Arc::new(Ports(Mutex::default()));
     let config = json!({"service": remotes[0].service(), "caBundle": engine.encode(trusted)});
-    let client = Client::for_webhook(&config, ports.clone()).unwrap();
+    let client = Client::for_webhook(&config.into(), ports.clone()).unwrap();
     for (endpoints, calls) in [([0, 1], [10, 10, 0]), ([2, 1], [0, 20, 0])] {
         *ports.0.lock() = endpoints.map(|index| remotes[index].port).into();
         for _ in 0..20 {

@@ -418,7 +418,7 @@ async fn the_owner_of_a_mirror_pod_has_the_uid_of_its_node() {
             "spec": {"nodeName": "n1"}});
         let created = api
             .registry
-            .create(&agent, &pods, with(pod("p"), mirror))
+            .create(&agent, &pods, with(pod("p"), mirror).into())
             .await;
         assert_eq!(created.err().map(|status| status.code()), code);
     }

@@ -58,7 +58,7 @@ fn webhook(head: &http::request::Parts, review: &Value) -> Option<http::Response
         response,
     );
     Some(respond::json(
-        &json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response}),
+        &json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response}).into(),
     ))
 }
 
@@ -400,7 +400,7 @@ async fn ignored_timeouts_add_up_to_an_error_that_names_the_webhooks() {
     let target = Target::of("", "configmaps", "default", "").unwrap();
     let status = api
         .registry
-        .create(&context, &target, named("c"))
+        .create(&context, &target, named("c").into())
         .await
         .unwrap_err();
     assert!(
@@ -412,7 +412,7 @@ async fn ignored_timeouts_add_up_to_an_error_that_names_the_webhooks() {
     );
     // The server's own writes do not wait, or it could not start.
     api.registry
-        .create(&Context::internal(), &target, named("c"))
+        .create(&Context::internal(), &target, named("c").into())
         .await
         .unwrap();
 }

@@ -172,7 +172,8 @@ async fn a_cluster_scoped_object_loses_the_namespace_in_its_body() {
 /// Changes the schema of v1 by a merge patch.
 async fn change_schema(api: &Api, patch: Value) {
     let patch = json!({"schema": {"openAPIV3Schema": patch}});
-    let changed = corten_api::patch::merge_patch(&version("v1", "color"), &patch);
+    let changed = corten_api::patch::merge_patch(&version("v1", "color").into(), &(&patch).into())
+        .map(Value::from);
     redefine(
         api,
         json!({"versions": [changed.expect("both are objects")]}),

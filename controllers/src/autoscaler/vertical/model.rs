@@ -202,7 +202,7 @@ pub(super) fn recommend(models: &BTreeMap<String, Model>, spec: &Spec) -> Vec<Re
             let [min, max] = [&policy.min_allowed, &policy.max_allowed].map(|list| {
                 Some(base_units(
                     resource,
-                    Quantity::from_json(list.get(resource)?).ok()?,
+                    Quantity::from_json(&list.get(resource)?.into()).ok()?,
                 ))
             });
             let capped = |amount: i64| amount.max(min.unwrap_or(0)).min(max.unwrap_or(i64::MAX));

@@ -150,7 +150,7 @@ pub(super) fn routes(
         mtu: pod_mtu(config),
         overlay: config.overlay,
         cluster_cidr: config.cluster_cidr,
-        nodes: Cache::<Node>::start(client, CacheOptions::all(), caches),
+        nodes: Cache::<Node>::start(client, CacheOptions::network_view(), caches),
     })
 }
 

@@ -34,13 +34,8 @@ impl Sources {
         changed: &watch::Sender<()>,
         shutdown: &Shutdown,
     ) -> Self {
-        let without_images = |node: &mut Node| {
-            node.status
-                .iter_mut()
-                .for_each(|status| status.images = None)
-        };
         let this = Self {
-            nodes: Cache::start(client, CacheOptions::all().strip(without_images), shutdown),
+            nodes: Cache::start(client, CacheOptions::network_view(), shutdown),
             namespaces: Cache::start(client, CacheOptions::all(), shutdown),
             classes: Cache::start(client, CacheOptions::all(), shutdown),
             ingresses: Cache::start(

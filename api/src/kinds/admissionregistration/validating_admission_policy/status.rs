@@ -1,6 +1,6 @@
 //! Validation of a policy's status, which the type-checking controller writes.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -1,6 +1,6 @@
 //! Validation of a policy's spec.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::super::expressions::{Compiler, Purpose};
 use super::super::policy::{require_expression, validate_shared};

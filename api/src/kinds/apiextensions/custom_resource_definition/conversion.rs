@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::status::is_true;
 use crate::field::{Errors, Path};

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 
 use corten_cel::Pattern;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::Get;
@@ -477,9 +477,7 @@ fn validate_default(node: &Value, within: Within<'_>, path: &Path<'_>, errors: &
     }
     // For a default, upstream takes `type` and `format` as they are written, also beside int-or-string.
     let mut declared = node.clone();
-    visit_nodes(&mut declared, &mut |node| {
-        drop(node.shift_remove(INT_OR_STRING))
-    });
+    visit_nodes(&mut declared, &mut |node| drop(node.remove(INT_OR_STRING)));
     structural::validate::validate(&Schema::of(&declared), default, None, path, errors);
     let format = node.text("format");
     if node.is_empty_at("type")

@@ -3,8 +3,8 @@
 //! Invariant: a definition keeps a name that it was given until it asks for another one that is free, and an established
 //! definition stays established.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::Names;
 use super::conversion::has_invalid_bundle;

@@ -1,6 +1,6 @@
 //! Validates a CustomResourceDefinition: names, group, scope, stored versions, and what an update may change.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::status::is_true;
 use super::{conversion, versions};

@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::schema;
 use super::validate::label;

@@ -2,7 +2,7 @@
 //!
 //! A template is a complete claim, but only its spec is used; it has a status because Go's type does.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, object_at, set};

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::claim;
 use crate::field::{Errors, Path};

@@ -6,7 +6,7 @@
 
 mod metrics;
 
-use serde_json::{Map, Value, json};
+use corten_json::{Map, Value, json};
 
 use self::metrics::{METRICS, STATUSES, from_v1, into_v1};
 use super::{DEFAULT_CPU_PERCENT, DESCRIPTOR as V2, cpu_utilization, v1};
@@ -44,7 +44,7 @@ pub(super) fn drop_annotations(object: &mut Value) {
         return;
     };
     for key in ANNOTATIONS {
-        annotations.shift_remove(key);
+        annotations.remove(key);
     }
     if annotations.is_empty() {
         remove(meta, "annotations");
@@ -175,7 +175,7 @@ fn picked(object: &Value, keys: &[&str]) -> Value {
     let fields = keys
         .iter()
         .filter_map(|key| Some(((*key).to_owned(), object.opt(key)?.clone())));
-    Value::Object(fields.collect::<Map<_, _>>())
+    Value::Object(fields.collect::<Map>())
 }
 
 fn condition_into_v1(condition: &Value) -> Value {
@@ -341,7 +341,7 @@ fn renamed(object: &Value, keys: &[&str]) -> Option<Value> {
         let value = any_case(object, key);
         (!value.is_null()).then(|| ((*key).to_owned(), value.clone()))
     });
-    Some(Value::Object(fields.collect::<Map<_, _>>()))
+    Some(Value::Object(fields.collect::<Map>()))
 }
 
 fn any_case<'a>(object: &'a Value, key: &str) -> &'a Value {

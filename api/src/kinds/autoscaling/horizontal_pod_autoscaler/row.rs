@@ -1,7 +1,7 @@
 //! The table row of an autoscaler, with at most two metrics as `current/target`.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::json::Get;
 use crate::strategy::duration;
@@ -100,7 +100,7 @@ fn resource(source: &Value, status: Option<&Value>) -> String {
 /// The quantity's string, which the decoder has canonicalized.
 fn quantity_text(quantity: &Value) -> String {
     match quantity {
-        Value::String(text) => text.clone(),
+        Value::String(text) => text.to_string(),
         Value::Number(number) => number.to_string(),
         _ => "<nil>".to_owned(),
     }

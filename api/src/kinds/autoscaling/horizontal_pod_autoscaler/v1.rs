@@ -4,8 +4,8 @@
 //! Invariant: every rule is the newer version's, applied to the converted object, so that an annotation is held to the
 //! same rules as the field it stands for.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::convert::{to_v1, to_v2};
 use super::{COLUMNS, DESCRIPTOR as V2, PROPERTIES};

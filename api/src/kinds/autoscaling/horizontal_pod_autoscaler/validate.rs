@@ -1,7 +1,7 @@
 //! Validation of autoscalers in autoscaling/v2. A v1 object is converted first, so its errors name v2 fields, as
 //! upstream's do.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};

@@ -1,6 +1,6 @@
 //! Validation of a Job's pod failure, pod replacement and success policies.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

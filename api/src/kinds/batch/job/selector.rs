@@ -3,7 +3,7 @@
 //! Unless `manualSelector` is set, the server adds a name label for users and a uid label for uniqueness, each with a
 //! prefixed key and a legacy unprefixed key.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, object_at, set};
@@ -103,7 +103,7 @@ pub(super) fn validate_generated(job: &Value, prefixed: bool, errors: &mut Error
         }
     }
     let text = |(key, value): (&str, &str)| (key.to_owned(), Value::from(value));
-    let expected: Map<String, Value> = expected.into_iter().map(text).collect();
+    let expected: Map = expected.into_iter().map(text).collect();
     let selector = spec.at("selector");
     if LabelSelector::from_json(selector).is_ok_and(|selector| !selector.matches(&expected)) {
         let detail = "`selector` not auto-generated";

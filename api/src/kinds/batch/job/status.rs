@@ -4,7 +4,7 @@
 //! status is consistent. A check runs only when its fields change, so that an existing violation does not block all
 //! updates.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};

@@ -1,6 +1,6 @@
 //! Table tests of Job defaults, validation, status transitions and printing.
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};

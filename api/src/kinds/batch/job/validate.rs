@@ -1,6 +1,6 @@
 //! Validation of Jobs on create and update.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{policies, selector};
 use crate::field::{Errors, Path};

@@ -1,6 +1,6 @@
 //! Validation of signing requests, including which subresource may change which part of the status.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::DECISIONS;
 use super::contents::{certificate_error, request_error};

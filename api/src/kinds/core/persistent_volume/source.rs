@@ -1,6 +1,6 @@
 //! Validation of a PersistentVolume's source. Legacy in-tree plugins get only basic checks, such as required fields.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -1,6 +1,6 @@
 //! Validation of PersistentVolumes on create and update, and of the inline spec of a VolumeAttachment.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use super::MOUNT_OPTIONS_ANNOTATION;
 use super::source::{SOURCES, validate_source};

@@ -1,6 +1,6 @@
 //! Validation of PersistentVolumeClaims and claim templates on create and update.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, differences, keep, object_at, remove, same, set};

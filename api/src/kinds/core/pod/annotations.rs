@@ -1,7 +1,7 @@
 //! Pod annotations that the API server validates: legacy forms of fields, hints for controllers, and the mirror pod
 //! marker.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

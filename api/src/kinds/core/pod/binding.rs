@@ -1,7 +1,7 @@
 //! Applying a Binding: the one way in which a pod gets its node.
 
+use corten_json::{Value, json};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::json::{Get, object_at, remove, set};
 

@@ -1,6 +1,6 @@
 //! Defaults of pods and pod templates.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::set_service_account;
 use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};

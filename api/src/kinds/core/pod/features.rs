@@ -1,6 +1,6 @@
 //! The fields of pods and pod templates whose features are off in Kubernetes 1.35.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::strategy::disabled::{Feature, drop_unused};
 

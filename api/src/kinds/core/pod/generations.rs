@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::json::{Get, items_at, keep, object_at};
 
@@ -35,7 +35,7 @@ pub(super) fn keep_observed(new: &mut Value, old: &Value) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

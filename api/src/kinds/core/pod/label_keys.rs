@@ -1,7 +1,7 @@
 //! Merges `matchLabelKeys` and `mismatchLabelKeys` into a new pod's selectors (KEP-3243, KEP-3633), so that other
 //! components can ignore those fields.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::json::{Get, items_at, set};
 

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a resize never changes the QoS class and never removes a request or limit.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::validate_spec;
 use crate::field::{Errors, Path};

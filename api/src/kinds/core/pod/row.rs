@@ -1,7 +1,7 @@
 //! The table row of a pod. Its Status column folds phase, conditions and container states into one word.
 
+use corten_json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::json::Get;
 use crate::rules::json::{is_ready, is_sidecar, is_terminal};
@@ -214,7 +214,7 @@ fn ended(terminated: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 mod faults;
 mod upstream;
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};

@@ -1,7 +1,7 @@
 //! Validation of pod updates. An update may change images and the active deadline, add tolerations, remove scheduling
 //! gates, and set a negative grace period to one second. The rest of the spec is immutable.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::annotations;
 use super::validate::{INT32_MAX, ephemeral_containers, validate_tolerations};
@@ -176,7 +176,7 @@ fn narrowed_only(masked: &mut Value, old: &Value, path: &Path<'_>, errors: &mut 
         return;
     };
     keep(wanted, old.at("affinity"), "nodeAffinity");
-    if wanted.as_object().is_some_and(serde_json::Map::is_empty) {
+    if wanted.as_object().is_some_and(corten_json::Map::is_empty) {
         keep(masked, old, "affinity");
     }
 }

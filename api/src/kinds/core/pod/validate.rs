@@ -12,7 +12,7 @@ mod security;
 mod system;
 mod volume;
 
-use serde_json::Value;
+use corten_json::Value;
 
 pub(crate) use resources::quantity as validate_quantity;
 pub(crate) use resources::resource_name as validate_resource_name;

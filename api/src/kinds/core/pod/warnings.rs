@@ -3,7 +3,7 @@
 mod containers;
 mod volumes;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::Path;
 use crate::json::Get;

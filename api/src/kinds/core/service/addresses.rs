@@ -2,7 +2,7 @@
 //!
 //! What depends on the cluster's IP families is in [`super::families`].
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, remove, same, set};

@@ -1,6 +1,6 @@
 //! Service updates: preserves allocated values that the client omitted, and drops fields that a new type does not use.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::validate::{is_externally_accessible, needs_health_check};
 use super::{addresses, spec_needs_node_ports};

@@ -2,7 +2,7 @@
 //!
 //! Source: `initIPFamilyFields` in upstream's Service storage.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::addresses::{self, PREFER_DUAL, REQUIRE_DUAL, SINGLE, is_bare};
 use crate::field::{Errors, FieldError, Path};

@@ -1,6 +1,6 @@
 //! Tests of services: defaults, checks, updates and rows.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::field::errors::testing::{create, update, with};

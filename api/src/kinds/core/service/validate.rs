@@ -1,6 +1,6 @@
 //! Validation of Services on create and update.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::addresses;
 use crate::field::{Errors, Path};

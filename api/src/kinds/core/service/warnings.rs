@@ -1,6 +1,6 @@
 //! Warnings about ignored or deprecated Service fields.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::Path;
 use crate::json::Get;

@@ -1,6 +1,6 @@
 //! Tests of flow schemas: defaults, checks, status and rows.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::field::errors::testing::{create, with};

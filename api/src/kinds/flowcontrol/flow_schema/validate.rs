@@ -1,6 +1,6 @@
 //! Validation of FlowSchemas.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, FieldError, Path};
 use crate::json::Get;

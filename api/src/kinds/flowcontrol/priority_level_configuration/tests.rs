@@ -1,6 +1,6 @@
 //! Tests of priority levels: defaults, checks and rows.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::field::errors::testing::{create, with};

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::CLASS_ANNOTATION;
 use crate::field::{Errors, Path};

@@ -1,6 +1,6 @@
 //! One device: its name, attributes by which it can be chosen, and capacities.
 
-use serde_json::{Map, Value};
+use corten_json::{Map, Value};
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

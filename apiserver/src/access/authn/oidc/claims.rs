@@ -4,8 +4,8 @@
 
 use corten_api::json::Get;
 use corten_cel::{Bindings, Budget, Decl, Env, Program, RUNTIME_BUDGET};
+use corten_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::JwtAuthenticator;
 use crate::access::authn::CREDENTIAL_ID;

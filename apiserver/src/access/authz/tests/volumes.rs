@@ -41,7 +41,7 @@ fn a_node_reaches_only_the_storage_of_its_pods() {
         assert_eq!(allowed(&live, &node("n1"), request), expected, "{request}");
         assert!(!allowed(&live, &node("n2"), request), "{request}");
     }
-    live.apply("persistentvolumes", Change::Reset(Vec::new()));
+    live.apply("persistentvolumes", Change::Reset(Default::default()));
     assert!(!allowed(&live, &node("n1"), "get secrets a/stage"));
 }
 

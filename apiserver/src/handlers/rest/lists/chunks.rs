@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use corten_api::protobuf;
+use corten_json::Value;
 use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use serde_json::Value;
 
 use super::ItemEncoder;
 use crate::fairness::throttle::Participant;

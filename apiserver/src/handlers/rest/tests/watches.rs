@@ -87,11 +87,11 @@ async fn a_watch_of_metadata_has_nothing_else() {
         .iter()
         .zip([json!("a"), Value::Null, json!("b"), json!("a")])
     {
-        let object = event["object"].as_object().unwrap();
+        let object = &event["object"];
         assert_eq!(object["kind"], "PartialObjectMetadata");
         assert_eq!(object["apiVersion"], "meta.k8s.io/v1");
         assert_eq!(object["metadata"]["name"], name);
-        assert_eq!(object.len(), 3, "{event}");
+        assert_eq!(object.as_object().unwrap().len(), 3, "{event}");
     }
     let end = &events[1]["object"]["metadata"]["annotations"];
     assert_eq!(end["k8s.io/initial-events-end"], "true");

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use corten_api::json::Get;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::objects::{Objects, Resource};
 
@@ -191,7 +191,7 @@ fn port_name(service: &Value, name: &Name<'_>) -> Result<String, Status> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use corten_json::json;
 
     use super::*;
     use crate::objects::fake::Fake;

@@ -8,6 +8,7 @@ use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsFiles, TlsListener, peer_identity, server_config};
+use corten_json::json;
 use http::header::{AUTHORIZATION, CONNECTION, UPGRADE};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -15,7 +16,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -192,7 +192,7 @@ async fn logs_and_upgrades_reach_the_agent_and_come_back() {
     assert_eq!((code, text.as_str()), (200, expected));
     let previous = Request::get(format!("{prefix}/p/log?previous=true"));
     let (code, text) = get(&mut sender, previous).await;
-    let status: serde_json::Value = serde_json::from_str(&text).expect("a Status, not plain text");
+    let status: corten_json::Value = serde_json::from_str(&text).expect("a Status, not plain text");
     assert_eq!(
         (code, &status["reason"], &status["message"]),
         (

@@ -9,7 +9,7 @@ use corten_api::kinds::admissionregistration::expressions::{Compiler, Purpose};
 use corten_cel::{
     AccessCheck, Bindings, Budget, Decision, EvalError, MATCH_CONDITIONS_BUDGET, Program,
 };
-use serde_json::Value;
+use corten_json::Value;
 
 use super::request::{Request, View};
 use crate::access::authz::{Attributes, Authorizer};

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
 use corten_api::selector::LabelSelector;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::{Operation, Review};
 

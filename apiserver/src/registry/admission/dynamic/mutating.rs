@@ -10,7 +10,7 @@ use corten_api::patch::{self, PatchError};
 use corten_api::status::{Reason, Status};
 use corten_api::{decode, managed, meta, schema};
 use corten_cel::{Budget, RUNTIME_BUDGET};
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::Operation;
 use super::configuration::Candidates;

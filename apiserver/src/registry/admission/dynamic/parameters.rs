@@ -12,7 +12,7 @@ use corten_api::kinds::admissionregistration::GROUP;
 use corten_api::meta::{self, GroupVersionKind};
 use corten_api::selector::LabelSelector;
 use corten_api::status::Status;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::request::{Request, to_go_form};
 use super::{Attributes, Review};

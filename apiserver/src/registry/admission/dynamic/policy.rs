@@ -10,7 +10,7 @@ use corten_api::kinds::admissionregistration::mutating_admission_policy::PATCH_T
 use corten_api::meta::{self, GroupVersionKind};
 use corten_api::status::{Reason, Status};
 use corten_cel::{Bindings, Program};
-use serde_json::Value;
+use corten_json::Value;
 
 use super::evaluation::{self, Expression, MatchConditions};
 use super::matching::Matcher;

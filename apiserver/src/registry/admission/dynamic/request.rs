@@ -11,7 +11,7 @@ use corten_api::handle::Descriptor;
 use corten_api::meta::{self, GroupVersionKind};
 use corten_api::schema;
 use corten_api::status::Status;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::matching::Matcher;
 use super::{Attributes, Operation, Review};
@@ -161,7 +161,7 @@ impl<'a> Request<'a> {
                 .descriptor
                 .check(mutated, FieldValidation::Ignore)?
                 .object;
-            meta::metadata_mut(&mut object).shift_remove("managedFields");
+            meta::metadata_mut(&mut object).remove("managedFields");
             meta::drop_repeated_owners(&mut object);
             view.descriptor.strategy().default(&mut object);
             self.registry

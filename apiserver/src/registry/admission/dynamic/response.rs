@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use corten_api::decode::{self, Encoding, read_bytes, repair_json};
 use corten_api::json::Get;
 use corten_api::status::Status;
+use corten_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 /// The AdmissionReview version whose responses are checked strictly. For v1beta1, webhooks never had to echo anything.
 pub(super) const V1: &str = "admission.k8s.io/v1";
@@ -60,7 +60,7 @@ impl Response {
         // Upstream's client also takes YAML, and so JSON after a byte order mark.
         let review = json.or_else(|| decode::parse(body, Encoding::Yaml).ok());
         let review = review.ok_or_else(|| invalid("it is not JSON"))?;
-        let review = AdmissionReview::deserialize(review)
+        let review = AdmissionReview::deserialize(&review)
             .map_err(|_| invalid("it is not an AdmissionReview, or a field has the wrong type"))?;
         let fields = review
             .response

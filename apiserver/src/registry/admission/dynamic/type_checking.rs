@@ -13,7 +13,7 @@ use corten_api::kinds::admissionregistration::type_checking::{self, KINDS_MAX};
 use corten_api::{meta, schema};
 use corten_base::shutdown::Shutdown;
 use corten_cel::Decl;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::objects::{Objects, Resource};
 use crate::registry::Registry;

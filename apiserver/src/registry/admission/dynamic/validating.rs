@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::status::{Reason, Status};
 use corten_cel::{Bindings, Budget, RUNTIME_BUDGET};
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::configuration::Candidates;
 use super::policy::{Binding, Policy, Validation};

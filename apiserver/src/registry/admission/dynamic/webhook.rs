@@ -9,8 +9,8 @@ use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::expressions::Compiler;
 use corten_api::meta;
 use corten_api::status::Status;
+use corten_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::evaluation::MatchConditions;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use corten_api::codec::Decode;
+use corten_json::Value;
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, SecurityContext};
-use serde_json::Value;
 
 /// A pod or the template of one. It is typed because a misspelt key would read as "not set", which most checks allow.
 pub(super) struct Pod {
@@ -19,7 +19,7 @@ pub(super) struct Pod {
 
 impl Pod {
     pub(super) fn read(pod: &Value) -> serde_json::Result<Self> {
-        let PodTemplateSpec { metadata, spec } = PodTemplateSpec::from_value(pod)?;
+        let PodTemplateSpec { metadata, spec } = PodTemplateSpec::from_json(&pod.to_vec())?;
         let mut spec = spec.unwrap_or_default();
         let mut all = spec.init_containers.take().unwrap_or_default();
         all.append(&mut spec.containers);

@@ -1,7 +1,7 @@
 //! Table tests of the Pod Security levels and namespace labels.
 
 use corten_api::meta;
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::*;
 use crate::registry::{Context, Target};

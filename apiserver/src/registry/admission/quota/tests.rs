@@ -1,6 +1,6 @@
 //! Tests of quota admission over a real cache and store.
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 use crate::registry::{Context, Reply};
@@ -19,7 +19,7 @@ async fn with_scoped_quota(hard: Value, scopes: Value) -> TestApi {
 async fn add_quota(api: &TestApi, name: &str, hard: Value, scopes: Value) {
     let quota = json!({"metadata": {"name": name}, "spec": {"hard": hard, "scopes": scopes}});
     let mut made = api.create("", "resourcequotas", "default", quota).await;
-    let zeros: serde_json::Map<_, _> = hard
+    let zeros: corten_json::Map = hard
         .as_object()
         .unwrap()
         .keys()

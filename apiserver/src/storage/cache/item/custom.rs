@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corten_api::custom::{CustomKind, field_at};
 use corten_api::json::Get;
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Item;
 use crate::storage::cache::encodings::{CachedEncoding, Encoding};

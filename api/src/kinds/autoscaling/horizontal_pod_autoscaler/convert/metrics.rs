@@ -1,6 +1,6 @@
 //! Tables that map the metric specs and statuses of v1 to v2. Invariant: each table is in v1's serialization order.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use crate::json::{Get, object_at, set};
 

@@ -1,6 +1,6 @@
 //! Tests of what a resize may change, and of what it rejects or ignores.
 
-use serde_json::{Value, json};
+use corten_json::{Value, json};
 
 use super::RESIZE;
 use crate::field::errors::testing::{create, update, with};

@@ -1,6 +1,6 @@
 //! Affinity to nodes and to other pods.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -1,6 +1,6 @@
 //! Validation of app, init (including sidecar) and ephemeral containers.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::volume::{Volumes, mounts};
 use super::{env, probe, resources, security};

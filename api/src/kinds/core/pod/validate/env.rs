@@ -1,6 +1,6 @@
 //! Environment variables of containers.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;

@@ -1,6 +1,6 @@
 //! Requests and limits.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};

@@ -1,6 +1,6 @@
 //! What the scheduler reads besides affinity: tolerations, spreading, gates.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::affinity::label_keys;
 use crate::field::{Errors, Path};

@@ -1,6 +1,6 @@
 //! Security contexts of pods and containers.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::id;
 use super::volume::local_path;

@@ -1,6 +1,6 @@
 //! Container warnings: duplicate variables and ports, fractional bytes, and annotations replaced by fields.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Warnings;
 use crate::field::Path;

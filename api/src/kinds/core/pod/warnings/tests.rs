@@ -1,6 +1,6 @@
 //! Each kind of warning once.
 
-use serde_json::json;
+use corten_json::json;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Volume warnings: removed plugins and overlapping file paths.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::Warnings;
 use crate::field::Path;
@@ -103,7 +103,7 @@ fn overlaps(volume: &Value, found: &mut Warnings) {
     ];
     let mut projected = Vec::new();
     for source in volume.at("projected").list("sources") {
-        if source.as_object().is_none_or(serde_json::Map::is_empty) {
+        if source.as_object().is_none_or(corten_json::Map::is_empty) {
             found
                 .0
                 .push(format!("volume {name} (Projected) has no sources provided"));

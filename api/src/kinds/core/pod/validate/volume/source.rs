@@ -1,7 +1,7 @@
 //! Validation of pod volume sources. Sources that the node agent does not support get only basic checks, such as
 //! required fields.
 
-use serde_json::Value;
+use corten_json::Value;
 
 use super::file_path;
 use crate::field::{Errors, Path};

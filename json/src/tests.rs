@@ -1,0 +1,109 @@
+//! The tree is compared with `serde_json::Value`, which it replaced.
+
+use proptest::prelude::*;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::{Map, Value, json};
+
+/// JSON text, with duplicate keys and with keys that a JSON Pointer must escape.
+fn documents() -> impl Strategy<Value = String> {
+    let scalar = prop_oneof![
+        "null|true|false|-?[0-9]|1\\.0|1e20|18446744073709551615",
+        ".{0,30}".prop_map(|text| serde_json::Value::from(text).to_string()),
+    ];
+    scalar.prop_recursive(4, 40, 5, |inner| {
+        let field = ("[ab0~/]?", inner.clone()).prop_map(|(key, it)| format!("{key:?}:{it}"));
+        prop_oneof![
+            prop::collection::vec(inner, 0..4).prop_map(|it| format!("[{}]", it.join(","))),
+            prop::collection::vec(field, 0..6).prop_map(|it| format!("{{{}}}", it.join(","))),
+        ]
+    })
+}
+
+proptest! {
+    #[test]
+    fn documents_read_and_print_as_with_serde_json(text in documents(), pointer in "a?(/(a|b|0|1|00|\\+1|~0|~1)?){0,2}") {
+        let mut ours = Value::parse(text.as_bytes())?;
+        let theirs: serde_json::Value = serde_json::from_str(&text)?;
+        prop_assert_eq!(ours.to_vec(), serde_json::to_vec(&theirs)?);
+        prop_assert_eq!(format!("{ours:#}"), format!("{theirs:#}"));
+        prop_assert_eq!(&serde_json::Value::deserialize(&ours)?, &theirs);
+        prop_assert_eq!(Box::<RawValue>::deserialize(&ours)?.to_string(), theirs.to_string());
+        let part = theirs.pointer(&pointer).map(Value::from);
+        prop_assert_eq!(ours.pointer(&pointer), part.as_ref());
+        prop_assert_eq!(ours.pointer_mut(&pointer).cloned(), part);
+    }
+
+    /// The maps grow and shrink across the size at which they get an index.
+    #[test]
+    fn a_map_changes_as_serde_jsons_does_and_its_clones_do_not(steps in prop::collection::vec((0..12_i32, 0..60_i32), 0..200)) {
+        let (mut ours, mut theirs) = (Map::new(), serde_json::Map::new());
+        for (step, number) in steps {
+            let (key, before) = (number.to_string(), (ours.clone(), theirs.clone()));
+            match step {
+                0..3 => drop((ours.remove(&key), theirs.shift_remove(&key))),
+                3 => {
+                    ours.retain(|name, _| *name != key);
+                    theirs.retain(|name, _| *name != key);
+                }
+                4 => {
+                    ours.sort_keys();
+                    theirs.sort_keys();
+                }
+                5 => {
+                    *ours.get_or_insert(&key, Value::Null) = number.into();
+                    theirs.insert(key, number.into());
+                }
+                _ => drop((ours.insert(&key, step.into()), theirs.insert(key, step.into()))),
+            }
+            prop_assert_eq!(serde_json::to_string(&(&ours, &before.0))?, serde_json::to_string(&(&theirs, &before.1))?);
+            prop_assert_eq!(ours == before.0, theirs == before.1);
+        }
+    }
+}
+
+#[test]
+fn a_change_copies_only_the_objects_on_its_path() {
+    let old = json!({"spec": {"a": 1}, "status": {"b": 1}});
+    let mut new = old.clone();
+    new["status"]["b"] = 2.into();
+    let is_shared = |key| Some(new[key].as_object()?.ptr_eq(old[key].as_object()?));
+    assert_eq!(["spec", "status"].map(is_shared), [Some(true), Some(false)]);
+    assert_eq!(old["status"]["b"], 1);
+}
+
+#[test]
+fn literals_mean_what_serde_jsons_do() {
+    macro_rules! check {
+        ($($json:tt)*) => {
+            assert_eq!(json!($($json)*).to_string(), serde_json::json!($($json)*).to_string())
+        };
+    }
+    let (name, none) = ("a", None::<i32>);
+    check!([
+        null,
+        [],
+        {},
+        -1,
+        1 + 1,
+        0.5,
+        f64::NAN,
+        none,
+        vec![name],
+        [[true],],
+    ]);
+    check!({name: 1, name.repeat(2): {"b": [name.len()]}, "a": name.is_empty(),});
+}
+
+#[test]
+fn what_is_not_too_deep_can_be_parsed() {
+    let mut value = Value::Null;
+    for _ in 0..=Value::DEPTH_MAX {
+        value = json!([value]);
+        assert_eq!(
+            Value::parse(&value.to_vec()).is_err(),
+            value.is_deeper_than(Value::DEPTH_MAX)
+        );
+    }
+}

@@ -1,0 +1,172 @@
+//! A JSON value, and access to its parts.
+
+mod convert;
+mod index;
+mod map;
+mod serde_impls;
+
+use std::fmt;
+
+use serde_json::Number;
+
+pub use convert::ToValue;
+pub use index::Index;
+pub use map::Map;
+
+/// An immutable string. Up to 23 bytes need no allocation, and a clone never does.
+pub type Text = smol_str::SmolStr;
+
+/// A JSON value. Cloning an object takes constant time, and cloning an array does not descend into its objects.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub enum Value {
+    /// `null`.
+    #[default]
+    Null,
+    /// `true` or `false`.
+    Bool(bool),
+    /// An integer or a finite float. `1` and `1.0` differ.
+    Number(Number),
+    /// A string.
+    String(Text),
+    /// An array.
+    Array(Vec<Value>),
+    /// An object.
+    Object(Map),
+}
+
+/// Defines the test for a type of value, and the method that reads it.
+macro_rules! accessors {
+    ($($is:ident, $read:ident -> $ty:ty, $variant:ident($it:ident) => $content:expr;)*) => {$(
+        /// The content, or `None` for a value of another type.
+        #[inline]
+        pub fn $read(&self) -> Option<$ty> {
+            match self {
+                Self::$variant($it) => $content,
+                _ => None,
+            }
+        }
+
+        #[doc = concat!("Whether [`Value::", stringify!($read), "`] gives something.")]
+        #[inline]
+        pub fn $is(&self) -> bool {
+            self.$read().is_some()
+        }
+    )*};
+}
+
+impl Value {
+    /// The most levels that [`Value::parse`] reads.
+    pub const DEPTH_MAX: usize = 127;
+
+    accessors! {
+        is_boolean, as_bool -> bool, Bool(it) => Some(*it);
+        is_i64, as_i64 -> i64, Number(it) => it.as_i64();
+        is_u64, as_u64 -> u64, Number(it) => it.as_u64();
+        is_number, as_number -> &Number, Number(it) => Some(it);
+        is_string, as_str -> &str, String(it) => Some(it);
+        is_array, as_array -> &Vec<Self>, Array(it) => Some(it);
+        is_object, as_object -> &Map, Object(it) => Some(it);
+    }
+
+    /// Parses one JSON document. Of duplicate keys, the first gives the position and the last the value.
+    ///
+    /// # Errors
+    /// The text is not JSON, or is deeper than [`Value::DEPTH_MAX`].
+    pub fn parse(json: &[u8]) -> serde_json::Result<Self> {
+        // One check for UTF-8 is quicker than one for each string.
+        match str::from_utf8(json) {
+            Ok(text) => serde_json::from_str(text),
+            Err(_) => serde_json::from_slice(json),
+        }
+    }
+
+    /// Compact JSON. The vector has spare capacity.
+    pub fn to_vec(&self) -> Vec<u8> {
+        let mut json = Vec::with_capacity(1024);
+        serde_json::to_writer(&mut json, self).expect("keys are strings, and a vector takes all");
+        json
+    }
+
+    /// Any number, as a float.
+    pub fn as_f64(&self) -> Option<f64> {
+        self.as_number()?.as_f64()
+    }
+
+    /// Whether more than `levels` arrays and objects are inside each other. It looks no further than that.
+    pub fn is_deeper_than(&self, levels: usize) -> bool {
+        let is_deep = |it: &Self| it.is_deeper_than(levels - 1);
+        match self {
+            Self::Array(items) => levels == 0 || items.iter().any(is_deep),
+            Self::Object(fields) => levels == 0 || fields.values().any(is_deep),
+            _ => false,
+        }
+    }
+
+    /// Sorts the keys of all objects in it.
+    pub fn sort_all_objects(&mut self) {
+        match self {
+            Self::Array(items) => items.iter_mut().for_each(Self::sort_all_objects),
+            Self::Object(fields) if !fields.is_empty() => {
+                fields.sort_keys();
+                fields.values_mut().for_each(Self::sort_all_objects);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether it is `null`.
+    #[inline]
+    pub fn is_null(&self) -> bool {
+        matches!(self, Self::Null)
+    }
+
+    /// The items of an array.
+    #[inline]
+    pub fn as_array_mut(&mut self) -> Option<&mut Vec<Self>> {
+        match self {
+            Self::Array(items) => Some(items),
+            _ => None,
+        }
+    }
+
+    /// The fields of an object.
+    #[inline]
+    pub fn as_object_mut(&mut self) -> Option<&mut Map> {
+        match self {
+            Self::Object(fields) => Some(fields),
+            _ => None,
+        }
+    }
+
+    /// A field of an object, or an item of an array.
+    pub fn get(&self, index: impl Index) -> Option<&Self> {
+        index.find(self)
+    }
+
+    /// Like [`Value::get`], to change it.
+    pub fn get_mut(&mut self, index: impl Index) -> Option<&mut Self> {
+        index.find_mut(self)
+    }
+
+    /// Replaces the value by `null`, and returns it.
+    pub fn take(&mut self) -> Self {
+        std::mem::take(self)
+    }
+}
+
+impl fmt::Display for Value {
+    /// Compact JSON; indented with `{:#}`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let json = match f.alternate() {
+            true => serde_json::to_string_pretty(self),
+            false => serde_json::to_string(self),
+        };
+        f.write_str(&json.map_err(|_| fmt::Error)?)
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

@@ -1,0 +1,125 @@
+//! Finding the parts of a value: by key, by position, and by JSON Pointer.
+
+use std::borrow::Cow;
+use std::ops;
+
+use super::{Map, Text, Value};
+
+/// A key of an object, or a position in an array.
+pub trait Index {
+    /// The part, if `value` has the right type and has it.
+    fn find<'a>(&self, value: &'a Value) -> Option<&'a Value>;
+
+    /// The same, to change it.
+    fn find_mut<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value>;
+
+    /// The same, but a missing key is added with `null`, and `null` counts as an empty object.
+    fn find_or_add<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value>;
+}
+
+impl Index for usize {
+    fn find<'a>(&self, value: &'a Value) -> Option<&'a Value> {
+        value.as_array()?.get(*self)
+    }
+
+    fn find_mut<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value> {
+        value.as_array_mut()?.get_mut(*self)
+    }
+
+    fn find_or_add<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value> {
+        self.find_mut(value)
+    }
+}
+
+macro_rules! keys {
+    ($($key:ty),*) => {$(
+        impl Index for $key {
+            fn find<'a>(&self, value: &'a Value) -> Option<&'a Value> {
+                value.as_object()?.get(self)
+            }
+
+            fn find_mut<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value> {
+                value.as_object_mut()?.get_mut(self)
+            }
+
+            fn find_or_add<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value> {
+                if value.is_null() {
+                    *value = Value::Object(Map::new());
+                }
+                Some(value.as_object_mut()?.get_or_insert(self, Value::Null))
+            }
+        }
+    )*};
+}
+keys!(str, String, Text);
+
+impl<I: Index + ?Sized> Index for &I {
+    fn find<'a>(&self, value: &'a Value) -> Option<&'a Value> {
+        I::find(self, value)
+    }
+
+    fn find_mut<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value> {
+        I::find_mut(self, value)
+    }
+
+    fn find_or_add<'a>(&self, value: &'a mut Value) -> Option<&'a mut Value> {
+        I::find_or_add(self, value)
+    }
+}
+
+impl<I: Index> ops::Index<I> for Value {
+    type Output = Self;
+
+    /// A missing part reads as `null`.
+    fn index(&self, index: I) -> &Self {
+        index.find(self).unwrap_or(&Self::Null)
+    }
+}
+
+impl<I: Index> ops::IndexMut<I> for Value {
+    /// Panics where [`Index::find_or_add`] gives `None`.
+    fn index_mut(&mut self, index: I) -> &mut Self {
+        let part = index.find_or_add(self);
+        part.expect("the caller knows the shape of the value")
+    }
+}
+
+impl Value {
+    /// The part at a JSON Pointer (RFC 6901), such as `/spec/containers/0`.
+    pub fn pointer(&self, pointer: &str) -> Option<&Self> {
+        let mut part = self;
+        for token in tokens(pointer)? {
+            part = match part.is_array() {
+                true => part.get(position(&token)?),
+                false => part.get(&*token),
+            }?;
+        }
+        Some(part)
+    }
+
+    /// Like [`Value::pointer`], to change it.
+    pub fn pointer_mut(&mut self, pointer: &str) -> Option<&mut Self> {
+        let mut part = self;
+        for token in tokens(pointer)? {
+            part = match part.is_array() {
+                true => part.get_mut(position(&token)?),
+                false => part.get_mut(&*token),
+            }?;
+        }
+        Some(part)
+    }
+}
+
+fn tokens(pointer: &str) -> Option<impl Iterator<Item = Cow<'_, str>>> {
+    let mut tokens = pointer.split('/').map(|token| match token.contains('~') {
+        true => Cow::Owned(token.replace("~1", "/").replace("~0", "~")),
+        false => Cow::Borrowed(token),
+    });
+    tokens.next()?.is_empty().then_some(tokens)
+}
+
+/// RFC 6901 allows neither a sign nor leading zeros.
+fn position(token: &str) -> Option<usize> {
+    let is_plain = token == "0" || !token.starts_with(['0', '+']);
+    token.parse().ok().filter(|_| is_plain)
+}

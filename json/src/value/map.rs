@@ -1,0 +1,269 @@
+//! The fields of an object, in insertion order.
+//!
+//! Invariant: keys are unique, and a map with more than [`SCANNED_MAX`] fields has a hash index of all of them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+use std::{fmt, iter, slice, vec};
+
+use super::{Text, Value};
+
+/// Up to this many keys are compared one by one, which covers nearly all structs of the API. Most comparisons end at the
+/// length. Larger maps have keys that clients chose, and are hashed with a random seed.
+const SCANNED_MAX: usize = 32;
+
+type Field = (Text, Value);
+type Iter<'a> = iter::Map<slice::Iter<'a, Field>, fn(&Field) -> (&Text, &Value)>;
+type IterMut<'a> = iter::Map<slice::IterMut<'a, Field>, fn(&mut Field) -> (&Text, &mut Value)>;
+
+/// A copy-on-write map. Changing a clone copies its fields, but not the objects below them. Equality ignores order.
+#[derive(Clone, Default)]
+pub struct Map(Option<Arc<Fields>>);
+
+#[derive(Clone, Default)]
+struct Fields {
+    list: Vec<Field>,
+    #[expect(
+        clippy::box_collection,
+        reason = "few maps have one, and all pay for its size"
+    )]
+    positions: Option<Box<HashMap<Text, usize>>>,
+}
+
+impl Fields {
+    fn position(&self, key: &str) -> Option<usize> {
+        match &self.positions {
+            None => self.list.iter().position(|(name, _)| name.as_str() == key),
+            Some(positions) => positions.get(key).copied(),
+        }
+    }
+
+    fn insert(&mut self, key: Text, value: Value) -> Option<Value> {
+        if let Some(at) = self.position(&key) {
+            return Some(std::mem::replace(&mut self.list[at].1, value));
+        }
+        if let Some(positions) = &mut self.positions {
+            positions.insert(key.clone(), self.list.len());
+        }
+        self.list.push((key, value));
+        if self.list.len() == SCANNED_MAX + 1 {
+            self.reindex();
+        }
+        None
+    }
+
+    fn reindex(&mut self) {
+        let keys = self.list.iter().map(|(key, _)| key.clone());
+        self.positions = (keys.len() > SCANNED_MAX).then(|| Box::new(keys.zip(0..).collect()));
+    }
+}
+
+impl Map {
+    /// An empty map, which allocates nothing.
+    pub const fn new() -> Self {
+        Self(None)
+    }
+
+    /// Like `collect`, but compiled once and not for each literal.
+    pub fn of(fields: Vec<Field>) -> Self {
+        fields.into_iter().collect()
+    }
+
+    fn list(&self) -> &[Field] {
+        self.0.as_ref().map_or(&[], |fields| &fields.list)
+    }
+
+    fn position(&self, key: &str) -> Option<usize> {
+        self.0.as_ref()?.position(key)
+    }
+
+    fn unshared(&mut self) -> &mut Fields {
+        Arc::make_mut(self.0.get_or_insert_default())
+    }
+
+    /// The number of fields.
+    pub fn len(&self) -> usize {
+        self.list().len()
+    }
+
+    /// Whether it has no fields.
+    pub fn is_empty(&self) -> bool {
+        self.list().is_empty()
+    }
+
+    /// Whether both use the same memory, which implies that they are equal.
+    pub fn ptr_eq(&self, other: &Self) -> bool {
+        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
+    }
+
+    /// Whether it has the field, even with the value `null`.
+    pub fn contains_key(&self, key: &str) -> bool {
+        self.position(key).is_some()
+    }
+
+    /// The value of a field.
+    pub fn get(&self, key: &str) -> Option<&Value> {
+        Some(&self.list()[self.position(key)?].1)
+    }
+
+    /// The value of a field, to change it. A miss copies nothing.
+    pub fn get_mut(&mut self, key: &str) -> Option<&mut Value> {
+        let at = self.position(key)?;
+        Some(&mut self.unshared().list[at].1)
+    }
+
+    /// The value of a field, which is appended with `default` if it is missing.
+    pub fn get_or_insert(&mut self, key: &str, default: Value) -> &mut Value {
+        let at = self.position(key).unwrap_or_else(|| {
+            self.insert(key, default);
+            self.len() - 1
+        });
+        &mut self.unshared().list[at].1
+    }
+
+    /// Replaces the value of a field and returns the old one, or appends the field.
+    pub fn insert(&mut self, key: impl Into<Text>, value: Value) -> Option<Value> {
+        self.unshared().insert(key.into(), value)
+    }
+
+    /// Removes a field and keeps the order of the others. It takes linear time: [`Map::retain`] removes many.
+    pub fn remove(&mut self, key: &str) -> Option<Value> {
+        let at = self.position(key)?;
+        let fields = self.unshared();
+        if let Some(positions) = &mut fields.positions {
+            positions.remove(key);
+            let later = &fields.list[at + 1..];
+            // Hashing a key takes as long as visiting about sixteen entries.
+            if later.len() < positions.len() / 16 {
+                positions.extend(later.iter().map(|(key, _)| key.clone()).zip(at..));
+            } else {
+                positions
+                    .values_mut()
+                    .filter(|it| **it > at)
+                    .for_each(|it| *it -= 1);
+            }
+        }
+        Some(fields.list.remove(at).1)
+    }
+
+    /// Removes the fields for which `keep` is false.
+    pub fn retain(&mut self, mut keep: impl FnMut(&Text, &mut Value) -> bool) {
+        let before = self.len();
+        let fields = self.unshared();
+        fields.list.retain_mut(|(key, value)| keep(key, value));
+        if fields.list.len() < before {
+            fields.reindex();
+        }
+    }
+
+    /// Orders the fields by the bytes of their keys.
+    pub fn sort_keys(&mut self) {
+        let fields = self.unshared();
+        fields.list.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        fields.reindex();
+    }
+
+    /// The fields, in order.
+    #[inline]
+    pub fn iter(&self) -> Iter<'_> {
+        self.list().iter().map(|(key, value)| (key, value))
+    }
+
+    /// The fields, to change their values.
+    #[inline]
+    pub fn iter_mut(&mut self) -> IterMut<'_> {
+        let fields = self.unshared().list.iter_mut();
+        fields.map(|(key, value)| (key, value))
+    }
+
+    /// The keys, in order.
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &Text> + Clone {
+        self.list().iter().map(|(key, _)| key)
+    }
+
+    /// The values, in order.
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &Value> + Clone {
+        self.list().iter().map(|(_, value)| value)
+    }
+
+    /// The values, to change them.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Value> {
+        self.iter_mut().map(|(_, value)| value)
+    }
+}
+
+impl PartialEq for Map {
+    fn eq(&self, other: &Self) -> bool {
+        // Two states of one object mostly have their fields in the same order.
+        let is_equal = |((key, value), beside): (&Field, &Field)| match *key == beside.0 {
+            true => *value == beside.1,
+            false => other.get(key) == Some(value),
+        };
+        self.ptr_eq(other)
+            || (self.len() == other.len() && self.list().iter().zip(other.list()).all(is_equal))
+    }
+}
+
+impl Eq for Map {}
+
+impl Hash for Map {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.iter().collect::<BTreeMap<_, _>>().hash(hasher);
+    }
+}
+
+impl fmt::Debug for Map {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self).finish()
+    }
+}
+
+impl<K: Into<Text>> Extend<(K, Value)> for Map {
+    fn extend<I: IntoIterator<Item = (K, Value)>>(&mut self, more: I) {
+        let mut more = more.into_iter().peekable();
+        if more.peek().is_some() {
+            let fields = self.unshared();
+            fields.list.reserve(more.size_hint().0);
+            for (key, value) in more {
+                fields.insert(key.into(), value);
+            }
+        }
+    }
+}
+
+impl<K: Into<Text>> FromIterator<(K, Value)> for Map {
+    fn from_iter<I: IntoIterator<Item = (K, Value)>>(fields: I) -> Self {
+        let mut map = Self::new();
+        map.extend(fields);
+        map
+    }
+}
+
+impl IntoIterator for Map {
+    type Item = Field;
+    type IntoIter = vec::IntoIter<Field>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        let fields = self.0.map(Arc::unwrap_or_clone);
+        fields.unwrap_or_default().list.into_iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a Map {
+    type Item = (&'a Text, &'a Value);
+    type IntoIter = Iter<'a>;
+
+    fn into_iter(self) -> Iter<'a> {
+        self.iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a mut Map {
+    type Item = (&'a Text, &'a mut Value);
+    type IntoIter = IterMut<'a>;
+
+    fn into_iter(self) -> IterMut<'a> {
+        self.iter_mut()
+    }
+}
