@@ -4,7 +4,8 @@
 
 use corten_store_core::backend::{Keyspace, REVISION_BYTES};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Options, SliceTransform,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
+    LruCacheOptions, Options, SliceTransform,
 };
 
 /// Sizes that an operator may want to change.
@@ -47,13 +48,21 @@ impl RocksOptions {
 
     /// `merging`: whether background compaction is enabled.
     pub(super) fn families(&self, merging: bool) -> Vec<ColumnFamilyDescriptor> {
-        let cache = Cache::new_lru_cache(self.cache_bytes);
+        let mut lru = LruCacheOptions::default();
+        lru.set_capacity(self.cache_bytes);
+        // A block that is larger than a shard is read and decompressed for each lookup. RocksDB's shards would have 512 KiB,
+        // less than the filter of a full file.
+        lru.set_num_shard_bits(2);
+        let cache = Cache::new_lru_cache_opts(&lru);
         let family = |space: Keyspace| {
             let mut blocks = BlockBasedOptions::default();
             blocks.set_block_cache(&cache);
             // Index and filters count against the cache, so that memory stays bounded when the data grows.
             blocks.set_cache_index_and_filter_blocks(true);
             blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+            // API objects compress so well that the index of one file reaches megabytes, so it is cached in parts.
+            blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+            blocks.set_pin_top_level_index_and_filter(true);
             blocks.set_block_size(16 << 10);
             blocks.set_format_version(5);
             let mut options = Options::default();
@@ -100,4 +109,40 @@ pub(super) fn key_part(row: &[u8]) -> &[u8] {
 
 fn has_revision(row: &[u8]) -> bool {
     row.len() > REVISION_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+
+    use super::*;
+
+    #[test]
+    fn a_repeated_lookup_reads_no_block_however_large_the_index_is() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let options = RocksOptions {
+            cache_bytes: 1 << 20,
+            ..RocksOptions::default()
+        };
+        let db =
+            rocksdb::DB::open_cf_descriptors(&options.database(), &dir, options.families(false));
+        let db = db.expect("a database");
+        let keys = db.cf_handle(Keyspace::Key.name()).expect("a column family");
+        // Each row fills a block, so the index has 2 MB.
+        let key = |number| format!("{number:02000}revision");
+        for number in 0..1000 {
+            db.put_cf(keys, key(number), [0; 16 << 10])
+                .expect("written");
+        }
+        db.compact_range_cf(keys, None::<&[u8]>, None::<&[u8]>);
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let blocks_read = || {
+            let mut counters = PerfContext::default();
+            counters.reset();
+            assert!(db.get_cf(keys, key(500)).expect("read").is_some());
+            counters.metric(PerfMetric::BlockReadCount)
+        };
+        assert!(blocks_read() > 0);
+        assert_eq!(blocks_read(), 0);
+    }
 }
