@@ -65,7 +65,10 @@ pub(crate) fn pods_of(service: &Service, pods: &Cache<Pod>) -> Vec<Arc<Pod>> {
 /// The Services that a changed pod is an endpoint of, before or after; none if the change does not show.
 pub(crate) fn of_pod(services: &Cache<Service>, change: &Change<Pod>) -> Vec<ObjectName> {
     let pod = change.object();
-    if change.old().is_some_and(|old| same_endpoint(old, pod)) {
+    // A new pod changes several times before it has an address.
+    let mut states = change.old().into_iter().chain([pod]);
+    let is_no_endpoint = states.all(|it| addresses(it).next().is_none());
+    if is_no_endpoint || change.old().is_some_and(|old| same_endpoint(old, pod)) {
         return Vec::new();
     }
     let relabelled = change
