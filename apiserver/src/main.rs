@@ -8,7 +8,7 @@ use corten_base::process::Common;
 
 // glibc's allocator took a quarter of the control plane's CPU time: docs/decisions/0038.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Kubernetes' API over REST and gRPC, on an etcd-compatible store.
 #[derive(Debug, Parser)]

@@ -8,7 +8,7 @@ use corten_controllers::{Config, Controllers};
 
 // glibc's allocator took a quarter of the control plane's CPU time: docs/decisions/0038.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Runs the controllers that reconcile the cluster with its desired state.
 #[derive(Debug, Parser)]

@@ -9,7 +9,7 @@ use corten_scheduler::config::{Config, Flags};
 
 // glibc's allocator took a quarter of the control plane's CPU time: docs/decisions/0038.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Decides which node each pod runs on.
 #[derive(Debug, Parser)]

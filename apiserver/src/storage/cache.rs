@@ -49,7 +49,7 @@ pub use encodings::CachedEncoding;
 pub use event::{Event, EventType};
 pub use feeder::object_key;
 pub use hub::{ResourceCache, Snapshot};
-pub use item::{DecodeError, Item, metadata_of};
+pub use item::{DecodeError, Item, is_rarely_read, metadata_of};
 pub use own_writes::OwnWrite;
 pub use selection::Selection;
 pub use watch::{Delivery, Watch, WatchStart};

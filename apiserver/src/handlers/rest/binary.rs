@@ -1,6 +1,6 @@
 //! Protobuf responses: enveloped objects, list items and watch frames.
 //!
-//! Invariant: the bytes of a stored object are kept once, with its item, and shared by every list and watch.
+//! Invariant: the bytes of a stored object are kept at most once, with its item, and shared by every list and watch.
 
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
@@ -9,7 +9,7 @@ use corten_api::{protobuf, schema};
 use corten_json::Value;
 
 use super::table;
-use crate::storage::cache::Item;
+use crate::storage::cache::{Item, is_rarely_read};
 
 const ENCODED: &str = "the cache's bytes are JSON";
 
@@ -49,7 +49,10 @@ pub(super) fn partial(metadata: &str) -> Vec<u8> {
 
 /// A stored object in its envelope.
 pub(super) fn item(item: &Item, descriptor: &Descriptor) -> Bytes {
-    let message = item_message(item, descriptor);
+    let message = match is_rarely_read(descriptor) {
+        true => stored_message(&item.json, descriptor).into(),
+        false => item_message(item, descriptor),
+    };
     protobuf::envelope(&descriptor.api_version(), descriptor.kind(), &message).into()
 }
 

@@ -273,6 +273,11 @@ impl Item {
     }
 }
 
+/// Whether it does not pay to keep what a write has computed. Events and Leases are most writes, and have few readers.
+pub fn is_rarely_read(kind: &Descriptor) -> bool {
+    matches!(kind.resource(), "events" | "leases")
+}
+
 /// Parses a stored value.
 pub(super) fn parse(key: &str, value: &[u8]) -> Result<Value, DecodeError> {
     Value::parse(value).map_err(|source| DecodeError {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use corten_json::Value;
 use parking_lot::Mutex;
 
-use super::item::parse;
+use super::item::{is_rarely_read, parse};
 use super::{DecodeError, Item, ResourceCache};
 use crate::storage::Revision;
 
@@ -94,8 +94,7 @@ impl ResourceCache {
             &mut stored,
             revision,
         )?);
-        // Events and Leases are most writes, and nobody reads them again soon.
-        if !matches!(self.descriptor.resource(), "events" | "leases") {
+        if !is_rarely_read(&self.descriptor) {
             item.keep_tree(stored);
         }
         Ok(item)
