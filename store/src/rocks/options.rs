@@ -122,19 +122,22 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let options = RocksOptions {
             cache_bytes: 1 << 20,
-            ..RocksOptions::default()
+            memtable_bytes: 128 << 20,
         };
         let db =
             rocksdb::DB::open_cf_descriptors(&options.database(), &dir, options.families(false));
         let db = db.expect("a database");
         let keys = db.cf_handle(Keyspace::Key.name()).expect("a column family");
-        // Each row fills a block, so the index has 2 MB.
-        let key = |number| format!("{number:02000}revision");
-        for number in 0..1000 {
+        // Each row fills a block, so the index has 1.2 MB. Its pinned top level must leave room in a shard of the cache.
+        let key = |number| format!("{number:0300}revision");
+        for number in 0..4000 {
             db.put_cf(keys, key(number), [0; 16 << 10])
                 .expect("written");
         }
-        db.compact_range_cf(keys, None::<&[u8]>, None::<&[u8]>);
+        // A flushed file keeps its whole index pinned until it is rewritten.
+        let mut rewrite = rocksdb::CompactOptions::default();
+        rewrite.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+        db.compact_range_cf_opt(keys, None::<&[u8]>, None::<&[u8]>, &rewrite);
         set_perf_stats(PerfStatsLevel::EnableCount);
         let blocks_read = || {
             let mut counters = PerfContext::default();
