@@ -208,6 +208,11 @@ pub trait Strategy: Send + Sync {
     /// Fills in the defaults of the API; run after every decode, on objects of clients and of the store alike.
     fn default(&self, _object: &mut Value) {}
 
+    /// Like [`Strategy::default`], but it may skip what `defaulted` has too. That has all its defaults, or is null.
+    fn default_changes(&self, object: &mut Value, _defaulted: &Value) {
+        self.default(object);
+    }
+
     /// Drops the fields of features that are off, unless `old` uses them. `old` is null for a new object.
     fn drop_disabled(&self, _new: &mut Value, _old: &Value) {}
 

@@ -7,9 +7,8 @@
 pub(crate) mod fake;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use corten_api::status::Status;
-use corten_json::Value;
+use corten_json::{Document, Value};
 use tokio::sync::mpsc;
 
 /// A resource by group and plural name.
@@ -54,21 +53,19 @@ pub enum Change {
 
 /// All objects of a resource, as the cache's JSON. The trees of all pods at once would take gigabytes.
 #[derive(Debug, Clone, Default)]
-pub struct Listed(pub(crate) Vec<Bytes>);
+pub struct Listed(pub(crate) Vec<Document>);
 
 impl Listed {
     /// Parses one object after the other.
     pub fn iter(&self) -> impl Iterator<Item = Value> {
-        self.0
-            .iter()
-            .map(|json| Value::parse(json).expect("the cache's bytes are JSON"))
+        self.0.iter().map(Document::value)
     }
 }
 
 #[cfg(test)]
 impl FromIterator<Value> for Listed {
     fn from_iter<I: IntoIterator<Item = Value>>(all: I) -> Self {
-        Self(all.into_iter().map(|it| it.to_vec().into()).collect())
+        Self(all.into_iter().map(|it| Document::of(&it)).collect())
     }
 }
 

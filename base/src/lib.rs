@@ -8,8 +8,10 @@
 //! process          the `main` that all roles share
 //! tls              TLS configurations that reload their files
 //! shutdown         the token that stops a process
+//! batcher          sends concurrent requests together
 //! tasks            named tasks, and what their panics mean
 //! telemetry        logs, and the export of spans
+//! ticks            periodic checks that wake together
 //! net, clock       the network and time, which a simulation replaces
 //! jwt, pki         keys for tokens; the certificate authority
 //! config, command  configuration files; programs of the host
@@ -23,6 +25,7 @@
 
 pub mod admin;
 pub mod backoff;
+pub mod batcher;
 pub mod clock;
 pub mod command;
 pub mod config;
@@ -36,6 +39,7 @@ pub mod process;
 pub mod shutdown;
 pub mod tasks;
 pub mod telemetry;
+pub mod ticks;
 pub mod tls;
 pub mod tokens;
 pub mod trace;

@@ -166,11 +166,12 @@ impl<T: Cached> Cache<T> {
     ) -> Self {
         let cache = AnyCache::new(target, options.untyped);
         let decode = |json: &[u8]| T::from_json(json).map(Decoded::new);
-        reflector::start(client, &cache, decode, shutdown);
+        reflector::start(client, &cache, (T::VIEW, decode), shutdown);
         Self::over(cache)
     }
 
-    fn fixed_target(
+    /// A synced cache of `target` with these objects and no watch, for tests.
+    pub fn fixed_target(
         target: Target,
         objects: impl IntoIterator<Item = T>,
         options: CacheOptions<T>,

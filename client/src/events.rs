@@ -23,6 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::client::Client;
+use crate::creates::Creates;
 use crate::error::{Error, Result};
 use crate::object::{Object, Target, reference};
 use crate::options::Patch;
@@ -32,8 +33,8 @@ use correlate::{Correlator, Decision};
 const WRITERS: usize = 8;
 /// Events waiting per writer; beyond that they are dropped.
 const BACKLOG: usize = 4096;
-/// Events about different objects that a writer sends at once. They share system calls, and the store's fsync.
-const BATCH_MAX: usize = 8;
+/// Events about different objects that a writer sends at once. They share a call, and the store's fsync.
+const BATCH_MAX: usize = 32;
 /// Maximum attempts to write one event on retryable errors.
 const ATTEMPTS: u32 = 5;
 
@@ -75,11 +76,13 @@ impl Recorder {
     /// Starts the writers, until `shutdown`. `component` and `host` (may be empty) are the events' source.
     pub fn start(client: &Client, component: &str, host: &str, shutdown: &Shutdown) -> Self {
         let dropped = Arc::new(AtomicU64::new(0));
+        let creates = Creates::start(client.clone());
         let writers = (0..WRITERS)
             .map(|_| {
                 let (sender, receiver) = mpsc::channel(BACKLOG);
                 let writer = Writer {
                     client: client.clone(),
+                    creates: creates.clone(),
                     source: EventSource {
                         component: Some(component.to_owned()),
                         host: (!host.is_empty()).then(|| host.to_owned()),
@@ -142,6 +145,17 @@ impl Recorder {
         }
     }
 
+    /// Waits while a backlog is more than half full, for at most a second. A caller that records an event for each of its
+    /// writes thereby slows down instead of losing them, and still goes on if no event can be written.
+    pub async fn wait_for_room(&self) {
+        for _ in 0..20 {
+            if self.writers.iter().all(|it| it.capacity() >= BACKLOG / 2) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     /// Events that were dropped: too many at once, spam, or refused by the server.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
@@ -150,6 +164,7 @@ impl Recorder {
 
 struct Writer {
     client: Client,
+    creates: Creates,
     source: EventSource,
     correlator: Mutex<Correlator>,
     dropped: Arc<AtomicU64>,
@@ -185,11 +200,7 @@ impl Writer {
             Decision::Spam => Ok(false),
             Decision::Create { name, message } => {
                 let event = self.event(&occurrence, name, message, now, now, 1);
-                self.persist(|client| {
-                    let event = event.clone();
-                    async move { create(&client, &event).await }
-                })
-                .await
+                self.persist(|| create(&self.creates, &event)).await
             }
             Decision::Repeat {
                 name,
@@ -198,11 +209,8 @@ impl Writer {
                 count,
             } => {
                 let again = self.event(&occurrence, name, message, *first, now, *count);
-                self.persist(|client| {
-                    let again = again.clone();
-                    async move { repeat(&client, again).await }
-                })
-                .await
+                self.persist(|| repeat(&self.client, &self.creates, &again))
+                    .await
             }
         };
         match result {
@@ -219,13 +227,10 @@ impl Writer {
     }
 
     /// Writes with retries; returns whether the event was stored.
-    async fn persist<F: Future<Output = Result<()>>>(
-        &self,
-        call: impl Fn(Client) -> F,
-    ) -> Result<bool> {
+    async fn persist<F: Future<Output = Result<()>>>(&self, call: impl Fn() -> F) -> Result<bool> {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
-            match call(self.client.clone()).await {
+            match call().await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_retryable() && backoff.failures() + 1 < ATTEMPTS => {
                     tokio::time::sleep(backoff.next_delay()).await;
@@ -265,15 +270,13 @@ impl Writer {
     }
 }
 
-/// Like [`Client::create`], but it does not decode the response.
-async fn create(client: &Client, event: &Event) -> Result<()> {
+async fn create(creates: &Creates, event: &Event) -> Result<()> {
     let target = Target::of::<Event>().in_namespace(event.metadata.namespace());
-    let json = serde_json::to_vec(event).expect("an Event has only string keys");
-    client.create_raw(&target, json).await.map(drop)
+    creates.create(target, event).await
 }
 
 /// Increments an Event's count, or recreates it if it has expired.
-async fn repeat(client: &Client, event: Event) -> Result<()> {
+async fn repeat(client: &Client, creates: &Creates, event: &Event) -> Result<()> {
     let patch = json!({"count": event.count, "lastTimestamp": event.last_timestamp, "message": event.message});
     let namespace = event.metadata.namespace().to_owned();
     let name = event.metadata.name().to_owned();
@@ -282,7 +285,7 @@ async fn repeat(client: &Client, event: Event) -> Result<()> {
         .await
     {
         Ok(_) => Ok(()),
-        Err(Error::NotFound(_)) => create(client, &event).await,
+        Err(Error::NotFound(_)) => create(creates, event).await,
         Err(error) => Err(error),
     }
 }

@@ -9,6 +9,7 @@
 //! servers          writes the live list of API servers to a file
 //! cache            typed caches, fed by watches
 //! events, leader   Events; leader election
+//! creates          batches of creates
 //! typed, watch     calls on typed kinds; one watch as it comes off the wire
 //! raw, rest        gRPC calls on JSON bytes; REST calls
 //! client           the handle that all calls go through
@@ -26,6 +27,7 @@ pub mod cache;
 pub mod client;
 pub mod config;
 pub mod connect;
+pub mod creates;
 pub mod error;
 pub mod events;
 pub mod leader;

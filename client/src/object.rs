@@ -38,6 +38,9 @@ impl<K> Object for K where
 
 /// What a cache can hold: something with metadata that is read from JSON.
 pub trait Cached: Decode + Clone + fmt::Debug + Send + Sync + 'static {
+    /// How much of an object a cache asks for.
+    const VIEW: wire::View = wire::View::WithoutManagedFields;
+
     /// The object's metadata.
     fn meta(&self) -> &ObjectMeta;
     /// The object's metadata, to strip what caches need not keep.
@@ -77,6 +80,8 @@ impl Decode for PartialObject {
 }
 
 impl Cached for PartialObject {
+    const VIEW: wire::View = wire::View::Metadata;
+
     fn meta(&self) -> &ObjectMeta {
         &self.metadata
     }
@@ -299,6 +304,9 @@ pub fn without_managed_fields<T>(json: &[u8], decode: impl FnOnce(&[u8]) -> T) -
     struct Metadata<'a> {
         #[serde(borrow, rename = "managedFields")]
         managed_fields: &'a serde_json::value::RawValue,
+    }
+    if memchr::memmem::find(json, b"managedFields").is_none() {
+        return decode(json);
     }
     let Ok(Object { metadata }) = serde_json::from_slice(json) else {
         return decode(json);

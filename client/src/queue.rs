@@ -9,9 +9,14 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::tokens::TokenBucket;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+/// Beyond this rate a queue is busy. Upstream limits a controller to 20 requests a second, with a burst of 30.
+const TAKES_PER_SECOND: f64 = 40.0;
+const TAKES_BURST: f64 = 400.0;
 
 /// What a queue may hold.
 pub trait Key: Clone + Eq + Ord + Hash + Debug + Send + Sync + 'static {}
@@ -56,6 +61,9 @@ struct State<K> {
     due: HashMap<K, Instant>,
     failures: BTreeMap<K, u32>,
     adds: u64,
+    /// One token for each key that is taken. The queue counts as busy for a second after they have run out.
+    takes: TokenBucket,
+    busy_until: Instant,
     closed: bool,
 }
 
@@ -144,6 +152,8 @@ impl<K: Key> WorkQueue<K> {
             due: HashMap::new(),
             failures: BTreeMap::new(),
             adds: 0,
+            takes: TokenBucket::new(TAKES_BURST, TAKES_PER_SECOND, Instant::now()),
+            busy_until: Instant::now(),
             closed: false,
         };
         let inner = Inner {
@@ -162,6 +172,14 @@ impl<K: Key> WorkQueue<K> {
         state.make_ready(key, Instant::now());
         drop(state);
         self.inner.changed.notify_one();
+    }
+
+    /// Like [`WorkQueue::add`], but a busy queue waits for `period`, so that one reconcile covers several changes.
+    pub fn add_coalescing(&self, key: K, period: Duration) {
+        let state = self.inner.state.lock();
+        let waits = Instant::now() < state.busy_until && !state.waiting_ready.contains(&key);
+        drop(state);
+        self.add_after(key, if waits { period } else { Duration::ZERO });
     }
 
     /// Makes a key ready after `delay`; of several delays the shortest counts.
@@ -269,6 +287,9 @@ impl<K: Key> WorkQueue<K> {
                 if let Some((key, since)) = state.pop() {
                     if !state.ready.is_empty() {
                         self.inner.changed.notify_one();
+                    }
+                    if !state.takes.take(now) {
+                        state.busy_until = now + Duration::from_secs(1);
                     }
                     let queued = now.saturating_duration_since(since);
                     return Some(ActiveKey {

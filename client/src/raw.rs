@@ -8,12 +8,13 @@ use bytes::Bytes;
 use corten_base::trace;
 use corten_proto::corten::api::v1 as wire;
 use futures::future::BoxFuture;
+use prost::Message;
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::client::{CONTROLLER_HEADER, Client, stub};
 use crate::error::{Error, Result};
-use crate::object::{PartialObject, Revision, Target};
+use crate::object::{PartialObject, Revision, Target, without_managed_fields};
 use crate::options::{DeleteOptions, ListOptions, Patch};
 
 /// Items of one page; large enough to need few round trips, small enough not to hold the server's snapshot long.
@@ -59,6 +60,16 @@ impl Client {
         target: &'a Target,
         options: &'a ListOptions,
     ) -> BoxFuture<'a, Result<RawList>> {
+        self.list_until(target, options, |_| false)
+    }
+
+    /// Like [`Client::list_raw`], but ends with the first page that has an object for which `is_enough` holds.
+    pub fn list_until<'a>(
+        &'a self,
+        target: &'a Target,
+        options: &'a ListOptions,
+        is_enough: fn(&[u8]) -> bool,
+    ) -> BoxFuture<'a, Result<RawList>> {
         Box::pin(async move {
             let mut list = RawList::default();
             let mut continue_token = String::new();
@@ -75,8 +86,10 @@ impl Client {
                 let call = |mut stub: Stub| async move { stub.list(self.request(request)).await };
                 let reply = self.bounded("list", target, call).await?;
                 list.revision = Revision::parse(&reply.resource_version);
+                let is_last =
+                    reply.continue_token.is_empty() || reply.items.iter().any(|it| is_enough(it));
                 list.items.extend(reply.items);
-                if reply.continue_token.is_empty() {
+                if is_last {
                     return Ok(list);
                 }
                 continue_token = reply.continue_token;
@@ -99,16 +112,54 @@ impl Client {
         object: Bytes,
     ) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
-            let request = wire::CreateRequest {
-                target: Some(target.wire()),
-                object,
-                field_manager: self.field_manager().to_owned(),
-                dry_run: false,
-            };
+            let request = self.create_request(target, object);
             let call = |mut stub: Stub| async move { stub.create(self.request(request)).await };
             let reply = self.bounded("create", target, call).await?;
             Ok(reply.object)
         })
+    }
+
+    /// Makes up to 64 creates in one call. Older servers fail it with 405.
+    pub(crate) async fn create_many(&self, creates: &[(Target, Bytes)]) -> Result<Vec<Result<()>>> {
+        let Some((first, _)) = creates.first() else {
+            return Ok(Vec::new());
+        };
+        let creates = creates.iter().map(|(target, object)| {
+            self.create_request(target, object.clone())
+                .encode_length_delimited_to_vec()
+        });
+        let creates = creates.collect::<Vec<_>>().concat().into();
+        let call = |mut stub: Stub| async move {
+            let response = stub
+                .create_many(self.request(wire::CreateManyRequest { creates }))
+                .await?;
+            let result = |failure: &Bytes| match failure.is_empty() {
+                true => Ok(()),
+                false => Err(Error::from_status(decode(failure, || {
+                    "a Status".to_owned()
+                })?)),
+            };
+            let results: Vec<_> = response.get_ref().failures.iter().map(result).collect();
+            // The client leaves a server only for failed calls.
+            if results
+                .iter()
+                .all(|it| it.as_ref().is_err_and(Error::is_outage))
+                && let Some(Err(error)) = results.first()
+            {
+                return Err(tonic::Status::unavailable(error.to_string()));
+            }
+            Ok(response.map(|_| results))
+        };
+        self.bounded("create", first, call).await
+    }
+
+    fn create_request(&self, target: &Target, object: Bytes) -> wire::CreateRequest {
+        wire::CreateRequest {
+            target: Some(target.wire()),
+            object,
+            field_manager: self.field_manager().to_owned(),
+            dry_run: false,
+        }
     }
 
     /// Replaces an object or one of its subresources.
@@ -184,7 +235,9 @@ impl Client {
             if object.is_empty() {
                 return Ok(Deleted::Gone);
             }
-            let left: PartialObject = decode(&object, || format!("answer to delete {target}"))?;
+            let left: PartialObject = without_managed_fields(&object, |json| {
+                decode(json, || format!("answer to delete {target}"))
+            })?;
             if left.kind == "Status" || left.metadata.deletion_timestamp.is_none() {
                 return Ok(Deleted::Gone);
             }

@@ -66,6 +66,7 @@ impl<C: Reconciler> Runner<C> {
             relists: AtomicU64::default(),
             count: WORKERS,
             resync: RESYNC,
+            coalesce: Duration::ZERO,
             metrics: Metrics::default().controller(controller.name()),
             log: LoopLog::default(),
             loops: None,
@@ -121,6 +122,14 @@ impl<C: Reconciler> Runner<C> {
     #[must_use]
     pub fn retry(mut self, policy: RetryPolicy) -> Self {
         self.workers.queue = WorkQueue::new(policy);
+        self
+    }
+
+    /// While the controller is busy, a change waits this long for others of the same key. It is for controllers that sum
+    /// up many objects, and would otherwise read them all and write once for each change.
+    #[must_use]
+    pub fn coalesce(mut self, period: Duration) -> Self {
+        self.workers.coalesce = period;
         self
     }
 

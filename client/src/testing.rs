@@ -279,6 +279,14 @@ impl Resources for Script {
         Ok(reply(&created))
     }
 
+    /// As a server of an earlier release.
+    async fn create_many(
+        &self,
+        _: tonic::Request<wire::CreateManyRequest>,
+    ) -> Result<tonic::Response<wire::CreateManyReply>, tonic::Status> {
+        Err(tonic::Status::unimplemented(""))
+    }
+
     async fn update(&self, request: Request<wire::UpdateRequest>) -> Answer<wire::ObjectReply> {
         let request = request.into_inner();
         let target = request.target.unwrap_or_default();

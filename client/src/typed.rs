@@ -3,8 +3,6 @@
 
 use bytes::Bytes;
 use corten_api::rules::MetaExt;
-use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Binding;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -126,19 +124,6 @@ impl Client {
         let target = one::<K>(namespace, name)?.sub(subresource);
         let reply = self.create_raw(&target, encode(body, &target)?).await?;
         decode(&reply, || target.to_string())
-    }
-
-    /// Binds a pod to a node.
-    pub fn bind<'a>(&'a self, binding: &'a Binding) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let meta = &binding.metadata;
-            let namespace = meta.namespace();
-            let target =
-                one::<k8s_openapi::api::core::v1::Pod>(namespace, meta.name())?.sub("binding");
-            self.create_raw(&target, encode(binding, &target)?)
-                .await
-                .map(drop)
-        })
     }
 }
 

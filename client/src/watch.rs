@@ -51,22 +51,30 @@ impl Client {
         options: &ListOptions,
         from: Option<Revision>,
     ) -> Result<WatchStream> {
-        WatchStream::open(self, target, options, from).await
+        WatchStream::open(self, target, options, from, None).await
     }
 }
 
 impl WatchStream {
-    async fn open(
+    /// Only caches give a `view`. For them, a kind without its definition has no objects.
+    pub(crate) async fn open(
         client: &Client,
         target: &Target,
         options: &ListOptions,
         from: Option<Revision>,
+        view: Option<wire::View>,
     ) -> Result<Self> {
         let request = wire::WatchRequest {
             target: Some(target.clone().in_namespace(&options.namespace).wire()),
             label_selector: options.label_selector.clone(),
             field_selector: options.field_selector.clone(),
             network_view: options.network_view,
+            view: view.unwrap_or_default().into(),
+            // A built-in kind that an older server lacks may have objects.
+            absent_is_empty: view.is_some()
+                && corten_api::kinds::registry()
+                    .preferred(&target.group, &target.resource)
+                    .is_none(),
             resource_version: from
                 .map(|revision| revision.to_string())
                 .unwrap_or_default(),

@@ -34,6 +34,8 @@ use window::ScheduleWindow;
 
 /// Added to the scheduled time to allow for clock skew. Same as upstream.
 const CLOCK_SKEW: Duration = Duration::from_millis(100);
+/// Index of Jobs by the CronJob that could give a Job their name.
+const BY_NAME_PREFIX: &str = "name-prefix";
 
 /// The controller and the caches that it reads.
 pub struct CronJobs {
@@ -65,7 +67,7 @@ pub struct View {
     pub cron_job: Option<Arc<CronJob>>,
     /// Jobs that it manages.
     pub jobs: Vec<Arc<Job>>,
-    /// Job names in its namespace that belong to other owners.
+    /// Job names that it could choose, but that belong to other owners.
     pub taken: Vec<String>,
     /// When its schedule was last changed, if this process saw it.
     pub rescheduled: Option<Timestamp>,
@@ -126,7 +128,13 @@ impl Controller for CronJobs {
             return View::default();
         };
         let uid = cron_job.metadata.uid();
-        let others = self.jobs.list_namespace(&key.namespace);
+        let jobs = self.jobs.indexed(BY_NAME_PREFIX, |job| {
+            let prefix = job::cron_job_name(job.metadata.name());
+            Vec::from_iter(
+                prefix.map(|it| ObjectName::new(job.metadata.namespace(), it).to_string()),
+            )
+        });
+        let others = jobs.by_index(BY_NAME_PREFIX, &key.to_string());
         let others = others.iter().filter(|job| {
             let owner = controller_of(&job.metadata);
             owner.is_none_or(|owner| owner.uid != uid)

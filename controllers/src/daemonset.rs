@@ -7,6 +7,8 @@
 //!                         ── prune history ── status
 //! ```
 //!
+//! Each reconcile visits all nodes, because the status and the limits of a rolling update are sums over them.
+//!
 //! Invariant: each pod names its target node in `spec.nodeName` or in its node affinity. The scheduler binds it.
 
 mod failures;
@@ -35,9 +37,10 @@ use serde_json::json;
 pub use self::failures::FailedPods;
 use self::placement::{Placement, Verdict};
 use crate::history::{self, History, Revisions, Versioned};
+use crate::node::taints;
 use crate::ownership;
 use crate::pods::{self, BY_CONTROLLER};
-use crate::starter::Starter;
+use crate::starter::{Starter, WORKLOAD_PERIOD};
 
 /// The controller and the caches that it reads.
 pub struct DaemonSets {
@@ -63,6 +66,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     };
     let runner = starter
         .runner(controller)
+        .coalesce(WORKLOAD_PERIOD)
         .watch(&caches.of::<DaemonSet>(), DaemonSets::of_set)
         .watch(&caches.of::<Pod>(), DaemonSets::of_pod)
         .watch(&caches.of::<Node>(), DaemonSets::of_node)
@@ -128,7 +132,7 @@ struct Snapshot<'a> {
     /// Every node, by name.
     verdicts: BTreeMap<&'a str, Verdict>,
     /// Pods that count, by the node that they are for; that node may be gone.
-    by_node: BTreeMap<String, Vec<&'a Arc<Pod>>>,
+    by_node: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
     /// Marks pods of the current template.
     hash: &'a str,
     waits: &'a BTreeMap<String, Duration>,
@@ -180,11 +184,10 @@ impl DaemonSets {
     /// Keys to enqueue for a node that was added or deleted, or whose eligibility changed.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
-        let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
         let old = change.old();
         // Most node updates are heartbeats, which do not affect placement.
         if old.is_some_and(|old| {
-            old.metadata.labels == node.metadata.labels && taints(old) == taints(node)
+            old.metadata.labels == node.metadata.labels && taints(old).eq(taints(node))
         }) {
             return Vec::new();
         }
@@ -308,14 +311,14 @@ impl Controller for DaemonSets {
 }
 
 /// Groups pods by target node, ignoring those that are both finished and terminating.
-fn by_node(mine: &[Arc<Pod>]) -> BTreeMap<String, Vec<&Arc<Pod>>> {
-    let mut by_node: BTreeMap<String, Vec<&Arc<Pod>>> = BTreeMap::new();
+fn by_node(mine: &[Arc<Pod>]) -> BTreeMap<&str, Vec<&Arc<Pod>>> {
+    let mut by_node: BTreeMap<&str, Vec<&Arc<Pod>>> = BTreeMap::new();
     for pod in mine {
         if rules::pod::is_terminal(pod) && pod.metadata.deletion_timestamp.is_some() {
             continue;
         }
         if let Some(node) = pod::target_node(pod) {
-            by_node.entry(node.to_owned()).or_default().push(pod);
+            by_node.entry(node).or_default().push(pod);
         }
     }
     by_node

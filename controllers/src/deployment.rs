@@ -30,7 +30,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::ownership;
 use crate::pods::{self, BY_CONTROLLER};
-use crate::starter::Starter;
+use crate::starter::{Starter, WORKLOAD_PERIOD};
 use sets::Sets;
 
 /// The controller and the caches that it reads.
@@ -51,6 +51,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     };
     let runner = starter
         .runner(controller)
+        .coalesce(WORKLOAD_PERIOD)
         .watch(&caches.of::<Deployment>(), Deployments::of_deployment)
         .watch(&caches.of::<ReplicaSet>(), Deployments::of_set)
         .watch(&caches.of::<Pod>(), Deployments::of_pod);

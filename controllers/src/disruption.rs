@@ -21,8 +21,9 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::autoscaler::targets::Reader;
+use crate::pods::{BY_CONTROLLER, controller_uid};
 use crate::selection::{may_select, selected};
-use crate::starter::Starter;
+use crate::starter::{SUMMARY_PERIOD, Starter};
 pub use expected::Scale;
 
 const NAME: &str = "disruption-controller";
@@ -65,6 +66,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     };
     let runner = starter
         .runner(controller)
+        .coalesce(SUMMARY_PERIOD)
         .watch(&caches.of::<PodDisruptionBudget>(), |_, change| {
             vec![ObjectName::of(&**change.object())]
         })
@@ -94,15 +96,15 @@ fn covers(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 impl Disruptions {
     /// Keys to enqueue for a changed pod: the budgets that cover it, before or after.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        let covering = change
-            .old()
-            .into_iter()
-            .chain([change.object()])
-            .flat_map(|pod| {
-                may_select(&self.budgets, &pod.metadata)
-                    .into_iter()
-                    .filter(|budget| covers(budget, pod))
-            });
+        self.covering(change.old().into_iter().chain([change.object()]))
+    }
+
+    fn covering<'a>(&self, pods: impl Iterator<Item = &'a Arc<Pod>>) -> Vec<ObjectName> {
+        let covering = pods.flat_map(|pod| {
+            may_select(&self.budgets, &pod.metadata)
+                .into_iter()
+                .filter(|budget| covers(budget, pod))
+        });
         let mut keys: Vec<_> = covering.map(|budget| ObjectName::of(&*budget)).collect();
         keys.dedup();
         keys
@@ -143,7 +145,7 @@ impl Disruptions {
 }
 
 impl Budgets {
-    /// Keys to enqueue for a workload whose scale or owner may have changed: the budgets of its namespace, which are few.
+    /// Keys to enqueue for a workload whose scale or owner may have changed: the budgets that cover its pods.
     fn of_workload<K: Object>(&self, change: &Change<K>) -> Vec<ObjectName> {
         let meta = change.object().metadata();
         if let Change::Updated { old, .. } = change
@@ -152,9 +154,26 @@ impl Budgets {
         {
             return Vec::new();
         }
-        let namespace = meta.namespace();
-        let budgets = self.caches.budgets.list_namespace(namespace);
-        budgets.iter().map(|it| ObjectName::of(&**it)).collect()
+        if self.caches.budgets.count_namespace(meta.namespace()) == 0 {
+            return Vec::new();
+        }
+        // A Deployment controls its pods through ReplicaSets.
+        let sets = self
+            .caches
+            .replica_sets
+            .indexed(BY_CONTROLLER, controller_uid);
+        let sets = sets.by_index(BY_CONTROLLER, meta.uid());
+        let owners = sets
+            .iter()
+            .map(|set| set.metadata.uid())
+            .chain([meta.uid()]);
+        let pods = self.caches.pods.indexed(BY_CONTROLLER, controller_uid);
+        let mut pods: Vec<_> = owners
+            .flat_map(|uid| pods.by_index(BY_CONTROLLER, uid))
+            .collect();
+        pods.retain(|pod| pod.metadata.namespace == meta.namespace);
+        pods.dedup_by(|a, b| a.metadata.labels == b.metadata.labels);
+        self.caches.covering(pods.iter())
     }
 }
 

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Endpoints, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::services;
-use crate::starter::Starter;
+use crate::starter::{SUMMARY_PERIOD, Starter};
 
 /// This controller's label value, same as upstream.
 pub const MANAGED_BY: &str = "endpoint-controller";
@@ -39,6 +39,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     };
     let runner = starter
         .runner(controller)
+        .coalesce(SUMMARY_PERIOD)
         .watch(&caches.of::<Service>(), EndpointsController::of_service)
         .watch(&caches.of::<Pod>(), EndpointsController::of_pod)
         .watch(&caches.of::<Endpoints>(), EndpointsController::of_endpoints);

@@ -26,9 +26,11 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::names::truncated;
+use crate::node::{BY_NODE, node_of};
 use crate::pods;
+use crate::selection::may_select;
 use crate::services;
-use crate::starter::Starter;
+use crate::starter::{SUMMARY_PERIOD, Starter};
 
 /// This controller's label value; clients expect upstream's.
 pub const MANAGED_BY: &str = "endpointslice-controller.k8s.io";
@@ -59,6 +61,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     };
     let runner = starter
         .runner(controller)
+        .coalesce(SUMMARY_PERIOD)
         .watch(&caches.of::<Service>(), EndpointSlices::of_service)
         .watch(&caches.of::<Pod>(), EndpointSlices::of_pod)
         .watch(&caches.of::<Node>(), EndpointSlices::of_node)
@@ -117,7 +120,8 @@ impl EndpointSlices {
         services::of_pod(&self.services, change)
     }
 
-    /// Keys to enqueue for a changed node: a new zone concerns every Service, new capacity those with `topology-mode: Auto`.
+    /// Keys to enqueue for a changed node: a new zone concerns the Services of its pods, and a new zone or capacity
+    /// those with `topology-mode: Auto`.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let (node, old) = (
             change.object(),
@@ -130,11 +134,13 @@ impl EndpointSlices {
         let auto = self.services.indexed(TOPOLOGY_AWARE, |service| {
             Vec::from_iter(topology::is_auto(service).then(String::new))
         });
-        let services = if moved {
-            self.services.list()
-        } else {
-            auto.by_index(TOPOLOGY_AWARE, "")
-        };
+        let mut services = auto.by_index(TOPOLOGY_AWARE, "");
+        if moved {
+            let pods = self.pods.indexed(BY_NODE, node_of);
+            for pod in pods.by_index(BY_NODE, node.metadata.name()) {
+                services.extend(may_select(&self.services, &pod.metadata));
+            }
+        }
         services
             .iter()
             .map(|service| ObjectName::of(&**service))

@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Secret, Service};
 use serde_json::{Value, json};
 
 use self::conditions::{Conditions, write_status};
-use crate::ingress::{addresses, affects_addresses};
+use crate::ingress::{addresses, affects_addresses, listening_nodes};
 use crate::starter::Starter;
 
 const CLASS_DEFINITION: &str = "gatewayclasses.gateway.networking.k8s.io";
@@ -126,7 +126,7 @@ impl Controller for GatewayStatus {
             nodes: if self.gateways.is_empty() {
                 Vec::new()
             } else {
-                self.nodes.list()
+                listening_nodes(&self.nodes)
             },
             referents: self.referents.clone(),
         }

@@ -17,6 +17,9 @@ use serde_json::json;
 
 use crate::starter::Starter;
 
+/// Index with one key, the empty one: the ready nodes whose ingress listens on any port.
+const LISTENING: &str = "listening";
+
 struct IngressStatus {
     ingresses: Cache<Ingress>,
     classes: Cache<IngressClass>,
@@ -71,7 +74,7 @@ impl Controller for IngressStatus {
             .filter(|class| is_built_in(class))?;
         let has_tls = ingress.spec.as_ref()?.tls.iter().any(|tls| !tls.is_empty());
         let port = if has_tls { HTTPS_PORT } else { HTTP_PORT };
-        Some((ingress, addresses(&self.nodes.list(), port)))
+        Some((ingress, addresses(&listening_nodes(&self.nodes), port)))
     }
 
     fn plan(&self, view: &Self::View, _now: Timestamp) -> Plan {
@@ -93,6 +96,19 @@ impl Controller for IngressStatus {
     }
 }
 
+/// The only nodes that matter to [`addresses`].
+pub(crate) fn listening_nodes(nodes: &Cache<Node>) -> Vec<Arc<Node>> {
+    nodes
+        .indexed(LISTENING, |node| {
+            Vec::from_iter(listens(node).then(String::new))
+        })
+        .by_index(LISTENING, "")
+}
+
+fn listens(node: &Node) -> bool {
+    is_ready(node) && !open_ports(node).is_empty()
+}
+
 /// The addresses of the ready nodes whose ingress listens on `port`.
 pub(crate) fn addresses(nodes: &[Arc<Node>], port: u16) -> BTreeSet<IpAddr> {
     let listening = nodes
@@ -105,8 +121,6 @@ pub(crate) fn addresses(nodes: &[Arc<Node>], port: u16) -> BTreeSet<IpAddr> {
 
 /// Whether the change can alter the result of [`addresses`].
 pub(crate) fn affects_addresses(change: &Change<Node>) -> bool {
-    let inputs = |node: &Node| (is_ready(node), open_ports(node), external_addresses(node));
-    change
-        .old()
-        .is_none_or(|old| inputs(old) != inputs(change.object()))
+    let inputs = |node: &Node| listens(node).then(|| (open_ports(node), external_addresses(node)));
+    change.old().and_then(|old| inputs(old)) != inputs(change.object())
 }

@@ -38,6 +38,8 @@ use request::{Port, Request};
 const POOLS: &str = "load-balancer-pools";
 /// Indexes with the single key "": Services that matter here, and pods with host ports.
 const RELEVANT: &str = "load-balancer";
+/// Index of slices by namespace and Service, whoever manages them.
+const BY_SERVICE_NAME: &str = "service-name";
 
 struct LoadBalancers {
     /// Whether Services without a class are left to another implementation.
@@ -109,13 +111,13 @@ impl LoadBalancers {
 
     /// The nodes with ready endpoints of the Service; without any, those with terminating ones that still serve.
     fn endpoint_nodes(&self, service: &Service) -> BTreeSet<String> {
-        let name = ObjectName::of(service);
-        let slices = self.slices.list_namespace(&name.namespace);
-        let own = slices
-            .iter()
-            .filter(|slice| service_name(slice) == Some(&name.name));
+        let slices = self.slices.indexed(BY_SERVICE_NAME, |slice| {
+            let namespace = slice.metadata.namespace();
+            Vec::from_iter(service_name(slice).map(|it| ObjectName::new(namespace, it).to_string()))
+        });
+        let own = slices.by_index(BY_SERVICE_NAME, &ObjectName::of(service).to_string());
         let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
-        for endpoint in own.flat_map(|slice| &slice.endpoints) {
+        for endpoint in own.iter().flat_map(|slice| &slice.endpoints) {
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             if conditions.ready != Some(false) {
                 ready.extend(endpoint.node_name.clone());

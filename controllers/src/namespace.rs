@@ -119,6 +119,11 @@ impl Content {
     }
 }
 
+/// An object that cannot be decoded still counts as remaining.
+fn decode(json: &[u8]) -> PartialObject {
+    without_managed_fields(json, |it| serde_json::from_slice(it).unwrap_or_default())
+}
+
 fn name_of(namespace: &Namespace) -> &str {
     namespace.metadata.name()
 }
@@ -222,7 +227,11 @@ impl Namespaces {
     async fn empty_kind(&self, target: &Target, terminating: &Namespace, content: &mut Content) {
         let (resource, namespace) = (target.to_string(), name_of(terminating));
         let result = async {
-            let before = self.list(target, namespace).await?;
+            let before = self
+                .list(target, namespace, |it| {
+                    decode(it).metadata.deletion_timestamp.is_none()
+                })
+                .await?;
             if before
                 .iter()
                 .all(|object| object.metadata.deletion_timestamp.is_some())
@@ -238,7 +247,7 @@ impl Namespaces {
                     .delete_collection_raw(&scope, &all, &background)
                     .await?;
             }
-            self.list(target, namespace).await
+            self.list(target, namespace, |_| false).await
         };
         match result.await {
             Ok(left) => content.count(&resource, &left),
@@ -247,20 +256,18 @@ impl Namespaces {
         }
     }
 
-    async fn list(&self, target: &Target, namespace: &str) -> Result<Vec<PartialObject>> {
+    async fn list(
+        &self,
+        target: &Target,
+        namespace: &str,
+        is_enough: fn(&[u8]) -> bool,
+    ) -> Result<Vec<PartialObject>> {
         let scope = target.clone().in_namespace(namespace);
         let list = self
             .client
-            .list_raw(&scope, &ListOptions::namespace(namespace))
+            .list_until(&scope, &ListOptions::namespace(namespace), is_enough)
             .await?;
-        // An object that cannot be decoded still counts as remaining.
-        Ok(list
-            .items
-            .iter()
-            .map(|item| {
-                without_managed_fields(item, |it| serde_json::from_slice(it).unwrap_or_default())
-            })
-            .collect())
+        Ok(list.items.iter().map(|it| decode(it)).collect())
     }
 
     /// Writes the conditions, if they changed.

@@ -5,12 +5,12 @@
 //! writes all of `hard` and `used`, with a resourceVersion precondition, and keeps the charges of creates in flight.
 
 mod charges;
+mod usage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::codec::Encode;
 use corten_api::json::{Value, json};
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
@@ -25,11 +25,13 @@ use k8s_openapi::api::core::v1::{
     ContainerStatus, PersistentVolumeClaim, Pod, ResourceQuota, Service,
 };
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::charges::{IN_FLIGHT, RecentCharges};
+use self::usage::{Usage, Usages};
 use crate::garbage::Graph;
-use crate::starter::Starter;
+use crate::starter::{SUMMARY_PERIOD, Starter};
 
 /// Period of the full recount, which releases charges for objects that were never stored. Upstream uses five minutes.
 const RECOUNT: Duration = Duration::from_secs(60);
@@ -49,6 +51,7 @@ pub struct Quotas {
     /// The metadata of all kinds.
     pub graph: Graph,
     charges: RecentCharges,
+    usages: Mutex<HashMap<ObjectName, Usages>>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -61,9 +64,11 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         device_claims: caches.of(),
         graph: graph.clone(),
         charges: RecentCharges::default(),
+        usages: Mutex::default(),
     };
     let mut runner = starter
         .runner(controller)
+        .coalesce(SUMMARY_PERIOD)
         .watch(&caches.of::<Pod>(), Quotas::of_pod)
         .watch(&caches.of::<Service>(), Quotas::of_service)
         .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim)
@@ -105,8 +110,8 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 pub struct View {
     /// The quota; `None` if it is deleted.
     pub quota: Option<Arc<ResourceQuota>>,
-    /// Objects whose usage depends on their content: group, resource, object.
-    pub objects: Vec<(&'static str, &'static str, Value)>,
+    /// The usage of each object whose content matters.
+    objects: Vec<Arc<Usage>>,
     /// Object counts of all other kinds, by quota resource name.
     pub counts: BTreeMap<String, i64>,
     /// The part of the quota's usage whose objects the caches may not show yet.
@@ -237,7 +242,7 @@ impl Quotas {
             }
             let names = quota::counted(&target.group, &target.resource).into_iter();
             for name in names.filter(|name| hard.contains_key(name)) {
-                let count = cache.list_namespace(namespace).len();
+                let count = cache.count_namespace(namespace);
                 counts.insert(name, i64::try_from(count).unwrap_or(i64::MAX));
             }
         }
@@ -254,6 +259,8 @@ impl Controller for Quotas {
     }
 
     fn view(&self, key: &ObjectName) -> View {
+        // The entry is taken out, so that other quotas do not wait for the lock and a deleted one leaves nothing.
+        let mut usages = self.usages.lock().remove(key).unwrap_or_default();
         let Some(quota) = self.quotas.get_named(key) else {
             return View::default();
         };
@@ -261,22 +268,14 @@ impl Controller for Quotas {
         // This comes first, so that no charge expires between the listing of the objects and the plan.
         let (in_flight, charged_at) = self.charges.sum(&quota, Instant::now());
         let may_lag = self.pods.revision() < charged_at;
-        let pods = self.pods.list_namespace(&key.namespace);
-        let services = self.services.list_namespace(&key.namespace);
-        let pods = pods.iter().map(|pod| ("", "pods", pod.to_value().into()));
-        let services = services
-            .iter()
-            .map(|service| ("", "services", service.to_value().into()));
-        let claims = self.claims.list_namespace(&key.namespace);
-        let claims = claims
-            .iter()
-            .map(|claim| ("", "persistentvolumeclaims", claim.to_value().into()));
-        let devices = self.device_claims.list_namespace(&key.namespace);
-        let devices = devices
-            .iter()
-            .map(|claim| ("resource.k8s.io", "resourceclaims", claim.to_value().into()));
+        usages.set_spec(Value::of(&quota.spec));
+        let mut objects = usages.list(&self.pods, &key.namespace);
+        objects.extend(usages.list(&self.services, &key.namespace));
+        objects.extend(usages.list(&self.claims, &key.namespace));
+        objects.extend(usages.list(&self.device_claims, &key.namespace));
+        self.usages.lock().insert(key.clone(), usages);
         View {
-            objects: pods.chain(services).chain(claims).chain(devices).collect(),
+            objects,
             counts: self.counts(&key.namespace, &hard),
             in_flight,
             may_lag,
@@ -290,11 +289,7 @@ impl Controller for Quotas {
         };
         let mut plan = Plan::nothing();
         plan.requeue(RECOUNT);
-        let releases = view
-            .objects
-            .iter()
-            .filter(|(_, resource, _)| *resource == "pods");
-        let releases = releases.filter_map(|(.., pod)| quota::pod_released_at(pod));
+        let releases = view.objects.iter().filter_map(|it| it.released_at);
         if let Some(next) = releases.filter(|time| *time > now).min() {
             plan.requeue(next.duration_since(now).unsigned_abs());
         }
@@ -334,14 +329,9 @@ fn used(spec: &Value, hard: &Quantities, view: &View, now: Timestamp) -> Quantit
         .filter(|(name, _)| quota::is_computed(name) || view.counts.contains_key(*name))
         .map(|(name, amount)| (name.clone(), Quantity::new(0, amount.format())))
         .collect();
-    for (group, resource, object) in &view.objects {
-        if !quota::matches_scopes(spec, group, resource, object) {
-            continue;
-        }
-        for (name, amount) in quota::usage(group, resource, object, now) {
-            if let Some(sum) = used.get_mut(&name) {
-                *sum = sum.plus(amount);
-            }
+    for (name, amount) in view.objects.iter().flat_map(|it| it.at(now)) {
+        if let Some(sum) = used.get_mut(name) {
+            *sum = sum.plus(*amount);
         }
     }
     for (name, count) in &view.counts {

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 pub use self::replicated::Replicated;
 use crate::ownership;
 use crate::pods::{self, BY_CONTROLLER};
-use crate::starter::Starter;
+use crate::starter::{Starter, WORKLOAD_PERIOD};
 
 /// Maximum pod creates, and deletes, per reconcile. Same as upstream.
 const BURST: usize = 500;
@@ -46,6 +46,7 @@ fn start_for<K: Replicated>(caches: &Caches, starter: &mut Starter) {
     };
     let runner = starter
         .runner(controller)
+        .coalesce(WORKLOAD_PERIOD)
         .watch(&caches.of::<K>(), ReplicaSets::of_set)
         .watch(&caches.of::<Pod>(), ReplicaSets::of_pod);
     starter.spawn(runner);

@@ -3,6 +3,7 @@
 mod accounts;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_base::admin::Loops;
 use corten_base::jwt::Keys;
@@ -17,6 +18,10 @@ use tokio::task::JoinHandle;
 
 use crate::config::ValidatedConfig;
 use crate::root_certificates::RootCertificates;
+
+/// The periods for [`Runner::coalesce`]: of summaries such as endpoints, and of workloads, whose rollouts take many steps.
+pub(crate) const SUMMARY_PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const WORKLOAD_PERIOD: Duration = Duration::from_millis(500);
 
 /// Connects controllers to the process's leader election, metrics, events and shutdown.
 pub(crate) struct Starter {

@@ -37,6 +37,9 @@ use crate::ownership;
 use crate::pods::{self, BY_CONTROLLER};
 use crate::starter::Starter;
 
+/// Index of sets by the namespace and name of their claims, without the ordinal.
+const BY_CLAIM_PREFIX: &str = "claim-prefix";
+
 /// Claims by their name.
 type Claims = BTreeMap<String, Arc<PersistentVolumeClaim>>;
 
@@ -158,7 +161,13 @@ impl StatefulSets {
     pub fn of_claim(&self, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectName> {
         let meta = &change.object().metadata;
         let name = meta.name();
-        let sets = self.sets.list_namespace(meta.namespace());
+        let sets = self.sets.indexed(BY_CLAIM_PREFIX, |set| {
+            let names = storage::names(set, 0).into_iter();
+            names
+                .map(|name| storage::prefix(set.metadata.namespace(), &name))
+                .collect()
+        });
+        let sets = sets.by_index(BY_CLAIM_PREFIX, &storage::prefix(meta.namespace(), name));
         let using = sets.iter().filter(|set| storage::uses(set, name));
         using.map(|set| ObjectName::of(&**set)).collect()
     }

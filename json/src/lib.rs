@@ -1,6 +1,6 @@
 //! The JSON tree that the API server works on: docs/decisions/0039.
 //!
-//! It has the interface of `serde_json::Value`, and `serde_json` parses and prints it. Objects are copy-on-write, so the
+//! It has the interface of `serde_json::Value`, and `serde_json` parses all input. Objects are copy-on-write, so the
 //! old and the new state of a write share all that did not change. Invariant: sharing is observable only as speed.
 //!
 //! Layers: a module imports only modules that are listed below it.
@@ -17,4 +17,4 @@ mod tests;
 mod value;
 
 pub use serde_json::Number;
-pub use value::{Index, Map, Text, ToValue, Value};
+pub use value::{Document, Index, Map, Text, ToValue, Value};

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::{Map, Value, json};
+use crate::{Document, Map, Value, json};
 
 /// JSON text, with duplicate keys and with keys that a JSON Pointer must escape.
 fn documents() -> impl Strategy<Value = String> {
@@ -33,6 +33,25 @@ proptest! {
         let part = theirs.pointer(&pointer).map(Value::from);
         prop_assert_eq!(ours.pointer(&pointer), part.as_ref());
         prop_assert_eq!(ours.pointer_mut(&pointer).cloned(), part);
+    }
+
+    /// Parts of one document become parts of the next, some of them read or changed, and some not.
+    #[test]
+    fn a_tree_from_a_document_behaves_as_a_parsed_one(text in documents(), pointers in prop::collection::vec("(/[ab01]){1,3}", 4)) {
+        let mut parsed = Value::parse(text.as_bytes())?;
+        let mut deferred = parsed.clone();
+        for pointer in pointers {
+            for tree in [&mut parsed, &mut deferred] {
+                *tree = json!({"a": tree.clone(), "b": [tree.pointer(&pointer), "\"\\\n".repeat(9)]});
+                tree.pointer_mut(&pointer).map(Value::take);
+            }
+            let document = Document::of(&deferred);
+            prop_assert_eq!(document.as_ref(), serde_json::to_vec(&parsed)?);
+            prop_assert_eq!(serde_json::to_vec(&document.value())?, document.as_ref());
+            prop_assert_eq!(&document.value(), &parsed);
+            deferred = document.value();
+            prop_assert!((0..14).all(|it| deferred.is_deeper_than(it) == parsed.is_deeper_than(it)));
+        }
     }
 
     /// The maps grow and shrink across the size at which they get an index.

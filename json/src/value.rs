@@ -1,6 +1,7 @@
 //! A JSON value, and access to its parts.
 
 mod convert;
+mod document;
 mod index;
 mod map;
 mod serde_impls;
@@ -10,6 +11,7 @@ use std::fmt;
 use serde_json::Number;
 
 pub use convert::ToValue;
+pub use document::Document;
 pub use index::Index;
 pub use map::Map;
 
@@ -82,9 +84,7 @@ impl Value {
 
     /// Compact JSON. The vector has spare capacity.
     pub fn to_vec(&self) -> Vec<u8> {
-        let mut json = Vec::with_capacity(1024);
-        serde_json::to_writer(&mut json, self).expect("keys are strings, and a vector takes all");
-        json
+        document::print(self).into_bytes()
     }
 
     /// Any number, as a float.
@@ -97,7 +97,10 @@ impl Value {
         let is_deep = |it: &Self| it.is_deeper_than(levels - 1);
         match self {
             Self::Array(items) => levels == 0 || items.iter().any(is_deep),
-            Self::Object(fields) => levels == 0 || fields.values().any(is_deep),
+            Self::Object(fields) => match fields.source() {
+                Some(source) => source.depth() > levels,
+                None => levels == 0 || fields.values().any(is_deep),
+            },
             _ => false,
         }
     }
@@ -159,7 +162,7 @@ impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let json = match f.alternate() {
             true => serde_json::to_string_pretty(self),
-            false => serde_json::to_string(self),
+            false => Ok(document::print(self)),
         };
         f.write_str(&json.map_err(|_| fmt::Error)?)
     }

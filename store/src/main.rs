@@ -11,6 +11,9 @@ use corten_base::telemetry::{self, TelemetryConfig};
 use corten_store::{Config, Refounding, Store};
 use corten_store_backup::Secret;
 
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// A member of Corten's replicated key-value store, which speaks etcd's v3 API.
 #[derive(Parser)]
 #[command(name = "corten-store", version = corten_base::version::long())]

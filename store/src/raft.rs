@@ -12,7 +12,6 @@
 //! acknowledged. The tables on disk may lag behind the log, but never behind its purge point.
 
 pub(crate) mod applied;
-pub(crate) mod batcher;
 pub(crate) mod codec;
 pub(crate) mod forward;
 pub(crate) mod heartbeat;

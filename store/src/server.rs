@@ -222,6 +222,7 @@ pub(crate) fn router(
         routes: routes.prepare(),
         fast_path,
         streams_max: config.max_concurrent_streams,
+        send_buffer_bytes: 64 << 10,
         extensions: http::Extensions::new(),
     }
 }

@@ -4,6 +4,7 @@
 
 mod access;
 mod auth;
+mod batch;
 mod cluster;
 mod context;
 mod election;
@@ -21,6 +22,7 @@ mod watch;
 
 use std::sync::Arc;
 
+use corten_proto::corten::store::v1::batch_server::BatchServer;
 use corten_proto::etcd::etcdserverpb::{
     auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
     lease_server::LeaseServer, maintenance_server::MaintenanceServer, watch_server::WatchServer,
@@ -61,6 +63,7 @@ pub(crate) fn services(
         .max_decoding_message_size(message_bytes_max)
         .max_encoding_message_size(usize::MAX);
     let kv = InterceptedService::new(kv, reject_if_corrupt.clone());
+    let batch = BatchServer::with_interceptor(kv::Kv(context.clone()), reject_if_corrupt.clone());
     let watch = WatchServer::new(watch::Watch(context.clone()))
         .max_decoding_message_size(message_bytes_max)
         .max_encoding_message_size(usize::MAX);
@@ -71,6 +74,7 @@ pub(crate) fn services(
     let cluster = ClusterServer::new(cluster::Cluster(context.clone()));
     let maintenance = MaintenanceServer::new(maintenance::Maintenance(context.clone()));
     let routes = Routes::new(kv)
+        .add_service(batch)
         .add_service(watch)
         .add_service(lease)
         .add_service(cluster)

@@ -82,9 +82,9 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &[],
         dev: &[],
     },
-    // The HTTP/2 server of the client port; it knows no service: docs/decisions/0010.
+    // The HTTP/2 server of store and API server; it knows no service: docs/decisions/0010.
     Edges {
-        name: "corten-store-http2",
+        name: "corten-http2",
         normal: &["corten-base"],
         dev: &[],
     },
@@ -100,7 +100,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-base",
             "corten-proto",
             "corten-store-core",
-            "corten-store-http2",
+            "corten-http2",
             "corten-store-backup",
         ],
         dev: &["corten-sim-platform"],
@@ -115,6 +115,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-syntax",
             "corten-cel",
             "corten-api",
+            "corten-http2",
         ],
         dev: &["corten-store", "corten-client"],
     },

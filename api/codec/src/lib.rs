@@ -45,15 +45,41 @@ fn decode<K: DeserializeOwned>(json: &[u8]) -> serde_json::Result<K> {
     serde_json::from_str(str::from_utf8(json).map_err(serde::de::Error::custom)?)
 }
 
+/// A decoded list has room for at least four items, and these types take up to kilobytes each. That was half of a cached pod.
+fn shrunk(mut pod: core::v1::Pod) -> core::v1::Pod {
+    fn shrink<T>(list: &mut Option<Vec<T>>) -> &mut [T] {
+        list.iter_mut().for_each(Vec::shrink_to_fit);
+        list.as_deref_mut().unwrap_or_default()
+    }
+    shrink(&mut pod.metadata.owner_references);
+    if let Some(spec) = &mut pod.spec {
+        spec.containers.shrink_to_fit();
+        for container in shrink(&mut spec.init_containers)
+            .iter_mut()
+            .chain(&mut spec.containers)
+        {
+            shrink(&mut container.env);
+            shrink(&mut container.volume_mounts);
+        }
+        shrink(&mut spec.volumes);
+    }
+    if let Some(status) = &mut pod.status {
+        shrink(&mut status.conditions);
+        shrink(&mut status.container_statuses);
+        shrink(&mut status.init_container_statuses);
+    }
+    pod
+}
+
 fn encode(object: &(impl Serialize + ?Sized)) -> Value {
     serde_json::to_value(object).expect("API objects have string keys and finite numbers only")
 }
 
 macro_rules! compile_here {
-    ($($kind:ty),* $(,)?) => {$(
+    ($($kind:ty $(=> $then:ident)?),* $(,)?) => {$(
         impl Decode for $kind {
             fn from_json(json: &[u8]) -> serde_json::Result<Self> {
-                decode(json)
+                decode(json)$(.map($then))?
             }
         }
 
@@ -89,7 +115,7 @@ compile_here![
     core::v1::Node,
     core::v1::PersistentVolume,
     core::v1::PersistentVolumeClaim,
-    core::v1::Pod,
+    core::v1::Pod => shrunk,
     core::v1::PodTemplateSpec,
     core::v1::ReplicationController,
     core::v1::ResourceQuota,

@@ -161,7 +161,9 @@ impl Walk<'_> {
         ty: &'static Type,
         mut map: A,
     ) -> Result<Value, A::Error> {
-        let mut out = Map::new();
+        // Growing a map costs more than the spare room, which is freed with the request.
+        let capacity = ty.fields().len().min(16);
+        let mut out = Map::with_capacity(capacity);
         // Remember dropped fields, so that their duplicates are detected.
         let mut dropped: Vec<&'static str> = Vec::new();
         while let Some(name) = map.next_key_seed(FieldName(ty))? {
@@ -199,6 +201,10 @@ impl Walk<'_> {
             } else {
                 out.insert(field.name, value);
             }
+        }
+        // A long list of nearly empty objects must not take hundreds of times its size.
+        if out.len() * 4 < capacity {
+            out = out.into_iter().collect();
         }
         Ok(Value::Object(out))
     }

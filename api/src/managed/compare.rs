@@ -133,7 +133,8 @@ fn keys(view: View, old: Side, new: Side) -> Changes {
     let gone = old.fields().into_iter().flat_map(Map::keys).filter(is_gone);
     for name in here.chain(gone) {
         let (before, after) = (old.child(view, name), new.child(view, name));
-        if after.is_like_absent_from(before, old, view, name)
+        if before == after
+            || after.is_like_absent_from(before, old, view, name)
             || before.is_like_absent_from(after, new, view, name)
         {
             continue;

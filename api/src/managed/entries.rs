@@ -2,7 +2,7 @@
 //!
 //! Invariant: there is one entry per writer, and no entry is empty.
 
-use corten_json::{Map, Value, json};
+use corten_json::{Map, Text, Value, json};
 
 use super::set::Set;
 use super::versions::VersionedChanges;
@@ -71,7 +71,7 @@ pub(super) struct Entry {
     /// As `FieldsV1`. Most writes change no set, so it is parsed only where it must be.
     fields: Value,
     /// When the set last changed, as text of RFC 3339; it sorts by time.
-    time: String,
+    time: Text,
 }
 
 impl Entry {
@@ -198,7 +198,7 @@ impl Managers {
             if set.count_in(&entry.fields) < set.count() {
                 entry.fields = entry.set().union(set).to_json();
             }
-            now.clone_into(&mut entry.time);
+            entry.time = now.into();
             return;
         }
         self.push(writer, set, now);
@@ -216,7 +216,7 @@ impl Managers {
         self.entries.push(Entry {
             writer: writer.clone(),
             fields: set.to_json(),
-            time: now.to_owned(),
+            time: now.into(),
         });
     }
 
@@ -224,7 +224,7 @@ impl Managers {
     pub(super) fn cap(&mut self) {
         let updaters = |entry: &&Entry| entry.writer.operation == Operation::Update;
         while self.entries.iter().filter(updaters).count() > UPDATERS_MAX {
-            let mut ages: Vec<(String, usize)> = self
+            let mut ages: Vec<(Text, usize)> = self
                 .entries
                 .iter()
                 .enumerate()
@@ -291,13 +291,13 @@ fn read_entry(entry: &Value) -> Option<Entry> {
             subresource: text("subresource"),
         },
         fields: entry["fieldsV1"].as_object()?.clone().into(),
-        time: text("time"),
+        time: entry["time"].as_str().unwrap_or("").into(),
     })
 }
 
 fn entry_json(entry: &Entry) -> Value {
     let writer = &entry.writer;
-    let mut out = Map::new();
+    let mut out = Map::with_capacity(7);
     out.insert("manager", json!(writer.manager));
     out.insert("operation", json!(writer.operation.text()));
     out.insert("apiVersion", json!(writer.api_version));

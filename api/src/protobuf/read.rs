@@ -71,7 +71,7 @@ fn read(body: &[u8], expected: &GroupVersionKind) -> Result<Value> {
     let ty = named
         .or_else(|| schema::lookup(expected))
         .ok_or(Malformed("its kind is not known"))?;
-    let mut object = Map::new();
+    let mut object = Map::with_capacity(ty.fields().len());
     if !kind.is_empty() {
         object.insert("apiVersion", api_version.into());
         object.insert("kind", kind.into());
@@ -240,7 +240,7 @@ fn value(shape: &Shape, wire: &Wire<'_>, depth: usize) -> Result<Value> {
             Wire::Bytes(bytes),
         ) => schema_or(shape, bytes, depth)?,
         (Shape::Object(id), Wire::Bytes(bytes)) => {
-            let mut object = Map::new();
+            let mut object = Map::with_capacity(id.get().fields().len().min(bytes.len() / 8));
             message(bytes, id.get(), &mut Vec::new(), &mut object, depth + 1)?;
             object.into()
         }

@@ -41,7 +41,7 @@ pub fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 
 /// Everything before the object's bytes.
 fn head(api_version: &str, kind: &str, raw: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(raw + 64);
+    let mut out = Vec::with_capacity(raw + api_version.len() + kind.len() + 32);
     out.extend_from_slice(MAGIC);
     nested(&mut out, 1, |out| {
         bytes_field(out, 1, api_version.as_bytes());
@@ -63,7 +63,12 @@ pub fn event_frame(event: &str, object: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(object.len() + 32);
     out.extend_from_slice(&[0; 4]);
     bytes_field(&mut out, 1, event.as_bytes());
-    nested(&mut out, 2, |out| bytes_field(out, 1, object));
+    key(&mut out, 2, LENGTH_DELIMITED);
+    varint(
+        &mut out,
+        (1 + varint_len(object.len()) + object.len()) as u64,
+    );
+    bytes_field(&mut out, 1, object);
     let length = u32::try_from(out.len() - 4).unwrap_or(u32::MAX);
     out[..4].copy_from_slice(&length.to_be_bytes());
     out

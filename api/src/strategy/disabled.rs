@@ -14,7 +14,12 @@ pub(crate) type Feature = &'static [&'static str];
 
 /// Removes each feature from `new` that `old` does not use. Paths start at the JSON pointer `root`.
 pub(crate) fn drop_unused(new: &mut Value, old: &Value, root: &str, features: &[Feature]) {
-    let (Some(new), old) = (new.pointer_mut(root), old.pointer(root)) else {
+    let old = old.pointer(root);
+    // Looking first keeps an unchanged part unparsed.
+    if new.pointer(root) == old {
+        return;
+    }
+    let Some(new) = new.pointer_mut(root) else {
         return;
     };
     for paths in features {

@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 
 pub use policy::Policy;
 pub use record::{
-    Record, Request, annotate, current, request_object, request_text, response_object,
+    Record, Request, annotate, current, new_id, request_object, request_text, response_object,
 };
 
 use crate::outbound;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 use tokio::sync::watch;
 
 use super::Server;
@@ -192,7 +193,7 @@ async fn check_store(
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(STORE_EVERY) => {}
+            () = ticks::next(STORE_EVERY) => {}
         }
     }
 }

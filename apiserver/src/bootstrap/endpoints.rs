@@ -15,6 +15,7 @@ use corten_api::rules::keys::{LABEL_SERVICE_NAME, LABEL_SKIP_MIRROR};
 use corten_api::status::{Reason, Status};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 use corten_json::{Value, json};
 
 use crate::objects::{Objects, Resource};
@@ -130,7 +131,7 @@ pub fn start(
             tokio::select! {
                 biased;
                 () = shutdown.wait() => {}
-                () = tokio::time::sleep(RENEW) => {}
+                () = ticks::next(RENEW) => {}
             }
         }
         // If the store is unreachable, the lease expires by itself.

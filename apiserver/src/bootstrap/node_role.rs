@@ -10,6 +10,7 @@ use corten_api::rules::node::CONTROL_PLANE;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 
 use crate::objects::{Objects, Resource};
 
@@ -27,7 +28,7 @@ pub fn start(objects: &Arc<dyn Objects>, node: String, shutdown: &Shutdown) {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = ticks::next(POLL_INTERVAL) => {}
             }
         }
     });

@@ -28,11 +28,12 @@ use corten_api::status::Status;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 use corten_json::Value;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use crate::access::user::User;
 use crate::fairness::core::classify::{Classifier, Flow};
@@ -209,15 +210,13 @@ impl Seats {
     }
 
     async fn maintain(&self) {
-        let mut rebalance = tokio::time::interval(REBALANCE_PERIOD);
-        let mut stall_check = tokio::time::interval(STALL_CHECK_INTERVAL);
-        rebalance.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        stall_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut rebalance = ticks::every(REBALANCE_PERIOD);
+        let mut stall_check = ticks::every(STALL_CHECK_INTERVAL);
         loop {
             tokio::select! {
                 biased;
                 _ = rebalance.tick() => self.rebalance(),
-                _ = stall_check.tick() => self.open_responses.release_stalled(),
+                _ = async { self.open_responses.wait_for_any().await; stall_check.tick().await } => self.open_responses.release_stalled(),
             }
         }
     }

@@ -4,6 +4,7 @@
 //! but each method authorizes its call, because the target is in the message. Invariant: no call reaches the registry
 //! before its exact verb and target are authorized.
 
+mod batch;
 mod errors;
 mod network_view;
 #[cfg(test)]
@@ -47,7 +48,7 @@ pub fn routes(registry: Arc<Registry>) -> tonic::service::Routes {
     let service = resources_server::ResourcesServer::new(Resources { registry })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(REPLY_BYTES_MAX);
-    tonic::service::Routes::new(service)
+    tonic::service::Routes::new(service).prepare()
 }
 
 /// One authorized call.
@@ -276,11 +277,11 @@ impl Resources {
             field_selector: message.field_selector.clone(),
             ..ListOptions::default()
         };
-        let list = self
-            .registry
+        self.registry
             .delete_collection(&call.context, &call.target, &which, &options)
             .await?;
-        Ok(self.list_reply(&call.target, list))
+        // No component reads the objects, and the Events of one namespace can exceed any limit for a message.
+        Ok(pb::ListReply::default())
     }
 
     fn reply(&self, target: &Target, reply: Reply) -> pb::ObjectReply {
@@ -417,11 +418,20 @@ impl resources_server::Resources for Resources {
             ..WorkEstimate::default()
         };
         let target = message.target.as_ref();
-        let entered = self.enter(&request, target, "watch", selectors, work);
-        let call = entered.await.map_err(to_grpc)?;
-        let stream = watch::open(&self.registry, call.target, message)
-            .await
-            .map_err(to_grpc)?;
+        let before = self.registry.caches().observed();
+        let stream = match (
+            self.enter(&request, target, "watch", selectors, work).await,
+            target,
+        ) {
+            (Ok(call), _) => watch::open(&self.registry, call.target, message).await,
+            (Err(status), Some(target))
+                if status.code() == 404 && message.absent_is_empty && work.initial_events =>
+            {
+                watch::absent(&self.registry, target, before).ok_or(status)
+            }
+            (Err(status), _) => Err(status),
+        };
+        let stream = stream.map_err(to_grpc)?;
         Ok(Response::new(stream))
     }
 
@@ -430,6 +440,16 @@ impl resources_server::Resources for Resources {
         request: Request<pb::CreateRequest>,
     ) -> Result<Response<pb::ObjectReply>, tonic::Status> {
         Box::pin(self.create_one(request))
+            .await
+            .map(Response::new)
+            .map_err(to_grpc)
+    }
+
+    async fn create_many(
+        &self,
+        request: Request<pb::CreateManyRequest>,
+    ) -> Result<Response<pb::CreateManyReply>, tonic::Status> {
+        self.create_each(request)
             .await
             .map(Response::new)
             .map_err(to_grpc)

@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use corten_api::field::{FieldError, Path};
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
 use corten_api::meta;
 use corten_api::status::{Details, Status};
 use corten_api::strategy::GracefulDelete;
-use corten_json::Value;
+use corten_json::{Document, Value};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
@@ -24,7 +25,7 @@ use crate::storage::cache::Item;
 use crate::storage::{Committed, Txn};
 
 /// Objects of a collection that are deleted at the same time.
-const CONCURRENT_MAX: usize = 16;
+const CONCURRENT_MAX: usize = 64;
 /// Attempts before the request times out; each failed one means that another writer succeeded.
 const ATTEMPTS_MAX: usize = 50;
 
@@ -176,10 +177,11 @@ impl Registry {
                 }
                 Deletion::Mark(mut new) => {
                     meta::set_revision(&mut new, None);
-                    let ttl = time_to_live(target);
+                    let (new, ttl) = (Document::of(&new), time_to_live(target));
+                    let own = self.cache(target)?.begin_write(target.key(), new.clone());
                     (
-                        Txn::update(&key, encode(&new), current.revision, ttl),
-                        Some(new),
+                        Txn::update(&key, Bytes::from_owner(new), current.revision, ttl),
+                        Some(own),
                     )
                 }
             };
@@ -188,10 +190,8 @@ impl Registry {
                     self.delete_endpoints_of(target).await;
                     return Ok(removed(target, &current, old, context.now));
                 }
-                (Committed::Applied(revision), Some(new)) => {
-                    let descriptor = &self.cache(target)?.descriptor;
-                    let item = Item::from_value(descriptor, &target.key(), new, revision)?;
-                    return Ok(Reply::item(Arc::new(item)));
+                (Committed::Applied(revision), Some(own)) => {
+                    return Ok(Reply::item(own.applied(revision)?));
                 }
                 (Committed::Refused(mut states), _) => {
                     current = self.decode_stored(target, states.swap_remove(0))?;
@@ -242,7 +242,8 @@ impl Registry {
     ) -> Result<List, Status> {
         target.require_verb("deletecollection")?;
         let found = self.list(target, list).await?;
-        let deletions = found.items.iter().map(|item| {
+        let deletions = (0..found.items.len()).map(|at| {
+            let item = &found.items[at];
             let one = Target {
                 namespace: item.namespace.to_string(),
                 ..target.named(&item.name)
@@ -258,7 +259,7 @@ impl Registry {
             // Boxed to avoid a lifetime inference error on the borrowed futures.
             Box::pin(deletion) as BoxFuture<'_, Result<(), Status>>
         });
-        let deletions: Vec<_> = deletions.collect();
+
         futures::stream::iter(deletions)
             .buffer_unordered(CONCURRENT_MAX)
             .try_collect::<Vec<()>>()

@@ -122,7 +122,7 @@ async fn relay(
     while let Some(delivery) = watch.next().await {
         let change = match delivery {
             Delivery::Initial(item) => {
-                state.0.push(item.json.clone());
+                state.0.push(item.document());
                 continue;
             }
             Delivery::Bookmark {

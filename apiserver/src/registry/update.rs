@@ -174,8 +174,12 @@ impl Registry {
         target: &Target,
         operation: Operation,
     ) -> Result<(Arc<Item>, bool), Status> {
-        let cached = self.cache(target)?.snapshot();
-        if let Some(item) = cached.get(&target.namespace, &target.name)
+        let cached = self
+            .cache(target)?
+            .snapshot()
+            .get(&target.namespace, &target.name)
+            .cloned();
+        if let Some(item) = cached
             && !self
                 .is_dynamically_admitted(&Review {
                     context,
@@ -184,7 +188,7 @@ impl Registry {
                 })
                 .await?
         {
-            return Ok((Arc::clone(item), false));
+            return Ok((item, false));
         }
         let stored = self.store.get(&target.store_key()).await?;
         Ok((self.decode_stored(target, stored)?, true))

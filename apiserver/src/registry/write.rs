@@ -14,7 +14,7 @@ use corten_api::kinds::core::service;
 use corten_api::meta;
 use corten_api::status::Status;
 use corten_api::strategy;
-use corten_json::{Map, Value};
+use corten_json::{Document, Map, Value};
 
 use super::admission::dynamic::Attributes;
 use super::admission::namespace::commit_while_active;
@@ -22,7 +22,7 @@ use super::admission::{Operation, Review};
 use super::allocators::{AddressPool, Plan};
 use super::custom::is_definition;
 use super::{Context, Registry, Reply, Target, identity, managed_fields, names};
-use crate::storage::cache::Item;
+use crate::storage::cache::{Item, read_built_in};
 use crate::storage::{Committed, Revision, Stored, Txn};
 
 /// One attempt to write an object.
@@ -99,7 +99,10 @@ impl Write<'_> {
 
         // Defaulting, so that all later steps see a complete object.
         if !self.is_unchanged_apply(&object) {
-            self.target.descriptor.strategy().default(&mut object);
+            self.target
+                .descriptor
+                .strategy()
+                .default_changes(&mut object, old.unwrap_or(&Value::Null));
         }
 
         // Field ownership precedes admission: the client must not own what a plugin adds.
@@ -176,12 +179,14 @@ impl Write<'_> {
         let committed = if is_definition(&target.descriptor) {
             Box::pin(registry.commit_definition(target, &mut object, old, self.context.now)).await?
         } else {
-            let value = encode(&object);
-            // A custom kind's cache is replaced when its definition changes.
-            if !target.descriptor.is_custom() {
-                own = Some(cache.begin_write(target.key(), value.clone(), object.take()));
-            }
-            let txn = Txn::put(&target.store_key(), value, old, time_to_live(target));
+            let value = Document::of(&object.take());
+            own = Some(cache.begin_write(target.key(), value.clone()));
+            let txn = Txn::put(
+                &target.store_key(),
+                bytes::Bytes::from_owner(value),
+                old,
+                time_to_live(target),
+            );
             let txn = txn.and(allocations.txn.clone());
             match old {
                 Some(_) => registry.store.commit(&txn).await?,
@@ -359,10 +364,14 @@ impl Write<'_> {
             .registry
             .plan_allocations(target, old, Some(&mut object))?;
         target.descriptor.strategy().encode_for_storage(&mut object);
-        if !target.descriptor.is_custom() && self.registry.caches.converts(&target.descriptor) {
-            // A read adds the storage version's defaults, and an update that changes nothing must equal what was read.
-            let storage = &self.registry.cache(target)?.descriptor;
-            storage.strategy().default(&mut object);
+        // What is stored must equal what a read makes of it: the cache takes it as it is, and the next update compares it.
+        if self.registry.caches.converts(&target.descriptor) {
+            read_built_in(&self.registry.cache(target)?.descriptor, &mut object);
+        } else if !target.descriptor.is_custom() && self.part != Part::Internal {
+            target
+                .descriptor
+                .strategy()
+                .default_changes(&mut object, old.unwrap_or(&Value::Null));
         }
         // What is stored must be readable. JSON inside protobuf, defaults and managedFields add levels to a body's own.
         if object.is_deeper_than(Value::DEPTH_MAX) {

@@ -126,7 +126,7 @@ pub struct FilterChain {
     streaming: Streaming,
     pub(crate) extensions: Extensions,
     gate: Gate,
-    metrics: Metrics,
+    metrics: Arc<Metrics>,
 }
 
 /// Request data for the audit log and metrics.
@@ -154,7 +154,7 @@ impl RequestRecord {
                 .to_ascii_lowercase();
         }
         let arrival = audit::Request {
-            id: uuid::Uuid::new_v4().to_string().into(),
+            id: audit::new_id(),
             source: peer.address.map(|address| address.ip()),
             uri: request
                 .uri()
@@ -187,7 +187,7 @@ impl RequestRecord {
 
 impl FilterChain {
     pub fn new(parts: Parts) -> Arc<Self> {
-        let metrics = Metrics::register(&parts.admin);
+        let metrics = Arc::new(Metrics::register(&parts.admin));
         parts
             .admin
             .with_registry(|registry| parts.audit.register(registry));
@@ -334,6 +334,9 @@ impl FilterChain {
             user_agent: Arc::clone(&record.audit.request.user_agent),
             request_id: Arc::clone(&record.audit.request.id),
         };
+        if record.grpc {
+            request.extensions_mut().insert(Arc::clone(&self.metrics));
+        }
         let result = self.dispatch(caller, request, record.grpc);
         if record.is_long_running() {
             return result.await;
@@ -390,9 +393,11 @@ impl FilterChain {
             .split_once('?')
             .map_or("", |(_, query)| query);
         let labels = RequestLabels::of(&info, query, record.applies);
-        self.metrics.observe(labels, code, record.started.elapsed());
+        if !audit.is_split() {
+            self.metrics.observe(labels, code, record.started.elapsed());
+        }
         audit.responded(code, long_running);
-        if !long_running {
+        if !long_running || !audit.logs_completion() {
             return response;
         }
         // The body owns the record, so that the last audit event marks the end of the stream.

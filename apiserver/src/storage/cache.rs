@@ -28,7 +28,6 @@ mod resolver;
 mod selection;
 #[cfg(test)]
 mod tests;
-mod trees;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -49,7 +48,7 @@ pub use encodings::CachedEncoding;
 pub use event::{Event, EventType};
 pub use feeder::object_key;
 pub use hub::{ResourceCache, Snapshot};
-pub use item::{DecodeError, Item, is_rarely_read, metadata_of};
+pub use item::{DecodeError, Item, is_rarely_read, metadata_of, read_built_in};
 pub use own_writes::OwnWrite;
 pub use selection::Selection;
 pub use watch::{Delivery, Watch, WatchStart};

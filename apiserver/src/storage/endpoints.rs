@@ -4,6 +4,7 @@
 //! A member that fails is tried last until a probe finds it healthy, so one that hangs delays only the first requests.
 
 mod discovery;
+mod txns;
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -86,6 +87,7 @@ pub(super) struct Member {
     /// Empty for a store in this process.
     url: Arc<str>,
     channel: Channel,
+    txns: txns::Txns,
     /// Set when a request fails for a transient reason, and cleared by the probe that this starts.
     failing: Arc<AtomicBool>,
 }
@@ -101,11 +103,24 @@ fn stamp(mut request: Request<()>) -> Result<Request<()>, Status> {
     Ok(request)
 }
 
+fn kv(channel: &Channel) -> KvClient<Traced> {
+    KvClient::with_interceptor(channel.clone(), stamp as Stamp)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
 impl Member {
+    fn new(url: &str, channel: Channel) -> Self {
+        Self {
+            url: url.into(),
+            txns: txns::Txns::start(channel.clone()),
+            channel,
+            failing: Arc::default(),
+        }
+    }
+
     pub(super) fn kv(&self) -> KvClient<Traced> {
-        KvClient::with_interceptor(self.channel.clone(), stamp as Stamp)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        kv(&self.channel)
     }
 
     pub(super) fn watch(&self) -> WatchClient<Traced> {
@@ -157,11 +172,7 @@ async fn attempt<T>(request: impl Future<Output = Result<T, Status>>) -> Result<
 impl Endpoints {
     /// A store in this process.
     pub fn in_process(channel: Channel) -> Self {
-        Self::of(vec![Member {
-            url: Arc::default(),
-            channel,
-            failing: Arc::default(),
-        }])
+        Self::of(vec![Member::new("", channel)])
     }
 
     /// Members by URL, `http://host:port` or `https://host:port`; connections are made when first used.
@@ -200,7 +211,8 @@ impl Endpoints {
         F: FnMut(Member) -> Fut,
         Fut: Future<Output = Result<T, Status>>,
     {
-        self.writing(request, is_transient).await
+        // Boxed, because tonic's large futures would become part of each request's, though few read the store.
+        Box::pin(self.writing(request, is_transient)).await
     }
 
     /// Runs a write, and repeats it on one member after another while `may_repeat` agrees; that sees every failure.
@@ -319,11 +331,10 @@ fn member(endpoint: &str, tls: Option<&TlsFiles>) -> Result<Member, ConnectError
         });
     }
     let tls = files.map(Connector::tls).transpose()?;
-    Ok(Member {
-        url: url.into(),
-        channel: builder.connect_with_connector_lazy(Connector { tls }),
-        failing: Arc::default(),
-    })
+    Ok(Member::new(
+        &url,
+        builder.connect_with_connector_lazy(Connector { tls }),
+    ))
 }
 
 /// Dials a member, with mutual TLS if it is configured.

@@ -166,10 +166,7 @@ async fn send(
     request: &pb::TxnRequest,
     doubt: &mut Option<tonic::Status>,
 ) -> Result<pb::TxnResponse, tonic::Status> {
-    let attempt = |member: super::endpoints::Member| {
-        let request = request.clone();
-        async move { Ok(member.kv().txn(request).await?.into_inner()) }
-    };
+    let attempt = |member: super::endpoints::Member| member.txn(request.clone());
     let may_repeat = |status: &tonic::Status| {
         if is_not_proposed(status) {
             return true;

@@ -5,6 +5,7 @@
 mod admission;
 mod custom;
 mod etcd;
+mod grpc;
 mod harness;
 mod history;
 mod kubectl;

@@ -300,3 +300,53 @@ async fn responses_identify_the_flow_schema_and_priority_level() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_renews_its_lease_while_its_other_requests_wait() {
+    let api = Api::start(|config| {
+        config.max_requests_inflight = Some(20);
+        config.max_mutating_requests_inflight = Some(0);
+    })
+    .await;
+    let waiting = "apiserver_flowcontrol_current_inqueue_requests{priority_level=\"system\",flow_schema=\"system-nodes\"}";
+    // The default schemas are created before this one.
+    narrow_for_jane(&api).await;
+    let mut held = Vec::new();
+    for _ in 0..30 {
+        let ((parts, body), mut sender) = (slow_body(), api.h1("node").await);
+        let response = sender.send_request(request(
+            "POST",
+            "/api/v1/namespaces/default/events",
+            "application/json",
+            body,
+        ));
+        held.push((parts, sender, response));
+    }
+    until("requests wait", async || {
+        (api.metric(waiting).await >= 1.0).then_some(())
+    })
+    .await;
+    let path = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    let mut lease = api
+        .rest(
+            "node",
+            "POST",
+            path,
+            Some(&json!({"metadata": {"name": "n1"}})),
+        )
+        .await
+        .json();
+    lease["spec"] = json!({"holderIdentity": "n1"});
+    assert_eq!(
+        api.rest("node", "PUT", &format!("{path}/n1"), Some(&lease))
+            .await
+            .code,
+        200
+    );
+    assert!(api.metric(waiting).await >= 1.0);
+    drop(held);
+    until("the queues are empty", async || {
+        (api.metric(waiting).await < 0.5).then_some(())
+    })
+    .await;
+}

@@ -234,8 +234,9 @@ async fn every_verb_works_over_grpc() {
         field_selector: "metadata.name!=d".to_owned(),
         ..pb::DeleteCollectionRequest::default()
     };
-    let deleted = client.delete_collection(collection).await.expect("deleted");
-    assert_eq!(deleted.into_inner().items.len(), 2);
+    get(&mut client, "b").await.expect("still there");
+    client.delete_collection(collection).await.expect("deleted");
+    get(&mut client, "b").await.expect_err("gone");
     get(&mut client, "d").await.expect("left alone");
 }
 

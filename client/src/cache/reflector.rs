@@ -8,6 +8,7 @@ use std::time::Duration;
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_proto::corten::api::v1::View;
 use tokio::sync::watch;
 
 use crate::client::Client;
@@ -16,22 +17,28 @@ use crate::object::{ObjectName, Revision, without_managed_fields};
 use crate::outage::Outage;
 use crate::store::changes::Delivery;
 use crate::store::untyped::{AnyCache, DecodeFn, Decoded};
-use crate::watch::RawEvent;
+use crate::watch::{RawEvent, WatchStream};
 
 /// First and longest wait before a watch is opened again.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// The longest wait while a refresh is requested.
 const RETRY_REFRESH: Duration = Duration::from_millis(500);
-/// How often a resource that the server does not have is asked for.
+/// How often a server of an earlier release is asked for a resource that it does not have.
 const RETRY_ABSENT: Duration = Duration::from_secs(2);
 
 /// Keeps `cache` current until `shutdown`.
-pub(super) fn start(client: &Client, cache: &Arc<AnyCache>, decode: DecodeFn, shutdown: &Shutdown) {
+pub(super) fn start(
+    client: &Client,
+    cache: &Arc<AnyCache>,
+    (view, decode): (View, DecodeFn),
+    shutdown: &Shutdown,
+) {
     client.caches.add(cache);
     let reflector = Reflector {
         client: client.clone(),
         cache: Arc::clone(cache),
+        view,
         decode,
         shutdown: shutdown.clone(),
         resume: None,
@@ -45,6 +52,7 @@ pub(super) fn start(client: &Client, cache: &Arc<AnyCache>, decode: DecodeFn, sh
 struct Reflector {
     client: Client,
     cache: Arc<AnyCache>,
+    view: View,
     decode: DecodeFn,
     shutdown: Shutdown,
     /// The revision to resume from; `None` requests the initial state.
@@ -134,7 +142,13 @@ impl Reflector {
     /// Runs one watch, which serves the refresh requests up to the number `serves`.
     async fn follow(&mut self, serves: u64) -> Result<Ended> {
         let target = self.cache.target().clone();
-        let opening = self.client.watch(&target, &self.cache.select, self.resume);
+        let opening = WatchStream::open(
+            &self.client,
+            &target,
+            &self.cache.select,
+            self.resume,
+            Some(self.view),
+        );
         let mut stream = opening.await?;
         self.named = self.resume.is_none().then(HashSet::new);
         self.caught_up = false;

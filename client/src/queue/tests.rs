@@ -121,3 +121,22 @@ async fn a_dropped_key_is_free_again() {
     queue.add(1);
     next(&queue).await.expect("free").succeeded();
 }
+
+#[tokio::test(start_paused = true)]
+async fn changes_are_coalesced_only_while_the_queue_is_busy() {
+    let queue = WorkQueue::default();
+    let comes_at_once = async || {
+        queue.add_coalescing(0, SECOND);
+        next(&queue).await.map(ActiveKey::succeeded).is_some()
+    };
+    assert!(comes_at_once().await);
+    for key in 1..1000 {
+        queue.add(key);
+        next(&queue).await.unwrap().succeeded();
+    }
+    assert!(!comes_at_once().await && !comes_at_once().await);
+    tokio::time::sleep(SECOND).await;
+    next(&queue).await.expect("one for both").succeeded();
+    assert!(next(&queue).await.is_none());
+    assert!(comes_at_once().await);
+}

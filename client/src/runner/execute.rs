@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use serde::Deserialize;
 
 use super::action::{Action, Expected, Plan};
 use super::own_writes::Written;
@@ -12,8 +13,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::events::Recorder;
 use crate::leader::Leadership;
-use crate::object::without_managed_fields;
-use crate::object::{ObjectName, PartialObject, Revision, Target};
+use crate::object::{ObjectName, Revision, Target};
 use crate::raw::{Deleted, decode, encode_value};
 
 /// Slow start: batches begin at this size and double, so an error that affects all calls (quota) wastes few. As upstream, the first
@@ -271,8 +271,7 @@ fn check(target: &Target, state: &Expected, found: Result<bytes::Bytes>) -> Resu
 /// The revision of the stored object. A subresource such as a binding returns a Status, so there is nothing to wait
 /// for.
 fn stored(target: &Target, reply: &[u8]) -> Result<Option<Written>> {
-    let object = metadata(target, reply)?;
-    let revision = Revision::of(&object.metadata);
+    let revision = Revision::parse(&metadata(target, reply)?.metadata.resource_version);
     let at = Written::At {
         collection: target.collection(),
         revision,
@@ -280,6 +279,22 @@ fn stored(target: &Target, reply: &[u8]) -> Result<Option<Written>> {
     Ok((revision > Revision(0)).then_some(at))
 }
 
-fn metadata(target: &Target, json: &[u8]) -> Result<PartialObject> {
-    without_managed_fields(json, |json| decode(json, || target.to_string()))
+/// All that is read of a response.
+#[derive(Deserialize)]
+struct Response {
+    #[serde(default)]
+    metadata: Metadata,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    name: Option<String>,
+    uid: Option<String>,
+    resource_version: String,
+    deletion_timestamp: Option<String>,
+}
+
+fn metadata(target: &Target, json: &[u8]) -> Result<Response> {
+    decode(json, || target.to_string())
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use corten_base::admin::{LoopLog, LoopReport, Loops};
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 use corten_base::trace;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -58,12 +59,16 @@ pub(super) struct Source<K> {
 
 impl<K: Key> Source<K> {
     /// Subscribes at once. The future turns changes into keys for as long as the cache lives.
-    fn feed(&self, queue: WorkQueue<K>) -> impl Future<Output = ()> + Send + use<K> {
+    fn feed(
+        &self,
+        queue: WorkQueue<K>,
+        coalesce: Duration,
+    ) -> impl Future<Output = ()> + Send + use<K> {
         let (mut changes, keys) = (self.cache.subscribe(), Arc::clone(&self.keys));
         async move {
             while let Some(change) = changes.next().await {
                 for key in keys(change) {
-                    queue.add(key);
+                    queue.add_coalescing(key, coalesce);
                 }
             }
         }
@@ -92,6 +97,7 @@ pub(super) struct Workers<K> {
     pub(super) relists: AtomicU64,
     pub(super) count: usize,
     pub(super) resync: Duration,
+    pub(super) coalesce: Duration,
     pub(super) metrics: ControllerMetrics,
     pub(super) log: LoopLog,
     pub(super) loops: Option<Loops>,
@@ -120,7 +126,7 @@ impl<K: Key> Workers<K> {
             });
         }
         for source in &runner.sources {
-            let feed = source.feed(runner.queue.clone());
+            let feed = source.feed(runner.queue.clone(), runner.coalesce);
             spawn_until("controller-feed", &shutdown, feed);
         }
         let workers: Vec<_> = (0..runner.count)
@@ -157,7 +163,7 @@ impl<K: Key> Workers<K> {
 
     /// Resyncs and refreshes gauges until shutdown.
     async fn run_timers(&self, shutdown: &Shutdown) {
-        let mut gauges = tokio::time::interval(Duration::from_secs(5));
+        let mut gauges = ticks::every(Duration::from_secs(5));
         let mut resync = tokio::time::interval(self.resync);
         resync.tick().await;
         loop {

@@ -35,7 +35,7 @@ pub(super) fn manage(snapshot: &Snapshot<'_>, plan: &mut Plan) -> bool {
     for (_, pods) in snapshot
         .by_node
         .iter()
-        .filter(|(node, _)| !snapshot.verdicts.contains_key(node.as_str()))
+        .filter(|(node, _)| !snapshot.verdicts.contains_key(**node))
     {
         let pods = pods.iter().copied();
         let present = pods.filter(|pod| pod.metadata.deletion_timestamp.is_none());

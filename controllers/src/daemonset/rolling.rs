@@ -91,7 +91,7 @@ fn pair<'a>(snapshot: &'a Snapshot<'_>, node: &str) -> Option<Pair<'a>> {
 
 /// All nodes that have pods or are to have one.
 fn nodes<'a>(snapshot: &'a Snapshot<'_>) -> impl Iterator<Item = &'a str> {
-    let with_pods = snapshot.by_node.keys().map(String::as_str);
+    let with_pods = snapshot.by_node.keys().copied();
     let without = snapshot
         .wanted()
         .filter(|node| !snapshot.by_node.contains_key(*node));

@@ -1,6 +1,8 @@
 //! Placing endpoints into slices with few writes. Pure. Invariant: after the writes each endpoint stands in exactly one
 //! slice, and no slice holds more than `MAX_ENDPOINTS`.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
 use super::endpoint::Group;
@@ -45,21 +47,20 @@ fn ports(slice: &EndpointSlice) -> Vec<EndpointPort> {
 
 fn place_group(group: Group, slices: Vec<EndpointSlice>, placed: &mut Placed) {
     let is_empty = group.endpoints.is_empty();
-    let mut missing = group.endpoints;
     let mut changed = Vec::new();
     let mut same = Vec::new();
-    for mut slice in slices {
-        let before = slice.endpoints.clone();
-        slice.endpoints = before
-            .iter()
-            .filter_map(|endpoint| take(&mut missing, endpoint))
-            .collect();
+    let positions = positions(&group.endpoints, &slices);
+    let mut wanted: Vec<_> = group.endpoints.into_iter().map(Some).collect();
+    for (mut slice, positions) in slices.into_iter().zip(positions) {
+        let endpoints = positions.into_iter().filter_map(|at| wanted[at].take());
+        let before = std::mem::replace(&mut slice.endpoints, endpoints.collect());
         if slice.endpoints == before {
             same.push(slice)
         } else {
             changed.push(slice)
         }
     }
+    let mut missing: VecDeque<_> = wanted.into_iter().flatten().collect();
     // Slices that are written anyway take the new ones first; then the fullest that has room for all that is left.
     for slice in &mut changed {
         fill(slice, &mut missing);
@@ -94,19 +95,27 @@ fn place_group(group: Group, slices: Vec<EndpointSlice>, placed: &mut Placed) {
     }
 }
 
-/// Takes the wanted state of an endpoint that a slice holds, if it is still wanted.
-fn take(missing: &mut Vec<Endpoint>, held: &Endpoint) -> Option<Endpoint> {
-    let held_uid = uid(held);
-    let same = |wanted: &Endpoint| wanted.addresses == held.addresses && uid(wanted) == held_uid;
-    let at = missing.iter().position(same)?;
-    Some(missing.remove(at))
+/// For each slice, where its endpoints are in `wanted`. No position is given twice, so duplicates are dropped.
+fn positions<'a>(wanted: &'a [Endpoint], slices: &'a [EndpointSlice]) -> Vec<Vec<usize>> {
+    let identity = |endpoint: &'a Endpoint| (&endpoint.addresses, uid(endpoint));
+    let mut unplaced: BTreeSet<_> = wanted.iter().map(identity).zip(0..).collect();
+    let mut take = |held: &'a Endpoint| {
+        let held = identity(held);
+        let found = *unplaced.range((held, 0)..(held, usize::MAX)).next()?;
+        unplaced.remove(&found);
+        Some(found.1)
+    };
+    slices
+        .iter()
+        .map(|slice| slice.endpoints.iter().filter_map(&mut take).collect())
+        .collect()
 }
 
 fn uid(endpoint: &Endpoint) -> Option<&str> {
     endpoint.target_ref.as_ref()?.uid.as_deref()
 }
 
-fn fill(slice: &mut EndpointSlice, missing: &mut Vec<Endpoint>) {
+fn fill(slice: &mut EndpointSlice, missing: &mut VecDeque<Endpoint>) {
     let room = MAX_ENDPOINTS.saturating_sub(slice.endpoints.len());
     slice
         .endpoints

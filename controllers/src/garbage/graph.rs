@@ -220,6 +220,14 @@ impl Graph {
     pub fn affected_keys(&self, kind: usize, change: &Change<PartialObject>) -> Vec<Node> {
         let object = change.object();
         let meta = &object.metadata;
+        // Most updates are of a status or a Lease.
+        if meta.deletion_timestamp.is_none()
+            && change
+                .old()
+                .is_some_and(|old| old.metadata.owner_references == meta.owner_references)
+        {
+            return Vec::new();
+        }
         let node = Node {
             kind,
             name: ObjectName::of(&**object),

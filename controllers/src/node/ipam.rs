@@ -2,6 +2,9 @@
 //!
 //! All nodes share one key, so allocation is serialized and no CIDR is assigned twice. Deleting a node frees its CIDR once
 //! its pods are gone too. If the node registers again before that, it gets the CIDR back, and its pods stay reachable.
+//!
+//! A joining node takes the next free subnet of the last scan of all nodes. That scan is repeated only after a subnet was
+//! freed or taken in another way, and in each term of leadership.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
@@ -17,6 +20,7 @@ use corten_client::runner::{Action, Controller, Plan};
 use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::{BY_NODE, node_of};
@@ -24,6 +28,8 @@ use crate::starter::Starter;
 
 /// How often a node that has found no free range is tried again: pods of deleted nodes go without a change of any Node.
 const RETRY: Duration = Duration::from_secs(30);
+/// Index of nodes by each of their pod CIDRs, and by the number of those.
+const BY_POD_CIDR: &str = "pod-cidr";
 
 /// The controller and the caches that it reads.
 pub struct NodeIpam {
@@ -33,6 +39,8 @@ pub struct NodeIpam {
     pub pods: Cache<Pod>,
     /// The cluster's pod CIDRs, primary first, each with the prefix length of a node's subnet.
     pub cluster: Vec<(IpNet, u8)>,
+    /// `None` if the next allocation needs a scan.
+    allocator: Mutex<Option<Allocator>>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -40,54 +48,114 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         nodes: caches.of(),
         pods: caches.of(),
         cluster: starter.config.pod_cidrs.clone(),
+        allocator: Mutex::default(),
     };
     let runner = starter
         .runner(controller)
         .workers(1)
         .watch(&caches.of::<Node>(), NodeIpam::of_node)
-        .wait_for(&caches.of::<Pod>());
+        .watch(&caches.of::<Pod>(), NodeIpam::of_pod);
     starter.spawn(runner);
 }
 
 /// The inputs of one plan.
+#[derive(Default)]
 pub struct View {
-    nodes: Vec<Arc<Node>>,
-    /// The subnets that running pods use, by the name of their node, if that is deleted or has no CIDR.
-    in_use: BTreeMap<String, Vec<IpNet>>,
+    /// The nodes that lack a CIDR.
+    pending: Vec<(Arc<Node>, Allocation)>,
+    has_reserved: bool,
+}
+
+/// The subnets to add to a node, or the cluster CIDR that is exhausted.
+type Allocation = Result<Vec<IpNet>, IpNet>;
+
+/// The result of a scan, and the allocations since.
+struct Allocator {
+    /// A subnet stays with its node even if the write fails, because the write may have been applied.
+    by_node: BTreeMap<String, Vec<IpNet>>,
+    /// The remaining subnets of each cluster CIDR.
+    free: Vec<(IpNet, Box<dyn Iterator<Item = IpNet> + Send>)>,
+    /// Whether a subnet is held only by pods.
+    has_reserved: bool,
+}
+
+impl Allocator {
+    fn view(&mut self, pending: &[Arc<Node>]) -> View {
+        View {
+            pending: pending
+                .iter()
+                .map(|node| (Arc::clone(node), self.allocate(node)))
+                .collect(),
+            has_reserved: self.has_reserved,
+        }
+    }
+
+    fn allocate(&mut self, node: &Node) -> Allocation {
+        let held = pod_cidrs(node).first().copied().map(Family::of);
+        let own = self
+            .by_node
+            .entry(node.metadata.name().to_owned())
+            .or_default();
+        let missing = self
+            .free
+            .iter_mut()
+            .filter(|(cidr, _)| Some(Family::of(*cidr)) != held);
+        missing
+            .map(|(cidr, free)| {
+                let had = own.iter().copied().find(|subnet| cidr.contains(subnet));
+                had.or_else(|| free.next().inspect(|subnet| own.push(*subnet)))
+                    .ok_or(*cidr)
+            })
+            .collect()
+    }
 }
 
 impl NodeIpam {
-    /// Nodes report their pods' addresses, so one pod counts for each: a node cannot hold more than its share.
-    fn in_use(&self, nodes: &[Arc<Node>]) -> BTreeMap<String, Vec<IpNet>> {
-        let mut in_use = BTreeMap::new();
-        let assigned = nodes.iter().filter(|node| !pod_cidrs(node).is_empty());
-        let assigned: HashSet<_> = assigned
-            .filter_map(|node| node.metadata.name.as_deref())
-            .collect();
-        if assigned.len() == nodes.len() {
-            return in_use;
+    fn scan(&self) -> Allocator {
+        let mut by_node = BTreeMap::new();
+        for node in self.nodes.list() {
+            by_node.insert(node.metadata.name().to_owned(), pod_cidrs(&node));
         }
-        let pods = self.pods.indexed(BY_NODE, node_of);
-        let unassigned = pods
-            .index_keys(BY_NODE)
-            .into_iter()
-            .filter(|node| !assigned.contains(node.as_str()));
-        for pod in unassigned
-            .flat_map(|node| pods.by_index(BY_NODE, &node))
-            .filter(|pod| !is_terminal(pod))
-        {
-            let ips = pod
-                .status
+        let mut taken: Vec<IpNet> = by_node.values().flatten().copied().collect();
+        let assigned = taken.len();
+        for node in self.pods.indexed(BY_NODE, node_of).index_keys(BY_NODE) {
+            let own = by_node.entry(node.clone()).or_default();
+            if !own.is_empty() {
+                continue;
+            }
+            // Nodes report their pods' addresses, so one pod counts for each: a node cannot hold more than its share.
+            let pods = self.pods.by_index(BY_NODE, &node);
+            let in_use = pods
                 .iter()
-                .flat_map(|status| status.pod_ips.iter().flatten());
-            let subnets: Vec<IpNet> = ips
-                .filter_map(|it| self.subnet_of(it.ip.parse().ok()?))
-                .collect();
-            if !subnets.is_empty() {
-                in_use.insert(node_of(&pod).concat(), subnets);
+                .map(|pod| self.in_use(pod))
+                .rfind(|it| !it.is_empty());
+            for subnet in in_use.unwrap_or_default() {
+                if !taken
+                    .iter()
+                    .any(|it| it.contains(&subnet) || subnet.contains(it))
+                {
+                    taken.push(subnet);
+                    own.push(subnet);
+                }
             }
         }
-        in_use
+        let free = self
+            .cluster
+            .iter()
+            .map(|&(cidr, prefix)| (cidr, Box::new(free_subnets(cidr, prefix, &taken)) as _));
+        Allocator {
+            by_node,
+            free: free.collect(),
+            has_reserved: taken.len() > assigned,
+        }
+    }
+
+    /// The subnets of a pod's addresses, unless it has finished.
+    fn in_use(&self, pod: &Pod) -> Vec<IpNet> {
+        let status = pod.status.iter().filter(|_| !is_terminal(pod));
+        let ips = status.flat_map(|status| status.pod_ips.iter().flatten());
+        ips.filter_map(|it| self.subnet_of(it.ip.parse().ok()?))
+            .collect()
     }
 
     /// The node's subnet around an address; `None` outside the cluster's CIDRs, as for a pod in the host's network.
@@ -98,9 +166,33 @@ impl NodeIpam {
 
     /// Enqueues the single key if the change affects CIDR allocation.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<()> {
-        let matters = matches!(change, Change::Deleted(_))
-            || pod_cidrs(change.object()).len() < self.cluster.len();
-        if matters { vec![()] } else { Vec::new() }
+        let (name, cidrs) = (change.object().metadata.name(), pod_cidrs(change.object()));
+        self.allocator.lock().take_if(|allocator| {
+            let is_known = |cidr| {
+                allocator
+                    .by_node
+                    .get(name)
+                    .is_some_and(|own| own.contains(cidr))
+            };
+            change.is_removed() || !cidrs.iter().all(is_known)
+        });
+        Vec::from_iter((change.is_removed() || cidrs.len() < self.cluster.len()).then_some(()))
+    }
+
+    /// Discards the last scan if the pod may reserve or free a subnet. It enqueues nothing: see [`RETRY`].
+    fn of_pod(&self, change: &Change<Pod>) -> Vec<()> {
+        let pod = change.object();
+        let before = change.old().map(|old| self.in_use(old)).unwrap_or_default();
+        if before != self.in_use(pod)
+            && let Some(name) = node_of(pod).pop()
+            && self
+                .nodes
+                .get("", &name)
+                .is_none_or(|node| pod_cidrs(&node).is_empty())
+        {
+            *self.allocator.lock() = None;
+        }
+        Vec::new()
     }
 }
 
@@ -112,59 +204,54 @@ impl Controller for NodeIpam {
         "node-ipam-controller"
     }
 
-    fn view(&self, (): &()) -> View {
-        let nodes = self.nodes.list();
-        let in_use = self.in_use(&nodes);
-        View { nodes, in_use }
+    fn restart_timers(&self) {
+        *self.allocator.lock() = None;
     }
 
-    fn plan(&self, View { nodes, in_use }: &View, _now: Timestamp) -> Plan {
-        let mut plan = Plan::nothing();
-        let mut taken: Vec<IpNet> = nodes.iter().flat_map(|node| pod_cidrs(node)).collect();
-        let mut kept = Vec::new();
-        for (node, subnets) in in_use {
-            for subnet in subnets {
-                if !taken
-                    .iter()
-                    .any(|it| it.contains(subnet) || subnet.contains(it))
-                {
-                    taken.push(*subnet);
-                    kept.push((node, *subnet));
-                }
-            }
-        }
-        let free = self
-            .cluster
-            .iter()
-            .map(|&(cidr, prefix)| (cidr, free_subnets(cidr, prefix, &taken)));
-        let mut free: Vec<_> = free.collect();
-        for node in nodes
-            .iter()
+    fn view(&self, (): &()) -> View {
+        // The lock comes first, so that a change that these reads miss discards the scan afterwards.
+        let mut allocator = self.allocator.lock();
+        let nodes = self.nodes.indexed(BY_POD_CIDR, |node| {
+            let cidrs = pod_cidrs(node);
+            cidrs
+                .iter()
+                .map(IpNet::to_string)
+                .chain([cidrs.len().to_string()])
+                .collect()
+        });
+        let mut pending: Vec<_> = (0..self.cluster.len())
+            .flat_map(|count| nodes.by_index(BY_POD_CIDR, &count.to_string()))
             .filter(|node| node.metadata.deletion_timestamp.is_none())
-        {
-            let mut cidrs = pod_cidrs(node);
-            if cidrs.len() >= self.cluster.len() {
-                continue;
-            }
+            .collect();
+        if pending.is_empty() {
+            return View::default();
+        }
+        pending.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        // The cache may already hold another writer's assignment that `of_node` has yet to see.
+        let is_free = |view: &View| {
+            let mut added = view
+                .pending
+                .iter()
+                .flat_map(|(_, added)| added.iter().flatten());
+            added.all(|subnet| nodes.count_by_index(BY_POD_CIDR, &subnet.to_string()) == 0)
+        };
+        let view = allocator
+            .as_mut()
+            .map(|it| it.view(&pending))
+            .filter(is_free);
+        view.unwrap_or_else(|| allocator.insert(self.scan()).view(&pending))
+    }
+
+    fn plan(&self, view: &View, _now: Timestamp) -> Plan {
+        let mut plan = Plan::nothing();
+        for (node, added) in &view.pending {
             plan.begin_group();
-            let held = cidrs.first().copied().map(Family::of);
-            let missing = free
-                .iter_mut()
-                .filter(|(cidr, _)| Some(Family::of(*cidr)) != held);
-            let had = |cidr: &IpNet| {
-                let mut own = kept
-                    .iter()
-                    .filter(|(name, _)| Some(*name) == node.metadata.name.as_ref());
-                own.find_map(|(_, subnet)| cidr.contains(subnet).then_some(*subnet))
-            };
-            let added: Result<Vec<IpNet>, IpNet> = missing
-                .map(|(cidr, free)| had(cidr).or_else(|| free.next()).ok_or(*cidr))
-                .collect();
-            if added.is_err() && !kept.is_empty() {
+            if added.is_err() && view.has_reserved {
                 plan.requeue(RETRY);
             }
             plan.push(match added {
                 Ok(added) => {
+                    let mut cidrs = pod_cidrs(node);
                     cidrs.extend(added);
                     // The resourceVersion precondition guards against a concurrent assignment.
                     let metadata = json!({"resourceVersion": node.metadata.resource_version});
@@ -183,7 +270,11 @@ impl Controller for NodeIpam {
 }
 
 /// The subnets of `cluster` that overlap none of `taken`, lowest first.
-fn free_subnets(cluster: IpNet, prefix: u8, taken: &[IpNet]) -> impl Iterator<Item = IpNet> {
+fn free_subnets(
+    cluster: IpNet,
+    prefix: u8,
+    taken: &[IpNet],
+) -> impl Iterator<Item = IpNet> + use<> {
     // A smaller CIDR occupies the subnet around it, a larger one all subnets within it.
     let widened =
         |cidr: &IpNet| IpNet::new_assert(cidr.addr(), cidr.prefix_len().min(prefix)).trunc();
@@ -221,16 +312,24 @@ mod tests {
     }
 
     fn given_with(cluster: &str, nodes: Vec<Node>, pods: Vec<Pod>) -> Vec<String> {
+        planned(&controller(cluster, nodes, pods))
+    }
+
+    fn controller(cluster: &str, nodes: Vec<Node>, pods: Vec<Pod>) -> NodeIpam {
         let cluster = cluster
             .split(',')
             .map(|cidr| cidr.parse().expect("range"))
             .zip([24, 64])
             .collect();
-        let controller = NodeIpam {
+        NodeIpam {
             nodes: Cache::fixed(nodes, CacheOptions::all()),
             pods: Cache::fixed(pods, CacheOptions::all()),
             cluster,
-        };
+            allocator: Mutex::default(),
+        }
+    }
+
+    fn planned(controller: &NodeIpam) -> Vec<String> {
         let plan = controller.plan(&controller.view(&()), Timestamp::UNIX_EPOCH);
         let text = |action: &Action| match action {
             Action::Patch {
@@ -299,5 +398,35 @@ mod tests {
             given("10.244.0.0/16,fd00::/56", nodes),
             ["10.244.0.0/24,fd00::/64", "10.244.1.0/24,fd00:0:0:1::/64"]
         );
+    }
+
+    #[tokio::test]
+    async fn an_allocation_stays_until_another_writer_takes_or_frees_a_range() {
+        let ipam = controller("10.244.0.0/16", vec![node("a", None)], Vec::new());
+        assert_eq!(planned(&ipam), ["10.244.0.0/24"]);
+        assert_eq!(planned(&ipam), ["10.244.0.0/24"]);
+        ipam.nodes
+            .put_for_test(node("b", Some("10.244.0.0/24")))
+            .await;
+        assert_eq!(planned(&ipam), ["10.244.1.0/24"], "before the event");
+        let smaller = node("c", Some("10.244.1.128/25"));
+        ipam.nodes.put_for_test(smaller.clone()).await;
+        ipam.of_node(&Change::Added(Arc::new(smaller.clone())));
+        assert_eq!(planned(&ipam), ["10.244.2.0/24"]);
+        ipam.nodes.remove_for_test("", "c").await;
+        ipam.of_node(&Change::Deleted(Arc::new(smaller)));
+        assert_eq!(planned(&ipam), ["10.244.1.0/24"]);
+    }
+
+    #[tokio::test]
+    async fn a_range_is_free_once_the_last_pod_of_its_deleted_node_is_gone() {
+        let spec = json!({"nodeName": "deleted", "containers": []});
+        let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": {"podIPs": [{"ip": "10.244.0.5"}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("pod");
+        let ipam = controller("10.244.0.0/24", vec![node("a", None)], vec![pod.clone()]);
+        assert_eq!(planned(&ipam), ["-"]);
+        ipam.pods.remove_for_test("", "p").await;
+        ipam.of_pod(&Change::Deleted(Arc::new(pod)));
+        assert_eq!(planned(&ipam), ["10.244.0.0/24"]);
     }
 }

@@ -14,6 +14,7 @@ fn controller() -> Quotas {
         device_claims: Cache::fixed([], CacheOptions::all()),
         graph: Graph::default(),
         charges: RecentCharges::default(),
+        usages: Mutex::default(),
     }
 }
 
@@ -22,11 +23,12 @@ fn plan(
     objects: Vec<(&'static str, &'static str, Value)>,
     counts: &[(&str, i64)],
 ) -> Plan {
+    let spec = (&quota["spec"]).into();
     let view = View {
         quota: Some(Arc::new(serde_json::from_value(quota).expect("quota"))),
         objects: objects
             .iter()
-            .map(|it| (it.0, it.1, (&it.2).into()))
+            .map(|it| Usage::of(&spec, it.0, it.1, &(&it.2).into()))
             .collect(),
         counts: counts
             .iter()
@@ -177,9 +179,10 @@ fn a_pod_that_moves_between_quotas_or_was_resized_is_counted_again() {
 
 #[test]
 fn only_what_exceeds_the_charges_in_flight_is_released() {
+    let spec = (&quota(json!({}))["spec"]).into();
     let view = View {
         quota: serde_json::from_value(quota(json!({"used": {"pods": "4", "cpu": "1"}}))).ok(),
-        objects: vec![("", "pods", pod("1", "Running").2.into())],
+        objects: vec![Usage::of(&spec, "", "pods", &pod("1", "Running").2.into())],
         in_flight: quota::quantities(&json!({"pods": "1", "cpu": "1"}).into()),
         ..View::default()
     };
@@ -238,4 +241,22 @@ fn a_release_needs_fresh_caches_while_the_pods_are_older_than_the_charge() {
         assert_eq!(written_usage(&plan)["pods"], "1");
         assert_eq!(plan.needs_fresh_caches, needs);
     }
+}
+
+#[test]
+fn an_object_is_converted_once_for_each_version_and_only_if_its_kind_is_limited() {
+    let mut usages = Usages::default();
+    let mut usage = |name: &str, revision: &str| {
+        let pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "p", "resourceVersion": revision}});
+        let pods = Cache::<Pod>::fixed(serde_json::from_value(pod).ok(), CacheOptions::all());
+        usages.set_spec(json!({"hard": {name: "1"}}).into());
+        usages.list(&pods, "d").pop()
+    };
+    let [first, same, updated, other_spec] =
+        [("pods", "1"), ("pods", "1"), ("pods", "2"), ("cpu", "2")]
+            .map(|(name, revision)| usage(name, revision).expect("a usage"));
+    assert!(Arc::ptr_eq(&first, &same));
+    assert!(!Arc::ptr_eq(&same, &updated));
+    assert!(!Arc::ptr_eq(&updated, &other_spec));
+    assert!(usage("services", "2").is_none());
 }

@@ -31,6 +31,11 @@ pub(super) fn names(set: &StatefulSet, ordinal: i32) -> Vec<String> {
     all.collect()
 }
 
+/// What the claims of one template have in common: the namespace, and the name without the ordinal.
+pub(super) fn prefix(namespace: &str, claim: &str) -> String {
+    format!("{namespace}/{}", claim.trim_end_matches(char::is_numeric))
+}
+
 /// Whether a claim of this name is one of the set's, for whichever ordinal.
 pub(super) fn uses(set: &StatefulSet, claim: &str) -> bool {
     templates(set).any(|template| {

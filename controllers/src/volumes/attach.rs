@@ -28,6 +28,8 @@ use crate::starter::Starter;
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 /// Taints that assert that the node's containers have stopped.
 const STOPPED: [&str; 2] = [TAINT_OUT_OF_SERVICE, "node.corten.dev/fenced"];
+/// Index of CSI volumes by driver name.
+const BY_DRIVER: &str = "driver";
 
 pub(super) struct Attacher {
     storage: Storage,
@@ -64,10 +66,13 @@ pub(super) fn start(storage: &Storage, starter: &mut Starter) {
                 .flat_map(|it| key(attached_volume(it)))
                 .collect()
         })
-        .watch(&storage.drivers, |it, _| {
+        .watch(&storage.drivers, |it, change| {
             it.storage
                 .volumes
-                .list()
+                .indexed(BY_DRIVER, |it| {
+                    key(volume::csi(it).map(|csi| csi.driver.as_str()))
+                })
+                .by_index(BY_DRIVER, &name_of(change))
                 .iter()
                 .map(|it| volume::name(it).to_owned())
                 .collect()

@@ -5,8 +5,8 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::ip::pod_cidrs;
 use corten_client::options::DeleteOptions;
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
@@ -22,26 +22,12 @@ async fn no_lookup_grows_with_the_nodes_and_workloads() {
     let test = async {
         for added in [0..8, 8..24] {
             for number in added.clone() {
-                cluster.create::<Node>(json!({"metadata": {"name": format!("n{number}")}, "status": ready("True", 0)})).await;
-            }
-            cluster
-                .wait::<Node>("pod CIDRs", "", |all| {
-                    all.iter().all(|it| !pod_cidrs(it).is_empty())
-                })
-                .await;
-            for number in added.clone() {
+                add_node(&cluster, &format!("n{number}")).await;
                 add_app(&cluster, &format!("other-{number}")).await;
             }
-            // Allocating pod CIDRs does visit all nodes, and its last reconcile may come late. Reading the counts resets them.
-            until("the pod CIDRs have settled", async || {
-                tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-                cluster.managers[0]
-                    .cached()
-                    .iter()
-                    .all(|it| it.target.resource != "nodes" || it.largest_lookup <= LOOKUP_MAX)
-                    .then_some(())
-            })
-            .await;
+            // Reading the counts resets them.
+            cluster.managers[0].cached();
+            add_node(&cluster, &format!("new-{}", added.end)).await;
             change(&cluster, added.end).await;
             let lookups: Vec<_> = cluster.managers[0]
                 .cached()
@@ -94,7 +80,42 @@ fn workload(app: &str, part: &str, image: &str) -> Value {
     )
 }
 
+/// A node joins, gets its pod CIDR and is then labelled with its zone.
+async fn add_node(cluster: &Cluster, name: &str) {
+    cluster
+        .create::<Node>(json!({"metadata": {"name": name}, "status": ready("True", 0)}))
+        .await;
+    cluster
+        .wait::<Node>("pod CIDRs", "", |all| {
+            all.iter().all(|it| !pod_cidrs(it).is_empty())
+        })
+        .await;
+    let zone = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "a"}}});
+    cluster.merge::<Node>("", name, zone).await;
+}
+
+/// Objects without pods, whose controllers look up one another's kinds.
+async fn add_idle(cluster: &Cluster, name: &str) {
+    let mut set = workload(name, "db", "db");
+    set["spec"]["replicas"] = 0.into();
+    cluster.create::<StatefulSet>(set).await;
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": name, "resources": {"requests": {"storage": "1Gi"}}});
+    cluster
+        .create::<PersistentVolumeClaim>(object(name, &claim))
+        .await;
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "job"}]});
+    let job = json!({"suspend": true, "template": {"spec": pod}});
+    cluster.create::<Job>(object(name, &job)).await;
+    let cron_job = json!({"suspend": true, "schedule": "@daily", "jobTemplate": {"spec": job}});
+    cluster.create::<CronJob>(object(name, &cron_job)).await;
+}
+
 async fn add_app(cluster: &Cluster, app: &str) {
+    add_idle(cluster, &format!("idle-{app}")).await;
+    let budget = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": app}}});
+    cluster
+        .create::<PodDisruptionBudget>(object(app, &budget))
+        .await;
     cluster
         .create::<Deployment>(workload(app, "web", "old"))
         .await;
@@ -131,12 +152,6 @@ async fn change(cluster: &Cluster, size: usize) {
         .await;
     };
     add_app(cluster, app).await;
-    cluster
-        .create::<PodDisruptionBudget>(object(
-            app,
-            &json!({"minAvailable": 1, "selector": {"matchLabels": {"app": app}}}),
-        ))
-        .await;
     cluster
         .create::<StatefulSet>(workload(app, "db", "db"))
         .await;

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::{fmt, iter, slice, vec};
 
+use super::document::Source;
 use super::{Text, Value};
 
 /// Up to this many keys are compared one by one, which covers nearly all structs of the API. Most comparisons end at the
@@ -19,7 +20,24 @@ type IterMut<'a> = iter::Map<slice::IterMut<'a, Field>, fn(&mut Field) -> (&Text
 
 /// A copy-on-write map. Changing a clone copies its fields, but not the objects below them. Equality ignores order.
 #[derive(Clone, Default)]
-pub struct Map(Option<Arc<Fields>>);
+pub struct Map(Option<Arc<Node>>);
+
+#[derive(Clone)]
+enum Node {
+    Built(Fields),
+    /// An unchanged object of a document, with its fields once they have been read.
+    Deferred(Source, OnceLock<Fields>),
+}
+
+impl Node {
+    #[inline]
+    fn fields(&self) -> &Fields {
+        match self {
+            Self::Built(fields) => fields,
+            Self::Deferred(source, read) => read.get_or_init(|| Fields::of_unique(source.fields())),
+        }
+    }
+}
 
 #[derive(Clone, Default)]
 struct Fields {
@@ -32,6 +50,15 @@ struct Fields {
 }
 
 impl Fields {
+    fn of_unique(list: Vec<Field>) -> Self {
+        let mut fields = Self {
+            list,
+            positions: None,
+        };
+        fields.reindex();
+        fields
+    }
+
     fn position(&self, key: &str) -> Option<usize> {
         match &self.positions {
             None => self.list.iter().position(|(name, _)| name.as_str() == key),
@@ -65,21 +92,54 @@ impl Map {
         Self(None)
     }
 
+    /// An empty map with room for this many fields.
+    pub fn with_capacity(fields: usize) -> Self {
+        Self::of_unique(Vec::with_capacity(fields))
+    }
+
+    pub(super) fn of_unique(list: Vec<Field>) -> Self {
+        Self((list.capacity() > 0).then(|| Arc::new(Node::Built(Fields::of_unique(list)))))
+    }
+
+    pub(super) fn deferred(source: Source) -> Self {
+        Self(Some(Arc::new(Node::Deferred(source, OnceLock::new()))))
+    }
+
+    /// Its text, if it is unchanged since it was read from a document.
+    pub(super) fn source(&self) -> Option<&Source> {
+        match self.0.as_deref()? {
+            Node::Built(_) => None,
+            Node::Deferred(source, _) => Some(source),
+        }
+    }
+
     /// Like `collect`, but compiled once and not for each literal.
     pub fn of(fields: Vec<Field>) -> Self {
         fields.into_iter().collect()
     }
 
     fn list(&self) -> &[Field] {
-        self.0.as_ref().map_or(&[], |fields| &fields.list)
+        self.0.as_ref().map_or(&[], |node| &node.fields().list)
     }
 
     fn position(&self, key: &str) -> Option<usize> {
-        self.0.as_ref()?.position(key)
+        self.0.as_ref()?.fields().position(key)
     }
 
     fn unshared(&mut self) -> &mut Fields {
-        Arc::make_mut(self.0.get_or_insert_default())
+        let node = self
+            .0
+            .get_or_insert_with(|| Arc::new(Node::Built(Fields::default())));
+        // Parsed before it is copied, so that both copies share the objects below.
+        node.fields();
+        let node = Arc::make_mut(node);
+        if let Node::Deferred(_, read) = node {
+            *node = Node::Built(read.take().unwrap_or_default());
+        }
+        let Node::Built(fields) = node else {
+            unreachable!("it was built above")
+        };
+        fields
     }
 
     /// The number of fields.
@@ -89,7 +149,7 @@ impl Map {
 
     /// Whether it has no fields.
     pub fn is_empty(&self) -> bool {
-        self.list().is_empty()
+        self.source().is_none() && self.list().is_empty()
     }
 
     /// Whether both use the same memory, which implies that they are equal.
@@ -201,6 +261,10 @@ impl PartialEq for Map {
             false => other.get(key) == Some(value),
         };
         self.ptr_eq(other)
+            || self
+                .source()
+                .zip(other.source())
+                .is_some_and(|(a, b)| a.text() == b.text())
             || (self.len() == other.len() && self.list().iter().zip(other.list()).all(is_equal))
     }
 }
@@ -244,9 +308,8 @@ impl IntoIterator for Map {
     type Item = Field;
     type IntoIter = vec::IntoIter<Field>;
 
-    fn into_iter(self) -> Self::IntoIter {
-        let fields = self.0.map(Arc::unwrap_or_clone);
-        fields.unwrap_or_default().list.into_iter()
+    fn into_iter(mut self) -> Self::IntoIter {
+        std::mem::take(&mut self.unshared().list).into_iter()
     }
 }
 

@@ -60,6 +60,11 @@ pub struct WatchRequest {
     /// of Nodes, only addresses, pod CIDRs, conditions and the ingress's keys; older servers send all
     #[prost(bool, tag = "5")]
     pub network_view: bool,
+    #[prost(enumeration = "View", tag = "6")]
+    pub view: i32,
+    /// Without resource_version, an unknown resource is an empty one, whose watch ends with 410 when its definition changes.
+    #[prost(bool, tag = "7")]
+    pub absent_is_empty: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateRequest {
@@ -72,6 +77,18 @@ pub struct CreateRequest {
     pub field_manager: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateManyRequest {
+    /// At most 64 of CreateRequest, each after its length as a varint. A repeated field could be counted only once decoded.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub creates: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateManyReply {
+    /// for each create a Status as JSON, or nothing if it succeeded
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub failures: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateRequest {
@@ -247,6 +264,37 @@ pub mod watch_reply {
                 "TYPE_ERROR" => Some(Self::Error),
                 _ => None,
             }
+        }
+    }
+}
+/// How much of each object is sent. Older servers send all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum View {
+    Full = 0,
+    WithoutManagedFields = 1,
+    /// apiVersion, kind and metadata, without managedFields
+    Metadata = 2,
+}
+impl View {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Full => "VIEW_FULL",
+            Self::WithoutManagedFields => "VIEW_WITHOUT_MANAGED_FIELDS",
+            Self::Metadata => "VIEW_METADATA",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VIEW_FULL" => Some(Self::Full),
+            "VIEW_WITHOUT_MANAGED_FIELDS" => Some(Self::WithoutManagedFields),
+            "VIEW_METADATA" => Some(Self::Metadata),
+            _ => None,
         }
     }
 }
@@ -430,6 +478,31 @@ pub mod resources_client {
                 .insert(GrpcMethod::new("corten.api.v1.Resources", "Create"));
             self.inner.unary(req, path, codec).await
         }
+        /// Does what concurrent calls of Create would do, and returns no objects. Older servers say UNIMPLEMENTED.
+        pub async fn create_many(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateManyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateManyReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/corten.api.v1.Resources/CreateMany",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("corten.api.v1.Resources", "CreateMany"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn update(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateRequest>,
@@ -551,6 +624,11 @@ pub mod resources_server {
             &self,
             request: tonic::Request<super::CreateRequest>,
         ) -> std::result::Result<tonic::Response<super::ObjectReply>, tonic::Status>;
+        /// Does what concurrent calls of Create would do, and returns no objects. Older servers say UNIMPLEMENTED.
+        async fn create_many(
+            &self,
+            request: tonic::Request<super::CreateManyRequest>,
+        ) -> std::result::Result<tonic::Response<super::CreateManyReply>, tonic::Status>;
         async fn update(
             &self,
             request: tonic::Request<super::UpdateRequest>,
@@ -806,6 +884,51 @@ pub mod resources_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/corten.api.v1.Resources/CreateMany" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateManySvc<T: Resources>(pub Arc<T>);
+                    impl<
+                        T: Resources,
+                    > tonic::server::UnaryService<super::CreateManyRequest>
+                    for CreateManySvc<T> {
+                        type Response = super::CreateManyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateManyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Resources>::create_many(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateManySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

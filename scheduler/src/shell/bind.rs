@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::trace;
+use corten_client::creates::Creates;
 use corten_client::events::{EventKind, Recorder};
-use corten_client::{Client, Error};
+use corten_client::{Client, Error, Target};
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Binding, ObjectReference};
+use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::mpsc;
 use tracing::Instrument;
@@ -51,7 +52,7 @@ pub(super) struct BindResult {
 
 /// Sends bindings.
 pub(super) struct Binder {
-    client: Client,
+    creates: Creates,
     recorder: Recorder,
     results: mpsc::Sender<BindResult>,
     limit: usize,
@@ -66,7 +67,7 @@ impl Binder {
         limit: usize,
     ) -> Self {
         Self {
-            client,
+            creates: Creates::start(client),
             recorder,
             results,
             limit,
@@ -98,8 +99,8 @@ impl Binder {
     ) {
         let counted = pre_binds.is_empty();
         self.in_flight += usize::from(counted);
-        let (client, recorder, results) = (
-            self.client.clone(),
+        let (creates, recorder, results) = (
+            self.creates.clone(),
             self.recorder.clone(),
             self.results.clone(),
         );
@@ -110,8 +111,14 @@ impl Binder {
             let begin = Instant::now();
             let span = trace::run("schedule", "bind", &pod.full_name());
             let result = match prepared {
-                Ok(_) => client
-                    .bind(&binding(&pod, &node))
+                Ok(_) => creates
+                    .create(
+                        Target::of::<Pod>()
+                            .in_namespace(&pod.namespace)
+                            .named(&pod.name)
+                            .sub("binding"),
+                        &binding(&pod, &node),
+                    )
                     .instrument(span)
                     .await
                     .map_err(BindError::Api),
@@ -141,6 +148,7 @@ impl Binder {
                 added,
                 took: begin.elapsed(),
             };
+            recorder.wait_for_room().await;
             // The receiver is closed only during shutdown.
             let _ = results.send(bound).await;
         });

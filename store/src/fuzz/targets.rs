@@ -12,13 +12,13 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corten_http2::respond_to_all;
 use corten_proto::corten::store::v1 as pb;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store_backup::rows;
 use corten_store_backup::{Manifest, Secret};
 use corten_store_core::Revision;
 use corten_store_core::backend::Backend as _;
-use corten_store_http2::respond_to_all;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 

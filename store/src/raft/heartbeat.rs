@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use openraft::async_runtime::WatchReceiver;
 
 use super::member::Raft;
 
@@ -18,11 +19,33 @@ pub(crate) async fn run(raft: Raft, interval: Duration, shutdown: Shutdown) {
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            _ = tick.tick() => {}
+            _ = async { pause_while_alone(&raft).await; tick.tick().await } => {}
         }
         if raft.is_leader() {
             // This fails only once Raft has stopped, which the server reports.
             let _ = raft.trigger().heartbeat().await;
         }
     }
+}
+
+/// The only member has nobody to send heartbeats to and no election to fear. Its timers were a third of an idle
+/// one-machine cluster's CPU time.
+async fn pause_while_alone(raft: &Raft) {
+    if leads_alone(raft) {
+        raft.runtime_config().tick(false);
+        until_not_alone(raft).await;
+        raft.runtime_config().tick(true);
+    }
+}
+
+/// Returns once this member has a peer or does not lead, or Raft has stopped.
+pub(super) async fn until_not_alone(raft: &Raft) {
+    let mut changes = raft.server_metrics();
+    while leads_alone(raft) && changes.changed().await.is_ok() {}
+}
+
+fn leads_alone(raft: &Raft) -> bool {
+    let metrics = raft.server_metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.state.is_leader() && metrics.membership_config.nodes().nth(1).is_none()
 }

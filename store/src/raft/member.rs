@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_base::batcher::Batcher;
 use corten_base::clock::{Clock as _, SystemClock};
 use corten_proto::corten::store::v1 as pb;
 use openraft::async_runtime::WatchReceiver;
@@ -29,7 +30,6 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::applied::AppliedIndex;
-use super::batcher::Batcher;
 use super::forward::{Answer, Attempt, Forwarder, Session};
 use super::identity::Identity;
 use super::quorum_pause::QuorumPause;

@@ -14,6 +14,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use super::heartbeat::until_not_alone;
 use super::member::Member;
 
 /// Looks per election timeout.
@@ -60,7 +61,7 @@ pub(crate) async fn run(
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            _ = tick.tick() => {}
+            _ = async { if leads_since.is_none() { until_not_alone(member.raft()).await; } tick.tick().await } => {}
         }
         let due = match member.since_quorum_ack() {
             None => {

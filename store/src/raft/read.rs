@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::batcher::{Batcher, SubmitError};
 use tokio::sync::oneshot;
 
 use super::applied::AppliedIndex;
-use super::batcher::{Batcher, SubmitError};
 
 /// Why a read cannot be linearizable now.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use crate::gradual_delete;
 
 /// Interval of the directory scan. Files that come and go between two scans are small.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// File extension of RocksDB's tables.
 const TABLE: &str = "sst";
 

@@ -68,11 +68,16 @@ impl RocksOptions {
             let mut options = Options::default();
             options.set_compression_type(DBCompressionType::Lz4);
             options.set_bottommost_compression_type(DBCompressionType::Zstd);
+            // Level 1. The other arguments are the defaults.
+            options.set_bottommost_compression_options(-14, 1, 0, 0, true);
             options.set_write_buffer_size(self.memtable_bytes);
             options.set_disable_auto_compactions(!merging);
             if space == Keyspace::Key {
                 filter_by_key(&mut options, &mut blocks);
             }
+            // About what level 0 holds when it is compacted. With the default of 256 MiB, each compaction would rewrite up to
+            // that much, which is gigabytes before compression.
+            options.set_max_bytes_for_level_base(self.memtable_bytes as u64);
             options.set_target_file_size_base(32 << 20);
             options.set_block_based_table_factory(&blocks);
             ColumnFamilyDescriptor::new(space.name(), options)

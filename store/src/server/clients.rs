@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_store_http2 as http2;
+use corten_http2 as http2;
 use futures::{Stream, StreamExt as _};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 use corten_base::tls::{self, ClientAuth};
 use corten_store_core::backend::Backend;
 use corten_store_core::{Store as CoreStore, StoreOptions};
@@ -382,7 +383,7 @@ fn spawn_raft_timers(settings: &Settings, member: &Arc<Member>, stop: &Shutdown)
 
 /// Asks for a snapshot when the log has grown by `limit` bytes, so that large values do not fill the disk with log.
 async fn watch_log_size(member: Arc<Member>, wal: Arc<Wal>, limit: u64, stop: Shutdown) {
-    let mut tick = tokio::time::interval(LOG_CHECK);
+    let mut tick = ticks::every(LOG_CHECK);
     let mut asked_at = 0;
     loop {
         tokio::select! {

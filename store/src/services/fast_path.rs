@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use corten_http2::{FastPath, PREFIX_BYTES, too_long};
 use corten_proto::etcd::etcdserverpb::kv_server::Kv as Api;
-use corten_store_http2::{FastPath, PREFIX_BYTES, too_long};
 use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use prost::Message;

@@ -69,7 +69,7 @@ impl Watch {
             subscription: self.0.replica().engine().watches().subscribe(),
             answers,
         };
-        let requires_leader = requires_leader.then(|| tokio::time::interval(LEADER_CHECK));
+        let requires_leader = requires_leader.then(|| corten_base::ticks::every(LEADER_CHECK));
         spawn(
             "watch-stream",
             TaskKind::Connection,

@@ -516,3 +516,39 @@ async fn a_revoked_role_ends_what_it_allowed() {
     assert_eq!(said(&refused), DENIED);
     assert_eq!(said(&ada.get("a", "").await.unwrap_err()), DENIED);
 }
+
+#[tokio::test]
+async fn each_transaction_of_a_batch_is_authorized_by_itself() {
+    use corten_proto::corten::store::v1::{TxnsRequest, batch_client::BatchClient};
+
+    let (channel, root, ada) = with_users().await;
+    let put = |key| {
+        let request = Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+            key: b(key),
+            ..Default::default()
+        }));
+        pb::TxnRequest {
+            success: vec![pb::RequestOp { request }],
+            ..Default::default()
+        }
+    };
+    for (user, expected, stored) in [
+        (As::nobody(&channel), [EMPTY.1; 3], 0),
+        (ada, ["", DENIED.1, ""], 2),
+    ] {
+        let response = BatchClient::new(user.signed())
+            .txns(TxnsRequest {
+                txns: ["a", "x", "b"].map(put).into(),
+            })
+            .await
+            .unwrap();
+        let messages: Vec<_> = response
+            .into_inner()
+            .results
+            .into_iter()
+            .map(|it| it.message)
+            .collect();
+        assert_eq!(messages, expected);
+        assert_eq!(root.get("a", "z").await.unwrap(), stored);
+    }
+}

@@ -130,6 +130,12 @@ impl Strategy for Pod {
         }
     }
 
+    fn default_changes(&self, object: &mut Value, defaulted: &Value) {
+        if defaulted.opt("spec") != Some(object.at("spec")) {
+            self.default(object);
+        }
+    }
+
     fn init(&self, object: &mut Value) {
         // Admission may have added containers, volumes or an account.
         self.default(object);

@@ -34,7 +34,7 @@ tokio::task_local! {
 }
 
 /// What is known of a request on arrival.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Request {
     /// The audit ID.
     pub id: Arc<str>,
@@ -68,6 +68,16 @@ struct State {
     created_name: String,
     code: Option<u16>,
     panicked: bool,
+    /// Whether it is a batch, whose parts are logged in its place.
+    is_split: bool,
+}
+
+/// A random audit ID. The generator of `uuid` would make a system call for each.
+pub fn new_id() -> Arc<str> {
+    uuid::Builder::from_random_bytes(rand::random())
+        .into_uuid()
+        .to_string()
+        .into()
 }
 
 /// The record of the request that this task serves.
@@ -133,6 +143,41 @@ impl Record {
         })
     }
 
+    /// Starts the record of one part of a batch, with the same client and user.
+    pub fn split_off(&self) -> Arc<Self> {
+        let mut state = self.state.lock();
+        state.is_split = true;
+        let state = State {
+            info: Arc::clone(&state.info),
+            user: state.user.clone(),
+            impersonated: state.impersonated.clone(),
+            ..State::default()
+        };
+        // A query means nothing to gRPC, and can be long.
+        let uri = self
+            .request
+            .uri
+            .split('?')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
+        Arc::new(Self {
+            request: Request {
+                id: new_id(),
+                uri,
+                user_agent: Arc::clone(&self.request.user_agent),
+                ..self.request
+            },
+            log: Arc::clone(&self.log),
+            state: Mutex::new(state),
+        })
+    }
+
+    /// Whether its parts have records of their own.
+    pub fn is_split(&self) -> bool {
+        self.state.lock().is_split
+    }
+
     /// Runs `future` with this record as the [`current`] one.
     pub fn scope<F: Future>(self: Arc<Self>, future: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, future)
@@ -179,9 +224,16 @@ impl Record {
         }
     }
 
-    fn write(&self, state: &mut State, stage: Stage) {
-        if self.log.queues.is_empty() {
-            return;
+    /// Whether dropping it after the response will write an event.
+    pub fn logs_completion(&self) -> bool {
+        self.selection(&mut self.state.lock(), Stage::ResponseComplete)
+            .is_some()
+    }
+
+    /// `None` if the stage is not logged.
+    fn selection(&self, state: &mut State, stage: Stage) -> Option<Selection> {
+        if self.log.queues.is_empty() || state.is_split && !state.panicked {
+            return None;
         }
         let (policy, user) = (self.log.policy.as_ref(), state.user.as_deref());
         let select = || {
@@ -193,9 +245,13 @@ impl Record {
         let routine = policy.is_none()
             && state.impersonated.is_none()
             && policy::is_routine(user, &state.info, state.code.unwrap_or_default());
-        if routine || !selection.logs(stage) {
+        (!routine && selection.logs(stage)).then_some(selection)
+    }
+
+    fn write(&self, state: &mut State, stage: Stage) {
+        let Some(selection) = self.selection(state, stage) else {
             return;
-        }
+        };
         let mut json = self.event(state, selection.level, stage).to_string();
         if json.len() > EVENT_BYTES_MAX {
             (state.request_object, state.response_object) = (None, None);

@@ -23,7 +23,7 @@ type Reference = (Referent, String, String);
 /// The objects that each node's pods reference.
 #[derive(Debug, Default)]
 pub struct Graph {
-    pods: HashMap<PodKey, (String, HashSet<Reference>)>,
+    pods: HashMap<PodKey, (String, Box<[Reference]>)>,
     nodes: HashMap<String, HashMap<Reference, usize>>,
     pub(super) storage: storage::Edges,
 }
@@ -64,7 +64,7 @@ impl Graph {
         }
         self.pods.insert(
             (namespace.to_owned(), name.to_owned()),
-            (node.to_owned(), references),
+            (node.to_owned(), references.into_iter().collect()),
         );
     }
 

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use crate::access::user::User;
 use crate::http::request::RequestInfo;
 
-/// A hundredth of the interval between a node's renewals.
-const PERIOD: Duration = Duration::from_millis(100);
+/// A fortieth of the interval between a node's renewals.
+const PERIOD: Duration = Duration::from_millis(250);
 
 /// When the latest batch starts, or started.
 #[derive(Default)]
@@ -50,13 +50,13 @@ mod tests {
     #[test]
     fn frequent_renewals_start_together_and_rare_ones_at_once() {
         let (heartbeats, epoch) = (Heartbeats::default(), Instant::now());
-        let starts = [0, 10, 99, 101, 150, 300, 1000].map(|at| {
+        let starts = [0, 10, 249, 251, 400, 750, 2000].map(|at| {
             let start = heartbeats.next_start(epoch + Duration::from_millis(at));
             start.map(|start| (start - epoch).as_millis())
         });
         assert_eq!(
             starts,
-            [None, Some(100), Some(100), Some(200), Some(200), None, None]
+            [None, Some(250), Some(250), Some(500), Some(500), None, None]
         );
     }
 }

@@ -17,6 +17,7 @@ use http::Response;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::metrics::Route;
@@ -53,6 +54,11 @@ impl RequestPermit {
             seat: Mutex::new(None),
             progressed: AtomicBool::new(false),
         }))
+    }
+
+    /// A permit without seats for the same user, for one part of a batch.
+    pub(crate) fn another(&self) -> Self {
+        Self::new(&self.0.seats, &self.0.user)
     }
 
     /// Waits for seats, or fails with 429.
@@ -132,7 +138,10 @@ impl HttpBody for PermitBody {
 
 /// Responses that hold seats, plus those that finished since the last stall check.
 #[derive(Default)]
-pub(super) struct OpenResponses(Mutex<VecDeque<OpenResponse>>);
+pub(super) struct OpenResponses {
+    all: Mutex<VecDeque<OpenResponse>>,
+    added: Notify,
+}
 
 struct OpenResponse {
     permit: Weak<Inner>,
@@ -143,18 +152,25 @@ struct OpenResponse {
 impl OpenResponses {
     fn add(&self, permit: &Arc<Inner>) {
         let since = Instant::now();
-        self.0.lock().push_back(OpenResponse {
+        self.all.lock().push_back(OpenResponse {
             permit: Arc::downgrade(permit),
             since,
             check_at: since + STALL_CHECK_INTERVAL,
         });
+        self.added.notify_one();
+    }
+
+    pub(super) async fn wait_for_any(&self) {
+        while self.all.lock().is_empty() {
+            self.added.notified().await;
+        }
     }
 
     /// Releases the seats of responses that have stalled or exceeded [`HOLD_MAX`].
     pub(super) fn release_stalled(&self) {
         let now = Instant::now();
         let due = {
-            let mut responses = self.0.lock();
+            let mut responses = self.all.lock();
             // Entries are appended, so they are sorted by `check_at`.
             let due = responses.partition_point(|response| response.check_at <= now);
             responses.drain(..due).collect::<Vec<_>>()
@@ -168,7 +184,7 @@ impl OpenResponses {
                 permit.release();
                 continue;
             }
-            self.0.lock().push_back(OpenResponse {
+            self.all.lock().push_back(OpenResponse {
                 check_at: now + STALL_CHECK_INTERVAL,
                 ..response
             });

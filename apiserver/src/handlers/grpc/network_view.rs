@@ -16,8 +16,8 @@ use corten_proto::corten::api::v1 as pb;
 use crate::storage::Revision;
 use crate::storage::cache::{Event, EventType, Item};
 
-/// This view among the encodings of an event. Those of REST have lower numbers.
-const ENCODING: u64 = 100;
+/// This view among the encodings of an event. Those of REST have lower numbers, and the other views higher ones.
+pub(super) const ENCODING: u64 = 100;
 
 /// The fields to keep. `true` keeps all below a field, and the mask of a list applies to its items.
 pub(super) struct Mask(Value);

@@ -7,14 +7,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corten_api::meta;
+use corten_api::selector::FieldSelector;
 use corten_api::status::Status;
+use corten_json::Document;
 use corten_proto::corten::api::v1::{self as pb, watch_reply::Type};
-use futures::Stream;
+use futures::{Stream, StreamExt};
 
-use super::network_view::Mask;
+use super::network_view::{ENCODING, Mask};
 use crate::registry::{Registry, RevisionMatch, Target, WatchOptions};
 use crate::storage::Revision;
-use crate::storage::cache::{Delivery, EventType, Watch};
+use crate::storage::cache::{Delivery, EventType, Item, Selection, Watch, WatchStart};
 
 pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<pb::WatchReply, tonic::Status>> + Send>>;
 
@@ -41,18 +44,60 @@ pub(super) async fn open(
     if let Some(current) = current {
         watch.bookmark(current);
     }
-    let state = Some((watch, Arc::clone(registry), target));
     let mask = Mask::of(message);
+    // A reduced event is shared by its watchers, so it must be of the stored version.
+    let view = if registry.caches().converts(&target.descriptor) {
+        pb::View::Full
+    } else {
+        message.view()
+    };
+    let state = Some((watch, Arc::clone(registry), target));
+
     let replies = futures::stream::unfold(state, move |state| async move {
         let (mut watch, registry, target) = state?;
         while let Some(delivery) = watch.next().await {
-            if let Some(reply) = reply(&registry, &target, mask, &delivery) {
+            if let Some(reply) = reply(&registry, &target, (mask, view), &delivery) {
                 return Some((Ok(reply), Some((watch, registry, target))));
             }
         }
         Some((Ok(cut(&mut watch)), None))
     });
     Ok(Box::pin(replies))
+}
+
+/// The watch of a resource that did not exist after the revision `since`. It saves each node from asking again and again
+/// for optional kinds. `None` if the cache cannot start there.
+pub(super) fn absent(registry: &Registry, target: &pb::Target, since: Revision) -> Option<Replies> {
+    let name = format!("{}.{}", target.resource, target.group);
+    let selection = Selection {
+        fields: FieldSelector::default().and_equals("metadata.name", name.as_str()),
+        ..Selection::default()
+    };
+    let definitions = registry
+        .caches()
+        .builtin("apiextensions.k8s.io", "customresourcedefinitions");
+    let watch = Watch::open(definitions, selection, WatchStart::After(since), since).ok()?;
+    let later = futures::stream::unfold(Some(watch), |watch| async {
+        let mut watch = watch?;
+        Some(match watch.next().await {
+            Some(Delivery::Bookmark { revision, .. }) => (bookmark(revision, false), Some(watch)),
+            _ => (cut(&mut watch), None),
+        })
+    });
+    Some(Box::pin(
+        futures::stream::iter([bookmark(since, true)])
+            .chain(later)
+            .map(Ok),
+    ))
+}
+
+fn bookmark(revision: Revision, initial_events_end: bool) -> pb::WatchReply {
+    pb::WatchReply {
+        r#type: Type::Bookmark.into(),
+        object: Bytes::new(),
+        resource_version: revision.to_string(),
+        initial_events_end,
+    }
 }
 
 /// The store's revision, once the caches have reached it. A client that is ahead of it has seen the store before a restore,
@@ -82,7 +127,7 @@ pub(super) fn object_bytes(registry: &Registry, target: &Target, stored: Bytes) 
 fn reply(
     registry: &Registry,
     target: &Target,
-    mask: Option<&Mask>,
+    (mask, view): (Option<&Mask>, pb::View),
     delivery: &Delivery,
 ) -> Option<pb::WatchReply> {
     Some(match delivery {
@@ -90,6 +135,7 @@ fn reply(
             r#type: Type::Added.into(),
             object: match mask {
                 Some(mask) => mask.item(item),
+                None if view != pb::View::Full => reduced(view, item, item.revision),
                 None => object_bytes(registry, target, item.json.clone()),
             },
             resource_version: item.revision.to_string(),
@@ -104,6 +150,12 @@ fn reply(
             .into(),
             object: match mask {
                 Some(mask) => mask.event(*kind, event)?,
+                None if view != pb::View::Full => {
+                    event.encoded(*kind, ENCODING + view as u64, || {
+                        let last = event.old.as_ref().filter(|_| *kind == EventType::Deleted);
+                        reduced(view, last.unwrap_or(event.subject()), event.revision)
+                    })
+                }
                 None => object_bytes(registry, target, event.object(*kind)),
             },
             resource_version: event.revision.to_string(),
@@ -112,13 +164,20 @@ fn reply(
         Delivery::Bookmark {
             revision,
             initial_end,
-        } => pb::WatchReply {
-            r#type: Type::Bookmark.into(),
-            object: Bytes::new(),
-            resource_version: revision.to_string(),
-            initial_events_end: *initial_end,
-        },
+        } => bookmark(*revision, *initial_end),
     })
+}
+
+fn reduced(view: pb::View, item: &Item, revision: Revision) -> Bytes {
+    let mut object = item.value();
+    meta::metadata_mut(&mut object).remove("managedFields");
+    meta::set_revision(&mut object, Some(revision));
+    if view == pb::View::Metadata
+        && let Some(fields) = object.as_object_mut()
+    {
+        fields.retain(|name, _| matches!(name.as_str(), "apiVersion" | "kind" | "metadata"));
+    }
+    Bytes::from_owner(Document::of(&object))
 }
 
 fn cut(watch: &mut Watch) -> pb::WatchReply {

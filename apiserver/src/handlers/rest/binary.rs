@@ -33,7 +33,11 @@ pub(super) fn message(value: &Value) -> Vec<u8> {
     let gvk = GroupVersionKind::new(group.to_owned(), version.to_owned(), kind.to_owned());
     let shared = || schema::by_name(&format!("{}.{kind}", schema::META_V1));
     let ty = schema::lookup(&gvk).or_else(shared);
-    ty.map_or_else(Vec::new, |ty| protobuf::message(value, ty))
+    // Most of a stored object is still text, which is quicker to encode than to parse.
+    ty.map_or_else(Vec::new, |ty| {
+        protobuf::message_of_json(&value.to_vec(), ty)
+            .unwrap_or_else(|_| protobuf::message(value, ty))
+    })
 }
 
 /// A `PartialObjectMetadata` of metadata in JSON, without an envelope.
@@ -49,11 +53,25 @@ pub(super) fn partial(metadata: &str) -> Vec<u8> {
 
 /// A stored object in its envelope.
 pub(super) fn item(item: &Item, descriptor: &Descriptor) -> Bytes {
-    let message = match is_rarely_read(descriptor) {
-        true => stored_message(&item.json, descriptor).into(),
-        false => item_message(item, descriptor),
-    };
-    protobuf::envelope(&descriptor.api_version(), descriptor.kind(), &message).into()
+    if is_rarely_read(descriptor) {
+        return stored(&item.json, descriptor);
+    }
+    protobuf::envelope(
+        &descriptor.api_version(),
+        descriptor.kind(),
+        &item_message(item, descriptor),
+    )
+    .into()
+}
+
+/// The same from its JSON.
+pub(super) fn stored(json: &[u8], descriptor: &Descriptor) -> Bytes {
+    protobuf::envelope(
+        &descriptor.api_version(),
+        descriptor.kind(),
+        &stored_message(json, descriptor),
+    )
+    .into()
 }
 
 /// A stored object's bytes without an envelope.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use corten_api::handle::Descriptor;
 use corten_api::status::Status;
 use corten_json::{Value, json};
 use futures::FutureExt;
@@ -22,7 +23,6 @@ use super::negotiate::{Format, Include, View};
 use super::{Call, binary, table};
 use crate::fairness::throttle::Throttle;
 use crate::http::request::{Body, BoxError, full};
-use crate::registry::Target;
 use crate::storage::Revision;
 use crate::storage::cache::{Delivery, Event, EventType, Item, Watch, metadata_of};
 
@@ -32,6 +32,7 @@ const INITIAL_CHUNK_BYTES: usize = 64 << 10;
 const EVENT_CHUNK_BYTES: usize = 8 << 10;
 /// Of the cache's bookmarks, a client gets one a minute, as from upstream. Each kubelet has about ten watches.
 const BOOKMARK_PAUSE: Duration = Duration::from_secs(50);
+const BOOKMARKS_IN_PAUSE: u32 = 2;
 
 /// A response that streams a watch.
 pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
@@ -40,7 +41,7 @@ pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
         watch,
         binary: call.accepted.format == Format::Protobuf,
         view: call.accepted.view,
-        target: call.target.clone(),
+        descriptor: call.target.descriptor.clone(),
         stored,
         next_bookmark: call.query.allow_bookmarks.then(Instant::now),
         marks_initial_end: call.query.marks_initial_end(),
@@ -49,7 +50,7 @@ pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
         deadline: Instant::now() + call.query.watch_timeout(),
         throttle: Arc::clone(&call.api.watchers),
     };
-    let chunks = futures::stream::unfold(state, |mut lines| async move {
+    let chunks = futures::stream::unfold(Box::new(state), |mut lines| async move {
         let chunk = lines.next_chunk().await?;
         Some((Ok::<_, BoxError>(Frame::data(chunk)), lines))
     });
@@ -74,7 +75,7 @@ struct WatchEncoder {
     watch: Watch,
     binary: bool,
     view: View,
-    target: Target,
+    descriptor: Descriptor,
     /// Whether the requested version is the stored one.
     stored: bool,
     /// None is sent before this time; `None` if the client wants none.
@@ -154,6 +155,7 @@ impl WatchEncoder {
                     return None;
                 }
                 self.next_bookmark = Some(now + BOOKMARK_PAUSE);
+                self.watch.sleep_through(BOOKMARKS_IN_PAUSE);
                 Some(self.bookmark(*revision, false))
             }
         }
@@ -193,7 +195,7 @@ impl WatchEncoder {
     }
 
     fn item_frame(&self, kind: EventType, item: &Item) -> Bytes {
-        binary::frame(kind.as_str(), &binary::item(item, &self.target.descriptor))
+        binary::frame(kind.as_str(), &binary::item(item, &self.descriptor))
     }
 
     fn object_line(
@@ -205,12 +207,15 @@ impl WatchEncoder {
         if self.view == View::Object && self.stored && !self.binary {
             return line(kind.as_str(), json);
         }
+        if self.is_plain_binary() {
+            return binary::frame(kind.as_str(), &binary::stored(json, &self.descriptor));
+        }
         if self.view == View::Metadata && self.stored {
             return self.metadata_line(kind.as_str(), metadata_of(json));
         }
         let mut object = tree();
         if !self.stored {
-            self.target.descriptor.present(&mut object);
+            self.descriptor.present(&mut object);
         }
         let value = match self.view {
             View::Object => object,
@@ -230,7 +235,7 @@ impl WatchEncoder {
     /// A table of one row. Only the first of a watch names the columns.
     fn table(&mut self, object: Value, include: Include) -> Value {
         let with_columns = !std::mem::replace(&mut self.columns_sent, true);
-        let descriptor = &self.target.descriptor;
+        let descriptor = &self.descriptor;
         let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
         let row = table::row(descriptor, object, include, Timestamp::now());
         table::table(descriptor, metadata, vec![row], with_columns)
@@ -243,8 +248,8 @@ impl WatchEncoder {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
         let object = json!({
-            "kind": self.target.descriptor.kind(),
-            "apiVersion": self.target.descriptor.api_version(),
+            "kind": self.descriptor.kind(),
+            "apiVersion": self.descriptor.api_version(),
             "metadata": metadata,
         });
         let object = match self.view {

@@ -17,11 +17,11 @@ const TOPOLOGY: [&str; 2] = [LABEL_ZONE, LABEL_REGION];
 /// Labels a pod, or the binding that gives it its node, with the zone and region of that node. A node that is not known has none.
 pub(super) fn add_topology(registry: &Registry, node: &str, object: &mut Value) {
     let nodes = registry.caches().named("", "nodes");
-    let node = nodes.and_then(|nodes| nodes.snapshot().get("", node).map(|item| item.value()));
+    let node = nodes.and_then(|nodes| nodes.snapshot().get("", node).cloned());
     let Some(node) = node else { return };
     for name in TOPOLOGY {
-        if let Some(value) = node.at("metadata").at("labels").get(name) {
-            object["metadata"]["labels"][name] = value.clone();
+        if let Some(value) = node.label(name) {
+            object["metadata"]["labels"][name] = value.into();
         }
     }
 }
@@ -89,29 +89,24 @@ pub(super) fn set_priority(
 
 /// Without these tolerations, pods would be evicted as soon as their node is unreachable or not ready.
 pub(super) fn add_default_tolerations(admission: &Admission, pod: &mut Value) {
-    let Some(spec) = pod["spec"].as_object_mut() else {
+    if !pod.at("spec").is_object() {
         return;
-    };
-    let tolerations = spec.get_or_insert("tolerations", json!([]));
-    if tolerations.is_null() {
-        *tolerations = json!([]);
     }
-    let Some(list) = tolerations.as_array_mut() else {
-        return;
-    };
     for (key, seconds) in [
         (TAINT_NOT_READY, admission.not_ready_toleration_seconds),
         (TAINT_UNREACHABLE, admission.unreachable_toleration_seconds),
     ] {
+        let list = pod.at("spec").list("tolerations");
         let tolerated = list.iter().any(|toleration| {
             let keys = toleration.text("key");
             let effect = toleration.text("effect");
             (keys.is_empty() || keys == key) && matches!(effect, "" | "NoExecute")
         });
         if !tolerated {
-            list.push(json!({
+            let added = json!({
                 "key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds,
-            }));
+            });
+            pod["spec"]["tolerations"] = list.iter().cloned().chain([added]).collect();
         }
     }
 }

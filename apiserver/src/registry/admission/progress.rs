@@ -2,6 +2,7 @@
 //!
 //! Invariant: a request that runs out of time is refused, also if every webhook has `failurePolicy: Ignore`.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use corten_api::status::Status;
@@ -14,12 +15,14 @@ const TIMEOUT: Duration = Duration::from_secs(34);
 /// Limits on `Warning` headers, below those of common clients and proxies.
 const WARNINGS_MAX: usize = 32;
 const WARNING_BYTES_MAX: usize = 1024;
+const CHECKPOINTS_PER_YIELD: usize = 32;
 
 /// The deadline, warnings and webhook durations of one request.
 #[derive(Debug)]
 pub struct Progress {
     deadline: Mutex<Instant>,
     warnings: Mutex<Vec<String>>,
+    checkpoints: AtomicUsize,
     /// Total time by webhook name.
     calls: Mutex<IndexMap<String, Duration>>,
 }
@@ -37,6 +40,7 @@ impl Progress {
             deadline: Mutex::new(Instant::now() + timeout),
             warnings: Mutex::default(),
             calls: Mutex::default(),
+            checkpoints: AtomicUsize::default(),
         }
     }
 
@@ -82,7 +86,12 @@ impl Progress {
 
     /// Between policy evaluations, which never wait: lets other tasks run, and checks the deadline.
     pub(super) async fn checkpoint(&self) -> Result<(), Status> {
-        tokio::task::coop::consume_budget().await;
+        // Tokio's budget does not apply in the task of a connection.
+        if self.checkpoints.fetch_add(1, Ordering::Relaxed) % CHECKPOINTS_PER_YIELD
+            == CHECKPOINTS_PER_YIELD - 1
+        {
+            tokio::task::yield_now().await;
+        }
         self.check_deadline()
     }
 }

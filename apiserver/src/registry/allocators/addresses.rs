@@ -3,7 +3,6 @@
 //! The IPAddress is the allocation record and is written in the Service's transaction, so the two always agree.
 //! Upstream writes them one after the other.
 
-use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -74,9 +73,10 @@ impl AddressPool {
 
     /// An address that is free according to the cache.
     pub(super) fn free(&self, family: Family) -> Option<IpAddr> {
-        let names = self.taken.iter().map(|item| &*item.name);
-        let taken: HashSet<IpAddr> = names.filter_map(|name| name.parse().ok()).collect();
-        let free = |range: &IpNet| super::pick::free_ip(*range, |ip| taken.contains(&ip));
+        // The name of an IPAddress is canonical.
+        let free = |range: &IpNet| {
+            super::pick::free_ip(*range, |ip| self.taken.get("", &ip.to_string()).is_some())
+        };
         self.ranges
             .iter()
             .filter(|range| Family::of(**range) == family)

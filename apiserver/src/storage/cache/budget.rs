@@ -37,13 +37,13 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Splits a budget evenly between history and queues. One resource or watcher gets at most an eighth.
+    /// History gets a quarter of a budget. Any busy cluster fills that, while queues fill only for slow watchers.
     pub fn of_budget(bytes: usize) -> Self {
         Self {
-            history: bytes / 2,
+            history: bytes / 4,
             history_per_resource: bytes / 8,
-            waiting: bytes / 2,
-            waiting_per_watcher: bytes / 8,
+            waiting: bytes / 4 * 3,
+            waiting_per_watcher: bytes / 4,
             pages: bytes / 8,
         }
     }

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::trees::RecentTrees;
 use crate::http::gzip::Deflated;
 
 /// Minimum capacity, in bytes.
@@ -44,7 +43,6 @@ impl Encoding for Arc<Deflated> {
 /// Accounts for cached encodings and evicts them.
 #[derive(Debug, Default)]
 pub(super) struct EncodingCache {
-    pub(super) trees: RecentTrees,
     /// Bytes of the objects themselves.
     objects: AtomicUsize,
     /// Total bytes and number of cached encodings.

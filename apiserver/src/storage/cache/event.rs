@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use smallvec::SmallVec;
 
 use super::Item;
 use super::budget::Budget;
@@ -63,10 +62,12 @@ pub struct Event {
 
 /// Estimated bytes per event, excluding its objects.
 const OVERHEAD: usize = 256;
+/// Estimated bytes of an item besides its JSON.
+const ITEM_OVERHEAD: usize = 1024;
 
 #[derive(Debug, Default)]
 struct Encodings {
-    encodings: SmallVec<[Encoded; 1]>,
+    encodings: Vec<Encoded>,
     bytes: usize,
     /// The byte counter of the ring that retains the event.
     ring: Option<Arc<AtomicUsize>>,
@@ -136,9 +137,26 @@ impl Event {
         bytes
     }
 
+    /// Drops its encodings, and the protobuf of the state that it has replaced.
+    pub(super) fn clear_encodings(&mut self) {
+        let made = self.made.get_mut();
+        let bytes = std::mem::take(&mut made.bytes);
+        made.encodings = Vec::new();
+        self.budget.give(bytes);
+        if let Some(ring) = &made.ring {
+            ring.fetch_sub(bytes, Ordering::Relaxed);
+        }
+        if let Some(old) = &self.old {
+            old.clear_protobuf();
+        }
+    }
+
     /// Retained bytes. The new state is counted by the snapshot, or as the next event's old state.
     fn base(&self) -> usize {
-        self.old.as_ref().map_or(0, |old| old.json.len()) + OVERHEAD
+        self.old
+            .as_ref()
+            .map_or(0, |old| old.json.len() + ITEM_OVERHEAD)
+            + OVERHEAD
     }
 
     /// Bytes charged to a watcher's queue; at least the size that will be sent.

@@ -93,7 +93,6 @@ async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error
                 for cache in caches.all() {
                     cache.progress(observed);
                 }
-                caches.budget.encodings.trees.clear();
                 // Encodings are made after their events were counted.
                 caches.trim();
             }

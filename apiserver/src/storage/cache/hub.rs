@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
 use corten_api::handle::Descriptor;
 use imbl::OrdMap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch as latest;
 
 use super::budget::Budget;
@@ -188,6 +187,8 @@ struct Hub {
     ring: VecDeque<Arc<Event>>,
     /// Events up to this revision have been dropped.
     floor: Revision,
+    /// This many events at the front of the ring have dropped their encodings.
+    delivered: usize,
     subscribers: HashMap<Scope, Subscribers>,
 }
 
@@ -202,7 +203,8 @@ pub struct ResourceCache {
     prefix: String,
     /// The descriptor of the storage version.
     pub descriptor: Descriptor,
-    snapshot: ArcSwap<Snapshot>,
+    /// Changed in place unless a reader holds it. Copying a path through its maps touches hundreds of reference counts.
+    snapshot: RwLock<Arc<Snapshot>>,
     hub: Mutex<Hub>,
     pub(super) own_writes: OwnWrites,
     history: Mutex<History>,
@@ -221,7 +223,7 @@ impl ResourceCache {
         Self {
             prefix,
             descriptor,
-            snapshot: ArcSwap::default(),
+            snapshot: RwLock::default(),
             hub: Mutex::default(),
             own_writes: OwnWrites::default(),
             history: Mutex::default(),
@@ -240,7 +242,7 @@ impl ResourceCache {
 
     /// The current state.
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        self.snapshot.load_full()
+        Arc::clone(&self.snapshot.read())
     }
 
     /// Subscribes to the revisions at which the snapshot changes.
@@ -257,7 +259,7 @@ impl ResourceCache {
 
     /// The number of objects.
     pub fn objects(&self) -> usize {
-        self.snapshot.load().objects.len()
+        self.snapshot.read().objects.len()
     }
 
     /// Bytes of all objects.
@@ -339,7 +341,7 @@ impl ResourceCache {
         self.own_writes.clear();
         let snapshot = Snapshot::of(items.into_iter().map(|item| self.share(item)), revision);
         let mut hub = self.hub.lock();
-        self.snapshot.store(Arc::new(snapshot));
+        let _replaced = std::mem::replace(&mut *self.snapshot.write(), Arc::new(snapshot));
         let left = self.object_bytes.swap(0, Ordering::Relaxed);
         self.count_added(bytes);
         self.leave(left);
@@ -384,7 +386,8 @@ impl ResourceCache {
     /// revision.
     pub(super) fn apply(&self, changes: Vec<(String, Option<Arc<Item>>, Revision)>, now: Instant) {
         let mut hub = self.hub.lock();
-        let mut next = Snapshot::clone(&self.snapshot.load());
+        let mut snapshot = self.snapshot.write();
+        let next = Arc::make_mut(&mut snapshot);
         let mut events = Vec::with_capacity(changes.len());
         for (key, new, revision) in changes {
             let old = match &new {
@@ -405,7 +408,8 @@ impl ResourceCache {
             }
         }
         let revision = next.revision;
-        self.snapshot.store(Arc::new(next));
+        drop(snapshot);
+        hub.release_delivered();
         for event in events {
             hub.publish(&event, &self.budget);
             event.remember(&self.ring_bytes);
@@ -433,6 +437,7 @@ impl ResourceCache {
     /// Sends a bookmark to all watchers and removes closed ones.
     pub(super) fn progress(&self, revision: Revision) {
         let mut hub = self.hub.lock();
+        hub.release_delivered();
         hub.subscribers.retain(|_, subscribers| {
             let mailboxes = &mut subscribers.mailboxes;
             mailboxes.retain(|mailbox| mailbox.progress(revision));
@@ -474,6 +479,14 @@ impl Hub {
         }
     }
 
+    /// Drops the encodings of events that no watcher waits for. Few events are ever replayed.
+    fn release_delivered(&mut self) {
+        while let Some(event) = self.ring.get_mut(self.delivered).and_then(Arc::get_mut) {
+            event.clear_encodings();
+            self.delivered += 1;
+        }
+    }
+
     /// Whether the ring holds more events, or older ones, than it has to.
     fn exceeds_retention(&self, now: Instant) -> bool {
         let count = self.ring.len();
@@ -490,6 +503,7 @@ impl Hub {
             return false;
         };
         self.floor = first.revision;
+        self.delivered = self.delivered.saturating_sub(1);
         first.forget();
         true
     }

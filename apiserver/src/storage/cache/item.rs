@@ -1,11 +1,11 @@
 //! A cached object: its JSON as clients receive it, and an index for keys and selectors.
 //!
-//! Its tree costs several times the bytes, and is kept only briefly (`trees`). Invariant: `json` carries `revision` as
+//! A tree costs several times the bytes, so each reader parses what it needs. Invariant: `json` carries `revision` as
 //! its `metadata.resourceVersion`, and the index was taken from the same bytes.
 
 mod custom;
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
@@ -13,8 +13,7 @@ use corten_api::json::Get;
 use corten_api::selector::Labels;
 use corten_api::strategy::Fields;
 use corten_api::{kinds, meta, schema};
-use corten_json::{Text, Value};
-use parking_lot::Mutex;
+use corten_json::{Document, Text, Value};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -46,12 +45,11 @@ pub struct Item {
     /// The object in its stored version, as compact JSON.
     pub json: Bytes,
     pub labels: Box<[(Box<str>, Box<str>)]>,
-    /// The fields available to field selectors.
-    pub fields: Box<[(&'static str, Box<str>)]>,
+    /// The other fields for field selectors that are not empty: each name, and where its value ends in `field_values`.
+    fields: Box<[(&'static str, usize)]>,
+    field_values: Box<str>,
     /// `None` for built-in kinds.
     custom: Option<Box<CustomIndex>>,
-    /// Uids of the owners.
-    pub owners: Box<[Box<str>]>,
     /// The protobuf message without envelope, and its length; both computed on first use.
     protobuf: CachedEncoding<Bytes>,
     protobuf_length: OnceLock<u32>,
@@ -59,7 +57,8 @@ pub struct Item {
     pub deflated: DeflatedEntries,
     /// What all nodes are sent of a pod or a Node.
     pub network_view: CachedEncoding<Bytes>,
-    tree: Mutex<Weak<Value>>,
+    /// The same bytes as `json`.
+    document: Document,
     /// The encoding cache; `None` for an item outside the watch cache.
     encodings: Option<Arc<EncodingCache>>,
 }
@@ -82,21 +81,12 @@ impl Item {
         value: &[u8],
         revision: Revision,
     ) -> Result<Self, DecodeError> {
-        Self::from_stored(descriptor, key, &mut parse(key, value)?, revision)
-    }
-
-    /// Like [`Item::decode`], for a stored value that is already parsed. It leaves the item's tree in `object`.
-    pub(super) fn from_stored(
-        descriptor: &Descriptor,
-        key: &str,
-        object: &mut Value,
-        revision: Revision,
-    ) -> Result<Self, DecodeError> {
+        let mut object = parse(key, value)?;
         match descriptor.custom() {
-            Some(kind) => custom::read_stored(kind, object),
-            None => read_built_in(descriptor, object),
+            Some(kind) => custom::read_stored(kind, &mut object),
+            None => read_built_in(descriptor, &mut object),
         }
-        Self::index(descriptor, key, object, revision)
+        Self::from_value(descriptor, key, object, revision)
     }
 
     /// An item of an object as it is, without pruning or defaults.
@@ -104,15 +94,6 @@ impl Item {
         descriptor: &Descriptor,
         key: &str,
         mut object: Value,
-        revision: Revision,
-    ) -> Result<Self, DecodeError> {
-        Self::index(descriptor, key, &mut object, revision)
-    }
-
-    fn index(
-        descriptor: &Descriptor,
-        key: &str,
-        object: &mut Value,
         revision: Revision,
     ) -> Result<Self, DecodeError> {
         let not_an_object = || DecodeError {
@@ -145,34 +126,33 @@ impl Item {
                 labels.iter().map(pair).collect()
             })
             .unwrap_or_default();
-        let owners = metadata.get("ownerReferences").and_then(Value::as_array);
-        let uid_of = |owner: &Value| owner["uid"].as_str().map(Into::into);
-        let owners = owners.into_iter().flatten().filter_map(uid_of).collect();
         let custom = descriptor
             .custom()
-            .map(|kind| CustomIndex::of(kind, object));
-        let fields = Fields::of(descriptor.strategy(), object);
-        let fields = fields
-            .iter()
-            .map(|(name, value)| (name, value.into()))
-            .collect();
+            .map(|kind| CustomIndex::of(kind, &mut object));
+        let (mut fields, mut field_values) = (Vec::with_capacity(12), String::with_capacity(256));
+        for (name, value) in Fields::of(descriptor.strategy(), &object).iter() {
+            if !value.is_empty() && !matches!(name, "metadata.name" | "metadata.namespace") {
+                field_values.push_str(value);
+                fields.push((name, field_values.len()));
+            }
+        }
+        let (fields, document) = (fields[..].into(), Document::of(&object));
         Ok(Self {
             key: key.into(),
             namespace,
             name,
             uid,
             revision,
-            // Copy to an exact-size allocation: the vector has excess capacity, and shrinking it fragments the heap.
-            json: Bytes::copy_from_slice(&object.to_vec()),
+            json: Bytes::from_owner(document.clone()),
             labels,
             fields,
             custom,
-            owners,
+            field_values: field_values[..].into(),
             protobuf: CachedEncoding::default(),
             protobuf_length: OnceLock::new(),
             deflated: DeflatedEntries::default(),
             network_view: CachedEncoding::default(),
-            tree: Mutex::default(),
+            document,
             encodings: None,
         })
     }
@@ -183,21 +163,14 @@ impl Item {
         Arc::new(self)
     }
 
-    /// The object's tree, which is parsed unless it was used recently.
+    /// The object's tree. Only the parts that are read get parsed.
     pub fn value(&self) -> Value {
-        if let Some(tree) = self.tree.lock().upgrade() {
-            return Value::clone(&tree);
-        }
-        let tree = Value::parse(&self.json).expect("the bytes were encoded by this type");
-        self.keep_tree(tree.clone());
-        tree
+        self.document.value()
     }
 
-    /// Remembers the tree of `json` for a while.
-    pub(super) fn keep_tree(&self, tree: Value) {
-        if let Some(encodings) = &self.encodings {
-            *self.tree.lock() = encodings.trees.keep(tree, self.json.len());
-        }
+    /// The same, for a reader that outlives the item.
+    pub fn document(&self) -> Document {
+        self.document.clone()
     }
 
     /// The JSON of its metadata.
@@ -255,12 +228,20 @@ impl Item {
         found.map(|(_, value)| &**value)
     }
 
-    /// The value of a selectable field.
+    /// The value of a selectable field; `None` can also mean an empty one.
     pub fn field(&self, name: &str) -> Option<&str> {
-        let found = self.fields.iter().find(|(field, _)| *field == name);
-        found
-            .map(|(_, value)| &**value)
-            .or_else(|| self.custom.as_ref()?.field(name))
+        let mut start = 0;
+        for (field, end) in &self.fields {
+            if *field == name {
+                return Some(&self.field_values[start..*end]);
+            }
+            start = *end;
+        }
+        match name {
+            "metadata.name" => Some(&self.name),
+            "metadata.namespace" => Some(&self.namespace),
+            _ => self.custom.as_ref()?.field(name),
+        }
     }
 
     /// The bytes with another resourceVersion: the last state of an object as its deletion shows it.
@@ -269,7 +250,7 @@ impl Item {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.insert("resourceVersion", revision.to_string().into());
         }
-        Bytes::copy_from_slice(&object.to_vec())
+        Bytes::from_owner(Document::of(&object))
     }
 }
 
@@ -279,14 +260,15 @@ pub fn is_rarely_read(kind: &Descriptor) -> bool {
 }
 
 /// Parses a stored value.
-pub(super) fn parse(key: &str, value: &[u8]) -> Result<Value, DecodeError> {
+fn parse(key: &str, value: &[u8]) -> Result<Value, DecodeError> {
     Value::parse(value).map_err(|source| DecodeError {
         key: key.to_owned(),
         source: Some(source),
     })
 }
 
-fn read_built_in(descriptor: &Descriptor, object: &mut Value) {
+/// Converts, prunes and defaults an object as a read from the store does.
+pub fn read_built_in(descriptor: &Descriptor, object: &mut Value) {
     // The caller reports a value without metadata.
     if !object["metadata"].is_object() {
         return;

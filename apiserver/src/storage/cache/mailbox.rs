@@ -70,6 +70,8 @@ struct Contents {
     bytes: usize,
     /// Whether new messages are rejected.
     closed: bool,
+    /// How many more bookmarks are queued without waking the watcher.
+    quiet_bookmarks: u32,
 }
 
 impl Mailbox {
@@ -134,9 +136,15 @@ impl Mailbox {
             _ if waiting >= QUEUE_MAX => {}
             _ => contents.queue.push_back(Message::Progress(revision)),
         }
-        drop(contents);
-        self.wake.notify_one();
+        match contents.quiet_bookmarks.checked_sub(1) {
+            Some(left) => contents.quiet_bookmarks = left,
+            None => self.wake.notify_one(),
+        }
         true
+    }
+
+    pub(super) fn sleep_through(&self, bookmarks: u32) {
+        self.contents.lock().quiet_bookmarks = bookmarks;
     }
 
     /// Waits for the next item; `None` once the mailbox is closed and empty. Cancel-safe.

@@ -6,11 +6,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use corten_json::Value;
+use corten_json::Document;
 use parking_lot::Mutex;
 
-use super::item::{is_rarely_read, parse};
 use super::{DecodeError, Item, ResourceCache};
 use crate::storage::Revision;
 
@@ -23,9 +21,9 @@ const VALUE_BYTES_MAX: usize = 32 << 10;
 pub(super) struct OwnWrites(Mutex<HashMap<String, Arc<Entry>>>);
 
 struct Entry {
-    value: Bytes,
-    /// The object, until the first of writer and feeder has learned the revision; then the item.
-    state: Mutex<(Option<Value>, Option<Arc<Item>>)>,
+    value: Document,
+    /// Made by the first of writer and feeder that learns the revision.
+    item: Mutex<Option<Arc<Item>>>,
 }
 
 /// A write that is being committed. Dropping it says that no event is to be expected.
@@ -51,14 +49,18 @@ impl OwnWrites {
 }
 
 impl ResourceCache {
-    /// Announces a write of `value`, which is the JSON of `object`. `key` has no resource prefix.
-    pub fn begin_write(&self, key: String, value: Bytes, object: Value) -> OwnWrite<'_> {
+    /// Announces a write of `value`, which must have its defaults and no unknown field. `key` has no resource prefix.
+    pub fn begin_write(&self, key: String, value: Document) -> OwnWrite<'_> {
         let entry = Arc::new(Entry {
             value,
-            state: Mutex::new((Some(object), None)),
+            item: Mutex::default(),
         });
         let mut all = self.own_writes.0.lock();
-        if all.len() < WRITES_MAX && entry.value.len() <= VALUE_BYTES_MAX {
+        // A custom kind's cache is replaced when its definition changes, and may then never see the event.
+        if !self.descriptor.is_custom()
+            && all.len() < WRITES_MAX
+            && entry.value.as_ref().len() <= VALUE_BYTES_MAX
+        {
             all.insert(key.clone(), Arc::clone(&entry));
         }
         OwnWrite {
@@ -76,28 +78,13 @@ impl ResourceCache {
         value: &[u8],
         revision: Revision,
     ) -> Result<Arc<Item>, DecodeError> {
-        match self.own_writes.take_if(key, |entry| entry.value == value) {
+        match self
+            .own_writes
+            .take_if(key, |entry| entry.value.as_ref() == value)
+        {
             Some(entry) => entry.item(self, key, revision),
-            None => self.written(key, parse(key, value)?, revision),
+            None => Ok(self.share(Item::decode(&self.descriptor, key, value, revision)?)),
         }
-    }
-
-    fn written(
-        &self,
-        key: &str,
-        mut stored: Value,
-        revision: Revision,
-    ) -> Result<Arc<Item>, DecodeError> {
-        let item = self.share(Item::from_stored(
-            &self.descriptor,
-            key,
-            &mut stored,
-            revision,
-        )?);
-        if !is_rarely_read(&self.descriptor) {
-            item.keep_tree(stored);
-        }
-        Ok(item)
     }
 }
 
@@ -108,15 +95,19 @@ impl Entry {
         key: &str,
         revision: Revision,
     ) -> Result<Arc<Item>, DecodeError> {
-        let (object, item) = &mut *self.state.lock();
+        let item = &mut *self.item.lock();
         // Another write may have had the same bytes.
         if let Some(item) = item.as_ref().filter(|it| it.revision == revision) {
             return Ok(Arc::clone(item));
         }
-        let stored = object.take().map_or_else(|| parse(key, &self.value), Ok)?;
-        Ok(Arc::clone(
-            item.insert(cache.written(key, stored, revision)?),
-        ))
+        let made = Item::from_value(&cache.descriptor, key, self.value.value(), revision)?;
+        if !cache.descriptor.is_custom() {
+            debug_assert_eq!(
+                made.json,
+                Item::decode(&cache.descriptor, key, self.value.as_ref(), revision)?.json
+            );
+        }
+        Ok(Arc::clone(item.insert(cache.share(made))))
     }
 }
 

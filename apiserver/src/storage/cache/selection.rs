@@ -76,7 +76,7 @@ impl Selection {
             (Some(name), _) if !namespaced => return Scope::Key(name.into()),
             _ => {}
         }
-        if let Some(node) = self.fields.required_value(NODE_FIELD) {
+        if let Some(node) = self.pinned_node() {
             return Scope::Node(node.into());
         }
         namespace.map_or(Scope::All, |namespace| Scope::Namespace(namespace.into()))

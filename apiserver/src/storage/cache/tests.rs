@@ -247,7 +247,7 @@ fn pods_are_found_by_their_node() {
 }
 
 #[test]
-fn cached_json_has_no_excess_capacity() {
+fn cached_protobuf_has_no_excess_capacity() {
     let descriptor = kinds::registry()
         .preferred("", "configmaps")
         .expect("a kind");
@@ -259,20 +259,17 @@ fn cached_json_has_no_excess_capacity() {
         grown.extend_from_slice(json);
         grown
     });
-    let json = item.json.clone();
     drop(item);
-    for bytes in [json, protobuf] {
-        let length = bytes.len();
-        let room = bytes.try_into_mut().expect("the only one").capacity();
-        assert_eq!(room, length);
-    }
+    assert_eq!(
+        protobuf.len(),
+        protobuf.try_into_mut().expect("the only one").capacity()
+    );
 }
 
 #[test]
 fn a_write_shares_its_item_only_with_the_event_of_the_same_bytes_and_revision() {
     let cache = cache("secrets", &Arc::new(Budget::new(limits())));
-    // Reading it drops the unknown field, and adds the type.
-    let object = |data| json!({"metadata": {"namespace": "n", "name": "a"}, "unknown": 1, "data": {"x": data}});
+    let object = |data| json!({"metadata": {"namespace": "n", "name": "a"}, "apiVersion": "v1", "kind": "Secret", "type": "Opaque", "data": {"x": data}});
     let decoded = |data, revision| {
         Item::decode(
             &cache.descriptor,
@@ -290,11 +287,8 @@ fn a_write_shares_its_item_only_with_the_event_of_the_same_bytes_and_revision() 
         ("BBBB", other, false),
     ] {
         for is_event_first in [false, true] {
-            let write = cache.begin_write(
-                "n/a".to_owned(),
-                object("AAAA").to_string().into(),
-                object("AAAA"),
-            );
+            let write =
+                cache.begin_write("n/a".to_owned(), corten_json::Document::of(&object("AAAA")));
             let event = || {
                 cache
                     .item_of("n/a", object(data).to_string().as_bytes(), revision)
@@ -333,22 +327,4 @@ fn a_name_is_looked_up_without_a_scan() {
     assert_eq!(candidates(Some("n"), Some("n/b")), "b");
     assert_eq!(candidates(Some("n"), Some("n/c")), "");
     assert_eq!(candidates(None, None), "abc", "each namespace may have one");
-}
-
-#[test]
-fn a_tree_is_shared_until_newer_ones_displace_it() {
-    let cache = cache("configmaps", &Arc::new(Budget::new(limits())));
-    let tree = |name| {
-        let tree = cache.snapshot().get("n", name).expect("written").value();
-        tree.as_object().expect("an object").clone()
-    };
-    write(&cache, "a", KIB, 1);
-    let first = tree("a");
-    assert!(tree("a").ptr_eq(&first));
-    for revision in 2..20 {
-        write(&cache, "b", 64 * KIB, revision);
-        tree("b");
-    }
-    assert!(!tree("a").ptr_eq(&first));
-    assert_eq!(tree("a"), first);
 }

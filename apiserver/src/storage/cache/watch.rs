@@ -105,6 +105,11 @@ impl Watch {
         self.mailbox.progress(revision);
     }
 
+    /// The next `bookmarks` do not wake the watcher. It gets the latest of them when it next looks.
+    pub fn sleep_through(&self, bookmarks: u32) {
+        self.mailbox.sleep_through(bookmarks);
+    }
+
     /// Passes every delivery through `convert`.
     #[must_use]
     pub fn converted(mut self, convert: Convert) -> Self {

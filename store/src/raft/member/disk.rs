@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use corten_base::ticks;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout};
 
@@ -34,8 +35,7 @@ fn stall_threshold(election: Duration, usual: Duration) -> Duration {
 /// Runs until `shutdown`.
 pub(crate) async fn watch_disk(member: Arc<Member>, election: Duration, shutdown: Shutdown) {
     let in_flight = &member.parts.metrics.wal_in_flight;
-    let mut tick = tokio::time::interval(election / POLLS_PER_ELECTION);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut tick = ticks::every(election / POLLS_PER_ELECTION);
     let mut logged = false;
     let mut asked: Option<Instant> = None;
     loop {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use corten_base::ticks;
 use corten_proto::corten::store::v1 as pb;
 use corten_proto::etcd::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
 use corten_store_core::LeaseId;
@@ -111,8 +112,7 @@ impl Member {
 
 /// Expires leases while this member is the leader. Runs until `shutdown`.
 pub(crate) async fn run_lessor(member: Arc<Member>, grace: Duration, shutdown: Shutdown) {
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut tick = ticks::every(TICK);
     let mut leading_term = None;
     let mut news = member.raft().server_metrics();
     loop {

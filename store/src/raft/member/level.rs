@@ -18,7 +18,7 @@ use crate::raft::types::Node;
 /// Short, because a new cluster rejects users and roles until the level rises. A check costs a few comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// On the leader: raises the level when all are ready. Runs until `shutdown`.
+/// On the leader: raises the level when all are ready. Runs until `shutdown` or the highest level.
 pub(crate) async fn raise_level(member: Arc<Member>, policy: RaiseLevel, shutdown: Shutdown) {
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -27,7 +27,11 @@ pub(crate) async fn raise_level(member: Arc<Member>, policy: RaiseLevel, shutdow
             () = shutdown.wait() => return,
             _ = tick.tick() => {}
         }
-        if member.engine().store().level() >= level::KNOWN || !member.raft().is_leader() {
+        // The level never falls.
+        if member.engine().store().level() >= level::KNOWN {
+            return;
+        }
+        if !member.raft().is_leader() {
             continue;
         }
         let limit = policy.limit(member.engine().store());

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 use corten_proto::corten::store::v1 as pb;
 use corten_proto::etcd::etcdserverpb;
 use openraft::async_runtime::WatchReceiver;
@@ -351,7 +352,7 @@ const ALIVE_WITHIN: Duration = Duration::from_secs(5);
 
 /// On the leader: promotes learners that have caught up, and completes interrupted changes. Runs until `shutdown`.
 pub(crate) async fn promote_learners(member: Arc<Member>, shutdown: Shutdown) {
-    let mut tick = tokio::time::interval(PROMOTE_EVERY);
+    let mut tick = ticks::every(PROMOTE_EVERY);
     loop {
         tokio::select! {
             biased;

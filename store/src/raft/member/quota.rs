@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use corten_base::ticks;
 use corten_proto::corten::store::v1 as pb;
 use corten_proto::etcd::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use pb::raft_request::Command;
@@ -24,7 +25,7 @@ const FREE_BELOW: u64 = 90;
 
 /// Watches over this member's alarm until `shutdown`.
 pub(crate) async fn run_quota(member: Arc<Member>, shutdown: Shutdown) {
-    let mut tick = tokio::time::interval(POLL_INTERVAL);
+    let mut tick = ticks::every(POLL_INTERVAL);
     let mut reclaimed_at = None;
     loop {
         tokio::select! {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
+use corten_base::batcher::{Batcher, SubmitError};
 use corten_proto::corten::store::v1 as pb;
 use corten_store_core::LeaseId;
 use corten_store_core::lessor::KeepAlive;
@@ -12,7 +13,6 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT};
-use crate::raft::batcher::{Batcher, SubmitError};
 use crate::raft::transport::connect::PeerChannel;
 use crate::replica::ProposeError;
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use corten_base::ticks;
 use corten_proto::corten::store::v1 as pb;
 use tokio::time::{Instant, timeout};
 
@@ -60,7 +61,7 @@ pub(crate) async fn run_repairs(member: Arc<Member>, repairer: Repairer, shutdow
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = ticks::next(POLL_INTERVAL) => {}
         }
         let damage = member.jobs().tables().damage();
         if damage.is_none() && !member.is_corrupt() {

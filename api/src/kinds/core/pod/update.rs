@@ -28,6 +28,9 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
     }
     added_tolerations(new, old, &path.child("tolerations"), errors);
     removed_gates(new, old, &path.child("schedulingGates"), errors);
+    if new == old {
+        return;
+    }
     let mut masked = mask(new, old);
     if !old.is_empty_at("schedulingGates") {
         narrowed_only(&mut masked, old, &path, errors);

@@ -4,7 +4,7 @@
 //! Nothing beyond the limits is kept.
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, header};
+use http::{HeaderMap, Method, StatusCode, header};
 
 use super::super::encoder::is_of_http1;
 use super::super::frame::{self, Code, Head};
@@ -71,7 +71,7 @@ impl Machine {
             if std::mem::replace(&mut open.remote_closed, true) {
                 return Ok(self.refuse(stream, Code::StreamClosed));
             }
-            if !ended || lines.malformed || lines.begun.is_some() {
+            if !ended || lines.malformed || lines.begun.is_some() || !open.count(0, true) {
                 return Ok(self.refuse(stream, Code::Protocol));
             }
             let data = Bytes::new();
@@ -97,20 +97,32 @@ impl Machine {
             // Beyond the last stream id of our GOAWAY: the client retries elsewhere.
             return Ok(None);
         }
-        if number(self.streams.len()) >= self.limits.streams {
-            self.reset(stream, Code::RefusedStream);
-            return Ok(None);
-        }
-        if lines.bytes > HEADERS_BYTES_MAX {
-            self.reset(stream, Code::EnhanceYourCalm);
-            return Ok(None);
-        }
-        let Some((request, announced)) = lines.request(ended) else {
-            self.reset(stream, Code::Protocol);
-            return Ok(None);
-        };
+        let is_excess = number(self.streams.len()) >= self.limits.streams;
+        let (is_too_large, request) = (lines.bytes > HEADERS_BYTES_MAX, lines.request(ended));
+        // A stream that is refused is opened too, so that its frames in flight are expected.
+        let announced = request.as_ref().and_then(|it| it.1);
         self.streams
             .insert(stream, Stream::new(ended, announced, self.stream_window));
+        if is_too_large {
+            self.begin(
+                stream,
+                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+                &HeaderMap::new(),
+                true,
+            );
+            return Ok(None);
+        }
+        let Some((request, _)) = request.filter(|_| !is_excess) else {
+            self.refuse(
+                stream,
+                if is_excess {
+                    Code::RefusedStream
+                } else {
+                    Code::Protocol
+                },
+            );
+            return Ok(None);
+        };
         Ok(Some(Event::Request {
             stream,
             request,
@@ -183,6 +195,7 @@ impl HeaderFields {
         let request = Request {
             method,
             path: begun.path.filter(|path| !path.is_empty())?,
+            authority: begun.authority,
             headers: self.headers,
         };
         Some((request, announced))

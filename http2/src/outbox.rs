@@ -14,8 +14,6 @@ use tokio::io::AsyncWrite;
 const COPY_MAX: usize = 4096;
 /// Buffers per vectored write.
 const PIECES_MAX: usize = 32;
-/// Capacity retained between responses.
-const KEPT_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
@@ -34,7 +32,17 @@ impl Outbox {
 
     /// Where short things are written.
     pub(super) fn tail(&mut self) -> &mut BytesMut {
+        if self.tail.capacity() == 0 {
+            self.tail.reserve(2 * COPY_MAX);
+        }
         &mut self.tail
+    }
+
+    /// Frees the buffer if it is empty.
+    pub(super) fn release(&mut self) {
+        if self.tail.is_empty() {
+            self.tail = BytesMut::new();
+        }
     }
 
     pub(super) fn put(&mut self, piece: Bytes) {
@@ -73,9 +81,6 @@ impl Outbox {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.advance(written);
-        }
-        if self.tail.capacity() > KEPT_BYTES {
-            self.tail = BytesMut::new();
         }
         Poll::Ready(Ok(()))
     }

@@ -28,12 +28,8 @@ pub(super) use send::End;
 const STREAM_WINDOW: u32 = 1 << 20;
 /// Receive window of the connection, in bytes.
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// SETTINGS_MAX_HEADER_LIST_SIZE. Auth tokens are the longest fields.
-const HEADERS_BYTES_MAX: usize = 32 << 10;
-/// Response bytes buffered per stream before its body is no longer polled.
-const PENDING_BYTES: usize = 64 << 10;
-/// Output buffered before DATA framing and reading pause.
-const OUT_BYTES: usize = 256 << 10;
+/// SETTINGS_MAX_HEADER_LIST_SIZE. It is generous for tokens and impersonation.
+const HEADERS_BYTES_MAX: usize = 64 << 10;
 /// Iterating over this many streams counts as one unit of overhead.
 const STREAMS_PER_OVERHEAD: usize = 16;
 /// Streams remembered after we closed them early, since their frames may still be in flight.
@@ -46,6 +42,10 @@ const LAST_PING: [u8; 8] = *b"leaving!";
 pub(super) struct Limits {
     /// Concurrent streams.
     streams: u32,
+    /// Response bytes buffered per stream before its body is no longer polled.
+    pending_bytes: usize,
+    /// Output buffered before DATA framing pauses. Reading pauses at twice that.
+    out_bytes: usize,
     /// Frames of one header block.
     block_frames: usize,
     /// Budget for wasted work, such as rapid resets. A cancelled request costs one; a completed one earns one back.
@@ -54,9 +54,11 @@ pub(super) struct Limits {
 
 impl Limits {
     /// `streams`: the limit of concurrent streams.
-    pub(super) fn new(streams: u32) -> Self {
+    pub(super) fn new(streams: u32, pending_bytes: usize) -> Self {
         Self {
             streams,
+            pending_bytes,
+            out_bytes: 4 * pending_bytes,
             // A well-behaved client fills all frames but the last.
             block_frames: 16,
             overhead: 10_000,
@@ -90,7 +92,9 @@ pub(super) struct Request {
     pub(super) method: Method,
     /// Path and query.
     pub(super) path: Bytes,
-    /// Regular header fields. `:authority` is not validated, because etcdctl 3.4 puts a whole URL there.
+    /// Not validated, because etcdctl 3.4 puts a whole URL there.
+    pub(super) authority: Option<Bytes>,
+    /// Regular header fields.
     pub(super) headers: HeaderMap,
 }
 
@@ -225,7 +229,7 @@ impl Machine {
     /// Whether to read more. A client that does not read its responses gets backpressure.
     #[inline]
     pub(super) fn wants_read(&self) -> bool {
-        self.out.len() < OUT_BYTES * 2
+        self.out.len() < self.limits.out_bytes * 2
     }
 
     /// Starts a graceful shutdown. Requests in flight are completed.

@@ -3,22 +3,19 @@
 //! Frequent unary methods take the fast path; all others go through the general routes. Invariant: the two paths differ
 //! only in speed.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corten_base::trace;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Method, Response, StatusCode, Uri, Version, header};
-use hyper::body::Body as _;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, Version, header};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::body::Body;
-use tower::Service as _;
 use tracing::Instrument as _;
 
 use super::body::{self, BodySender};
@@ -27,7 +24,7 @@ use super::fast_path::{FastPath, PREFIX_BYTES, too_long};
 use super::frame::Code;
 use super::machine::{End, Machine, Request};
 use super::ready_list::{ReadyList, StreamWaker};
-use super::router::Router;
+use super::router::{Body, Router, Routes};
 
 /// A request in flight.
 pub(super) struct Call<F: FastPath> {
@@ -82,7 +79,7 @@ impl Collected {
 
 impl<F: FastPath> Call<F> {
     pub(super) fn begin(
-        router: &Router<F>,
+        router: &Router<F, impl Routes>,
         stream_waker: &Arc<StreamWaker>,
         request: Request,
         ended: bool,
@@ -120,7 +117,7 @@ impl<F: FastPath> Call<F> {
     /// Adds body data. Returns whether the call should be polled now.
     pub(super) fn add(
         &mut self,
-        router: &Router<F>,
+        router: &Router<F, impl Routes>,
         data: Bytes,
         ended: bool,
         ready_list: &ReadyList,
@@ -190,7 +187,9 @@ impl<F: FastPath> Call<F> {
                 }
                 Work::Beginning(answer, head_only) => {
                     let answer = ready!(answer.poll_unpin(&mut context));
-                    let ended = *head_only || answer.body().is_end_stream();
+                    let ended = *head_only
+                        || matches!(answer.status().as_u16(), 204 | 304)
+                        || answer.body().is_end_stream();
                     machine.begin(stream, answer.status(), answer.headers(), ended);
                     if ended {
                         return Poll::Ready(());
@@ -237,42 +236,34 @@ fn stream_body(
 
 /// Dispatches a request to the general routes.
 fn route<F: FastPath>(
-    router: &Router<F>,
+    router: &Router<F, impl Routes>,
     stream_waker: &Arc<StreamWaker>,
     asked: Request,
     ended: bool,
 ) -> (Work<F::Method>, Option<BodySender>) {
     let Ok(uri) = Uri::from_maybe_shared(asked.path) else {
-        let mut refusal = Response::new(Body::empty());
+        let mut refusal = Response::new(Body::default());
         *refusal.status_mut() = StatusCode::BAD_REQUEST;
         let refusal = futures::future::ready(refusal).boxed();
         return (Work::Beginning(refusal, false), None);
     };
     let (body_sender, body) = if ended {
-        (None, Body::empty())
+        (None, Body::default())
     } else {
         let (body_sender, body) = body::body(stream_waker);
-        (Some(body_sender), Body::new(body))
+        (Some(body_sender), body.map_err(Into::into).boxed_unsync())
     };
     let head_only = asked.method == Method::HEAD;
-    let limit = deadline::of(&asked.headers).unwrap_or(Duration::MAX);
-    let span = trace::request("store", asked.method.as_str(), uri.path(), &asked.headers);
     let mut request = http::Request::new(body);
     *request.method_mut() = asked.method;
     *request.uri_mut() = uri;
     *request.version_mut() = Version::HTTP_2;
     *request.headers_mut() = asked.headers;
     *request.extensions_mut() = router.extensions.clone();
-    let answer = router.routes.clone().call(request);
-    let answer = async move {
-        // The deadline covers only the response headers, since a stream may run indefinitely.
-        match timeout(limit, answer).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err::<_, Infallible>(never)) => match never {},
-            Err(_) => deadline::passed().into_http(),
-        }
-    };
-    let answer = answer.instrument(span).boxed();
+    if let Some(Ok(host)) = asked.authority.map(HeaderValue::from_maybe_shared) {
+        request.headers_mut().insert(header::HOST, host);
+    }
+    let answer = router.routes.call(request);
     (Work::Beginning(answer, head_only), body_sender)
 }
 

@@ -1,10 +1,10 @@
-//! The HTTP/2 server of the store's client port.
+//! The HTTP/2 server of the API server and of the store's client port.
 //!
 //! With a general-purpose server, most CPU time of a request went into its tasks, channels and wake-ups. Here one task
-//! per connection reads, serves and writes requests in batches (docs/decisions/0010). Peer traffic, which has few long
+//! per connection reads, serves and writes requests in batches (docs/decisions/0010). The store's peer traffic, which has few long
 //! streams, uses tonic's server.
 //!
-//! Invariant: every request gets the response that tonic's server would give.
+//! Invariant: every request gets the response that tonic's or hyper's server would give.
 //!
 //! ```text
 //!   socket ─▶ connection ─▶ machine ─▶ call ─┬▶ FastPath     frequent unary methods
@@ -19,7 +19,8 @@
 //! machine                      HTTP/2 as a state machine without IO
 //! encoder                      HPACK for responses
 //! hpack, body                  HPACK for requests; a request body
-//! router, fast_path, deadline  where a request goes, and for how long
+//! router                       where a request goes
+//! fast_path, deadline          unary gRPC methods; for how long they may run
 //! frame, huffman               frames; HPACK's Huffman code
 //! outbox, ready_list           the output buffer; the streams that were woken
 //! ```
@@ -50,7 +51,7 @@ use tokio::time::timeout_at;
 
 use connection::Connection;
 pub use fast_path::{FastPath, PREFIX_BYTES, too_long};
-pub use router::Router;
+pub use router::{Body, Router, Routes};
 
 /// How long a closing connection stays open, so that the client can read its last responses.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
@@ -69,7 +70,7 @@ pub fn has_preface(first: &[u8]) -> Option<bool> {
 pub async fn serve<IO>(
     io: IO,
     read: BytesMut,
-    router: Router<impl FastPath>,
+    router: Router<impl FastPath, impl Routes>,
     stop: Shutdown,
 ) -> io::Result<()>
 where
@@ -81,7 +82,7 @@ where
     unconstrained(poll_fn(|context| connection.poll(context))).await?;
     let mut io = connection.into_io();
     // Discard further input: closing with unread data sends a TCP reset, which can destroy undelivered responses.
-    let (mut rest, until) = ([0; 1024], tokio::time::Instant::now() + LINGER);
+    let (mut rest, until) = (vec![0; 1024], tokio::time::Instant::now() + LINGER);
     while let Ok(Ok(1..)) = timeout_at(until, io.read(&mut rest)).await {}
     Ok(())
 }
@@ -91,7 +92,7 @@ where
 #[doc(hidden)]
 pub fn respond_to_all(bytes: &[u8]) -> (usize, usize) {
     let (mut machine, mut inbox, mut events) = (
-        machine::Machine::new(machine::Limits::new(100)),
+        machine::Machine::new(machine::Limits::new(100, 64 << 10)),
         BytesMut::from(bytes),
         0,
     );

@@ -6,7 +6,7 @@ use bytes::{BufMut as _, Bytes};
 use http::{HeaderMap, StatusCode};
 
 use super::super::frame::{self, Code};
-use super::{Failure, Machine, OUT_BYTES, PENDING_BYTES, STREAMS_PER_OVERHEAD};
+use super::{Failure, Machine, STREAMS_PER_OVERHEAD};
 
 /// How a response ends.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Machine {
         let Some(open) = self.streams.get_mut(&stream) else {
             return false;
         };
-        open.wants_capacity = open.pending_bytes >= PENDING_BYTES;
+        open.wants_capacity = open.pending_bytes >= self.limits.pending_bytes;
         !open.wants_capacity
     }
 
@@ -100,7 +100,7 @@ impl Machine {
 
     /// Frames pending data, as far as the send windows and the output buffer allow.
     pub(crate) fn pump(&mut self) {
-        while self.out.len() < OUT_BYTES
+        while self.out.len() < self.limits.out_bytes
             && let Some(stream) = self.waiting.pop_front()
         {
             if self.window <= 0 {
@@ -130,7 +130,12 @@ impl Machine {
         };
         let windows = open.window.min(self.window).max(0);
         let allowed = usize::try_from(windows).unwrap_or(usize::MAX);
-        let len = first.len().min(allowed).min(self.content_max);
+        // Go's clients allow frames of a MiB, which would fill the output buffer and so stop reading.
+        let len = first
+            .len()
+            .min(allowed)
+            .min(self.content_max)
+            .min(self.limits.pending_bytes);
         if len == 0 {
             // Until the client widens the stream's window.
             return;
@@ -143,7 +148,7 @@ impl Machine {
         let sent = i64::try_from(len).unwrap_or(i64::MAX);
         open.window -= sent;
         self.window -= sent;
-        if open.wants_capacity && open.pending_bytes < PENDING_BYTES {
+        if open.wants_capacity && open.pending_bytes < self.limits.pending_bytes {
             open.wants_capacity = false;
             self.unblocked.push(stream);
         }
@@ -183,6 +188,10 @@ impl Machine {
 
     /// Queues a stream for sending, if it has anything to send.
     pub(super) fn enqueue(&mut self, stream: u32) {
+        // Streams that were reset stay queued for as long as the connection's window is closed.
+        if self.waiting.len() > 2 * self.streams.len() {
+            self.waiting.retain(|it| self.streams.contains_key(it));
+        }
         if let Some(open) = self.streams.get_mut(&stream)
             && !open.waits
             && !open.pending.is_empty()

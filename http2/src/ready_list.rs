@@ -9,15 +9,14 @@ use std::task::{Wake, Waker};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// Consumed bytes at which the task is woken to send a WINDOW_UPDATE. Far below the connection's window.
-const WINDOW_UPDATE_BYTES: usize = 256 << 10;
-
 /// The woken streams, and the waker of the connection's task.
 #[derive(Debug, Default)]
 pub(super) struct ReadyList {
     ready_streams: Mutex<Vec<u32>>,
     task: AtomicWaker,
     read: AtomicUsize,
+    /// The value of `read` at which the task is woken to send a WINDOW_UPDATE.
+    read_max: AtomicUsize,
 }
 
 impl ReadyList {
@@ -27,16 +26,24 @@ impl ReadyList {
         self.task.register(waker);
     }
 
-    /// Swaps the empty `list` with the streams woken since the last call.
+    /// Appends the streams woken since the last call.
     #[inline]
     pub(super) fn ready_streams(&self, list: &mut Vec<u32>) {
-        std::mem::swap(&mut *self.ready_streams.lock(), list);
+        list.append(&mut self.ready_streams.lock());
+    }
+
+    /// Wakes the task once this many bytes are read, which may be so already.
+    pub(super) fn wake_after(&self, bytes: usize) {
+        self.read_max.store(bytes, Ordering::SeqCst);
+        self.add_read(0);
     }
 
     /// Records consumed body bytes.
     #[inline]
     pub(super) fn add_read(&self, bytes: usize) {
-        if self.read.fetch_add(bytes, Ordering::Relaxed) + bytes >= WINDOW_UPDATE_BYTES {
+        if self.read.fetch_add(bytes, Ordering::SeqCst) + bytes
+            >= self.read_max.load(Ordering::SeqCst).max(1)
+        {
             self.task.wake();
         }
     }

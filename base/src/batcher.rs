@@ -3,18 +3,23 @@
 //! Invariant: each request is in exactly one batch, which starts after the request arrived.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use corten_base::tasks::{TaskKind, spawn};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use crate::tasks::{TaskKind, spawn};
 
 /// Capacity of the request queue.
 const QUEUE: usize = 16 * 1024;
 /// Batches in flight. With two, a request waits little more than one round trip; more would only add messages.
 const BATCHES_MAX: usize = 2;
 
+/// A call that takes longer no longer holds back the next batch: it may hang, or wait for an election.
+const HOLD_MAX: Duration = Duration::from_millis(20);
+
 /// Why a request was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SubmitError {
+pub enum SubmitError {
     /// The queue is full.
     Full,
     /// The batcher has stopped.
@@ -22,7 +27,7 @@ pub(crate) enum SubmitError {
 }
 
 /// Handle for submitting requests; cheap to clone.
-pub(crate) struct Batcher<T> {
+pub struct Batcher<T> {
     queue: mpsc::Sender<T>,
 }
 
@@ -36,7 +41,7 @@ impl<T> Clone for Batcher<T> {
 
 impl<T: Send + 'static> Batcher<T> {
     /// Starts running batches of at most `most` requests. A batch may release its permit early.
-    pub(crate) fn start<R>(
+    pub fn start<R>(
         name: &'static str,
         most: usize,
         round: impl Fn(Vec<T>, OwnedSemaphorePermit) -> R + Send + 'static,
@@ -64,7 +69,7 @@ impl<T: Send + 'static> Batcher<T> {
     }
 
     /// Queues a request for the next batch.
-    pub(crate) fn submit(&self, request: T) -> Result<(), SubmitError> {
+    pub fn submit(&self, request: T) -> Result<(), SubmitError> {
         self.queue.try_send(request).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => SubmitError::Full,
             mpsc::error::TrySendError::Closed(_) => SubmitError::Stopped,
@@ -72,9 +77,69 @@ impl<T: Send + 'static> Batcher<T> {
     }
 }
 
+/// A [`Batcher`] of remote calls, where each request `Q` has a response `R`.
+pub type Calls<Q, R> = Batcher<(Q, oneshot::Sender<R>)>;
+
+impl<Q: Send + 'static, R: Send + 'static> Calls<Q, R> {
+    /// `send` gets from one to `most` requests, and returns their responses in the same order.
+    pub fn of<F>(
+        name: &'static str,
+        most: usize,
+        send: impl Fn(Vec<Q>) -> F + Send + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Vec<R>> + Send + 'static,
+    {
+        Self::start(name, most, move |batch, permit| {
+            let (requests, callers): (Vec<_>, Vec<_>) = batch
+                .into_iter()
+                .filter(|(_, caller)| !caller.is_closed())
+                .unzip();
+            let sending = (!requests.is_empty()).then(|| Box::pin(send(requests)));
+            async move {
+                let Some(mut sending) = sending else { return };
+                let early = tokio::time::timeout(HOLD_MAX, &mut sending).await;
+                drop(permit);
+                let responses = match early {
+                    Ok(responses) => responses,
+                    Err(_) => sending.await,
+                };
+                for (caller, response) in callers.into_iter().zip(responses) {
+                    // The caller may have been cancelled.
+                    drop(caller.send(response));
+                }
+            }
+        })
+    }
+
+    /// `None` if the queue is full or no response came; the request may have been sent. One that is cancelled while it is
+    /// queued is not sent.
+    pub async fn call(&self, request: Q) -> Option<R> {
+        let (caller, response) = oneshot::channel();
+        self.submit((request, caller)).ok()?;
+        response.await.ok()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_that_hang_do_not_hold_back_later_ones() {
+        let calls = Calls::of("test", 1, |batch: Vec<usize>| async move {
+            if batch[0] < 10 {
+                std::future::pending().await
+            } else {
+                batch
+            }
+        });
+        let first = futures::future::select_all((0..=10).map(|it| Box::pin(calls.call(it))));
+        assert_eq!(
+            tokio::time::timeout(HOLD_MAX * 10, first).await.unwrap().0,
+            Some(10)
+        );
+    }
 
     #[tokio::test]
     async fn waiting_requests_are_batched_up_to_the_limit() {

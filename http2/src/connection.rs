@@ -23,26 +23,28 @@ use super::frame::Code;
 use super::keepalive::KeepAlive;
 use super::machine::{Event, Limits, Machine};
 use super::ready_list::{ReadyList, StreamWaker};
-use super::router::Router;
+use super::router::{Router, Routes};
 
-/// Buffer space reserved for each read.
-const READ_BYTES: usize = 32 << 10;
+/// Buffer space reserved for a read, and for one after a read of at least that size.
+const READ_BYTES: usize = 8 << 10;
+const BUSY_READ_BYTES: usize = 32 << 10;
 /// Read-poll-write iterations before the task yields.
 const TURNS: usize = 8;
 /// Limit on the buffered bytes of incomplete messages per connection.
 const PARTS_BYTES_MAX: usize = 64 << 20;
 
-pub(super) struct Connection<IO, F: FastPath> {
+pub(super) struct Connection<IO, F: FastPath, R> {
     io: IO,
     inbox: BytesMut,
+    read_bytes: usize,
     machine: Machine,
     calls: HashMap<u32, Call<F>>,
     /// Buffered bytes of incomplete messages.
     parts: usize,
     ready_list: Arc<ReadyList>,
-    /// Streams that were woken; empty between two turns.
+    /// Streams that are new or were woken; empty between two turns.
     ready_streams: Vec<u32>,
-    router: Router<F>,
+    router: Router<F, R>,
     keepalive: KeepAlive,
     stop: BoxFuture<'static, ()>,
     stage: Stage,
@@ -57,13 +59,14 @@ enum Stage {
     Ending,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
+impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath, R: Routes> Connection<IO, F, R> {
     /// `inbox` holds the bytes already read from `io`.
-    pub(super) fn new(io: IO, inbox: BytesMut, router: Router<F>, stop: Shutdown) -> Self {
+    pub(super) fn new(io: IO, inbox: BytesMut, router: Router<F, R>, stop: Shutdown) -> Self {
         Self {
             io,
             inbox,
-            machine: Machine::new(Limits::new(router.streams_max)),
+            read_bytes: READ_BYTES,
+            machine: Machine::new(Limits::new(router.streams_max, router.send_buffer_bytes)),
             calls: HashMap::new(),
             parts: 0,
             ready_list: Arc::default(),
@@ -78,14 +81,15 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
     /// `Ready` when the connection is closed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.ready_list.register(context.waker());
-        if self.stage == Stage::Open && self.stop.poll_unpin(context).is_ready() {
-            self.stage = Stage::Draining;
-            self.machine.go_away();
-        }
         self.keepalive.poll(context, &mut self.machine)?;
         for _ in 0..TURNS {
             let received = self.receive(context)?;
             let woken = self.poll_woken();
+            // After the calls, so that one that has ended because of the stop is written together with the GOAWAY.
+            if self.stage == Stage::Open && self.stop.poll_unpin(context).is_ready() {
+                self.stage = Stage::Draining;
+                self.machine.go_away();
+            }
             self.machine.consumed(self.ready_list.take_read());
             self.machine.pump();
             let unblocked = self.machine.unblocked();
@@ -104,6 +108,13 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
             }
             let more = written.is_ready() && (held_up || self.machine.has_more());
             if !received && !woken && unblocked.is_empty() && !more {
+                // Thousands of connections are idle at any time, and hold no buffers then.
+                if self.inbox.is_empty() {
+                    self.inbox = BytesMut::new();
+                }
+                self.machine.out().release();
+                self.ready_list
+                    .wake_after(self.machine.until_window_update());
                 return Poll::Pending;
             }
         }
@@ -122,14 +133,19 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
         if self.stage == Stage::Ending || !self.machine.wants_read() {
             return Ok(received);
         }
-        self.inbox.reserve(READ_BYTES);
+        self.inbox.reserve(self.read_bytes);
         match poll_read_buf(Pin::new(&mut self.io), context, &mut self.inbox) {
             Poll::Ready(Ok(0)) => {
                 // EOF: the client expects no more responses.
                 self.calls.clear();
                 self.stage = Stage::Ending;
             }
-            Poll::Ready(Ok(_)) => {
+            Poll::Ready(Ok(bytes)) => {
+                self.read_bytes = if bytes < READ_BYTES {
+                    READ_BYTES
+                } else {
+                    BUSY_READ_BYTES
+                };
                 self.keepalive.received();
                 self.decode_frames();
                 // More may wait to be read.
@@ -170,7 +186,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin, F: FastPath> Connection<IO, F> {
                 let stream_waker = StreamWaker::new(stream, &self.ready_list);
                 let call = Call::begin(&self.router, &stream_waker, request, ended);
                 self.calls.insert(stream, call);
-                self.work(stream);
+                // Its body, or its cancellation, may be among the frames that are already here.
+                self.ready_streams.push(stream);
             }
             Event::Data {
                 stream,

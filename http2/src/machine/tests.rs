@@ -8,6 +8,8 @@ use super::*;
 
 /// Small, so that a few frames reach them.
 const LIMITS: Limits = Limits {
+    pending_bytes: 64 << 10,
+    out_bytes: 256 << 10,
     streams: 100,
     block_frames: 3,
     overhead: 5,
@@ -406,7 +408,7 @@ fn a_slow_client_gets_backpressure() {
         machine.data(1, Bytes::from(vec![0; 10_000]));
         given += 10_000;
     }
-    assert!(given <= PENDING_BYTES + 10_000);
+    assert!(given <= LIMITS.pending_bytes + 10_000);
     sent(&mut machine);
     assert_eq!(machine.unblocked(), [1], "the window took nearly all of it");
 }
@@ -440,4 +442,24 @@ proptest! {
         prop_assert_eq!(said, wanted);
         prop_assert_eq!(sent(&mut machine), sent(&mut whole));
     }
+}
+
+#[test]
+fn unread_bodies_do_not_withhold_the_window_of_a_body_that_is_read() {
+    let mut machine = Machine::new(LIMITS);
+    feed(&mut machine, &greeting(&[]));
+    for stream in [1, 3, 5, 7] {
+        feed(
+            &mut machine,
+            &[
+                request(stream),
+                frame(frame::DATA, 0, stream, &[0; 8192]).repeat(128),
+            ]
+            .concat(),
+        );
+    }
+    sent(&mut machine);
+    assert_eq!(machine.until_window_update(), 1);
+    machine.consumed(8192);
+    assert_eq!(sent(&mut machine)[0].1, 8192_u32.to_be_bytes());
 }

@@ -34,6 +34,32 @@ pub trait FastPath {
     ) -> BoxFuture<'static, Result<Bytes, Status>>;
 }
 
+impl FastPath for () {
+    type Method = std::convert::Infallible;
+
+    fn method(_: &[u8]) -> Option<Self::Method> {
+        None
+    }
+
+    fn path(method: Self::Method) -> &'static str {
+        match method {}
+    }
+
+    fn message_bytes_max(&self) -> usize {
+        0
+    }
+
+    fn call(
+        &self,
+        method: Self::Method,
+        _: HeaderMap,
+        _: Extensions,
+        _: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, Status>> {
+        match method {}
+    }
+}
+
 /// The status for an oversized message. The text is tonic's, as on the general routes, since clients may match it.
 pub fn too_long(len: usize, bytes_max: usize) -> Status {
     Status::out_of_range(format!(

@@ -15,7 +15,7 @@ pub(super) const TABLE_BYTES: usize = 4096;
 /// Per-entry overhead in the table size.
 const ENTRY_BYTES: usize = 32;
 /// Length limit of a header name or value.
-const TEXT_BYTES_MAX: usize = 32 << 10;
+const TEXT_BYTES_MAX: usize = 128 << 10;
 
 /// Request pseudo-headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake as _, Waker};
 
 use bytes::{Bytes, BytesMut};
-use hyper::body::{Body, Frame};
+use http_body::{Body, Frame};
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -90,7 +90,7 @@ impl BodySender {
 impl Drop for BodySender {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        state.gone = !state.ended;
+        state.gone = !state.ended || !state.waiting.is_empty();
         self.0.stream_waker.ready_list().add_read(state.drain());
         if let Some(reader) = state.reader.take() {
             drop(state);
@@ -109,7 +109,7 @@ impl Body for RequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut state = self.0.state.lock();
         if !state.waiting.is_empty() {
-            let part = state.waiting.split().freeze();
+            let part = std::mem::take(&mut state.waiting).freeze();
             state.read += part.len();
             let update_due = state.read >= WINDOW_UPDATE_BYTES;
             drop(state);
@@ -132,7 +132,7 @@ impl Body for RequestBody {
 
     fn is_end_stream(&self) -> bool {
         let state = self.0.state.lock();
-        state.ended && state.waiting.is_empty()
+        state.ended && !state.gone && state.waiting.is_empty()
     }
 }
 

@@ -5,7 +5,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::super::frame::{self, Code, Head};
-use super::{CONNECTION_WINDOW, Event, Failure, Machine, STREAM_WINDOW, Stream};
+use super::{Event, Failure, Machine, STREAM_WINDOW, Stream};
 
 /// Data from this size on is not copied.
 const SHORT_BYTES: usize = 4096;
@@ -197,11 +197,19 @@ impl Machine {
     #[inline]
     pub(crate) fn consumed(&mut self, bytes: usize) {
         self.consumed += u32::try_from(bytes).unwrap_or(u32::MAX);
-        if self.consumed >= CONNECTION_WINDOW / 2 {
+        // That is half of what unread bodies leave of the window.
+        if i64::from(self.consumed) >= self.receive_window.max(1) {
             let more = std::mem::take(&mut self.consumed);
             self.receive_window += i64::from(more);
             frame::put_window(self.out.tail(), 0, more);
         }
+    }
+
+    /// How many more bytes must be consumed for the connection's next WINDOW_UPDATE.
+    pub(crate) fn until_window_update(&self) -> usize {
+        usize::try_from(self.receive_window - i64::from(self.consumed))
+            .unwrap_or(0)
+            .max(1)
     }
 
     /// Returns `bytes` of consumed body data to the stream's receive window.
@@ -297,7 +305,7 @@ impl Stream {
     }
 
     /// Counts body bytes. Returns whether they agree with the declared content-length.
-    fn count(&mut self, bytes: usize, ended: bool) -> bool {
+    pub(super) fn count(&mut self, bytes: usize, ended: bool) -> bool {
         let Some(announced) = &mut self.announced else {
             return true;
         };

@@ -1,0 +1,90 @@
+//! `CreateMany`, for bindings and events.
+//!
+//! Invariant: only authentication is shared. Each create has its own seat, authorization, audit event and count.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use corten_api::status::Status;
+use corten_proto::corten::api::v1 as pb;
+use futures::StreamExt;
+use http::Extensions;
+use prost::Message;
+use tonic::Request;
+use tonic::metadata::MetadataMap;
+
+use super::Resources;
+use crate::access::audit;
+use crate::fairness::seats::RequestPermit;
+use crate::http::metrics::{Metrics, RequestLabels};
+
+/// Bounds the work that one stream starts.
+const CREATES_MAX: usize = 64;
+/// Below the clients' 30 s, so that one slow create does not fail the others.
+const TIMEOUT: Duration = Duration::from_secs(25);
+
+impl Resources {
+    pub(super) async fn create_each(
+        &self,
+        request: Request<pb::CreateManyRequest>,
+    ) -> Result<pb::CreateManyReply, Status> {
+        let (_, extensions, pb::CreateManyRequest { creates: mut rest }) = request.into_parts();
+        let creates = std::iter::from_fn(|| {
+            (!rest.is_empty()).then(|| pb::CreateRequest::decode_length_delimited(&mut rest))
+        });
+        let creates: Vec<_> = creates
+            .take(CREATES_MAX + 1)
+            .collect::<Result<_, _>>()
+            .map_err(|error| Status::bad_request(error.to_string()))?;
+        if creates.len() > CREATES_MAX {
+            return Err(Status::bad_request(format!(
+                "a batch has at most {CREATES_MAX} creates"
+            )));
+        }
+        let batch = audit::current()
+            .ok_or_else(|| Status::internal("the call has not passed the filter chain"))?;
+        // Without priority and fairness, the whole call has one slot.
+        let concurrency = extensions.get::<RequestPermit>().map_or(1, |_| CREATES_MAX);
+        let deadline = Instant::now() + TIMEOUT;
+        let parts = futures::stream::iter(creates)
+            .map(|create| self.part(batch.split_off(), &extensions, create, deadline));
+        Ok(pb::CreateManyReply {
+            failures: parts.buffered(concurrency).collect().await,
+        })
+    }
+
+    async fn part(
+        &self,
+        record: Arc<audit::Record>,
+        extensions: &Extensions,
+        create: pb::CreateRequest,
+        deadline: Instant,
+    ) -> Bytes {
+        let (mut request, started) = (
+            Request::from_parts(MetadataMap::new(), extensions.clone(), create),
+            Instant::now(),
+        );
+        if let Some(permit) = request.extensions_mut().get_mut::<RequestPermit>() {
+            *permit = permit.another();
+        }
+        let created = tokio::time::timeout_at(
+            deadline.into(),
+            Arc::clone(&record).scope(Box::pin(self.create_one(request))),
+        );
+        let failure = created
+            .await
+            .unwrap_or_else(|_| Err(Status::timeout("a create of a batch", 0)))
+            .err();
+        let code = failure.as_ref().map_or(200, Status::code);
+        record.responded(code, false);
+        if let Some(metrics) = extensions.get::<Arc<Metrics>>() {
+            metrics.observe(
+                RequestLabels::of(&record.info(), "", false),
+                code,
+                started.elapsed(),
+            );
+        }
+        failure.map_or_else(Bytes::new, |status| status.to_json().to_vec().into())
+    }
+}

@@ -1,0 +1,228 @@
+//! One client connection. HTTP/2 goes to our own server and HTTP/1.1 to hyper, selected by the first bytes.
+//!
+//! Invariant: a connection ends with its certificate, and gets GOAWAY before that and before a stop.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+use bytes::BytesMut;
+use corten_api::status::Status;
+use corten_base::net::Io;
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_http2::{Router, Routes};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::header::{CONTENT_LENGTH, DATE};
+use http::{Extensions, HeaderValue, Request, Response};
+use http_body::Body as _;
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use jiff::Timestamp;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::chain::FilterChain;
+use super::drain::Drain;
+use crate::access::authn::Peer;
+use crate::fairness::yielding::YieldingStream;
+use crate::http::request::Body;
+use crate::http::respond;
+
+/// Streams of one HTTP/2 connection: as upstream, so that clients open a second one at the same point.
+const STREAMS_MAX: u32 = 250;
+/// Timeout for request headers, idle HTTP/1.1 connections and a connection's first request. It matches upstream and the
+/// idle timeout of client pools; closing earlier would fail a client's next request.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Send buffer per response. With thousands of lagging watchers, a large one would take more memory than all objects.
+pub(super) const SEND_BUFFER_BYTES: usize = 16 << 10;
+/// `PRI ` begins HTTP/2, and no request of HTTP/1.1.
+const PEEKED_BYTES: usize = 4;
+
+/// What the requests of a connection share.
+#[derive(Clone)]
+pub(super) struct Connection(Arc<Shared>);
+
+struct Shared {
+    chain: Arc<FilterChain>,
+    peer: Peer,
+    drain: Drain,
+    goaway: Shutdown,
+    is_used: AtomicBool,
+    /// Held by the request that runs in the connection's own task.
+    inline: Semaphore,
+}
+
+impl Connection {
+    pub(super) fn new(chain: &Arc<FilterChain>, peer: Peer, drain: Drain) -> Self {
+        Self(Arc::new(Shared {
+            chain: Arc::clone(chain),
+            peer,
+            drain,
+            goaway: Shutdown::new(),
+            is_used: AtomicBool::new(false),
+            inline: Semaphore::new(1),
+        }))
+    }
+
+    /// Returns when the connection is closed. One without a slot is within the process, and may stay unused.
+    pub(super) async fn serve(
+        self,
+        stream: Box<dyn Io>,
+        abort: Shutdown,
+        slot: Option<OwnedSemaphorePermit>,
+    ) {
+        let Shared {
+            peer,
+            drain,
+            goaway,
+            is_used,
+            ..
+        } = &*self.0;
+        // In a task of its own, or each request would poll all the timers here.
+        let mut requests = AbortOnDropHandle::new(spawn(
+            "requests",
+            TaskKind::Connection,
+            self.clone().requests(stream),
+        ));
+        let is_unused = tokio::time::sleep(IDLE_TIMEOUT).map(|()| !is_used.load(Ordering::Relaxed));
+        let announce = async {
+            tokio::select! {
+                biased;
+                () = drain.goaway_due() => {}
+                () = wait_until(goaway_before(peer.expires)) => {}
+            }
+            goaway.trigger();
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = abort.wait() => {}
+            () = wait_until(peer.expires) => {}
+            () = announce => {}
+            true = is_unused, if slot.is_some() => {}
+            ended = &mut requests => if let Ok(Err(error)) = ended {
+                tracing::debug!(%error, "connection ended");
+            },
+        }
+    }
+
+    async fn requests(self, stream: Box<dyn Io>) -> io::Result<()> {
+        let mut stream = BufReader::with_capacity(PEEKED_BYTES, YieldingStream::new(stream));
+        let goaway = self.0.goaway.clone();
+        let first = tokio::select! {
+            biased;
+            first = stream.fill_buf() => first?,
+            () = goaway.wait() => return Ok(()),
+        };
+        if !first.starts_with(b"PRI") {
+            return Box::pin(self.http1(stream)).await.map_err(io::Error::other);
+        }
+        let router = Router {
+            routes: self,
+            fast_path: (),
+            streams_max: STREAMS_MAX,
+            send_buffer_bytes: SEND_BUFFER_BYTES,
+            extensions: Extensions::new(),
+        };
+        corten_http2::serve(stream, BytesMut::new(), router, goaway).await
+    }
+
+    async fn http1(self, stream: impl Io + 'static) -> hyper::Result<()> {
+        let goaway = self.0.goaway.clone();
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            let responding = self
+                .clone()
+                .respond(request.map(|body| body.map_err(Into::into).boxed_unsync()));
+            async { Ok::<_, Infallible>(responding.await) }
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT)
+            .max_headers(256)
+            .serve_connection(TokioIo::new(stream), service);
+        let mut connection = pin!(connection.with_upgrades());
+        // A request that has arrived meanwhile is read first, or its connection would be closed as idle.
+        tokio::select! {
+            biased;
+            closed = &mut connection => return closed,
+            () = goaway.wait() => connection.as_mut().graceful_shutdown(),
+        }
+        connection.await
+    }
+
+    fn respond(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            let (
+                Shared {
+                    chain,
+                    peer,
+                    drain,
+                    goaway,
+                    is_used,
+                    ..
+                },
+                version,
+            ) = (&*self.0, request.version());
+            is_used.store(true, Ordering::Relaxed);
+            drain.prepare(chain.handle(peer, request).await, version, goaway)
+        })
+    }
+}
+
+impl Routes for Connection {
+    fn call(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        let (shared, responding) = (Arc::clone(&self.0), self.clone().respond(request));
+        Box::pin(async move {
+            // Most clients send one request at a time, which needs no task. Concurrent ones should use all cores.
+            let mut response = match shared.inline.try_acquire() {
+                Ok(_inline) => responding.await,
+                Err(_) => {
+                    AbortOnDropHandle::new(spawn("request", TaskKind::Connection, responding))
+                        .await
+                        .unwrap_or_else(|error| respond::status(&Status::internal(error)))
+                }
+            };
+            if let Some(length @ 1..) = response.body().size_hint().exact() {
+                response
+                    .headers_mut()
+                    .entry(CONTENT_LENGTH)
+                    .or_insert_with(|| length.into());
+            }
+            if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
+                response.headers_mut().entry(DATE).or_insert(date);
+            }
+            response
+        })
+    }
+}
+
+/// When to send GOAWAY, so that requests in flight finish before the connection ends with its certificate. A client with
+/// a renewed one then connects again, whereas after a 401 it would keep the connection.
+fn goaway_before(expires: Option<Timestamp>) -> Option<Timestamp> {
+    const NOTICE: Duration = Duration::from_secs(5);
+    // A client that connects later than that has no other certificate.
+    expires?
+        .checked_sub(NOTICE)
+        .ok()
+        .filter(|due| *due > Timestamp::now())
+}
+
+/// Never returns for `None`.
+async fn wait_until(time: Option<Timestamp>) {
+    /// The wall clock can jump, and timers do not count a suspension.
+    const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+    let Some(time) = time else {
+        return std::future::pending().await;
+    };
+    while let Ok(left) = Duration::try_from(time.duration_since(Timestamp::now())) {
+        tokio::time::sleep(left.min(CHECK_INTERVAL)).await;
+    }
+}

@@ -1,0 +1,59 @@
+//! What a connection needs to serve its requests.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use corten_base::trace;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{Extensions, Request, Response};
+use http_body_util::BodyExt as _;
+use http_body_util::combinators::UnsyncBoxBody;
+use tracing::Instrument as _;
+
+use super::deadline;
+
+/// The body of a request or a response. An error in a response's body resets its stream.
+pub type Body = UnsyncBoxBody<Bytes, tower::BoxError>;
+
+/// Routes the requests of a connection to the services.
+#[derive(Clone)]
+pub struct Router<F, R = tonic::service::Routes> {
+    /// Serves every request that the fast path does not.
+    pub routes: R,
+    /// Serves the most frequent unary methods; `()` serves none.
+    pub fast_path: F,
+    /// Limit of concurrent streams per connection.
+    pub streams_max: u32,
+    /// Bytes buffered for a response before its body is no longer polled. The connection buffers four times that.
+    pub send_buffer_bytes: usize,
+    /// Connection information, such as the client certificate, attached to every request.
+    pub extensions: Extensions,
+}
+
+/// Serves any request.
+pub trait Routes {
+    /// The future and the response's body are polled in the connection's task, and dropped if the client cancels.
+    /// `:authority` arrives as the header `Host`.
+    fn call(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>>;
+}
+
+impl Routes for tonic::service::Routes {
+    fn call(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        let limit = deadline::of(request.headers()).unwrap_or(Duration::MAX);
+        let span = trace::request(
+            "store",
+            request.method().as_str(),
+            request.uri().path(),
+            request.headers(),
+        );
+        // The deadline covers only the response headers, since a stream may run indefinitely.
+        let response =
+            tokio::time::timeout(limit, tower::Service::call(&mut self.clone(), request));
+        let response = response.map(|outcome| {
+            let Ok(response) = outcome.unwrap_or_else(|_| Ok(deadline::passed().into_http()));
+            response.map(|body| body.map_err(Into::into).boxed_unsync())
+        });
+        response.instrument(span).boxed()
+    }
+}

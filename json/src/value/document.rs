@@ -1,0 +1,304 @@
+//! Compact JSON that knows where its larger objects are, so that only those that are read get parsed.
+//!
+//! Invariant: the text was printed here, and is what `serde_json` would print. The reader therefore checks nothing, and
+//! never sees a client's input.
+
+use std::fmt::{self, Write};
+use std::sync::Arc;
+
+use super::{Map, Text, Value};
+
+/// A shorter object is parsed together with its parent, which costs about as much as deferring it.
+const DEFERRED_BYTES_MIN: usize = 96;
+
+/// A printed value. Clones share it, and so do the trees that are read from it.
+#[derive(Clone)]
+pub struct Document(Arc<Contents>);
+
+struct Contents {
+    text: Box<str>,
+    /// In order of their starts.
+    spans: Box<[Span]>,
+}
+
+/// An object within a text.
+#[derive(Clone, Copy)]
+struct Span {
+    /// Offsets in bytes.
+    start: u32,
+    end: u32,
+    /// Levels of objects and arrays, its own included. This and the number of fields saturate.
+    depth: u16,
+    fields: u16,
+}
+
+/// An object of a document.
+#[derive(Clone)]
+pub(super) struct Source {
+    document: Document,
+    span: usize,
+}
+
+impl Document {
+    /// Prints a value. Unchanged objects of other documents are copied as text.
+    ///
+    /// # Panics
+    /// The text would exceed 4 GiB.
+    pub fn of(value: &Value) -> Self {
+        let mut printer = Printer {
+            text: String::with_capacity(8192),
+            spans: Some(Vec::with_capacity(64)),
+        };
+        printer.value(value);
+        // These are copied, because shrinking an allocation fragments the heap.
+        Self(Arc::new(Contents {
+            text: printer.text[..].into(),
+            spans: printer.spans.unwrap_or_default()[..].into(),
+        }))
+    }
+
+    /// The tree. Each object is parsed when it is first read.
+    pub fn value(&self) -> Value {
+        Reader {
+            document: self,
+            rest: &self.0.text,
+            next_span: 0,
+        }
+        .value()
+    }
+
+    /// The spans that follow one, and lie within it.
+    fn within(&self, span: usize) -> &[Span] {
+        let (end, later) = (self.0.spans[span].end, &self.0.spans[span + 1..]);
+        &later[..later.partition_point(|it| it.start < end)]
+    }
+}
+
+impl AsRef<[u8]> for Document {
+    fn as_ref(&self) -> &[u8] {
+        self.0.text.as_bytes()
+    }
+}
+
+impl fmt::Debug for Document {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.text)
+    }
+}
+
+impl Source {
+    fn span(&self) -> Span {
+        self.document.0.spans[self.span]
+    }
+
+    pub(super) fn text(&self) -> &str {
+        &self.document.0.text[self.span().start as usize..self.span().end as usize]
+    }
+
+    pub(super) fn depth(&self) -> usize {
+        self.span().depth.into()
+    }
+
+    pub(super) fn fields(&self) -> Vec<(Text, Value)> {
+        let document = &self.document;
+        let rest = &document.0.text[self.span().start as usize..];
+        // A change often adds one field.
+        Reader {
+            document,
+            rest,
+            next_span: self.span + 1,
+        }
+        .fields(usize::from(self.span().fields) + 1)
+    }
+}
+
+/// Compact JSON, with spare capacity.
+pub(super) fn print(value: &Value) -> String {
+    let mut printer = Printer {
+        text: String::with_capacity(1024),
+        spans: None,
+    };
+    printer.value(value);
+    printer.text
+}
+
+struct Printer {
+    text: String,
+    /// `None` if only the text is wanted.
+    spans: Option<Vec<Span>>,
+}
+
+impl Printer {
+    /// Returns the value's depth.
+    fn value(&mut self, value: &Value) -> u16 {
+        match value {
+            Value::Null => self.text.push_str("null"),
+            Value::Bool(it) => self.text.push_str(if *it { "true" } else { "false" }),
+            Value::Number(it) => write!(self.text, "{it}").expect("a string takes all"),
+            Value::String(it) => self.string(it),
+            Value::Array(items) => return self.sequence(['[', ']'], items, Self::value),
+            Value::Object(fields) => {
+                return match fields.source() {
+                    Some(source) => self.copy(source),
+                    None => self.object(fields),
+                };
+            }
+        }
+        0
+    }
+
+    fn string(&mut self, text: &str) {
+        // Without an early exit the loop is vectorized.
+        if text.bytes().fold(false, |found, it| {
+            found | (it < b' ') | (it == b'"') | (it == b'\\')
+        }) {
+            return self
+                .text
+                .push_str(&serde_json::to_string(text).expect("any string has a JSON form"));
+        }
+        self.text.push('"');
+        self.text.push_str(text);
+        self.text.push('"');
+    }
+
+    fn sequence<T>(
+        &mut self,
+        [open, close]: [char; 2],
+        parts: impl IntoIterator<Item = T>,
+        print: impl Fn(&mut Self, T) -> u16,
+    ) -> u16 {
+        let mut depth = 0;
+        self.text.push(open);
+        for (at, part) in parts.into_iter().enumerate() {
+            if at > 0 {
+                self.text.push(',');
+            }
+            depth = print(self, part).max(depth);
+        }
+        self.text.push(close);
+        depth.saturating_add(1)
+    }
+
+    fn object(&mut self, fields: &Map) -> u16 {
+        let (start, at) = (self.text.len(), self.spans.as_ref().map_or(0, Vec::len));
+        let depth = self.sequence(['{', '}'], fields, |printer, (key, value)| {
+            printer.string(key);
+            printer.text.push(':');
+            printer.value(value)
+        });
+        if let Some(spans) = &mut self.spans
+            && self.text.len() - start >= DEFERRED_BYTES_MIN
+        {
+            let fields = fields.len().try_into().unwrap_or(u16::MAX);
+            spans.insert(
+                at,
+                Span {
+                    start: offset(start),
+                    end: offset(self.text.len()),
+                    depth,
+                    fields,
+                },
+            );
+        }
+        depth
+    }
+
+    fn copy(&mut self, source: &Source) -> u16 {
+        let own = source.span();
+        if let Some(spans) = &mut self.spans {
+            let moved = |at: u32| offset(self.text.len() + (at - own.start) as usize);
+            let all = [&own]
+                .into_iter()
+                .chain(source.document.within(source.span));
+            spans.extend(all.map(|it| Span {
+                start: moved(it.start),
+                end: moved(it.end),
+                ..*it
+            }));
+        }
+        self.text.push_str(source.text());
+        own.depth
+    }
+}
+
+fn offset(bytes: usize) -> u32 {
+    bytes.try_into().expect("a document is shorter than 4 GiB")
+}
+
+const PRINTED: &str = "the text was printed from a value";
+
+struct Reader<'a> {
+    document: &'a Document,
+    /// From the reader's position to the end of the document.
+    rest: &'a str,
+    /// The first span that starts within `rest`.
+    next_span: usize,
+}
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, bytes: usize) -> &'a str {
+        let taken;
+        (taken, self.rest) = self.rest.split_at(bytes);
+        taken
+    }
+
+    fn value(&mut self) -> Value {
+        match self.rest.as_bytes()[0] {
+            b'"' => Value::String(self.string()),
+            b'{' => Value::Object(self.object()),
+            b'[' => Value::Array(self.sequence(b']', 0, Self::value)),
+            _ => {
+                let end = self
+                    .rest
+                    .bytes()
+                    .position(|it| matches!(it, b',' | b']' | b'}'));
+                serde_json::from_str(self.take(end.unwrap_or(self.rest.len()))).expect(PRINTED)
+            }
+        }
+    }
+
+    fn string(&mut self) -> Text {
+        let bytes = self.rest.as_bytes();
+        let end = 1 + memchr::memchr2(b'"', b'\\', &bytes[1..]).expect(PRINTED);
+        if bytes[end] == b'"' {
+            return self.take(end + 1)[1..end].into();
+        }
+        let mut strings = serde_json::Deserializer::from_str(self.rest).into_iter();
+        let text = strings.next().expect(PRINTED).expect(PRINTED);
+        self.take(strings.byte_offset());
+        text
+    }
+
+    fn sequence<T>(&mut self, close: u8, capacity: usize, read: impl Fn(&mut Self) -> T) -> Vec<T> {
+        let mut parts = Vec::with_capacity(capacity);
+        // This takes the opening bracket, each comma, and the closing bracket.
+        while self.take(1).as_bytes() != [close] {
+            if self.rest.as_bytes()[0] != close {
+                parts.push(read(self));
+            }
+        }
+        parts
+    }
+
+    fn fields(&mut self, capacity: usize) -> Vec<(Text, Value)> {
+        self.sequence(b'}', capacity, |reader| {
+            let key = reader.string();
+            reader.take(1);
+            (key, reader.value())
+        })
+    }
+
+    fn object(&mut self) -> Map {
+        let (Contents { text, spans }, span) = (&*self.document.0, self.next_span);
+        let position = text.len() - self.rest.len();
+        let Some(own) = spans.get(span).filter(|it| it.start as usize == position) else {
+            return Map::of_unique(self.fields(0));
+        };
+        self.rest = &text[own.end as usize..];
+        self.next_span += 1 + self.document.within(span).len();
+        Map::deferred(Source {
+            document: self.document.clone(),
+            span,
+        })
+    }
+}
