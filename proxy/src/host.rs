@@ -7,6 +7,7 @@ use std::path::Path;
 
 use corten_api::rules::ip::Family;
 use corten_base::command::run;
+use corten_base::ticks;
 use corten_net::monitor::Monitor;
 use corten_net::route::{self, NextHop};
 use corten_net::{address, conntrack, nftables};
@@ -49,7 +50,7 @@ pub async fn keep(dns: IpAddr, services: Vec<IpNet>, node_ip: Option<IpAddr>) {
                 tracing::error!(%error, "pods have no DNS");
             }
         }
-        tokio::time::sleep(REPAIR_INTERVAL).await;
+        ticks::next(REPAIR_INTERVAL).await;
     }
 }
 

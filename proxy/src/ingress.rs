@@ -2,15 +2,18 @@
 //!
 //! ```text
 //!  proxy (root, the node's identity)                        ingress process (nobody, no credentials)
-//!  caches ─▶ routes (pure) ─▶ sync ─▶ supervisor ══ control socket ══▶ server: table ─▶ forward ─▶ pods
+//!  caches ─▶ state (pure) ──▶ sync ─▶ supervisor ══ control socket ══▶ server: table ─▶ forward ─▶ pods
 //!                                     binds ports   model, sockets
 //! ```
 //!
 //! Invariants: a change swaps a table and closes no connection. The process outlives the proxy, and a newer process
 //! takes over its listening sockets. See docs/decisions/0019.
 
+mod index;
 mod routes;
 mod secrets;
+mod sources;
+mod state;
 mod supervisor;
 mod sync;
 #[cfg(test)]

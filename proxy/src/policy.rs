@@ -14,6 +14,7 @@ mod evaluate;
 mod explain;
 mod pod;
 mod ranges;
+mod relevant;
 mod rule;
 mod snapshot;
 mod sources;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::gateway::objects::{Field, HeaderFilter, UrlFilter};
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -16,16 +18,16 @@ pub type HostKey = (u16, String);
 /// Ports, each with whether it has TLS.
 pub type Ports = BTreeMap<u16, bool>;
 /// By `namespace/name` of the Secret.
-pub type Certificates = BTreeMap<String, Arc<Certificate>>;
+pub type Certificates = OrdMap<String, Arc<Certificate>>;
 /// Changed entries; `None` removes one.
 pub type Delta<K, V> = Vec<(K, Option<Arc<V>>)>;
 
-/// The whole desired state. Cheap to clone.
+/// The whole desired state. Clones share memory, and a comparison skips what they share.
 #[derive(Clone, Default)]
 pub struct Config {
-    pub hosts: Arc<BTreeMap<HostKey, Arc<Host>>>,
-    pub backends: Arc<BTreeMap<String, Arc<Backend>>>,
-    pub certificates: Arc<Certificates>,
+    pub hosts: OrdMap<HostKey, Arc<Host>>,
+    pub backends: OrdMap<String, Arc<Backend>>,
+    pub certificates: Certificates,
 }
 
 /// The difference between two states.
@@ -191,19 +193,15 @@ pub fn name_matches(name: &str, host: &str) -> bool {
 }
 
 fn delta<K: Ord + Clone, V: PartialEq>(
-    old: &BTreeMap<K, Arc<V>>,
-    new: &BTreeMap<K, Arc<V>>,
+    old: &OrdMap<K, Arc<V>>,
+    new: &OrdMap<K, Arc<V>>,
 ) -> Delta<K, V> {
-    if std::ptr::eq(old, new) {
-        return Vec::new();
-    }
-    let removed = old.keys().filter(|key| !new.contains_key(key));
-    let changed = new
-        .iter()
-        .filter(|(key, value)| old.get(key) != Some(value))
-        .map(|(key, _)| key);
-    removed
-        .chain(changed)
-        .map(|key| (key.clone(), new.get(key).cloned()))
-        .collect()
+    let changes = old.diff(new).map(|item| match item {
+        DiffItem::Add(key, value)
+        | DiffItem::Update {
+            new: (key, value), ..
+        } => (key.clone(), Some(Arc::clone(value))),
+        DiffItem::Remove(key, _) => (key.clone(), None),
+    });
+    changes.collect()
 }

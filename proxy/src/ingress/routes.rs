@@ -1,5 +1,7 @@
 //! Turns Ingresses and Gateway API objects into one route table. Pure.
 //!
+//! It works in two steps: each changed object is read on its own, then each host pattern that it touches is merged.
+//!
 //! Invariant: the result depends only on the objects, so all nodes route alike.
 
 mod annotations;
@@ -12,48 +14,76 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corten_api::rules::MetaExt;
-use corten_api::rules::gateway::objects::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
-use corten_api::rules::selector::LabelMap;
-use corten_api::rules::{gateway, ingress};
+use corten_api::rules::gateway;
 use corten_client::ObjectName;
 use corten_ingress::model::{Certificates, Host, HostKey, Ports, Route};
+use imbl::OrdMap;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use self::backends::ServiceRef;
-
-/// The inputs of the table, in any order.
-#[derive(Default)]
-pub(super) struct Objects {
-    /// Only those whose class is the built-in ingress's.
-    pub(super) ingresses: Vec<Arc<Ingress>>,
-    pub(super) gateway_classes: Vec<Arc<GatewayClass>>,
-    pub(super) gateways: Vec<Arc<Gateway>>,
-    pub(super) routes: Vec<Arc<HttpRoute>>,
-    pub(super) grants: Vec<Arc<ReferenceGrant>>,
-    /// The labels of the namespaces that have routes.
-    pub(super) namespaces: BTreeMap<String, LabelMap>,
-}
+use super::index::Index;
+use super::sources::Sources;
 
 #[derive(Default)]
 pub(super) struct Routes {
     pub(super) ports: Ports,
-    pub(super) hosts: Arc<BTreeMap<HostKey, Arc<Host>>>,
+    pub(super) hosts: OrdMap<HostKey, Arc<Host>>,
     /// By the keys that routes use.
     pub(super) services: BTreeMap<String, ServiceRef>,
-    /// Who gets an event when something is missing.
-    pub(super) needs: Vec<(Owner, Need)>,
+    pub(super) parts: BTreeMap<PartKey, Part>,
+    pub(super) needs: Index<PartKey, Need>,
+    /// The host patterns that each object touches.
+    patterns: Index<PartKey, String>,
+    /// The keys of `hosts`, by pattern.
+    host_keys: Index<String, HostKey>,
+    /// The Ingresses that have a default backend, by time of creation.
+    defaults: Index<PartKey, Option<Time>>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PartKey {
+    Ingress(ObjectName),
+    /// The listeners of all Gateways, because they compete for ports.
+    Gateways,
+    HttpRoute(ObjectName),
+    Pattern(String),
+}
+
+/// What one object or host pattern adds to the table. It is always rebuilt as a whole.
+#[derive(Default)]
+pub(super) struct Part {
+    /// Each with the object, if any, that gets an event when it is missing.
+    pub(super) needs: Vec<(Option<Owner>, Need)>,
     pub(super) warnings: Vec<Warning>,
+    ports: Vec<(u16, bool)>,
+    services: Vec<(String, ServiceRef)>,
+    /// The hosts of each pattern that it touches, by port.
+    hosts: BTreeMap<String, BTreeMap<u16, Unsorted>>,
+    created: Option<Time>,
+    /// The routes of an Ingress depend on other Ingresses, so they are built with each pattern.
+    ingress: Option<Arc<Ingress>>,
+}
+
+/// A host with its routes and their ranks. A route of higher rank wins, whatever its path.
+type Unsorted = (Host, Vec<(usize, Route)>);
+
+/// The result of [`Routes::update`].
+#[derive(Default)]
+pub(super) struct Rebuilt {
+    pub(super) parts: Vec<PartKey>,
+    /// Those that may have begun or ceased to be needed.
+    pub(super) needs: BTreeSet<Need>,
 }
 
 /// The Ingress or Gateway that an event is about.
 pub(super) type Owner = Arc<ObjectReference>;
 
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     Port(u16),
-    /// `namespace/name`.
-    Secret(String),
+    Secret(ObjectName),
     /// A key of [`Routes::services`].
     Service(String),
 }
@@ -65,98 +95,235 @@ pub(super) struct Warning {
     pub(super) message: String,
 }
 
-#[derive(Default)]
-struct Builder {
-    result: Routes,
-    /// Each host with its unsorted routes. A route of higher rank wins, whatever its path.
-    hosts: BTreeMap<HostKey, (Host, Vec<(usize, Route)>)>,
-}
-
 /// The rank of an Ingress's default backend.
 const RANK_DEFAULT: usize = 0;
 
-impl Objects {
-    /// The Secrets that [`Objects::build`] needs.
-    pub(super) fn secrets(&self) -> BTreeSet<ObjectName> {
-        let gateways = gateway::resolve(&self.gateway_classes, &self.gateways, &self.grants);
-        let of_ingresses = self
-            .ingresses
-            .iter()
-            .flat_map(|it| ingress::secrets_of(it).map(|name| (it.metadata.namespace(), name)));
-        let all = gateways
-            .iter()
-            .flat_map(gateway::Resolved::secrets)
-            .chain(of_ingresses);
-        all.map(|(namespace, name)| ObjectName::new(namespace, name))
-            .collect()
+impl Routes {
+    /// The keys of all objects that are in the table or may belong there.
+    pub(super) fn all_objects(&self, sources: &Sources) -> BTreeSet<PartKey> {
+        let mut keys = BTreeSet::from([PartKey::Gateways]);
+        keys.extend(
+            self.parts
+                .keys()
+                .filter(|key| !matches!(key, PartKey::Pattern(_)))
+                .cloned(),
+        );
+        keys.extend(
+            sources
+                .ingresses
+                .list()
+                .iter()
+                .map(|it| PartKey::Ingress(ObjectName::of(&**it))),
+        );
+        keys.extend(
+            sources
+                .routes
+                .list()
+                .iter()
+                .map(|it| PartKey::HttpRoute(ObjectName::of(&**it))),
+        );
+        keys
     }
 
-    pub(super) fn build(&self, certificates: &Certificates) -> Routes {
-        let mut builder = Builder::default();
-        ingresses::add(&mut builder, &self.ingresses, certificates);
-        gateways::add(&mut builder, self);
-        let hosts = builder
-            .hosts
-            .into_iter()
-            .map(|(key, (mut host, mut routes))| {
-                // An exact path that matches is never shorter than a prefix that does, so this order serves both APIs.
-                // The sort is stable, and older objects were added first.
-                routes.sort_by_key(|(rank, Route { matches: it, .. })| {
-                    Reverse((
-                        *rank,
-                        it.is_exact,
-                        it.path.len(),
-                        it.method.is_some(),
-                        it.headers.len(),
-                        it.query.len(),
-                    ))
-                });
-                host.routes = routes.into_iter().map(|(_, route)| route).collect();
-                (key, Arc::new(host))
+    /// Reads these objects again. Without `sources`, it removes them.
+    pub(super) fn update(
+        &mut self,
+        objects: BTreeSet<PartKey>,
+        sources: Option<&Sources>,
+        certificates: &Certificates,
+    ) -> Rebuilt {
+        let needs_gateways = objects
+            .iter()
+            .any(|key| !matches!(key, PartKey::Ingress(_)));
+        let (classes, gateways, grants) = sources
+            .filter(|_| needs_gateways)
+            .map(|it| {
+                (
+                    it.gateway_classes.list(),
+                    it.gateways.list(),
+                    it.grants.list(),
+                )
+            })
+            .unwrap_or_default();
+        let gateways = gateway::resolve(&classes, &gateways, &grants);
+        let old_default = self.oldest_default().cloned();
+        let (mut rebuilt, mut patterns) = (Rebuilt::default(), BTreeSet::new());
+        for key in objects {
+            let part = sources.and_then(|sources| match &key {
+                PartKey::Ingress(name) => ingresses::part(&sources.ingress(name)?, certificates),
+                PartKey::Gateways => Some(gateways::listeners(&gateways)),
+                PartKey::HttpRoute(name) => {
+                    let route = sources.routes.get_named(name)?;
+                    let namespace = sources.namespaces.get("", &name.namespace);
+                    let labels = namespace
+                        .as_ref()
+                        .and_then(|it| it.metadata.labels.as_ref());
+                    Some(gateways::route(&route, labels, &gateways, &grants))
+                }
+                PartKey::Pattern(_) => None,
             });
-        Routes {
-            hosts: Arc::new(hosts.collect()),
-            ..builder.result
+            patterns.extend(self.patterns.values_of(&key).cloned());
+            self.patterns
+                .set(&key, part.iter().flat_map(|it| it.hosts.keys().cloned()));
+            patterns.extend(self.patterns.values_of(&key).cloned());
+            let default = part.as_ref().and_then(|it| {
+                it.ingress
+                    .as_ref()?
+                    .spec
+                    .as_ref()?
+                    .default_backend
+                    .as_ref()
+                    .map(|_| it.created.clone())
+            });
+            self.defaults.set(&key, default);
+            self.replace(key, part, &mut rebuilt);
         }
+        if old_default.as_ref().map(Arc::as_ptr) != self.oldest_default().map(Arc::as_ptr) {
+            patterns.extend(self.patterns.by_value().keys().cloned());
+            patterns.insert(String::new());
+        }
+        for pattern in patterns {
+            let mut part = self.merge(&pattern, certificates);
+            let hosts = std::mem::take(&mut part.hosts)
+                .remove(&pattern)
+                .unwrap_or_default();
+            let part = (!hosts.is_empty()).then_some(part);
+            for key in self
+                .host_keys
+                .set(&pattern, hosts.keys().map(|port| (*port, pattern.clone())))
+            {
+                self.hosts.remove(&key);
+            }
+            for (port, host) in hosts {
+                self.hosts
+                    .insert((port, pattern.clone()), Arc::new(sorted(host)));
+            }
+            self.replace(PartKey::Pattern(pattern), part, &mut rebuilt);
+        }
+        rebuilt
+    }
+
+    fn oldest_default(&self) -> Option<&Arc<Ingress>> {
+        let key = self.defaults.by_value().values().next()?.first()?;
+        self.parts.get(key)?.ingress.as_ref()
+    }
+
+    fn merge(&self, pattern: &String, certificates: &Certificates) -> Part {
+        let mut parts: Vec<&Part> = self
+            .patterns
+            .keys_of(pattern)
+            .filter_map(|key| self.parts.get(key))
+            .collect();
+        // The sort is stable, so objects of one age stay in the order of their names.
+        parts.sort_by_key(|&part| &part.created);
+        let ingresses: Vec<_> = parts
+            .iter()
+            .filter_map(|it| it.ingress.as_deref())
+            .collect();
+        let mut merged = ingresses::merge(
+            pattern,
+            &ingresses,
+            self.oldest_default().map(Arc::as_ref),
+            certificates,
+        );
+        for (port, (host, routes)) in parts
+            .iter()
+            .filter_map(|it| it.hosts.get(pattern))
+            .flatten()
+        {
+            let (into, all_routes) = merged.entry(*port, pattern);
+            into.is_exclusive |= host.is_exclusive;
+            if into.certificate.is_none() {
+                into.certificate.clone_from(&host.certificate);
+            }
+            all_routes.extend_from_slice(routes);
+        }
+        merged
+    }
+
+    fn replace(&mut self, key: PartKey, part: Option<Part>, rebuilt: &mut Rebuilt) {
+        let needs = part
+            .iter()
+            .flat_map(|it| &it.needs)
+            .map(|(_, need)| need.clone());
+        for need in self.needs.set(&key, needs) {
+            // Those that are new are added below.
+            match &need {
+                Need::Port(port) => drop(self.ports.remove(port)),
+                Need::Service(key) => drop(self.services.remove(key)),
+                Need::Secret(_) => {}
+            }
+            rebuilt.needs.insert(need);
+        }
+        if let Some(mut part) = part {
+            self.ports.extend(std::mem::take(&mut part.ports));
+            self.services.extend(std::mem::take(&mut part.services));
+            self.parts.insert(key.clone(), part);
+        } else {
+            self.parts.remove(&key);
+        }
+        rebuilt.parts.push(key);
     }
 }
 
-impl Builder {
+impl Part {
+    fn entry(&mut self, port: u16, pattern: &str) -> &mut Unsorted {
+        self.hosts
+            .entry(pattern.to_owned())
+            .or_default()
+            .entry(port)
+            .or_default()
+    }
+
     fn host(&mut self, port: u16, pattern: &str) -> &mut Host {
-        &mut self.hosts.entry((port, pattern.to_owned())).or_default().0
+        &mut self.entry(port, pattern).0
     }
 
     fn route(&mut self, port: u16, pattern: &str, rank: usize, route: Route) {
-        self.hosts
-            .entry((port, pattern.to_owned()))
-            .or_default()
-            .1
-            .push((rank, route));
+        self.entry(port, pattern).1.push((rank, route));
     }
 
     fn port(&mut self, owner: &Owner, port: u16, tls: bool) {
-        self.result.ports.insert(port, tls);
-        self.need(owner, Need::Port(port));
+        self.ports.push((port, tls));
+        self.need(Some(owner), Need::Port(port));
     }
 
     /// Returns the backend's key.
-    fn service(&mut self, service: ServiceRef) -> String {
+    fn service(&mut self, owner: Option<&Owner>, service: ServiceRef) -> String {
         let key = service.key();
-        self.result.services.insert(key.clone(), service);
+        self.services.push((key.clone(), service));
+        self.need(owner, Need::Service(key.clone()));
         key
     }
 
-    fn need(&mut self, owner: &Owner, need: Need) {
-        self.result.needs.push((Arc::clone(owner), need));
+    fn need(&mut self, owner: Option<&Owner>, need: Need) {
+        self.needs.push((owner.cloned(), need));
     }
 
     fn warn(&mut self, owner: &Owner, reason: &'static str, message: String) {
-        self.result.warnings.push(Warning {
+        self.warnings.push(Warning {
             owner: Arc::clone(owner),
             reason,
             message,
         });
     }
+}
+
+fn sorted((mut host, mut routes): Unsorted) -> Host {
+    // An exact path that matches is never shorter than a prefix that does, so this order serves both APIs.
+    // The sort is stable, and older objects were added first.
+    routes.sort_by_key(|(rank, Route { matches: it, .. })| {
+        Reverse((
+            *rank,
+            it.is_exact,
+            it.path.len(),
+            it.method.is_some(),
+            it.headers.len(),
+            it.query.len(),
+        ))
+    });
+    host.routes = routes.into_iter().map(|(_, route)| route).collect();
+    host
 }
 
 /// The rank of a route by its own host name: exact, then the longest wildcard, then none.

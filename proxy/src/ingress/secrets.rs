@@ -16,8 +16,9 @@ use corten_ingress::model::{Certificate, Certificates};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use tokio::sync::watch;
 use x509_parser::extensions::GeneralName;
+
+use super::sources::{Key, Queue};
 
 /// The API server allows 250 streams on a connection.
 const WATCHES_PER_CONNECTION: usize = 200;
@@ -27,7 +28,10 @@ pub(super) struct Secrets {
     /// The reference count tells how many watches use a connection.
     clients: Vec<Arc<Client>>,
     watched: BTreeMap<ObjectName, Watched>,
-    changed: watch::Sender<()>,
+    /// The Secrets whose watch is yet to be started.
+    pending: BTreeSet<ObjectName>,
+    pub(super) certificates: Certificates,
+    queue: Arc<Queue>,
 }
 
 struct Watched {
@@ -41,48 +45,54 @@ struct Watched {
 }
 
 impl Secrets {
-    pub(super) fn new(config: ClientConfig, changed: watch::Sender<()>) -> Self {
+    pub(super) fn new(config: ClientConfig, queue: Arc<Queue>) -> Self {
         Self {
             config,
             clients: Vec::new(),
             watched: BTreeMap::new(),
-            changed,
+            pending: BTreeSet::new(),
+            certificates: Certificates::new(),
+            queue,
         }
     }
 
-    /// Watches exactly these Secrets from now on.
-    pub(super) fn watch(&mut self, names: &BTreeSet<ObjectName>) -> corten_client::Result<()> {
-        self.watched.retain(|name, _| names.contains(name));
-        self.clients.retain(|client| Arc::strong_count(client) > 1);
-        for name in names {
-            if !self.watched.contains_key(name) {
-                let watched = Watched::start(self.client()?, name, self.changed.clone());
-                self.watched.insert(name.clone(), watched);
+    /// Starts or stops the watch of each Secret, by whether it is needed. After an error, the next call tries again.
+    pub(super) fn watch(&mut self, changes: Vec<(ObjectName, bool)>) -> corten_client::Result<()> {
+        for (name, is_needed) in changes {
+            if !is_needed {
+                self.pending.remove(&name);
+                self.watched.remove(&name);
+                self.certificates.remove(&name.to_string());
+                self.clients.retain(|client| Arc::strong_count(client) > 1);
+            } else if !self.watched.contains_key(&name) {
+                self.pending.insert(name);
             }
+        }
+        while let Some(name) = self.pending.first().cloned() {
+            let watched = Watched::start(self.client()?, &name, Arc::clone(&self.queue));
+            self.pending.remove(&name);
+            self.watched.insert(name, watched);
         }
         Ok(())
     }
 
     pub(super) async fn wait_synced(&self) {
-        for watched in self.watched.values() {
+        for (name, watched) in &self.watched {
             watched.cache.wait_synced().await;
+            // The watch's own task may not have run yet.
+            self.queue.add(Key::Secret(name.clone()));
         }
     }
 
-    /// The usable certificates, and what is wrong with the present version of the others. Both by `namespace/name`.
-    pub(super) fn read(&mut self) -> (Certificates, BTreeMap<String, String>) {
-        let (mut certificates, mut errors) = (BTreeMap::new(), BTreeMap::new());
-        for (name, watched) in &mut self.watched {
-            watched.refresh(name);
-            certificates.extend(watched.valid.clone().map(|valid| (name.to_string(), valid)));
-            errors.extend(
-                watched
-                    .failure
-                    .clone()
-                    .map(|failure| (name.to_string(), failure)),
-            );
+    /// Reads the Secret into `certificates`. Returns what is wrong with its present version.
+    pub(super) fn refresh(&mut self, name: &ObjectName) -> Option<&str> {
+        let watched = self.watched.get_mut(name)?;
+        watched.refresh(name);
+        if let Some(valid) = &watched.valid {
+            self.certificates
+                .insert(name.to_string(), Arc::clone(valid));
         }
-        (certificates, errors)
+        watched.failure.as_deref()
     }
 
     fn client(&mut self) -> corten_client::Result<Arc<Client>> {
@@ -100,7 +110,7 @@ impl Secrets {
 }
 
 impl Watched {
-    fn start(client: Arc<Client>, name: &ObjectName, changed: watch::Sender<()>) -> Self {
+    fn start(client: Arc<Client>, name: &ObjectName, queue: Arc<Queue>) -> Self {
         let fields = format!("metadata.name={},{KEY_PAIR_FIELD}=true", name.name);
         let options =
             CacheOptions::all().select(ListOptions::namespace(&name.namespace).fields(&fields));
@@ -111,14 +121,15 @@ impl Watched {
             &stop,
         );
         let (source, stopped) = (cache.clone(), stop.clone());
+        let key = Key::Secret(name.clone());
         spawn("ingress-secret", TaskKind::Critical, async move {
             let notify = async {
                 source.wait_synced().await;
                 let mut changes = source.subscribe();
                 // An absent Secret causes no change, but must be reported.
-                changed.send_replace(());
+                queue.add(key.clone());
                 while changes.next().await.is_some() {
-                    changed.send_replace(());
+                    queue.add(key.clone());
                 }
             };
             tokio::select! {

@@ -44,6 +44,8 @@ pub(super) struct Applied {
     /// The ports that could not be bound, each with the reason.
     pub(super) failed: BTreeMap<u16, String>,
     pub(super) counters: Counters,
+    /// Whether there is no port to bind and no process to check or reap.
+    pub(super) is_idle: bool,
 }
 
 struct Link {
@@ -87,6 +89,7 @@ impl Supervisor {
         };
         let mut applied = self.bind(ports);
         if self.sockets.is_empty() {
+            applied.is_idle = ports.is_empty() && self.children.is_empty();
             return remove(&self.dir.join(CURRENT)).map(|()| applied);
         }
         let is_new = link.is_none();

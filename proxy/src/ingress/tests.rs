@@ -1,10 +1,11 @@
 //! The ingress from objects to responses: real routes, server and backends on loopback, without the API server.
 
+mod changes;
 mod connections;
 mod gateways;
 mod ingresses;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -12,6 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_client::Object;
+use corten_client::cache::{Cache, CacheOptions};
 use corten_ingress::Server;
 use corten_ingress::control;
 use corten_ingress::model::{Certificates, Config};
@@ -27,15 +30,18 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::index::Index;
 use super::routes::backends::PodNetwork;
-use super::routes::{Objects, Routes};
+use super::routes::{Need, Routes};
 use super::secrets;
+use super::sources::Sources;
+use crate::services::sync::{BY_SERVICE, service_of};
 
 /// A server whose ports 80 and 443 are ephemeral ones, with the Services `a`, `b` and `c`.
 struct Fixture {
     server: Server,
     sockets: [TcpListener; 2],
-    objects: Objects,
+    objects: Vec<Value>,
     certificates: Certificates,
     /// The endpoints of each Service, with their conditions.
     services: BTreeMap<&'static str, Vec<(SocketAddr, Value)>>,
@@ -48,7 +54,7 @@ impl Fixture {
         let mut fixture = Self {
             server: Server::start(1000),
             sockets: [bind(), bind()],
-            objects: Objects::default(),
+            objects: Vec::new(),
             certificates: Certificates::new(),
             services: ["a", "b", "c"]
                 .map(|name| (name, vec![(backend(name), json!({}))]))
@@ -62,13 +68,7 @@ impl Fixture {
     }
 
     fn add(&mut self, object: Value) {
-        match object["kind"].as_str().unwrap() {
-            "Ingress" => self.objects.ingresses.push(typed(object)),
-            "GatewayClass" => self.objects.gateway_classes.push(typed(object)),
-            "Gateway" => self.objects.gateways.push(typed(object)),
-            "HTTPRoute" => self.objects.routes.push(typed(object)),
-            _ => self.objects.grants.push(typed(object)),
-        }
+        self.objects.push(object);
     }
 
     /// Gives the Secret a new certificate, and returns that in DER.
@@ -88,11 +88,18 @@ impl Fixture {
     }
 
     fn apply(&mut self) -> Routes {
-        let routes = self.objects.build(&self.certificates);
+        let (sources, mut routes) = (sources(&self.objects), Routes::default());
+        routes.update(
+            routes.all_objects(&sources),
+            Some(&sources),
+            &self.certificates,
+        );
         let loopback = "127.0.0.0/24".parse().unwrap();
+        let mut all = Index::default();
+        all.set(&String::new(), [loopback]);
         let network = PodNetwork {
-            own: vec![loopback],
-            all: BTreeSet::from([loopback]),
+            own: &[loopback],
+            all: &all,
             admits: &|_, _| !self.is_denied,
         };
         let service =
@@ -116,9 +123,9 @@ impl Fixture {
             ))
         });
         let config = Config {
-            hosts: Arc::clone(&routes.hosts),
-            backends: Arc::new(backends.collect()),
-            certificates: Arc::new(self.certificates.clone()),
+            hosts: routes.hosts.clone(),
+            backends: backends.collect(),
+            certificates: self.certificates.clone(),
         };
         let request = control::Request {
             ports: [(80, false), (443, true)].into(),
@@ -164,6 +171,41 @@ impl Fixture {
             );
             assert_eq!(outcome(&self.raw(&request).await), expected, "{case}");
         }
+    }
+}
+
+/// Caches with these objects, in which all Ingresses have the built-in class.
+fn sources(objects: &[Value]) -> Sources {
+    fn cache<K: Object + serde::de::DeserializeOwned>(objects: &[Value], kind: &str) -> Cache<K> {
+        Cache::fixed(
+            objects
+                .iter()
+                .filter(|it| it["kind"] == kind)
+                .cloned()
+                .map(typed),
+            CacheOptions::all(),
+        )
+    }
+    let mut all = objects.to_vec();
+    for ingress in all.iter_mut().filter(|it| it["kind"] == "Ingress") {
+        ingress["spec"]["ingressClassName"] = json!("corten");
+    }
+    all.push(object(
+        "IngressClass",
+        "/corten",
+        json!({"controller": "corten.dev/ingress"}),
+    ));
+    Sources {
+        nodes: cache(&all, "Node"),
+        namespaces: cache(&all, "Namespace"),
+        classes: cache(&all, "IngressClass"),
+        ingresses: cache(&all, "Ingress"),
+        gateway_classes: cache(&all, "GatewayClass"),
+        gateways: cache(&all, "Gateway"),
+        routes: cache(&all, "HTTPRoute"),
+        grants: cache(&all, "ReferenceGrant"),
+        services: cache(&all, "Service"),
+        slices: cache(&all, "EndpointSlice").with_index(BY_SERVICE, service_of),
     }
 }
 

@@ -17,6 +17,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::relevant::Relevant;
 use super::table::FAMILIES;
 use super::{PodInfo, Sources, Tables, compile};
 use crate::nft;
@@ -36,6 +37,8 @@ pub struct Enforcer {
     changed: watch::Sender<()>,
     /// What the kernel holds; `None` if that is nothing, or unknown.
     applied: Option<Tables>,
+    /// What the rules depend on; `None` before the first are made.
+    relevant: watch::Sender<Option<Arc<Relevant>>>,
 }
 
 impl Enforcer {
@@ -67,6 +70,7 @@ impl Enforcer {
             durations,
             changed,
             applied: None,
+            relevant: watch::Sender::new(None),
         };
         let shutdown = shutdown.clone();
         spawn("policy-rules", TaskKind::Critical, async move {
@@ -96,7 +100,12 @@ impl Enforcer {
             if needed && !std::mem::replace(&mut follows_peers, true) {
                 let peers = self.sources.peers();
                 peers.wait_synced().await;
-                follow(&peers.pods, &dirty, PodInfo::is_equivalent);
+                let (relevant, changed) = (self.relevant.subscribe(), self.changed.clone());
+                follow_if(&peers.pods, &dirty, PodInfo::is_equivalent, move |pod| {
+                    // The ingress has backends on all nodes.
+                    changed.send_replace(());
+                    relevant.borrow().as_ref().is_none_or(|it| it.includes(pod))
+                });
                 follow(&peers.namespaces, &dirty, |old, new| {
                     old.metadata.labels == new.metadata.labels
                 });
@@ -142,7 +151,16 @@ impl Enforcer {
 
     async fn apply(&mut self) -> Result<(), CommandError> {
         let started = Instant::now();
-        let snapshot = self.sources.snapshot(&self.node);
+        let peers = self.sources.peers();
+        let relevant = Arc::new(Relevant::of(
+            &self.node,
+            &self.sources.policies,
+            &peers.pods,
+            &peers.namespaces,
+        ));
+        // Before the peers are read, so that each later change is judged by it.
+        self.relevant.send_replace(Some(Arc::clone(&relevant)));
+        let snapshot = self.sources.snapshot(&self.node, &relevant);
         // The Node is not registered yet, or was deleted while its pods still run.
         if snapshot.pod_cidrs.is_empty() {
             return Ok(());
@@ -181,12 +199,27 @@ fn intact_tables() -> usize {
 
 /// Notifies `dirty` of every change except updates that are `equivalent`.
 fn follow<T: Cached>(cache: &Cache<T>, dirty: &Arc<Notify>, equivalent: fn(&T, &T) -> bool) {
+    follow_if(cache, dirty, equivalent, |_| true);
+}
+
+/// The same, but only if the state before or after `matters`.
+fn follow_if<T: Cached>(
+    cache: &Cache<T>,
+    dirty: &Arc<Notify>,
+    equivalent: fn(&T, &T) -> bool,
+    matters: impl Fn(&T) -> bool + Send + 'static,
+) {
     let (mut changes, dirty) = (cache.subscribe(), Arc::clone(dirty));
     spawn("policy-watch", TaskKind::Critical, async move {
         while let Some(change) = changes.next().await {
             if !change
                 .old()
                 .is_some_and(|old| equivalent(old, change.object()))
+                && change
+                    .old()
+                    .into_iter()
+                    .chain([change.object()])
+                    .any(|it| matters(it))
             {
                 dirty.notify_one();
             }

@@ -11,10 +11,8 @@ use corten_client::{Client, Target};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
+use super::relevant::{BY_KEY, Relevant, keys_of};
 use super::{Connection, Direction, Party, PodInfo, Snapshot, evaluate};
-
-/// Index of pods by address.
-const BY_IP: &str = "ip";
 
 /// A cheap handle; clones share the caches.
 #[derive(Clone)]
@@ -59,7 +57,7 @@ impl Sources {
         let peers = self.peers();
         let (ingress, pods) = (
             PodInfo::ingress(vec![from]),
-            peers.pods.by_index(BY_IP, &to.ip().to_string()),
+            peers.pods.by_index(BY_KEY, &to.ip().to_string()),
         );
         let namespace = peers.namespaces.get("", ingress.namespace());
         let namespace_labels = namespace
@@ -88,9 +86,7 @@ impl Sources {
     pub(super) fn peers(&self) -> &Peers {
         self.peers.get_or_init(|| {
             let (client, shutdown) = (&self.client, &self.shutdown);
-            let by_ip = CacheOptions::all().index(BY_IP, |pod: &PodInfo| {
-                pod.ips.iter().map(ToString::to_string).collect()
-            });
+            let by_key = CacheOptions::all().index(BY_KEY, keys_of);
             let only_addresses = CacheOptions::network_view().strip(|node: &mut Node| {
                 let addresses = node.status.take().and_then(|it| it.addresses);
                 node.status.get_or_insert_default().addresses = addresses;
@@ -99,7 +95,7 @@ impl Sources {
                 pods: Cache::start_target(
                     client,
                     Target::of::<Pod>().sub(POD_SUBRESOURCE),
-                    by_ip,
+                    by_key,
                     shutdown,
                 ),
                 namespaces: Cache::start(client, CacheOptions::all(), shutdown),
@@ -108,14 +104,14 @@ impl Sources {
         })
     }
 
-    pub(super) fn snapshot(&self, node: &str) -> Snapshot {
+    pub(super) fn snapshot(&self, node: &str, relevant: &Relevant) -> Snapshot {
         let peers = self.peers();
         let nodes = peers.nodes.list();
         let bridges = nodes
             .iter()
             .flat_map(|node| pod_cidrs(node))
             .map(|cidr| nth(cidr, 1));
-        let mut pods = peers.pods.list();
+        let mut pods = relevant.pods();
         pods.push(Arc::new(PodInfo::ingress(bridges.collect())));
         let labels = |namespace: Arc<Namespace>| {
             namespace
@@ -132,7 +128,7 @@ impl Sources {
                 .as_deref()
                 .map(pod_cidrs)
                 .unwrap_or_default(),
-            policies: self.policies.list(),
+            policies: relevant.policies.clone(),
             pods,
             tunnels: nodes.iter().flat_map(|node| tunnels(node)).collect(),
             namespaces: peers

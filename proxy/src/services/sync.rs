@@ -10,6 +10,7 @@ use corten_api::rules::ip::{Family, cluster_ips};
 use corten_api::rules::keys::{LABEL_SERVICE_NAME, LABEL_ZONE};
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
+use corten_base::ticks;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change, Changes};
 use corten_client::object::Cached;
@@ -19,9 +20,10 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 use tokio::time::Interval;
 
-use super::health::{self, HealthPorts};
-use super::model::{Model, PortName, is_skipped, service_ports};
-use super::ruleset::{Ruleset, Scope, Table, compute, diff, full};
+use super::claims::{IndexedModel, Part};
+use super::health::{self, Health, HealthPorts};
+use super::model::{Model, is_skipped, service_ports};
+use super::ruleset::{Scope, Table, compute, diff, full};
 use super::{affinity, conntrack};
 use crate::{host, nft};
 
@@ -82,6 +84,9 @@ pub struct Durations {
     pub programming: Histogram,
 }
 
+/// The addresses that belong to the host itself; `None` while its Node lists none.
+type OwnAddresses = Option<BTreeSet<IpAddr>>;
+
 #[derive(Default)]
 struct State {
     tables: BTreeMap<Family, TableState>,
@@ -93,9 +98,12 @@ struct State {
 
 #[derive(Default)]
 struct TableState {
-    model: Model,
-    /// What the kernel holds; None when the table must be built anew.
-    applied: Option<Ruleset>,
+    model: IndexedModel,
+    /// Whether the kernel holds the model's rules. If not, the table is built anew.
+    is_applied: bool,
+    /// The host's own addresses as the rules know them; `None` until a Service has had a load balancer address.
+    own: Option<OwnAddresses>,
+    pages: BTreeMap<u16, Health>,
     /// The UDP ports at the last conntrack cleanup; `None` forces a cleanup.
     followed: Option<Model>,
 }
@@ -121,8 +129,7 @@ impl Sync {
         };
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let mut rebuild = tokio::time::interval_at(tokio::time::Instant::now() + REBUILD, REBUILD);
-        let mut checks = tokio::time::interval(CHECK);
-        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut checks = ticks::every(CHECK);
         loop {
             let started = tokio::time::Instant::now();
             let applied = self.apply(&mut state).await;
@@ -160,7 +167,7 @@ impl Sync {
                     None => return,
                 },
                 () = self.rebuild_due(&mut rebuild, &mut checks), if applied => for table in state.tables.values_mut() {
-                    (table.applied, table.followed) = (None, None);
+                    (table.is_applied, table.followed) = (false, None);
                 },
             }
             if !state.dirty.is_empty() {
@@ -195,11 +202,16 @@ impl Sync {
         let mut pages = Vec::new();
         for scope in &self.scopes {
             let table = state.tables.entry(scope.family()).or_default();
-            for name in &dirty {
-                self.update(&mut table.model, name, scope.family());
+            let ports = dirty
+                .iter()
+                .flat_map(|name| self.ports_of(name, scope.family()));
+            let part = table.model.update(&dirty, ports.collect());
+            for port in health::pages(&part.before).keys() {
+                table.pages.remove(port);
             }
-            pages.extend(health::pages(&table.model));
-            applied &= self.apply_table(table, scope).await;
+            table.pages.extend(health::pages(&part.after));
+            pages.extend(table.pages.clone());
+            applied &= self.apply_table(table, scope, &part).await;
         }
         // A dual-stack pod counts once: the family with more ready pods comes last and wins.
         pages.sort_by_key(|(_, health)| health.pods);
@@ -217,25 +229,42 @@ impl Sync {
         applied
     }
 
-    async fn apply_table(&self, state: &mut TableState, scope: &Scope) -> bool {
+    async fn apply_table(&self, state: &mut TableState, scope: &Scope, part: &Part) -> bool {
         let table = Table {
             family: scope.family(),
             name: &self.table,
         };
-        let mut wanted = compute(&state.model, scope);
-        if state
-            .model
-            .values()
-            .any(|port| !port.balancer_ips.is_empty())
-            && let Some(own) = self.own_addresses()
+        if state.own.is_some()
+            || part
+                .after
+                .values()
+                .any(|port| !port.balancer_ips.is_empty())
         {
-            wanted.close_announced(&state.model, scope, &own);
+            let own = self.own_addresses();
+            // They concern the rules of other Services too, and hardly ever change.
+            state.is_applied &= state
+                .own
+                .replace(own.clone())
+                .is_none_or(|before| before == own);
         }
-        let mut script = match &state.applied {
+        let rules = |model| {
+            let mut rules = compute(model, scope);
+            if let Some(Some(own)) = &state.own {
+                rules.close_announced(model, scope, own);
+            }
+            rules
+        };
+        let applied = state.is_applied.then(|| rules(&part.before));
+        let wanted = rules(if state.is_applied {
+            &part.after
+        } else {
+            state.model.ports()
+        });
+        let mut script = match &applied {
             Some(applied) => diff(table, applied, &wanted),
             None => full(table, &wanted, scope),
         };
-        let emptied = affinity::emptied(state.applied.as_ref(), &wanted);
+        let emptied = affinity::emptied(applied.as_ref(), &wanted);
         if !emptied.is_empty() {
             let entries = affinity::read(table).await;
             script.push_str(&affinity::restore(table, &entries, &emptied));
@@ -244,14 +273,22 @@ impl Sync {
             && let Err(error) = nft::apply(&script).await
         {
             tracing::error!(%error, %table, "cannot apply Service rules; building the table anew");
-            state.applied = None;
+            state.is_applied = false;
             return false;
         }
-        state.applied = Some(wanted);
+        state.is_applied = true;
         // Flows can become stale without a change of rules.
-        self.delete_stale_flows(scope, state.followed.as_ref(), &state.model)
-            .await;
-        state.followed = Some(conntrack::udp_ports(&state.model));
+        let [before, after] = [&part.before, &part.after].map(conntrack::udp_ports);
+        if applied.is_some()
+            && !conntrack::may_make_flows_stale(&before, &after)
+            && let Some(followed) = &mut state.followed
+        {
+            followed.extend(after);
+        } else {
+            self.delete_stale_flows(scope, state.followed.as_ref(), state.model.ports())
+                .await;
+            state.followed = Some(conntrack::udp_ports(state.model.ports()));
+        }
         true
     }
 
@@ -282,8 +319,7 @@ impl Sync {
         theirs.flat_map(|service| cluster_ips(service)).collect()
     }
 
-    /// The addresses that belong to the host itself; `None` while its Node lists none.
-    fn own_addresses(&self) -> Option<BTreeSet<IpAddr>> {
+    fn own_addresses(&self) -> OwnAddresses {
         let node = self.nodes.get("", &self.node)?;
         let listed = node.status.as_ref()?.addresses.as_ref()?.iter();
         Some(
@@ -294,23 +330,9 @@ impl Sync {
         )
     }
 
-    fn update(&self, model: &mut Model, name: &ObjectName, family: Family) {
-        let first = PortName {
-            namespace: name.namespace.clone(),
-            service: name.name.clone(),
-            port: String::new(),
-        };
-        let old: Vec<PortName> = model
-            .range(first..)
-            .map(|(port, _)| port)
-            .take_while(|port| port.namespace == name.namespace && port.service == name.name)
-            .cloned()
-            .collect();
-        for port in old {
-            model.remove(&port);
-        }
+    fn ports_of(&self, name: &ObjectName, family: Family) -> Model {
         let Some(service) = self.services.get_named(name) else {
-            return;
+            return Model::new();
         };
         let slices = self
             .slices
@@ -321,15 +343,14 @@ impl Sync {
             node: &self.node,
             zone: own.as_deref().and_then(zone).unwrap_or_default(),
         };
-        let ports: BTreeMap<_, _> = service_ports(&service, &slices, &self.node, family)
+        service_ports(&service, &slices, &self.node, family)
             .into_iter()
             .map(|(name, mut port)| {
                 port.preferred =
                     crate::services::hints::preferred(&slices, &name.port, family, place);
                 (name, port)
             })
-            .collect();
-        model.extend(ports);
+            .collect()
     }
 }
 

@@ -1,10 +1,10 @@
 //! The route table that requests read. Invariant: it is immutable; an update makes a new one that shares the rest.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use corten_api::rules::gateway::objects::Field;
 use http::request::Parts;
+use imbl::HashMap;
 
 use super::backend::Backend;
 use super::tls::KeyPair;
@@ -143,7 +143,7 @@ fn holds(matches: &Match, path: &[u8], request: &Parts) -> bool {
         && matches.query.iter().all(has_query)
 }
 
-fn set<V>(map: &mut HashMap<String, V>, key: String, value: Option<V>) {
+fn set<V: Clone>(map: &mut HashMap<String, V>, key: String, value: Option<V>) {
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),

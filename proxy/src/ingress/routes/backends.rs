@@ -15,6 +15,7 @@ use k8s_openapi::api::discovery::v1::{EndpointConditions, EndpointSlice};
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
 
 use super::annotations::protocol;
+use crate::ingress::index::Index;
 
 /// A port of a Service, as a route uses it.
 pub(crate) struct ServiceRef {
@@ -28,14 +29,15 @@ pub(crate) struct ServiceRef {
 
 /// This node's place in the pod network.
 pub(crate) struct PodNetwork<'a> {
-    pub(crate) own: Vec<IpNet>,
+    pub(crate) own: &'a [IpNet],
     /// The pod CIDRs of all nodes.
-    pub(crate) all: BTreeSet<IpNet>,
+    pub(in crate::ingress) all: &'a Index<String, IpNet>,
     /// Whether NetworkPolicies admit a connection of the ingress. The kernel does not judge those to local pods.
     pub(crate) admits: &'a dyn Fn(IpAddr, SocketAddr) -> bool,
 }
 
 impl ServiceRef {
+    /// It starts with the Service's name and a colon, so that a range holds all keys of a Service.
     pub(super) fn key(&self) -> String {
         let protocol = self
             .protocol
@@ -112,9 +114,10 @@ impl PodNetwork<'_> {
     /// The bridge's address, if `to` is a pod's. Other hosts have no route back to it.
     fn source(&self, to: IpAddr) -> Option<IpAddr> {
         self.all
+            .by_value()
             .range(..=IpNet::from(to))
             .next_back()
-            .filter(|cidr| cidr.contains(&to))?;
+            .filter(|(cidr, _)| cidr.contains(&to))?;
         let own = self
             .own
             .iter()

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corten_api::rules::gateway::objects::{self, Field, HttpRoute, Listener, Rule};
+use corten_api::rules::gateway::objects::{self, Field, HttpRoute, Listener, ReferenceGrant, Rule};
 use corten_api::rules::gateway::{self, Resolved, ResolvedListener, covers};
-use corten_api::rules::ingress::precedence;
+use corten_api::rules::selector::LabelMap;
 use corten_client::ObjectName;
 use corten_client::object::reference;
 use corten_ingress::model::{Action, Forward, Limits, Match, Route};
@@ -13,16 +13,19 @@ use jiff::SignedDuration;
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
 
 use super::backends::ServiceRef;
-use super::{Builder, Objects, rank};
+use super::{Need, Part, rank};
 
-pub(super) fn add(builder: &mut Builder, objects: &Objects) {
-    let gateways = gateway::resolve(&objects.gateway_classes, &objects.gateways, &objects.grants);
-    for resolved in &gateways {
+pub(super) fn listeners(gateways: &[Resolved<'_>]) -> Part {
+    let mut part = Part::default();
+    for resolved in gateways {
+        for (namespace, name) in resolved.secrets() {
+            part.need(None, Need::Secret(ObjectName::new(namespace, name)));
+        }
         let owner = Arc::new(reference(resolved.gateway));
         for listener in resolved.listeners.iter().filter(|it| is_served(it)) {
             let spec = listener.spec;
-            builder.port(&owner, spec.port, spec.protocol == "HTTPS");
-            let host = builder.host(spec.port, pattern(&spec.hostname));
+            part.port(&owner, spec.port, spec.protocol == "HTTPS");
+            let host = part.host(spec.port, pattern(&spec.hostname));
             host.is_exclusive = true;
             if let Ok(Some((namespace, name))) = listener.secret {
                 host.certificate
@@ -30,54 +33,58 @@ pub(super) fn add(builder: &mut Builder, objects: &Objects) {
             }
         }
     }
-    let mut routes: Vec<&HttpRoute> = objects.routes.iter().map(Arc::as_ref).collect();
-    routes.sort_by_key(|&route| precedence(&route.metadata));
-    for route in routes {
-        let labels = route
-            .metadata
-            .namespace
-            .as_ref()
-            .and_then(|name| objects.namespaces.get(name));
-        let mut places = BTreeSet::new();
-        for resolved in &gateways {
-            let attached = route
+    part
+}
+
+/// `labels` are those of the route's namespace.
+pub(super) fn route(
+    route: &HttpRoute,
+    labels: Option<&LabelMap>,
+    gateways: &[Resolved<'_>],
+    grants: &[Arc<ReferenceGrant>],
+) -> Part {
+    let mut part = Part {
+        created: route.metadata.creation_timestamp.clone(),
+        ..Part::default()
+    };
+    let mut places = BTreeSet::new();
+    for resolved in gateways {
+        let attached = route
+            .spec
+            .parent_refs
+            .iter()
+            .filter_map(|parent| resolved.attach(route, parent, labels)?.ok());
+        for listener in attached
+            .flatten()
+            .map(|index| &resolved.listeners[index])
+            .filter(|it| is_served(it))
+        {
+            let names = listener
                 .spec
-                .parent_refs
-                .iter()
-                .filter_map(|parent| resolved.attach(route, parent, labels)?.ok());
-            for listener in attached
-                .flatten()
-                .map(|index| &resolved.listeners[index])
-                .filter(|it| is_served(it))
-            {
-                let names = listener
-                    .spec
-                    .hostnames(route)
-                    .filter(|(_, name)| !is_shadowed(resolved, listener.spec, name));
-                places.extend(
-                    names.map(|(own, name)| (listener.spec.port, pattern(name), rank(own))),
-                );
-            }
+                .hostnames(route)
+                .filter(|(_, name)| !is_shadowed(resolved, listener.spec, name));
+            places.extend(names.map(|(own, name)| (listener.spec.port, pattern(name), rank(own))));
         }
-        for rule in route.spec.rules.iter().filter(|_| !places.is_empty()) {
-            let action = action(builder, objects, route, rule);
-            for matches in rule
-                .matches
-                .iter()
-                .map(matches)
-                .chain(rule.matches.is_empty().then(Match::default))
-            {
-                let route = Route {
-                    matches,
-                    allowed: None,
-                    action: action.clone(),
-                };
-                for &(port, pattern, rank) in &places {
-                    builder.route(port, pattern, rank, route.clone());
-                }
+    }
+    for rule in route.spec.rules.iter().filter(|_| !places.is_empty()) {
+        let action = action(&mut part, grants, route, rule);
+        for matches in rule
+            .matches
+            .iter()
+            .map(matches)
+            .chain(rule.matches.is_empty().then(Match::default))
+        {
+            let route = Route {
+                matches,
+                allowed: None,
+                action: action.clone(),
+            };
+            for &(port, pattern, rank) in &places {
+                part.route(port, pattern, rank, route.clone());
             }
         }
     }
+    part
 }
 
 fn is_served(listener: &ResolvedListener<'_>) -> bool {
@@ -113,23 +120,31 @@ fn matches(spec: &objects::Match) -> Match {
     }
 }
 
-fn action(builder: &mut Builder, objects: &Objects, route: &HttpRoute, rule: &Rule) -> Action {
+fn action(
+    part: &mut Part,
+    grants: &[Arc<ReferenceGrant>],
+    route: &HttpRoute,
+    rule: &Rule,
+) -> Action {
     let filters = || rule.filters.iter();
     if let Some(redirect) = filters().find_map(|it| it.request_redirect.clone()) {
         return Action::Redirect(redirect);
     }
     let backends = rule.backend_refs.iter().map(|backend| {
-        let service = gateway::service_of(route, &backend.reference, &objects.grants);
+        let service = gateway::service_of(route, &backend.reference, grants);
         let key = service.map(|(namespace, name)| {
-            builder.service(ServiceRef {
-                name: ObjectName::new(namespace, name),
-                port: ServiceBackendPort {
-                    name: None,
-                    number: backend.reference.port.map(i32::from),
+            part.service(
+                None,
+                ServiceRef {
+                    name: ObjectName::new(namespace, name),
+                    port: ServiceBackendPort {
+                        name: None,
+                        number: backend.reference.port.map(i32::from),
+                    },
+                    protocol: None,
+                    must_exist: true,
                 },
-                protocol: None,
-                must_exist: true,
-            })
+            )
         });
         (backend.weight.unwrap_or(1), key.unwrap_or_default())
     });

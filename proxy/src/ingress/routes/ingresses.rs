@@ -1,18 +1,20 @@
 //! The routes of Ingresses. Rules for one host are merged; of two equal ones, the older Ingress's wins.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use corten_api::rules::gateway::objects::{PathFilter, UrlFilter};
-use corten_api::rules::ingress::{HTTP_PORT, HTTPS_PORT, precedence};
+use corten_api::rules::ingress::{HTTP_PORT, HTTPS_PORT, secrets_of};
 use corten_client::ObjectName;
 use corten_client::object::reference;
 use corten_ingress::model::{Action, Certificates, Forward, Match, Route, name_matches};
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressRule, IngressSpec};
+use k8s_openapi::api::networking::v1::{
+    Ingress, IngressBackend, IngressRule, IngressSpec, IngressTLS,
+};
 
 use super::annotations::Annotations;
 use super::backends::ServiceRef;
-use super::{Builder, Need, Owner, RANK_DEFAULT, rank};
+use super::{Need, Owner, Part, RANK_DEFAULT, rank};
 
 /// A certificate authority fetches this over plain HTTP, before the host has its certificate.
 const ACME_PATH: &str = "/.well-known/acme-challenge";
@@ -25,38 +27,72 @@ struct Source<'a> {
     annotations: Annotations<'a>,
 }
 
+/// The routes of one host pattern.
 struct Merge<'a> {
-    builder: &'a mut Builder,
-    /// The hosts of rules that an Ingress has asked TLS for.
-    secured: HashSet<&'a str>,
-    /// Who has each host, path and path type.
-    taken: HashMap<(&'a str, String, bool), &'a ObjectName>,
+    part: Part,
+    host: &'a str,
+    /// Whether an Ingress has asked TLS for the host.
+    is_secured: bool,
+    /// Who has each path and path type.
+    taken: HashMap<(String, bool), &'a ObjectName>,
 }
 
-pub(super) fn add(builder: &mut Builder, ingresses: &[Arc<Ingress>], certificates: &Certificates) {
-    let mut ingresses: Vec<&Ingress> = ingresses.iter().map(Arc::as_ref).collect();
-    ingresses.sort_by_key(|&ingress| precedence(&ingress.metadata));
-    let mut sources: Vec<Source<'_>> = ingresses.into_iter().filter_map(Source::new).collect();
-    for source in &sources {
-        for error in &source.annotations.errors {
-            builder.warn(&source.owner, "UnsupportedAnnotation", error.clone());
-        }
+/// What does not depend on other Ingresses, and the host patterns that it touches.
+pub(super) fn part(ingress: &Arc<Ingress>, certificates: &Certificates) -> Option<Part> {
+    let (source, mut part) = (Source::new(ingress)?, Part::default());
+    for error in &source.annotations.errors {
+        part.warn(&source.owner, "UnsupportedAnnotation", error.clone());
     }
-    sources.retain(|it| !it.annotations.is_canary);
+    let is_served = !source.annotations.is_canary;
+    for name in secrets_of(ingress) {
+        part.need(
+            is_served.then_some(&source.owner),
+            Need::Secret(ObjectName::new(&source.name.namespace, name)),
+        );
+    }
+    if is_served {
+        part.port(&source.owner, HTTP_PORT, false);
+        part.port(&source.owner, HTTPS_PORT, true);
+        let names = source
+            .spec
+            .tls
+            .iter()
+            .flatten()
+            .flat_map(|tls| source.tls_names(tls, certificates));
+        for pattern in source.hosts().map(str::to_owned).chain(names.cloned()) {
+            part.hosts.entry(pattern).or_default();
+        }
+        part.created
+            .clone_from(&ingress.metadata.creation_timestamp);
+        part.ingress = Some(Arc::clone(ingress));
+    }
+    Some(part)
+}
+
+/// Merges the Ingresses that touch `host`, which come oldest first.
+pub(super) fn merge(
+    host: &str,
+    ingresses: &[&Ingress],
+    oldest_default: Option<&Ingress>,
+    certificates: &Certificates,
+) -> Part {
+    let sources: Vec<_> = ingresses.iter().copied().filter_map(Source::new).collect();
     let mut merge = Merge {
-        builder,
-        secured: HashSet::new(),
+        part: Part::default(),
+        host,
+        is_secured: false,
         taken: HashMap::new(),
     };
-    merge.add_certificates(&sources, certificates);
+    merge.add_certificate(&sources, certificates);
     for source in &sources {
-        merge.builder.port(&source.owner, HTTP_PORT, false);
-        merge.builder.port(&source.owner, HTTPS_PORT, true);
         for rule in source.spec.rules.iter().flatten() {
-            merge.add_rule(source, rule);
+            if rule.host.as_deref().unwrap_or_default() == host {
+                merge.add_rule(source, rule);
+            }
         }
     }
-    merge.add_default_backends(&sources);
+    merge.add_default_backend(&sources, oldest_default);
+    merge.part
 }
 
 impl<'a> Source<'a> {
@@ -69,6 +105,19 @@ impl<'a> Source<'a> {
         })
     }
 
+    fn secret(&self, tls: &IngressTLS) -> Option<String> {
+        let name = tls.secret_name.as_ref().filter(|name| !name.is_empty())?;
+        Some(format!("{}/{name}", self.name.namespace))
+    }
+
+    /// The hosts of the entry, or else those of its certificate.
+    fn tls_names<'b>(&self, tls: &'b IngressTLS, certificates: &'b Certificates) -> &'b [String] {
+        let named = tls.hosts.as_ref().filter(|hosts| !hosts.is_empty());
+        named
+            .or_else(|| Some(&certificates.get(&self.secret(tls)?)?.names))
+            .map_or(&[], Vec::as_slice)
+    }
+
     fn hosts(&self) -> impl Iterator<Item = &'a str> {
         self.spec
             .rules
@@ -79,48 +128,37 @@ impl<'a> Source<'a> {
 }
 
 impl<'a> Merge<'a> {
-    fn add_certificates(&mut self, sources: &'a [Source<'a>], certificates: &'a Certificates) {
+    fn add_certificate(&mut self, sources: &[Source<'_>], certificates: &Certificates) {
         let mut offers = Vec::new();
         for source in sources {
+            let has_rule = source.hosts().any(|it| it == self.host);
             for tls in source.spec.tls.iter().flatten() {
-                let secret = tls.secret_name.as_ref().filter(|name| !name.is_empty());
-                let secret = secret.map(|name| format!("{}/{name}", source.name.namespace));
-                let loaded = secret.as_ref().and_then(|key| certificates.get(key));
-                let named = tls.hosts.as_ref().filter(|hosts| !hosts.is_empty());
-                for name in named.or(loaded.map(|it| &it.names)).into_iter().flatten() {
-                    self.secured.insert(name);
-                    self.secured
-                        .extend(source.hosts().filter(|host| name_matches(name, host)));
-                    offers.extend(
-                        secret
-                            .clone()
-                            .map(|key| ((loaded.is_none(), named.is_none()), name, key)),
-                    );
-                }
-                if let Some(key) = secret {
-                    self.builder.need(&source.owner, Need::Secret(key));
+                for name in source.tls_names(tls, certificates) {
+                    self.is_secured |=
+                        name == self.host || (has_rule && name_matches(name, self.host));
+                    if name == self.host
+                        && let Some(key) = source.secret(tls)
+                    {
+                        let is_unnamed = tls.hosts.as_ref().is_none_or(Vec::is_empty);
+                        offers.push(((!certificates.contains_key(&key), is_unnamed), key));
+                    }
                 }
             }
         }
         // A usable Secret wins, then one that was named for the host, then the older Ingress's.
-        offers.sort_by_key(|(order, ..)| *order);
-        for (_, name, key) in offers {
-            self.builder
-                .host(HTTPS_PORT, name)
-                .certificate
-                .get_or_insert(key);
+        if let Some((_, key)) = offers.into_iter().min_by_key(|(order, _)| *order) {
+            self.part.host(HTTPS_PORT, self.host).certificate = Some(key);
         }
     }
 
     fn add_rule(&mut self, source: &'a Source<'a>, rule: &'a IngressRule) {
-        let host = rule.host.as_deref().unwrap_or_default();
+        let host = self.host;
         for port in [HTTP_PORT, HTTPS_PORT] {
-            self.builder.host(port, host).is_exclusive = true;
+            self.part.host(port, host).is_exclusive = true;
         }
         if let Some(root) = source.annotations.app_root {
             self.add_route(
                 source,
-                host,
                 rank(host),
                 Match::path("/", true),
                 Action::Location(302, root.to_owned()),
@@ -140,10 +178,10 @@ impl<'a> Merge<'a> {
             let (path, rewrite) = match source.annotations.path(&written) {
                 Ok(parsed) => parsed,
                 Err(why) => {
-                    self.builder.warn(&source.owner, "UnsupportedPath", why);
+                    self.part.warn(&source.owner, "UnsupportedPath", why);
                     if let Some(prefix) = source.annotations.closed_prefix(&written) {
                         let matches = Match::path(prefix, false);
-                        self.add_route(source, host, rank(host), matches, Action::Refuse(503));
+                        self.add_route(source, rank(host), matches, Action::Refuse(503));
                     }
                     continue;
                 }
@@ -151,39 +189,33 @@ impl<'a> Merge<'a> {
             let matches = Match::path(path, entry.path_type == "Exact");
             let winner = *self
                 .taken
-                .entry((host, matches.path.clone(), matches.is_exact))
+                .entry((matches.path.clone(), matches.is_exact))
                 .or_insert(&source.name);
             if *winner == source.name {
                 let action = self.action(source, &entry.backend, rewrite);
-                self.add_route(source, host, rank(host), matches, action);
+                self.add_route(source, rank(host), matches, action);
             } else {
                 let why = format!("{host}{written} is served by the older Ingress {winner}");
-                self.builder.warn(&source.owner, "PathConflict", why);
+                self.part.warn(&source.owner, "PathConflict", why);
             }
         }
     }
 
     /// Each host gets the default backend of one of its own Ingresses, or else the oldest of all.
-    fn add_default_backends(&mut self, sources: &'a [Source<'a>]) {
-        let offers = || {
-            sources
-                .iter()
-                .filter_map(|it| Some((it, it.spec.default_backend.as_ref()?)))
-        };
-        let Some(oldest) = offers().next() else {
-            return;
-        };
-        let own = offers().flat_map(|offer| offer.0.hosts().map(move |host| (host, offer)));
-        let others = sources
-            .iter()
-            .flat_map(Source::hosts)
-            .chain([""])
-            .map(|host| (host, oldest));
-        let mut served = HashSet::new();
-        for (host, (source, backend)) in own.chain(others).filter(|(host, _)| served.insert(*host))
+    fn add_default_backend(&mut self, sources: &[Source<'_>], oldest: Option<&Ingress>) {
+        let host = self.host;
+        let own = || sources.iter().filter(|it| it.hosts().any(|it| it == host));
+        let oldest = oldest
+            .filter(|_| host.is_empty() || own().next().is_some())
+            .and_then(Source::new);
+        let offer = own()
+            .find(|it| it.spec.default_backend.is_some())
+            .or(oldest.as_ref());
+        if let Some(source) = offer
+            && let Some(backend) = &source.spec.default_backend
         {
             let action = self.action(source, backend, PathFilter::default());
-            self.add_route(source, host, RANK_DEFAULT, Match::default(), action);
+            self.add_route(source, RANK_DEFAULT, Match::default(), action);
         }
     }
 
@@ -201,20 +233,22 @@ impl<'a> Merge<'a> {
             return Action::Location(301, url.to_owned());
         }
         let Some(service) = &backend.service else {
-            self.builder.warn(
+            self.part.warn(
                 &source.owner,
                 "UnsupportedBackend",
                 "a backend must be a Service".to_owned(),
             );
             return Action::Refuse(503);
         };
-        let key = self.builder.service(ServiceRef {
-            name: ObjectName::new(&source.name.namespace, &service.name),
-            port: service.port.clone().unwrap_or_default(),
-            protocol: annotations.protocol,
-            must_exist: false,
-        });
-        self.builder.need(&source.owner, Need::Service(key.clone()));
+        let key = self.part.service(
+            Some(&source.owner),
+            ServiceRef {
+                name: ObjectName::new(&source.name.namespace, &service.name),
+                port: service.port.clone().unwrap_or_default(),
+                protocol: annotations.protocol,
+                must_exist: false,
+            },
+        );
         Action::Forward(Arc::new(Forward {
             backends: vec![(1, key)],
             rewrite: UrlFilter {
@@ -226,23 +260,16 @@ impl<'a> Merge<'a> {
         }))
     }
 
-    fn add_route(
-        &mut self,
-        source: &Source<'_>,
-        host: &str,
-        rank: usize,
-        matches: Match,
-        action: Action,
-    ) {
+    fn add_route(&mut self, source: &Source<'_>, rank: usize, matches: Match, action: Action) {
         let annotations = &source.annotations;
         let mut route = Route {
             matches,
             allowed: annotations.allowed.clone(),
             action,
         };
-        self.builder.route(HTTPS_PORT, host, rank, route.clone());
+        self.part.route(HTTPS_PORT, self.host, rank, route.clone());
         let redirects = annotations.force_ssl_redirect
-            || (self.secured.contains(host) && annotations.ssl_redirect != Some(false));
+            || (self.is_secured && annotations.ssl_redirect != Some(false));
         if redirects && !route.matches.path.starts_with(ACME_PATH) {
             route.action = Action::Redirect(UrlFilter {
                 scheme: Some("https".to_owned()),
@@ -250,6 +277,6 @@ impl<'a> Merge<'a> {
                 ..UrlFilter::default()
             });
         }
-        self.builder.route(HTTP_PORT, host, rank, route);
+        self.part.route(HTTP_PORT, self.host, rank, route);
     }
 }

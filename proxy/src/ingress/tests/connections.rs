@@ -144,7 +144,7 @@ async fn a_websocket_survives_route_changes_and_ends_when_a_policy_denies_it() {
     let mut fixture = fixture(&[]);
     let mut stream = websocket(&fixture).await;
     for round in 0..1000 {
-        fixture.objects.ingresses.truncate(1);
+        fixture.objects.truncate(1);
         fixture.add(ingress("other", &[&format!("x /{round} Prefix b")], &[]));
         fixture.apply();
         assert_echoes(&mut stream).await;

@@ -149,7 +149,13 @@ async fn another_namespace_needs_a_grant() {
         json!({"gatewayClassName": "corten", "listeners": [listener]}),
     ));
     let certificate = fixture.issue("s", &["x"]);
-    assert!(fixture.objects.secrets().is_empty());
+    let needs = fixture.apply().needs;
+    assert!(
+        !needs
+            .by_value()
+            .keys()
+            .any(|it| matches!(it, Need::Secret(_)))
+    );
     assert_ne!(presented(&fixture.connect_tls("x").await), certificate);
     fixture.add(grant(
         "Gateway",

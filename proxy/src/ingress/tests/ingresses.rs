@@ -3,7 +3,11 @@
 use super::*;
 
 fn warnings(fixture: &mut Fixture) -> Vec<String> {
-    let all = fixture.apply().warnings.into_iter();
+    let all = fixture
+        .apply()
+        .parts
+        .into_values()
+        .flat_map(|it| it.warnings);
     all.map(|it| format!("{} {}", it.owner.name.as_ref().unwrap(), it.reason))
         .collect()
 }

@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::services::claims::IndexedModel;
 
 const TABLE: Table = Table {
     family: Family::V4,
@@ -320,7 +321,41 @@ fn any_port() -> impl Strategy<Value = (u8, ServicePort)> {
         })
 }
 
+fn only(service: &str) -> BTreeSet<corten_client::ObjectName> {
+    [corten_client::ObjectName::new("default", service)].into()
+}
+
+#[test]
+fn the_rules_computed_for_a_change_do_not_grow_with_the_services() {
+    for size in [5, 200] {
+        let mut model = IndexedModel::default();
+        for id in 20..20 + size {
+            let service = format!("s{id}");
+            model.update(&only(&service), [(name(&service), port(id, &[1]))].into());
+        }
+        let part = model.update(&only("s20"), [(name("s20"), port(20, &[1, 2]))].into());
+        assert_eq!(
+            [part.before.len(), part.after.len(), model.ports().len()],
+            [1, 1, size.into()]
+        );
+    }
+}
+
 proptest! {
+    /// The Services contest three addresses.
+    #[test]
+    fn diffs_of_the_affected_part_lead_where_building_anew_does(steps in proptest::collection::vec((any_port(), any::<[u8; 3]>()), 1..20)) {
+        let (mut kernel, mut model) = (Ruleset::default(), IndexedModel::default());
+        let addresses = |pick: u8| Vec::from_iter((pick % 6 < 3).then(|| IpAddr::from([192, 0, 2, pick % 6])));
+        for ((id, mut port), [balancer, external, stays]) in steps {
+            (port.balancer_ips, port.external_ips) = (addresses(balancer), addresses(external));
+            let service = format!("s{id}");
+            let part = model.update(&only(&service), Model::from_iter((stays > 60).then(|| (name(&service), port))));
+            run(&mut kernel, &diff(TABLE, &compute(&part.before, &scope()), &compute(&part.after, &scope())));
+            prop_assert_eq!(&kernel, &compute(model.ports(), &scope()));
+        }
+    }
+
     #[test]
     fn diffs_lead_where_building_anew_does(steps in proptest::collection::vec(proptest::collection::vec(any_port(), 0..5), 1..6)) {
         let mut kernel = Ruleset::default();

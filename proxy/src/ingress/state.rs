@@ -1,0 +1,331 @@
+//! The ingress's desired state on one node: routes, backends, ports and warnings. Pure.
+//!
+//! Invariant: an update visits only what depends on its keys. The first build is an update with all keys.
+
+mod nodes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use corten_api::validation::addresses::meant_ip;
+use corten_client::ObjectName;
+use corten_ingress::model::{Backend, Certificates, Config, Ports};
+use imbl::OrdMap;
+use k8s_openapi::api::core::v1::Service;
+
+use self::nodes::Nodes;
+use super::index::Index;
+use super::routes::backends::PodNetwork;
+use super::routes::{Need, PartKey, Routes, Warning};
+use super::sources::{Key, Sources};
+use crate::services::sync::BY_SERVICE;
+
+/// The only reason that differs between nodes, so each node records it.
+const PORT_UNAVAILABLE: &str = "PortUnavailable";
+
+#[derive(Default)]
+pub(super) struct State {
+    node: String,
+    nodes: Nodes,
+    pub(super) routes: Routes,
+    backends: OrdMap<String, Arc<Backend>>,
+    /// The addresses in the slices of each backend.
+    addresses: Index<String, IpAddr>,
+    /// The addresses and TCP ports of LoadBalancer Services. Their rules act before any socket would.
+    load_balancers: Index<ObjectName, SocketAddr>,
+    /// The message for each need that is not met.
+    unmet: BTreeMap<Need, String>,
+    /// The parts that have warnings, including those that another node records.
+    with_warnings: BTreeSet<PartKey>,
+    /// The parts whose warnings may have changed.
+    dirty: BTreeSet<PartKey>,
+    /// The UIDs and messages of the warnings that have been recorded and still apply.
+    pub(super) recorded: Index<PartKey, (Option<String>, String)>,
+    /// How many parts and backends have been visited.
+    #[cfg(test)]
+    pub(super) work: usize,
+}
+
+/// What an update reads.
+pub(super) struct View<'a> {
+    pub(super) sources: &'a Sources,
+    pub(super) certificates: &'a Certificates,
+    /// See [`PodNetwork::admits`].
+    pub(super) admits: &'a dyn Fn(IpAddr, SocketAddr) -> bool,
+}
+
+impl State {
+    pub(super) fn new(node: &str) -> Self {
+        Self {
+            node: node.to_owned(),
+            nodes: Nodes::new(node),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the Secrets whose use may have changed, each with whether it is needed now.
+    pub(super) fn update(
+        &mut self,
+        keys: BTreeSet<Key>,
+        view: &View<'_>,
+    ) -> Vec<(ObjectName, bool)> {
+        let (objects, mut backends) = self.invalidate(keys, view.sources);
+        let rebuilt = self.routes.update(
+            objects,
+            self.nodes.serves().then_some(view.sources),
+            view.certificates,
+        );
+        self.dirty.extend(rebuilt.parts);
+        let mut secrets = Vec::new();
+        for need in rebuilt.needs {
+            let is_needed = self.routes.needs.contains(&need);
+            if !is_needed {
+                self.unmet.remove(&need);
+            }
+            match need {
+                Need::Service(key) => drop(backends.insert(key)),
+                Need::Secret(name) => secrets.push((name, is_needed)),
+                Need::Port(_) => {}
+            }
+        }
+        #[cfg(test)]
+        {
+            self.work += self.dirty.len() + backends.len();
+        }
+        for key in backends {
+            self.resolve(key, view);
+        }
+        secrets
+    }
+
+    pub(super) fn set_secret_error(&mut self, name: &ObjectName, error: Option<&str>) {
+        self.set_unmet(
+            Need::Secret(name.clone()),
+            error.map(|it| format!("Secret {name}: {it}")),
+        );
+    }
+
+    pub(super) fn config(&self, certificates: &Certificates) -> Config {
+        Config {
+            hosts: self.routes.hosts.clone(),
+            backends: self.backends.clone(),
+            certificates: certificates.clone(),
+        }
+    }
+
+    /// The ports to listen on.
+    pub(super) fn ports(&self) -> Ports {
+        let mut ports = self.routes.ports.clone();
+        ports.retain(|port, _| self.load_balancer(*port).is_none());
+        ports
+    }
+
+    /// The warnings that did not apply at the last call. `failed` has the ports that could not be bound.
+    pub(super) fn new_warnings(&mut self, failed: &BTreeMap<u16, String>) -> Vec<Warning> {
+        for port in self.routes.ports.clone().into_keys() {
+            let held = self
+                .load_balancer(port)
+                .map(|name| format!("the LoadBalancer Service {name} has it"));
+            let message = held
+                .as_ref()
+                .or(failed.get(&port))
+                .map(|why| format!("node {} does not serve port {port}: {why}", self.node));
+            self.set_unmet(Need::Port(port), message);
+        }
+        let is_reporter = self.nodes.is_reporter();
+        let identity = |it: &Warning| (it.owner.uid.clone(), it.message.clone());
+        let (mut new, mut current) = (BTreeMap::new(), Vec::new());
+        for key in std::mem::take(&mut self.dirty) {
+            #[cfg(test)]
+            {
+                self.work += 1;
+            }
+            let mut warnings = self.warnings(&key);
+            if warnings.is_empty() {
+                self.with_warnings.remove(&key);
+            } else {
+                self.with_warnings.insert(key.clone());
+            }
+            warnings.retain(|it| is_reporter || it.reason == PORT_UNAVAILABLE);
+            current.push((key, warnings.iter().map(identity).collect::<Vec<_>>()));
+            new.extend(warnings.into_iter().map(|it| (identity(&it), it)));
+        }
+        // This comes first, so that a warning that moves to another part is not recorded again.
+        new.retain(|identity, _| !self.recorded.contains(identity));
+        for (key, identities) in current {
+            self.recorded.set(&key, identities);
+        }
+        new.into_values().collect()
+    }
+
+    /// Updates the indexes of Nodes and load balancers. Returns the objects and backends that depend on `keys`.
+    fn invalidate(
+        &mut self,
+        keys: BTreeSet<Key>,
+        sources: &Sources,
+    ) -> (BTreeSet<PartKey>, BTreeSet<String>) {
+        let (served, was_reporter) = (self.nodes.serves(), self.nodes.is_reporter());
+        let (mut objects, mut backends, mut ranges) =
+            (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        for key in keys {
+            match key {
+                Key::AllRoutes => objects.extend(self.routes.all_objects(sources)),
+                Key::Ingress(name) => objects.extend([PartKey::Ingress(name)]),
+                Key::HttpRoute(name) => objects.extend([PartKey::HttpRoute(name)]),
+                Key::Namespace(name) => {
+                    let routes = sources.routes.list_namespace(&name);
+                    objects.extend(
+                        routes
+                            .iter()
+                            .map(|it| PartKey::HttpRoute(ObjectName::of(&**it))),
+                    );
+                }
+                Key::Secret(name) => {
+                    // The hosts of a Gateway do not depend on its certificates.
+                    let users = self.routes.needs.keys_of(&Need::Secret(name));
+                    objects.extend(users.filter(|it| **it != PartKey::Gateways).cloned());
+                }
+                Key::Service(name) => {
+                    let service = sources.services.get_named(&name);
+                    self.load_balancers.set(
+                        &name,
+                        service.as_deref().and_then(published).unwrap_or_default(),
+                    );
+                    let keys = self
+                        .routes
+                        .services
+                        .range(format!("{name}:")..)
+                        .take_while(|(_, it)| it.name == name);
+                    backends.extend(keys.map(|(key, _)| key.clone()));
+                }
+                Key::Node(name) => ranges.extend(
+                    self.nodes
+                        .set(&name, sources.nodes.get("", &name).as_deref()),
+                ),
+                Key::Policies => ranges.extend(
+                    self.nodes
+                        .own_cidrs
+                        .iter()
+                        .map(|it| it.network()..=it.broadcast()),
+                ),
+            }
+        }
+        for range in ranges {
+            backends.extend(
+                self.addresses
+                    .by_value()
+                    .range(range)
+                    .flat_map(|(_, keys)| keys)
+                    .cloned(),
+            );
+        }
+        if served != self.nodes.serves() {
+            objects.extend(self.routes.all_objects(sources));
+        }
+        if was_reporter != self.nodes.is_reporter() {
+            self.dirty.extend(self.with_warnings.iter().cloned());
+        }
+        (objects, backends)
+    }
+
+    fn resolve(&mut self, key: String, view: &View<'_>) {
+        self.backends.remove(&key);
+        let Some(reference) = self.routes.services.get(&key) else {
+            self.addresses.set(&key, []);
+            return;
+        };
+        let (name, port) = (&reference.name, reference.port_name());
+        let slices = view.sources.slices.by_index(BY_SERVICE, &name.to_string());
+        let endpoints = slices.iter().flat_map(|it| &it.endpoints);
+        self.addresses.set(
+            &key,
+            endpoints.filter_map(|it| meant_ip(it.addresses.first()?)),
+        );
+        let network = PodNetwork {
+            own: &self.nodes.own_cidrs,
+            all: &self.nodes.cidrs,
+            admits: view.admits,
+        };
+        let backend = view
+            .sources
+            .services
+            .get_named(name)
+            .and_then(|it| reference.resolve(&it, &slices, &network));
+        let message = backend.is_none().then(|| {
+            format!("Service {name} is missing, has no TCP port {port}, or is an ExternalName")
+        });
+        if backend.is_some() || !reference.must_exist {
+            self.backends
+                .insert(key.clone(), Arc::new(backend.unwrap_or_default()));
+        }
+        self.set_unmet(Need::Service(key), message);
+    }
+
+    fn set_unmet(&mut self, need: Need, message: Option<String>) {
+        if self.unmet.get(&need) != message.as_ref() {
+            self.dirty.extend(self.routes.needs.keys_of(&need).cloned());
+            match message {
+                Some(message) => self.unmet.insert(need, message),
+                None => self.unmet.remove(&need),
+            };
+        }
+    }
+
+    fn warnings(&self, key: &PartKey) -> Vec<Warning> {
+        let Some(part) = self.routes.parts.get(key) else {
+            return Vec::new();
+        };
+        let unmet = part.needs.iter().filter_map(|(owner, need)| {
+            Some(Warning {
+                message: self.unmet.get(need)?.clone(),
+                owner: owner.clone()?,
+                reason: match need {
+                    Need::Port(_) => PORT_UNAVAILABLE,
+                    Need::Secret(_) => "InvalidCertificate",
+                    Need::Service(_) => "BackendNotFound",
+                },
+            })
+        });
+        unmet.chain(part.warnings.iter().cloned()).collect()
+    }
+
+    /// The LoadBalancer Service that has this port on the node's address.
+    fn load_balancer(&self, port: u16) -> Option<&ObjectName> {
+        self.nodes
+            .own_addresses
+            .iter()
+            .filter_map(|ip| {
+                self.load_balancers
+                    .keys_of(&SocketAddr::new(*ip, port))
+                    .next_back()
+            })
+            .max()
+    }
+}
+
+/// The addresses and TCP ports of the Service's load balancer.
+fn published(service: &Service) -> Option<Vec<SocketAddr>> {
+    let entries = service
+        .status
+        .as_ref()?
+        .load_balancer
+        .as_ref()?
+        .ingress
+        .as_ref()?;
+    let ports = service
+        .spec
+        .as_ref()?
+        .ports
+        .iter()
+        .flatten()
+        .filter(|it| it.protocol.as_deref() == Some("TCP"))
+        .filter_map(|it| u16::try_from(it.port).ok());
+    let ips = entries
+        .iter()
+        .filter_map(|it| it.ip.as_ref()?.parse::<IpAddr>().ok());
+    Some(
+        ips.flat_map(|ip| ports.clone().map(move |port| SocketAddr::new(ip, port)))
+            .collect(),
+    )
+}

@@ -1,0 +1,94 @@
+//! What the ingress needs to know of Nodes. Invariant: no method visits all of them.
+
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use corten_api::rules::ingress::is_labelled;
+use corten_api::rules::ip::pod_cidrs;
+use corten_api::rules::node::{external_addresses, is_ready};
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::ingress::index::Index;
+
+#[derive(Default)]
+pub(super) struct Nodes {
+    own: String,
+    pub(super) own_cidrs: Vec<IpNet>,
+    pub(super) own_addresses: Vec<IpAddr>,
+    pub(super) cidrs: Index<String, IpNet>,
+    statuses: Index<String, Status>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Status {
+    is_labelled: bool,
+    is_ready: bool,
+}
+
+impl Nodes {
+    pub(super) fn new(own: &str) -> Self {
+        Self {
+            own: own.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the ranges of endpoint addresses that the change affects.
+    pub(super) fn set(
+        &mut self,
+        name: &String,
+        node: Option<&Node>,
+    ) -> Vec<RangeInclusive<IpAddr>> {
+        self.statuses.set(
+            name,
+            node.map(|it| Status {
+                is_labelled: is_labelled(it),
+                is_ready: is_ready(it),
+            }),
+        );
+        let cidrs = node.map(pod_cidrs).unwrap_or_default();
+        let changed = self.cidrs.set(name, cidrs.iter().copied());
+        if *name == self.own {
+            self.own_addresses = node.map(external_addresses).unwrap_or_default();
+            if self.own_cidrs != cidrs {
+                self.own_cidrs = cidrs;
+                return vec![IpAddr::from([0_u8; 4])..=IpAddr::from([u8::MAX; 16])];
+            }
+        }
+        let ranges = changed.into_iter().map(|cidr| {
+            // A lookup tries only the nearest CIDR, so one that lies within another hides the rest of that.
+            let previous = self
+                .cidrs
+                .by_value()
+                .range(..cidr)
+                .next_back()
+                .map_or(cidr, |(it, _)| *it);
+            cidr.network()..=cidr.broadcast().max(previous.broadcast())
+        });
+        ranges.collect()
+    }
+
+    /// Whether this node runs the ingress.
+    pub(super) fn serves(&self) -> bool {
+        self.statuses
+            .values_of(&self.own)
+            .any(|it| it.is_labelled == self.is_confined())
+    }
+
+    /// Whether this node records the events that all nodes would agree on. The first ready one does.
+    pub(super) fn is_reporter(&self) -> bool {
+        let status = Status {
+            is_labelled: self.is_confined(),
+            is_ready: true,
+        };
+        self.statuses
+            .keys_of(&status)
+            .next()
+            .is_none_or(|name| *name == self.own)
+    }
+
+    fn is_confined(&self) -> bool {
+        self.statuses.by_value().keys().any(|it| it.is_labelled)
+    }
+}

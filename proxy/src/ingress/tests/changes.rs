@@ -1,0 +1,252 @@
+//! Incremental updates: their results and their cost.
+
+use std::collections::BTreeSet;
+
+use corten_client::ObjectName;
+use corten_ingress::model::Certificate;
+use proptest::collection::vec;
+use proptest::proptest;
+
+use super::*;
+use crate::ingress::sources::Key;
+use crate::ingress::state::{State, View};
+
+const KINDS: [&str; 9] = [
+    "Ingress",
+    "HTTPRoute",
+    "Service",
+    "EndpointSlice",
+    "Secret",
+    "Node",
+    "Namespace",
+    "NetworkPolicy",
+    "Gateway",
+];
+
+/// Objects by kind and number, as the node `n0` sees them.
+#[derive(Default)]
+struct Cluster {
+    objects: BTreeMap<(&'static str, usize), Value>,
+    changed: BTreeSet<Key>,
+    all: BTreeSet<Key>,
+}
+
+impl Cluster {
+    fn new(size: usize) -> Self {
+        let mut cluster = Self::default();
+        for kind in KINDS {
+            for id in 0..if kind == "Gateway" { 1 } else { size } {
+                cluster.set(kind, id, Some((id, 0)));
+            }
+        }
+        cluster
+    }
+
+    fn set(&mut self, kind: &'static str, id: usize, variant: Option<(usize, u8)>) {
+        let name = ObjectName::new("n0", format!("n{id}"));
+        let key = match kind {
+            "Ingress" => Key::Ingress(name),
+            "HTTPRoute" => Key::HttpRoute(name),
+            "Service" | "EndpointSlice" => Key::Service(name),
+            "Secret" => Key::Secret(name),
+            "Node" => Key::Node(name.name),
+            "Namespace" => Key::Namespace(name.name),
+            "NetworkPolicy" => Key::Policies,
+            _ => Key::AllRoutes,
+        };
+        self.changed.insert(key.clone());
+        self.all.insert(key);
+        match variant {
+            Some((target, flags)) => self
+                .objects
+                .insert((kind, id), generate(kind, id, target, flags)),
+            None => self.objects.remove(&(kind, id)),
+        };
+    }
+
+    fn update(&self, state: &mut State, keys: BTreeSet<Key>) -> Config {
+        let mut objects: Vec<_> = self.objects.values().cloned().collect();
+        objects.push(object(
+            "GatewayClass",
+            "/corten",
+            json!({"controllerName": "corten.dev/ingress"}),
+        ));
+        let mut certificates = Certificates::new();
+        for ((_, id), secret) in self
+            .objects
+            .iter()
+            .filter(|((kind, _), _)| *kind == "Secret")
+        {
+            let certificate = Certificate {
+                chain: String::new(),
+                key: String::new(),
+                names: typed(secret["spec"].clone()),
+            };
+            certificates.insert(format!("n0/n{id}"), Arc::new(certificate));
+        }
+        let view = View {
+            sources: &sources(&objects),
+            certificates: &certificates,
+            admits: &|_, _| self.objects.contains_key(&("NetworkPolicy", 0)),
+        };
+        state.update(keys, &view);
+        let before = state.recorded.by_value().clone();
+        let new = state.new_warnings(&BTreeMap::new());
+        assert_eq!(
+            new.len(),
+            state
+                .recorded
+                .by_value()
+                .keys()
+                .filter(|it| !before.contains_key(it))
+                .count()
+        );
+        state.config(&certificates)
+    }
+
+    fn sync(&mut self, state: &mut State) -> Config {
+        let keys = std::mem::take(&mut self.changed);
+        self.update(state, keys)
+    }
+}
+
+/// An object that refers to the host, Service, Secret or pod CIDR with the number `target`.
+fn generate(kind: &str, id: usize, target: usize, flags: u8) -> Value {
+    let flag = |bit: u8| flags & (1 << bit) != 0;
+    let (name, other) = (format!("n{id}"), format!("n{target}"));
+    let host = match flags % 4 {
+        3 => "*.test".to_owned(),
+        _ => format!("{other}.test"),
+    };
+    let mut it = object(kind, &format!("n0/{name}"), json!({}));
+    match kind {
+        "Ingress" => {
+            let rule = format!(
+                "{} / Prefix {name}",
+                if flag(2) && flag(3) { "-" } else { &host }
+            );
+            it = ingress(
+                &format!("n0/{name}"),
+                &[&rule],
+                if flag(4) && flag(5) {
+                    &[("canary", "true")]
+                } else {
+                    &[]
+                },
+            );
+            it["spec"]["tls"] = json!([{"secretName": other, "hosts": flag(3).then_some([host])}]);
+            it["spec"]["defaultBackend"] = json!(flag(6).then(|| service(&other)));
+        }
+        "HTTPRoute" => {
+            let rule = json!({"backendRefs": [{"name": name, "port": 80}]});
+            it["spec"] =
+                json!({"parentRefs": [{"name": "n0"}], "hostnames": [host], "rules": [rule]});
+        }
+        "Gateway" => {
+            let allowed = json!({"namespaces": {"from": "Selector", "selector": {"matchLabels": {"a": "n0"}}}});
+            let listener = json!({"name": "web", "port": 80 + target, "protocol": "HTTP", "allowedRoutes": allowed});
+            it["spec"] = json!({"gatewayClassName": "corten", "listeners": [listener]});
+        }
+        "Service" => {
+            it["spec"] = json!({"ports": [{"name": "web", "port": 80, "protocol": "TCP"}]});
+            it["status"]["loadBalancer"]["ingress"] =
+                json!([{"ip": flag(0).then_some("192.0.2.0")}]);
+        }
+        "EndpointSlice" => {
+            it["metadata"]["labels"] = json!({"kubernetes.io/service-name": name});
+            it["addressType"] = json!("IPv4");
+            it["ports"] = json!([{"name": "web", "port": 80}]);
+            it["endpoints"] = json!([{"addresses": [format!("10.0.{target}.2")], "conditions": {"ready": !flag(0)}}]);
+        }
+        "Node" => {
+            it["metadata"] = json!({"name": name});
+            if flag(0) && flag(1) {
+                it["metadata"]["labels"] = json!({"corten.dev/ingress": ""});
+            }
+            it["spec"]["podCIDRs"] =
+                json!([format!("10.0.{target}.0/{}", if flag(2) { 16 } else { 24 })]);
+            it["status"]["addresses"] =
+                json!([{"type": "ExternalIP", "address": format!("192.0.2.{target}")}]);
+            it["status"]["conditions"] =
+                json!([{"type": "Ready", "status": if flag(3) { "False" } else { "True" }}]);
+        }
+        "Namespace" => it["metadata"] = json!({"name": name, "labels": {"a": other}}),
+        _ => it["spec"] = json!([host]),
+    }
+    it["metadata"]["uid"] = json!(format!("{kind}-{id}"));
+    if flag(7) {
+        it["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
+    }
+    it
+}
+
+proptest! {
+    #![proptest_config(proptest::test_runner::Config::with_cases(64))]
+
+    #[test]
+    fn any_sequence_of_changes_gives_the_state_of_a_full_build(
+        batches in vec(vec((0..KINDS.len(), 0..3_usize, 0..4_usize, 0..=u8::MAX), 1..4), 1..20),
+    ) {
+        let (mut cluster, mut state) = (Cluster::new(3), State::new("n0"));
+        for batch in batches {
+            for (kind, id, target, flags) in batch {
+                cluster.set(KINDS[kind], id, (target < 3).then_some((target, flags)));
+            }
+            let (config, mut full) = (cluster.sync(&mut state), State::new("n0"));
+            let expected = cluster.update(&mut full, cluster.all.clone());
+            assert_eq!((config.hosts, config.backends), (expected.hosts, expected.backends));
+            assert_eq!(state.ports(), full.ports());
+            assert!(state.routes.parts.keys().eq(full.routes.parts.keys()));
+            assert!(state.routes.needs.by_value() == full.routes.needs.by_value());
+            assert!(state.recorded.by_value() == full.recorded.by_value());
+        }
+    }
+}
+
+#[test]
+fn the_work_of_a_change_does_not_depend_on_the_size_of_the_cluster() {
+    let work = |size| {
+        let (mut cluster, mut state) = (Cluster::new(size), State::new("n0"));
+        cluster.sync(&mut state);
+        let mut counts = Vec::new();
+        for kind in KINDS
+            .into_iter()
+            .filter(|it| !["Gateway", "Namespace"].contains(it))
+        {
+            for variant in [Some((2, 0)), None, Some((1, 0))] {
+                state.work = 0;
+                cluster.set(kind, 1, variant);
+                cluster.sync(&mut state);
+                counts.push((kind, state.work));
+            }
+        }
+        assert!(counts.iter().any(|(_, count)| *count > 0));
+        state.work = 0;
+        cluster.sync(&mut state);
+        assert_eq!(state.work, 0, "a heartbeat visits nothing");
+        counts
+    };
+    assert_eq!(work(4), work(100));
+}
+
+#[test]
+fn a_delta_has_exactly_the_changed_entries_of_a_large_table() {
+    let mut config = Config::default();
+    for round in 0..3000 {
+        let sent = config.clone();
+        let keys = BTreeSet::from([7, 131, 577].map(|step| (round * step % 1999).to_string()));
+        for key in &keys {
+            if config.backends.remove(key).is_none() {
+                config.backends.insert(key.clone(), Arc::default());
+            }
+        }
+        assert!(
+            config
+                .since(Some(&sent))
+                .backends
+                .iter()
+                .map(|(key, _)| key)
+                .eq(&keys)
+        );
+    }
+}
