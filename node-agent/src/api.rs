@@ -1,6 +1,7 @@
 //! The cluster's API as the node agent uses it: pod statuses, events, ConfigMaps and Secrets, tokens.
 
 mod objects;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use serde_json::{Value, json};
 
 use self::objects::{Key, Objects};
+use self::versions::Versions;
 use crate::container::spec::{self, env};
 use crate::traits::{ApiFailure, ObjectSource, PodApi, PodRef, Policies, SourceError};
 
@@ -32,6 +34,7 @@ pub struct ClusterApi {
     recorder: Recorder,
     services: Cache<Service>,
     policies: MetaCache,
+    versions: Versions,
     config_maps: Arc<Objects<ConfigMap>>,
     secrets: Arc<Objects<Secret>>,
     runtime_classes: Arc<Objects<RuntimeClass>>,
@@ -41,6 +44,7 @@ impl ClusterApi {
     pub fn new(client: Client, recorder: Recorder, shutdown: &Shutdown) -> Self {
         let caches = Caches::new(&client, shutdown);
         Self {
+            versions: Versions::start(client.clone(), shutdown),
             client,
             recorder,
             services: caches.of(),
@@ -74,10 +78,28 @@ impl ClusterApi {
         held.get(key.clone(), fetch(self.client.clone(), key)).await
     }
 
+    async fn read_again<K: Object>(
+        &self,
+        held: &Arc<Objects<K>>,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<K>, SourceError> {
+        let key = (namespace.to_owned(), name.to_owned());
+        match held.confirmed(&key, |it| self.versions.confirms(&key, it)) {
+            Some(last) => last,
+            None => self.read(held, namespace, name).await,
+        }
+    }
+
     fn keep<K: Object>(&self, held: &Arc<Objects<K>>, namespace: &str, names: BTreeSet<String>) {
         for name in names.into_iter().filter(|name| !name.is_empty()) {
             let key = (namespace.to_owned(), name);
-            held.keep(key.clone(), fetch(self.client.clone(), key));
+            if held
+                .confirmed(&key, |it| self.versions.confirms(&key, it))
+                .is_none()
+            {
+                held.keep(key.clone(), fetch(self.client.clone(), key));
+            }
         }
     }
 }
@@ -148,7 +170,7 @@ impl PodApi for ClusterApi {
             Policies::Unknown
         } else if self.policies.is_empty() {
             Policies::None
-        } else if self.policies.list_namespace(namespace).is_empty() {
+        } else if self.policies.count_namespace(namespace) == 0 {
             Policies::InOtherNamespaces
         } else {
             Policies::InThisNamespace
@@ -283,6 +305,18 @@ impl ObjectSource for ClusterApi {
 
     async fn secret(&self, namespace: &str, name: &str) -> Result<Arc<Secret>, SourceError> {
         self.read(&self.secrets, namespace, name).await
+    }
+
+    async fn config_map_again(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<ConfigMap>, SourceError> {
+        self.read_again(&self.config_maps, namespace, name).await
+    }
+
+    async fn secret_again(&self, namespace: &str, name: &str) -> Result<Arc<Secret>, SourceError> {
+        self.read_again(&self.secrets, namespace, name).await
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<String, SourceError> {

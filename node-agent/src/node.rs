@@ -14,7 +14,7 @@ use corten_client::cache::{Cache, CacheOptions, Changes};
 use corten_client::events::Recorder;
 use corten_client::object::reference;
 use corten_client::options::{ListOptions, Patch};
-use corten_client::{Client, Error};
+use corten_client::{Client, Error, Revision};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use serde_json::json;
 use tokio::sync::watch;
@@ -133,7 +133,7 @@ impl NodeReporter {
             let now = jiff::Timestamp::now();
             let images = self.images.list().await.unwrap_or_default();
             // Others write to the object, too: operators give it resources, controllers a pod CIDR.
-            let read = match self.client.get::<Node>("", &self.name).await {
+            let read = match self.read(&watched).await {
                 Err(error) if error.is_not_found() => {
                     while let Some(change) = changes.try_next() {
                         last = Some(Arc::clone(change.object()));
@@ -184,6 +184,22 @@ impl NodeReporter {
                 () = deletion_or_new_cidrs(&mut changes, &mut last) => {}
                 () = tokio::time::sleep(pause) => {}
             }
+        }
+    }
+
+    /// The Node from its watch, or from the API while the watch lacks what this agent has last read or written.
+    async fn read(&self, watched: &Cache<Node>) -> Result<Node, Error> {
+        let seen = self
+            .seen
+            .borrow()
+            .as_ref()
+            .map(|it| Revision::of(&it.metadata));
+        match watched
+            .get("", &self.name)
+            .filter(|it| Some(Revision::of(&it.metadata)) >= seen)
+        {
+            Some(node) => Ok(Node::clone(&node)),
+            None => self.client.get("", &self.name).await,
         }
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
 use corten_proto::plugins::registration::registration_client::RegistrationClient;
 use corten_proto::plugins::registration::{InfoRequest, RegistrationStatus};
 use hyper_util::rt::TokioIo;
@@ -64,7 +65,7 @@ pub async fn watch(dir: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
                 ))
             });
         }
-        tokio::time::sleep(POLL).await;
+        ticks::next(POLL).await;
     }
 }
 
@@ -122,7 +123,7 @@ async fn follow(socket: PathBuf, handlers: Vec<Arc<dyn Handler>>) {
     let Some(first) = identity() else { return };
     let gone = || async {
         while identity() == Some(first) {
-            tokio::time::sleep(POLL).await;
+            ticks::next(POLL).await;
         }
     };
     let mut pause = POLL;

@@ -301,6 +301,17 @@ pub trait ObjectSource: Send + Sync + 'static {
     fn keep_for(&self, _pod: &Pod) {}
     async fn config_map(&self, namespace: &str, name: &str) -> Result<Arc<ConfigMap>, SourceError>;
     async fn secret(&self, namespace: &str, name: &str) -> Result<Arc<Secret>, SourceError>;
+    /// For a periodic refresh, which may miss a change of the last moment.
+    async fn config_map_again(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Arc<ConfigMap>, SourceError> {
+        self.config_map(namespace, name).await
+    }
+    async fn secret_again(&self, namespace: &str, name: &str) -> Result<Arc<Secret>, SourceError> {
+        self.secret(namespace, name).await
+    }
     /// The handler of a RuntimeClass.
     async fn runtime_handler(&self, class: &str) -> Result<String, SourceError>;
     /// A bound token: the implementation fills `boundObjectRef` with the pod. Caching and renewal are the caller's.

@@ -101,7 +101,7 @@ impl Volumes {
         {
             return Ok(prepared);
         }
-        let content = self.content(request, volume);
+        let content = self.content(request, volume, false);
         let payload = match deadline.filter(|_| atomic::is_written(&dir)) {
             Some(deadline) => match timeout_at(deadline, content).await {
                 Ok(Ok(payload)) => payload,
@@ -130,8 +130,10 @@ impl Volumes {
         &self,
         request: &VolumeRequest,
         volume: &Volume,
+        is_refresh: bool,
     ) -> Result<Option<Payload>, SetupError> {
         content::Reader {
+            is_refresh,
             source: &*self.source,
             tokens: &self.tokens,
             request,
@@ -188,7 +190,7 @@ impl VolumeService for Volumes {
         let mut failed: Vec<(&str, SetupError)> = Vec::new();
         for volume in volumes(&request.pod) {
             let refreshed = async {
-                match self.content(request, volume).await? {
+                match self.content(request, volume, true).await? {
                     Some(payload) => {
                         self.write(
                             &directory_of(&request.pod_dir, volume),

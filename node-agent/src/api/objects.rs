@@ -75,6 +75,24 @@ impl<K: Send + Sync + 'static> Objects<K> {
         found.ok_or(SourceError::NotFound { kind, name })
     }
 
+    /// The last value, if there is one and `is_current` agrees. An old one is read again, in case that its watch fails.
+    pub(super) fn confirmed(
+        &self,
+        key: &Key,
+        is_current: impl FnOnce(Option<&K>) -> bool,
+    ) -> Option<Result<Arc<K>, SourceError>> {
+        let mut state = self.state.lock();
+        let entry = state
+            .entries
+            .get_mut(key)
+            .filter(|it| is_current(it.object.as_deref()) && it.read_at.elapsed() < UNUSED_MAX)?;
+        entry.asked_at = Instant::now();
+        Some(entry.object.clone().ok_or_else(|| SourceError::NotFound {
+            kind: self.kind,
+            name: key.1.clone(),
+        }))
+    }
+
     /// Keeps the last value, and brings it up to date in the background.
     pub(super) fn keep(
         self: &Arc<Self>,

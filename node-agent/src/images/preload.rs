@@ -1,5 +1,6 @@
 //! Imports the archives of a directory, for hosts without a registry.
 
+use corten_base::ticks;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ impl Images {
                 .flat_map(|(_, images)| images.clone().unwrap_or_else(imported))
                 .map(|it| it.id)
                 .collect();
-            tokio::time::sleep(INTERVAL).await;
+            ticks::next(INTERVAL).await;
         }
     }
 }

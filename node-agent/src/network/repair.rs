@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_api::rules::ip::Family;
+use corten_base::ticks;
 use corten_net::monitor::Monitor;
 use corten_net::probe::Probe;
 use corten_net::route::NextHop;
@@ -69,7 +70,7 @@ impl Repair {
                         FAULT_GRACE,
                         self.round(&mut state).await,
                     );
-                    tokio::time::sleep(INTERVAL).await;
+                    ticks::next(INTERVAL).await;
                 }
             },
             self.watch_proxy(),
@@ -87,7 +88,7 @@ impl Repair {
                     Some(_) => Ok(()),
                 };
             self.report("proxy", &mut since, PROXY_GRACE, result);
-            tokio::time::sleep(PROXY_INTERVAL).await;
+            ticks::next(PROXY_INTERVAL).await;
         }
     }
 

@@ -16,7 +16,7 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
-use corten_client::cache::Cache;
+use corten_client::cache::{Cache, Changes};
 use corten_net::link::Vxlan;
 use corten_net::monitor::Monitor;
 use corten_net::route::NextHop;
@@ -87,10 +87,9 @@ impl RouteReconciler {
         resync.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (monitor, mut checks, mut has_changed) = (
             Monitor::open().ok(),
-            tokio::time::interval(repair::INTERVAL),
+            corten_base::ticks::every(repair::INTERVAL),
             false,
         );
-        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut retries = Backoff::new(repair::INTERVAL, RESYNC);
         loop {
             let reconciler = self.clone();
@@ -122,10 +121,29 @@ impl RouteReconciler {
                 _ = resync.tick() => applied.routed.clear(),
                 () = kernel_change => has_changed = true,
                 () = tokio::time::sleep(retry), if has_failed => {}
-                change = changes.next() => if change.is_none() { return },
+                is_watching = self.next_relevant(&mut changes) => if !is_watching { return },
             }
             while changes.try_next().is_some() {}
         }
+    }
+
+    /// Waits until a Node comes, goes, moves or gets a pod CIDR; false if the cache has stopped. Cancel-safe.
+    async fn next_relevant(&self, changes: &mut Changes<Node>) -> bool {
+        let inputs = |node: &Node| {
+            (
+                pod_cidrs(node),
+                peers(node, &self.node, Family::of(self.hosts.primary())),
+            )
+        };
+        while let Some(change) = changes.next().await {
+            if change
+                .old()
+                .is_none_or(|old| inputs(old) != inputs(change.object()))
+            {
+                return true;
+            }
+        }
+        false
     }
 
     fn sync(&self, applied: &mut Applied) {

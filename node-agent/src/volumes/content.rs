@@ -31,6 +31,7 @@ pub(super) struct Reader<'a> {
     pub(super) source: &'a dyn ObjectSource,
     pub(super) tokens: &'a Tokens,
     pub(super) request: &'a VolumeRequest,
+    pub(super) is_refresh: bool,
 }
 
 impl Reader<'_> {
@@ -115,11 +116,12 @@ impl Reader<'_> {
         mode: Option<i32>,
         payload: &mut Payload,
     ) -> Result<(), SetupError> {
-        let found = match self
-            .source
-            .config_map(&self.request.pod_ref.namespace, &map.name)
-            .await
-        {
+        let namespace = &self.request.pod_ref.namespace;
+        let read = match self.is_refresh {
+            true => self.source.config_map_again(namespace, &map.name),
+            false => self.source.config_map(namespace, &map.name),
+        };
+        let found = match read.await {
             Err(SourceError::NotFound { .. }) if map.optional == Some(true) => return Ok(()),
             other => other?,
         };
@@ -141,11 +143,12 @@ impl Reader<'_> {
         payload: &mut Payload,
     ) -> Result<(), SetupError> {
         payload.sensitive = true;
-        let found = match self
-            .source
-            .secret(&self.request.pod_ref.namespace, &secret.name)
-            .await
-        {
+        let namespace = &self.request.pod_ref.namespace;
+        let read = match self.is_refresh {
+            true => self.source.secret_again(namespace, &secret.name),
+            false => self.source.secret(namespace, &secret.name),
+        };
+        let found = match read.await {
             Err(SourceError::NotFound { .. }) if secret.optional == Some(true) => return Ok(()),
             other => other?,
         };
