@@ -33,6 +33,11 @@ sleep 20
 pid="$(cat "$work/run/corten.pid")"
 rss="$(awk '/^VmRSS/ {print $2}' "/proc/$pid/status")"
 anon="$(awk '/^RssAnon/ {print $2}' "/proc/$pid/status")"
+step "idle CPU time over 60 s"
+ticks() { awk '{print $14 + $15 + $16 + $17}' "/proc/$pid/stat"; }
+before="$(ticks)"
+sleep 60
+idle="$((($(ticks) - before) * 1000 / $(getconf CLK_TCK)))"
 step "API and pods"
 "$CORTEN_ROOT/examples/demo/image.sh" "$work/image.tar"
 inside "$corten" image "${paths[@]}" import "$work/image.tar" >/dev/null
@@ -85,6 +90,7 @@ cat <<TXT
 cold start to Ready, first ever              $first ms
 cold start to Ready, state present           $second ms
 idle memory of the whole process (RSS)       $((rss / 1024)) MiB, of which not backed by files $((anon / 1024)) MiB
+idle CPU time, with its child processes      $idle ms per minute
 $figures
 store, 3 members and the load on this one machine:
 $store_figures

@@ -93,7 +93,9 @@ impl Sample for Turn {
         ("scheduler s", |it| it.usage.cpu_seconds[3]),
         ("load s", |it| it.load_cpu_seconds),
         ("peak MiB", |it| it.usage.peak_mib.iter().sum()),
+        ("store MiB", |it| it.usage.peak_mib[0]),
         ("API MiB", |it| it.usage.peak_mib[1]),
+        ("controllers MiB", |it| it.usage.peak_mib[2]),
         ("p99 ms", |it| it.outcome.millis(990)),
         ("events lost", |it| count(it.events_lost)),
         ("live nodes lost", |it| count(it.nodes_lost)),
@@ -123,19 +125,7 @@ pub async fn run(args: &Args) -> Result<()> {
         pods % replicas == 0,
         "--pods must be a multiple of --replicas"
     );
-    // Each node is a connection, here and in the API server, which inherits the limit.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    ensure!(
-        maximum.is_none_or(|it| it > nodes as u64 + 200),
-        "{nodes} nodes need a higher `ulimit -Hn`"
-    );
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )?;
+    raise_file_limit(nodes)?;
     let phases: Vec<_> = PHASES
         .into_iter()
         .filter(|(name, phase)| {
@@ -160,6 +150,9 @@ pub async fn run(args: &Args) -> Result<()> {
             let row = [(binaries.side, vec![turn])];
             progress.add(name, &row)?;
             sides.extend(row);
+            for (cause, count) in std::mem::take(&mut *cluster.admin.counters.causes.lock()) {
+                print_line(&format!("{count} retries after: {cause}"));
+            }
             if has_failed {
                 print_line(&format!("\nNot done: {}", cluster.describe()));
                 break;
@@ -175,6 +168,23 @@ pub async fn run(args: &Args) -> Result<()> {
         .iter()
         .zip(results)
         .try_for_each(|((name, _), sides)| report.add(name, &sides))
+}
+
+fn raise_file_limit(nodes: usize) -> Result<()> {
+    // Each node is a connection, here and in the API server, which inherits the limit.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    ensure!(
+        maximum.is_none_or(|it| it > nodes as u64 + 200),
+        "{nodes} nodes need a higher `ulimit -Hn`"
+    );
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )?;
+    Ok(())
 }
 
 async fn start(args: &Args, binaries: &Binaries, dir: &Path) -> Result<Cluster> {

@@ -75,7 +75,7 @@ struct Turn {
     cpu_seconds: f64,
     plane_cpu_seconds: f64,
     peak_mib: f64,
-    /// Events stored when the turn ended. Both schedulers write them late, and drop some under load.
+    /// Events stored, including those that follow the last binding.
     events: usize,
 }
 
@@ -238,20 +238,27 @@ async fn turn(
         let again = get(&format!("pods?watch=1&{BOUND}"));
         bindings = bed.admin.open(again).await?.into_body();
     }
-    let outcome = Outcome::new(times, 0, started.elapsed());
-    let events: Value = serde_json::from_slice(&bed.admin.call(get("events?limit=1")).await?)?;
-    let more = usize::try_from(
-        events["metadata"]["remainingItemCount"]
-            .as_u64()
-            .unwrap_or(0),
-    )?;
+    let (is_done, outcome) = (
+        times.len() >= pods,
+        Outcome::new(times, 0, started.elapsed()),
+    );
+    let count_events = async || {
+        let page: Value = serde_json::from_slice(&bed.admin.call(get("events?limit=1")).await?)?;
+        let more = usize::try_from(page["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))?;
+        anyhow::Ok(more + page["items"].as_array().map_or(0, Vec::len))
+    };
+    let (mut before, mut events) = (None, count_events().await?);
+    while is_done && before.replace(events) != Some(events) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        events = count_events().await?;
+    }
     Ok(Turn {
         outcome,
         startup: started - launched,
         cpu_seconds: scheduler.cpu_seconds()?,
         plane_cpu_seconds: plane_cpu()? - plane_before,
         peak_mib: scheduler.peak_mib()?,
-        events: more + events["items"].as_array().map_or(0, Vec::len),
+        events,
     })
 }
 

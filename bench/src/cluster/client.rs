@@ -1,5 +1,6 @@
 //! A client that outlives restarts of the server, as client-go does: one connection, retries, and list-and-watch.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub(super) struct Counters {
     /// Requests that are being retried, and watches that are not open.
     pub(super) waiting: Counter,
     pub(super) retries: Counter,
+    /// The retries, by the beginning of their error.
+    pub(super) causes: parking_lot::Mutex<BTreeMap<String, usize>>,
     pub(super) last_error: parking_lot::Mutex<String>,
     /// The pods that live nodes have now, and all that any has had.
     pub(super) pods: Counter,
@@ -115,6 +118,12 @@ impl Client {
 
     async fn pause(&self, error: String, backoff: &mut Backoff) {
         self.counters.retries.increment();
+        *self
+            .counters
+            .causes
+            .lock()
+            .entry(error.chars().take(18).collect())
+            .or_default() += 1;
         *self.counters.last_error.lock() = error;
         tokio::time::sleep(backoff.next_delay()).await;
     }
