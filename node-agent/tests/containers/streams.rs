@@ -69,6 +69,9 @@ async fn exec_streams() {
         .exec_stream(&target, &words(&["sh"]), &request)
         .await
         .expect("exec");
+    // The size changes only after the shell has started.
+    let stdout = session.stdout.as_mut().expect("stdout");
+    stdout.read_u8().await.expect("a prompt");
     let resize = session.resize.take().expect("resize");
     resize
         .send(TerminalSize {

@@ -194,10 +194,21 @@ pub(super) async fn stream(
         let child = call.spawn().map_err(RuntimeError::io("starting exec"))?;
         drop((call, slave));
         let (resize, mut sizes) = mpsc::channel::<TerminalSize>(4);
-        let sized = master.clone();
+        let (sized, relay, pid_file) = (master.clone(), child.id(), files.pid.clone());
+        let description = files.process.clone();
         tasks::spawn("exec-resize", TaskKind::Connection, async move {
             while let Some(size) = sizes.recv().await {
                 let _ = sized.resize(size);
+                // The runtime has the command's terminal once it has written the PID. Both files go when it exits.
+                while description.exists() && !pid_file.exists() {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+                if let Some(relay) = relay
+                    && pid_file.exists()
+                    && let Err(error) = pty::resize_relayed(relay, size)
+                {
+                    tracing::debug!(%error, "cannot resize the terminal of a command");
+                }
             }
         });
         tasks::spawn(

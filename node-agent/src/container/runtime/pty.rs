@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -41,17 +42,38 @@ fn register(file: File) -> io::Result<AsyncFd<File>> {
 impl PtyMaster {
     /// Sets the terminal's window size.
     pub fn resize(&self, size: TerminalSize) -> io::Result<()> {
-        let size = rustix::termios::Winsize {
-            ws_row: size.height,
-            ws_col: size.width,
-            ws_xpixel: 0,
-            ws_ypixel: 0,
-        };
-        Ok(rustix::termios::tcsetwinsize(
-            self.0.get_ref().as_fd(),
-            size,
-        )?)
+        set_size(self.0.get_ref(), size)
     }
+}
+
+/// Resizes the terminals whose masters a runtime holds. crun 1.8 copies the size only once, and ignores SIGWINCH.
+pub(super) fn resize_relayed(runtime: u32, size: TerminalSize) -> io::Result<()> {
+    let pid = Pid::from_raw(runtime.cast_signed()).ok_or(io::ErrorKind::NotFound)?;
+    let process = pidfd_open(pid, PidfdFlags::empty())?;
+    for entry in std::fs::read_dir(format!("/proc/{runtime}/fd"))?.flatten() {
+        if entry
+            .path()
+            .read_link()
+            .is_ok_and(|it| it.ends_with("pts/ptmx"))
+            && let Ok(number) = entry.file_name().to_string_lossy().parse()
+        {
+            set_size(
+                pidfd_getfd(&process, number, PidfdGetfdFlags::empty())?,
+                size,
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn set_size(master: impl AsFd, size: TerminalSize) -> io::Result<()> {
+    let size = rustix::termios::Winsize {
+        ws_row: size.height,
+        ws_col: size.width,
+        ws_xpixel: 0,
+        ws_ypixel: 0,
+    };
+    Ok(rustix::termios::tcsetwinsize(master, size)?)
 }
 
 impl AsyncRead for PtyMaster {
