@@ -7,10 +7,11 @@
 //!                         ── prune history ── status
 //! ```
 //!
-//! Each reconcile visits all nodes, because the status and the limits of a rolling update are sums over them.
+//! A reconcile visits the nodes that have changed or lack an available pod, and counts the others: see `coverage`.
 //!
 //! Invariant: each pod names its target node in `spec.nodeName` or in its node affinity. The scheduler binds it.
 
+mod coverage;
 mod failures;
 mod manage;
 mod placement;
@@ -34,6 +35,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::json;
 
+pub use self::coverage::Coverage;
 pub use self::failures::FailedPods;
 use self::placement::{Placement, Verdict};
 use crate::history::{self, History, Revisions, Versioned};
@@ -54,6 +56,8 @@ pub struct DaemonSets {
     pub revisions: Cache<ControllerRevision>,
     /// Back-off for replacing failed pods.
     pub failures: FailedPods,
+    /// The nodes that need no visit.
+    pub coverage: Coverage,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -63,6 +67,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         nodes: caches.of(),
         revisions: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
         failures: FailedPods::default(),
+        coverage: Coverage::default(),
     };
     let runner = starter
         .runner(controller)
@@ -85,8 +90,10 @@ pub struct View {
     pub orphans: Vec<Arc<Pod>>,
     /// Its revisions.
     pub revisions: Revisions,
-    /// All nodes.
+    /// The nodes to visit. `owned` has only their pods.
     pub nodes: Vec<Arc<Node>>,
+    /// The other nodes that run a pod, which is available: for each version one such pod, and their number.
+    pub omitted: Vec<(Arc<Pod>, usize)>,
     /// Remaining back-off of failed pods, by uid.
     pub waits: BTreeMap<String, Duration>,
 }
@@ -129,7 +136,8 @@ fn selects_all(set: &DaemonSet) -> bool {
 /// The pods grouped by target node, and the placement verdict for each node.
 struct Snapshot<'a> {
     set: &'a DaemonSet,
-    /// Every node, by name.
+    omitted: &'a [(Arc<Pod>, usize)],
+    /// The nodes of the view, by name.
     verdicts: BTreeMap<&'a str, Verdict>,
     /// Pods that count, by the node that they are for; that node may be gone.
     by_node: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
@@ -150,6 +158,15 @@ impl Snapshot<'_> {
 
     fn pods_on(&self, node: &str) -> &[&Arc<Pod>] {
         self.by_node.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The number of omitted nodes whose pod is such.
+    fn omitted(&self, is_counted: impl Fn(&Pod) -> bool) -> usize {
+        self.omitted
+            .iter()
+            .filter(|it| is_counted(&it.0))
+            .map(|it| it.1)
+            .sum()
     }
 
     /// Nodes that ought to have a pod.
@@ -173,7 +190,11 @@ impl DaemonSets {
 
     /// Keys to enqueue for a changed pod: its old and new controller, or the owners that may adopt it.
     pub fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
-        ownership::affected_keys(&self.sets, change, matches)
+        let keys = ownership::affected_keys(&self.sets, change, matches);
+        for pod in change.old().into_iter().chain([change.object()]) {
+            self.coverage.mark(&keys, coverage::target(pod));
+        }
+        keys
     }
 
     /// Keys to enqueue for a changed revision.
@@ -197,7 +218,9 @@ impl DaemonSets {
         };
         let sets = self.sets.list();
         let concerned = sets.iter().filter(|set| concerned(set));
-        concerned.map(|set| ObjectName::of(&**set)).collect()
+        let keys: Vec<_> = concerned.map(|set| ObjectName::of(&**set)).collect();
+        self.coverage.mark(&keys, node.metadata.name());
+        keys
     }
 }
 
@@ -211,11 +234,17 @@ impl Controller for DaemonSets {
 
     fn view(&self, key: &ObjectName) -> View {
         let Some(set) = self.sets.get_named(key) else {
+            self.coverage.forget(key);
             return View::default();
         };
         let uid = set.metadata.uid();
-        let owned = self.pods.by_index(BY_CONTROLLER, uid);
-        let failed = owned.iter().filter(|pod| {
+        let mut view = View {
+            orphans: ownership::free(&self.pods, &key.namespace, |pod| matches(&set, pod)),
+            revisions: Revisions::of(&*set, &self.revisions),
+            ..View::default()
+        };
+        self.coverage.read(self, &set, &mut view);
+        let failed = view.owned.iter().filter(|pod| {
             rules::pod::phase(pod) == "Failed" && pod.metadata.deletion_timestamp.is_none()
         });
         let waits = failed
@@ -225,12 +254,9 @@ impl Controller for DaemonSets {
             })
             .collect();
         View {
-            orphans: ownership::free(&self.pods, &key.namespace, |pod| matches(&set, pod)),
-            revisions: Revisions::of(&*set, &self.revisions),
-            nodes: self.nodes.list(),
             waits,
-            owned,
             set: Some(set),
+            ..view
         }
     }
 
@@ -256,7 +282,7 @@ impl Controller for DaemonSets {
         let Some(current) = history.current(set, &mut plan) else {
             return plan;
         };
-        if merge_equal(&history, &current, &mine, &mut plan) {
+        if merge_equal(&history, &current, &mine, &view.omitted, &mut plan) {
             // Continue in the next reconcile, once the pods are relabelled.
             return plan;
         }
@@ -270,6 +296,7 @@ impl Controller for DaemonSets {
             by_node: by_node(&mine),
             hash: hash_of(&current),
             waits: &view.waits,
+            omitted: &view.omitted,
             now,
         };
         if !manage::manage(&snapshot, &mut plan) {
@@ -351,6 +378,7 @@ fn merge_equal(
     history: &History,
     current: &ControllerRevision,
     mine: &[Arc<Pod>],
+    omitted: &[(Arc<Pod>, usize)],
     plan: &mut Plan,
 ) -> bool {
     let others = history.all().iter().filter(|other| {
@@ -366,7 +394,9 @@ fn merge_equal(
                 json!({"metadata": {"labels": labels}}),
             ));
         }
-        plan.push(Action::delete(&**other));
+        if omitted.iter().all(|it| pod::hash(&it.0) != hash_of(other)) {
+            plan.push(Action::delete(&**other));
+        }
     }
     any
 }

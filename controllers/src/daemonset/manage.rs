@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{Snapshot, Verdict, pod, rolling};
 
 /// Maximum pod creates, and deletes, per reconcile. Same as upstream.
-const BURST: usize = 250;
+pub(super) const BURST: usize = 250;
 
 /// The pods to create and delete.
 #[derive(Default)]

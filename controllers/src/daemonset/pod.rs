@@ -133,6 +133,18 @@ pub(super) fn hash(pod: &Pod) -> &str {
         .map_or("", String::as_str)
 }
 
+/// The labels that [`is_updated`] reads.
+pub(super) fn version(pod: &Pod) -> [String; 2] {
+    [HASH_LABEL, GENERATION_LABEL].map(|key| {
+        pod.metadata
+            .labels
+            .as_ref()
+            .and_then(|it| it.get(key))
+            .cloned()
+            .unwrap_or_default()
+    })
+}
+
 /// Whether a pod is of the set's current template.
 pub(super) fn is_updated(pod: &Pod, set: &DaemonSet, hash: &str) -> bool {
     if !hash.is_empty() && self::hash(pod) == hash {

@@ -8,7 +8,7 @@ use corten_client::runner::Plan;
 use k8s_openapi::api::apps::v1::{DaemonSet, RollingUpdateDaemonSet};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::manage::{PodChanges, push_actions};
+use super::manage::{BURST, PodChanges, push_actions};
 use super::{Snapshot, Verdict};
 
 /// The rolling update settings; `None` for the `OnDelete` strategy.
@@ -45,12 +45,20 @@ fn limits(settings: &RollingUpdateDaemonSet, total: i32) -> (usize, usize) {
     (count(surge), count(unavailable))
 }
 
+/// The most available pods that one step replaces in a cluster of this size; at least 1.
+pub(super) fn step_max(set: &DaemonSet, nodes: usize) -> usize {
+    let (surge, unavailable) = settings(set).map_or((0, 0), |it| {
+        limits(&it, nodes.try_into().unwrap_or(i32::MAX))
+    });
+    surge.max(unavailable).clamp(1, BURST)
+}
+
 /// Plans the next step.
 pub(super) fn roll(snapshot: &Snapshot<'_>, plan: &mut Plan) {
     let Some(settings) = settings(snapshot.set) else {
         return;
     };
-    let desired = snapshot.wanted().count();
+    let desired = snapshot.wanted().count() + snapshot.omitted(|_| true);
     let total = i32::try_from(desired).unwrap_or(i32::MAX);
     let (surge, unavailable) = limits(&settings, total);
     let work = if surge == 0 {
@@ -135,7 +143,7 @@ fn replace<'a>(snapshot: &'a Snapshot<'_>, allowed: usize) -> PodChanges<'a> {
 /// Creates new pods next to old ones, and deletes old pods whose replacements are available.
 fn surge_update<'a>(snapshot: &'a Snapshot<'_>, surge: usize, desired: usize) -> PodChanges<'a> {
     let mut work = PodChanges::default();
-    let (mut surging, mut available) = (0_usize, 0_usize);
+    let (mut surging, mut available) = (0_usize, snapshot.omitted(|_| true));
     let (mut candidates, mut misplaced) = (Vec::new(), Vec::new());
     for node in nodes(snapshot) {
         let Some(pair) = pair(snapshot, node) else {

@@ -46,8 +46,12 @@ fn numbers(status: &DaemonSetStatus) -> ([i32; 7], Option<i64>) {
 }
 
 fn compute(snapshot: &Snapshot<'_>) -> DaemonSetStatus {
-    let (mut desired, mut current, mut misplaced) = (0, 0, 0);
-    let (mut ready, mut available, mut updated) = (0, 0, 0);
+    let [served, mut updated] = [
+        snapshot.omitted(|_| true),
+        snapshot.omitted(|pod| snapshot.is_updated(pod)),
+    ]
+    .map(|it| i32::try_from(it).unwrap_or(0));
+    let ([mut desired, mut current, mut ready, mut available], mut misplaced) = ([served; 4], 0);
     for (node, verdict) in &snapshot.verdicts {
         let first = by_rank(snapshot.pods_on(node)).into_iter().next();
         if *verdict != Verdict::ShouldRun {

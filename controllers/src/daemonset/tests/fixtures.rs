@@ -97,6 +97,7 @@ pub(super) fn controller(
     revisions: Vec<ControllerRevision>,
 ) -> DaemonSets {
     DaemonSets {
+        coverage: crate::daemonset::Coverage::default(),
         sets: Cache::fixed([set], CacheOptions::all()),
         nodes: Cache::fixed(nodes, CacheOptions::all()),
         pods: Cache::fixed(

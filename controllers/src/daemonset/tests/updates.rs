@@ -163,3 +163,101 @@ fn a_pod_of_the_generation_is_up_to_date() {
     labels.insert("pod-template-generation".to_owned(), "3".to_owned());
     assert_eq!(summarize(&plan(set, nodes(&["a"]), pods)), [""; 0]);
 }
+
+/// `size` nodes, each with an available pod of the old revision.
+fn before_update(set: &DaemonSet, size: usize) -> DaemonSets {
+    let names = || (0..size).map(|it| format!("n{it:03}"));
+    controller(
+        set.clone(),
+        names().map(|it| node(&it, json!({}), json!([]))).collect(),
+        names()
+            .map(|it| pod(&format!("{it}h1"), &it, "h1", "up"))
+            .collect(),
+        vec![revision("h1", 1, "v1"), revision("h2", 2, "v2")],
+    )
+}
+
+#[test]
+fn a_reconcile_visits_as_many_nodes_at_any_size() {
+    for size in [10, 200] {
+        let sets = before_update(&rolling(json!(2), json!(0)), size);
+        let first = plan_of(&sets);
+        assert_eq!(sets.view(&ObjectName::new("d", "agent")).nodes.len(), 2);
+        assert_eq!(plan_of(&sets), first);
+    }
+}
+
+#[test]
+fn counting_served_nodes_gives_the_plan_of_visiting_all() {
+    for set in [
+        rolling(json!(1), json!(0)),
+        rolling(json!("30%"), json!(0)),
+        rolling(json!(0), json!(2)),
+    ] {
+        let mut sets = before_update(&set, 12);
+        plan_of(&sets);
+        // Each node in turn goes through these, and is tainted for one of them.
+        let steps = [
+            ("h2", "unbound"),
+            ("h2", "starting"),
+            ("h1", "going"),
+            ("h2", "up"),
+            ("h1", ""),
+            ("h2", "up"),
+            ("h2", "up"),
+        ];
+        for (turn, (hash, state)) in steps.into_iter().cycle().take(12 * steps.len()).enumerate() {
+            let (number, step) = (turn / steps.len() * 5 % 12, turn % steps.len());
+            let (mut nodes, mut pods): (Vec<_>, Vec<_>) = (
+                sets.nodes
+                    .list()
+                    .into_iter()
+                    .map(Arc::unwrap_or_clone)
+                    .collect(),
+                sets.pods
+                    .list()
+                    .into_iter()
+                    .map(Arc::unwrap_or_clone)
+                    .collect(),
+            );
+            let name = format!("n{number:03}");
+            let changed = pod(
+                &format!("{name}{hash}"),
+                &name,
+                hash,
+                if state.is_empty() { "going" } else { state },
+            );
+            pods.retain(|it| it.metadata.name != changed.metadata.name);
+            pods.extend((!state.is_empty()).then(|| changed.clone()));
+            let new = node(
+                &name,
+                json!({}),
+                if step == 5 {
+                    json!([{"key": "k", "effect": "NoSchedule"}])
+                } else {
+                    json!([])
+                },
+            );
+            let old = std::mem::replace(&mut nodes[number], new.clone());
+            let fresh = controller(
+                set.clone(),
+                nodes,
+                pods,
+                vec![revision("h1", 1, "v1"), revision("h2", 2, "v2")],
+            );
+            let expected = plan_of(&fresh);
+            sets = DaemonSets {
+                coverage: sets.coverage,
+                ..fresh
+            };
+            match step {
+                5.. => sets.of_node(&Change::Updated {
+                    old: Arc::new(old),
+                    new: Arc::new(new),
+                }),
+                _ => sets.of_pod(&Change::Added(Arc::new(changed))),
+            };
+            assert_eq!(plan_of(&sets), expected, "turn {turn}");
+        }
+    }
+}

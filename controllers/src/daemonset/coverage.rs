@@ -1,0 +1,164 @@
+//! Remembers the nodes where a DaemonSet has nothing to do, so that a reconcile only counts them.
+//!
+//! Invariant: a node whose pods a plan may have created or deleted is read again for the next one. Other changes arrive
+//! through [`Coverage::mark`], before the set is enqueued.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use corten_api::rules::{self, MetaExt};
+use corten_client::ObjectName;
+use corten_client::object::controller_of;
+use jiff::Timestamp;
+use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+
+use super::placement::{Placement, Verdict};
+use super::{DaemonSets, View, matches, min_ready_seconds, pod, rolling};
+use crate::pods::BY_CONTROLLER;
+
+/// Index of the pods of DaemonSets by `uid/node`.
+const BY_TARGET: &str = "daemon-target";
+
+/// What is known of each set. In memory only: the first reconcile of a generation reads all nodes.
+#[derive(Default)]
+pub struct Coverage(Mutex<HashMap<ObjectName, Nodes>>);
+
+#[derive(Default)]
+struct Nodes {
+    /// The set's UID and generation.
+    of: Option<(String, Option<i64>)>,
+    /// To be read by the next reconcile.
+    pending: BTreeSet<String>,
+    /// The nodes that have exactly the one available pod that they should have, by its version.
+    served: BTreeMap<[String; 2], BTreeMap<String, Arc<Pod>>>,
+}
+
+/// Empty for a pod without one.
+pub(super) fn target(pod: &Pod) -> &str {
+    pod::target_node(pod).unwrap_or_default()
+}
+
+impl Coverage {
+    pub(super) fn mark(&self, sets: &[ObjectName], node: &str) {
+        for set in sets {
+            if let Some(nodes) = self.0.lock().get_mut(set) {
+                nodes.pending.insert(node.to_owned());
+            }
+        }
+    }
+
+    pub(super) fn forget(&self, set: &ObjectName) {
+        self.0.lock().remove(set);
+    }
+
+    /// Fills in `nodes`, `owned` and `omitted`.
+    pub(super) fn read(&self, caches: &DaemonSets, set: &DaemonSet, view: &mut View) {
+        let (mut all, uid) = (self.0.lock(), set.metadata.uid());
+        let (known, of) = (
+            all.entry(ObjectName::of(set)).or_default(),
+            Some((uid.to_owned(), set.metadata.generation)),
+        );
+        if known.of != of {
+            let (nodes, pods) = (
+                caches.nodes.list(),
+                caches.pods.by_index(BY_CONTROLLER, uid),
+            );
+            let names = nodes
+                .iter()
+                .map(|it| it.metadata.name())
+                .chain(pods.iter().map(|it| target(it)));
+            *known = Nodes {
+                of,
+                pending: names.map(str::to_owned).collect(),
+                served: BTreeMap::new(),
+            };
+        }
+        let (placement, step) = (
+            Placement::of(set),
+            rolling::step_max(set, caches.nodes.len()),
+        );
+        let (mut read, mut next) = (BTreeSet::new(), std::mem::take(&mut known.pending));
+        next.extend(view.orphans.iter().map(|it| target(it).to_owned()));
+        while !next.is_empty() {
+            for name in &next {
+                known.read(caches, set, &placement, name, view);
+            }
+            read.append(&mut next);
+            // A rolling update takes the first nodes by name.
+            let first: BTreeSet<_> = known
+                .served
+                .values()
+                .flat_map(|it| it.keys().take(step))
+                .cloned()
+                .collect();
+            next = &first - &read;
+            known.pending.extend(first);
+        }
+        known.served.retain(|_, nodes| !nodes.is_empty());
+        for nodes in known.served.values() {
+            let omitted = nodes.len() - read.iter().filter(|it| nodes.contains_key(*it)).count();
+            view.omitted.extend(
+                nodes
+                    .values()
+                    .next()
+                    .filter(|_| omitted > 0)
+                    .map(|pod| (Arc::clone(pod), omitted)),
+            );
+        }
+        view.owned
+            .sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+    }
+}
+
+impl Nodes {
+    fn read(
+        &mut self,
+        caches: &DaemonSets,
+        set: &DaemonSet,
+        placement: &Placement<'_>,
+        name: &str,
+        view: &mut View,
+    ) {
+        let pods = caches.pods.indexed(BY_TARGET, |pod| {
+            let owner = controller_of(&pod.metadata).filter(|it| it.kind == "DaemonSet");
+            owner
+                .map(|it| format!("{}/{}", it.uid, target(pod)))
+                .into_iter()
+                .collect()
+        });
+        let (node, pods) = (
+            caches.nodes.get("", name),
+            pods.by_index(BY_TARGET, &format!("{}/{name}", set.metadata.uid())),
+        );
+        let should_run = node
+            .as_ref()
+            .is_some_and(|it| placement.evaluate(it) == Verdict::ShouldRun);
+        self.served
+            .values_mut()
+            .for_each(|nodes| drop(nodes.remove(name)));
+        match &pods[..] {
+            [] if !should_run => {}
+            [only] if should_run && serves(set, only) => {
+                self.served
+                    .entry(pod::version(only))
+                    .or_default()
+                    .insert(name.to_owned(), Arc::clone(only));
+            }
+            _ => {
+                self.pending.insert(name.to_owned());
+            }
+        }
+        view.nodes.extend(node);
+        view.owned.extend(pods);
+    }
+}
+
+fn serves(set: &DaemonSet, pod: &Pod) -> bool {
+    pod.metadata.namespace == set.metadata.namespace
+        && matches(set, pod)
+        && pod.metadata.deletion_timestamp.is_none()
+        && !rules::pod::is_terminal(pod)
+        && rules::pod::is_available(pod, min_ready_seconds(set), Timestamp::now())
+}
