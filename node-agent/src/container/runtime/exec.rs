@@ -193,24 +193,7 @@ pub(super) async fn stream(
         call.stdin(copy()?).stdout(copy()?).stderr(copy()?);
         let child = call.spawn().map_err(RuntimeError::io("starting exec"))?;
         drop((call, slave));
-        let (resize, mut sizes) = mpsc::channel::<TerminalSize>(4);
-        let (sized, relay, pid_file) = (master.clone(), child.id(), files.pid.clone());
-        let description = files.process.clone();
-        tasks::spawn("exec-resize", TaskKind::Connection, async move {
-            while let Some(size) = sizes.recv().await {
-                let _ = sized.resize(size);
-                // The runtime has the command's terminal once it has written the PID. Both files go when it exits.
-                while description.exists() && !pid_file.exists() {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-                if let Some(relay) = relay
-                    && pid_file.exists()
-                    && let Err(error) = pty::resize_relayed(relay, size)
-                {
-                    tracing::debug!(%error, "cannot resize the terminal of a command");
-                }
-            }
-        });
+        let resize = follow_sizes(&master, &child, &files);
         tasks::spawn(
             "exec-wait",
             TaskKind::Connection,
@@ -251,6 +234,32 @@ pub(super) async fn stream(
         finish(child, files, exit_sender),
     );
     Ok(session)
+}
+
+fn follow_sizes(
+    master: &pty::PtyMaster,
+    child: &Child,
+    files: &ExecFiles,
+) -> mpsc::Sender<TerminalSize> {
+    let (resize, mut sizes) = mpsc::channel::<TerminalSize>(4);
+    let (sized, relay, pid_file) = (master.clone(), child.id(), files.pid.clone());
+    let description = files.process.clone();
+    tasks::spawn("exec-resize", TaskKind::Connection, async move {
+        while let Some(size) = sizes.recv().await {
+            let _ = sized.resize(size);
+            // The runtime has the command's terminal once it has written the PID. Both files go when it exits.
+            while description.exists() && !pid_file.exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            if let Some(relay) = relay
+                && pid_file.exists()
+                && let Err(error) = pty::resize_relayed(relay, size)
+            {
+                tracing::debug!(%error, "cannot resize the terminal of a command");
+            }
+        }
+    });
+    resize
 }
 
 /// Waits for the command, or kills it when the session was dropped.
