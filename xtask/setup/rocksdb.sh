@@ -16,7 +16,8 @@ for header in "$sys/rocksdb/include/rocksdb/c.h" "$lz4/lz4.h" "$zstd/zstd.h"; do
     [ -f "$header" ] || { echo "the sources of RocksDB are not where they should be: $header" >&2; exit 1; }
 done
 
-work="$CORTEN_CACHE/rocksdb-build"
+# A debug build and a release build may run at the same time.
+work="$ROCKSDB_LIB_DIR.build"
 rm -rf "$work"
 mkdir -p "$work"
 cd "$work"
