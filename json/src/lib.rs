@@ -17,4 +17,4 @@ mod tests;
 mod value;
 
 pub use serde_json::Number;
-pub use value::{Document, Index, Map, Text, ToValue, Value};
+pub use value::{Document, Index, Map, Text, ToValue, Value, concat};

@@ -18,6 +18,13 @@ pub use map::Map;
 /// An immutable string. Up to 23 bytes need no allocation, and a clone never does.
 pub type Text = smol_str::SmolStr;
 
+/// The parts as one text. A short one needs no allocation.
+pub fn concat(parts: &[&str]) -> Text {
+    let mut text = smol_str::SmolStrBuilder::new();
+    parts.iter().for_each(|part| text.push_str(part));
+    text.finish()
+}
+
 /// A JSON value. Cloning an object takes constant time, and cloning an array does not descend into its objects.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub enum Value {

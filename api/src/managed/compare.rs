@@ -3,12 +3,10 @@
 //! Invariant: a path is in at most one of the three sets, except that a list key that gains or loses duplicates is both
 //! removed and added.
 
-use std::collections::BTreeSet;
-
 use corten_json::{Map, Text, Value};
 
 use super::ObjectType;
-use super::set::{Element, Set};
+use super::set::{Element, Set, SetBuilder};
 use super::walk::{View, is_leaf};
 
 /// The differences.
@@ -28,8 +26,23 @@ enum ChangeKind {
     Removed,
 }
 
-impl Changes {
-    fn put(&mut self, element: &Element, mark: ChangeKind, below: Self) {
+#[derive(Default)]
+struct ChangesBuilder {
+    added: SetBuilder,
+    modified: SetBuilder,
+    removed: SetBuilder,
+}
+
+impl ChangesBuilder {
+    fn build(self) -> Changes {
+        Changes {
+            added: self.added.build(),
+            modified: self.modified.build(),
+            removed: self.removed.build(),
+        }
+    }
+
+    fn put(&mut self, element: &Element, mark: ChangeKind, below: Changes) {
         let parts = [
             (&mut self.added, ChangeKind::Added, below.added),
             (&mut self.modified, ChangeKind::Modified, below.modified),
@@ -127,7 +140,7 @@ fn list(value: Option<&Value>) -> &[Value] {
 }
 
 fn keys(view: View, old: Side, new: Side) -> Changes {
-    let mut changes = Changes::default();
+    let mut changes = ChangesBuilder::default();
     let here = new.fields().into_iter().flat_map(Map::keys);
     let is_gone = |name: &&Text| new.fields().is_none_or(|fields| !fields.contains_key(name));
     let gone = old.fields().into_iter().flat_map(Map::keys).filter(is_gone);
@@ -142,12 +155,21 @@ fn keys(view: View, old: Side, new: Side) -> Changes {
         let (mark, below) = between(view.child(name), before, after);
         changes.put(&Element::Field(name.clone()), mark, below);
     }
-    changes
+    changes.build()
 }
 
 fn items(view: View, old: &[Value], new: &[Value]) -> Changes {
-    let (old, new) = (view.groups(old), view.groups(new));
-    let mut changes = Changes::default();
+    let mut all: Vec<_> = [(false, old), (true, new)]
+        .into_iter()
+        .flat_map(|(is_new, items)| {
+            items
+                .iter()
+                .filter_map(move |item| Some((view.element(item)?, is_new, item)))
+        })
+        .collect();
+    // The sort is stable, so the items of a key stay in their order, the old ones first.
+    all.sort_by(|a, b| a.0.cmp(&b.0));
+    let mut changes = ChangesBuilder::default();
     let mut put_one = |element: &Element, before: Option<&Value>, after: Option<&Value>| {
         if before.is_some() || after.is_some() {
             let (mark, below) = between(view.item(), Side::of(before), Side::of(after));
@@ -156,27 +178,32 @@ fn items(view: View, old: &[Value], new: &[Value]) -> Changes {
     };
     // Items with the same key are compared and owned as one atomic unit.
     let mut together = Vec::new();
-    for element in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-        let before = old.get(element).map_or(&[][..], Vec::as_slice);
-        let after = new.get(element).map_or(&[][..], Vec::as_slice);
+    for group in all.chunk_by(|a, b| a.0 == b.0) {
+        let (before, after) = group.split_at(group.partition_point(|it| !it.1));
+        let (element, old, new) = (
+            &group[0].0,
+            before.iter().map(|it| it.2),
+            after.iter().map(|it| it.2),
+        );
+        let (first_old, first_new) = (old.clone().next(), new.clone().next());
         match (before, after) {
-            ([_, _, ..], [_, _, ..]) if before == after => {}
+            ([_, _, ..], [_, _, ..]) if old.eq(new) => {}
             ([_, _, ..], [_, _, ..]) => together.push((element, ChangeKind::Modified)),
             ([_, _, ..], _) => {
-                put_one(element, None, after.first().copied());
+                put_one(element, None, first_new);
                 together.push((element, ChangeKind::Removed));
             }
             (_, [_, _, ..]) => {
-                put_one(element, before.first().copied(), None);
+                put_one(element, first_old, None);
                 together.push((element, ChangeKind::Added));
             }
-            _ => put_one(element, before.first().copied(), after.first().copied()),
+            _ => put_one(element, first_old, first_new),
         }
     }
     for (element, mark) in together {
         changes.put(element, mark, Changes::default());
     }
-    changes
+    changes.build()
 }
 
 #[cfg(test)]

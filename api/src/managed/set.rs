@@ -1,6 +1,6 @@
 //! Sets of field paths, stored as a trie and serialized as upstream's `FieldsV1`.
 //!
-//! Invariant: a node that is not a member has members below it.
+//! Invariant: a node that is not a member has members below it. The nodes of a set are sorted, and their elements differ.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,9 +13,9 @@ pub enum Element {
     /// A field or a key of a map.
     Field(Text),
     /// An item of a list, by the fields that identify it: a JSON object with its keys sorted.
-    Key(String),
+    Key(Text),
     /// An item of a set, as JSON.
-    Value(String),
+    Value(Text),
     /// A list item by index. Only parsed, never produced.
     Index(u64),
 }
@@ -29,6 +29,7 @@ impl Element {
         };
         match kind {
             "f" => Some(Self::Field(rest.into())),
+            "k" if is_plain_key(rest) => Some(Self::Key(rest.into())),
             "k" => canonical(rest).map(Self::Key),
             "v" => canonical(rest).map(Self::Value),
             "i" => rest.parse().ok().map(Self::Index),
@@ -36,12 +37,12 @@ impl Element {
         }
     }
 
-    fn text(&self) -> String {
+    fn text(&self) -> Text {
         match self {
-            Self::Field(name) => ["f:", name].concat(),
-            Self::Key(key) => ["k:", key].concat(),
-            Self::Value(value) => ["v:", value].concat(),
-            Self::Index(index) => format!("i:{index}"),
+            Self::Field(name) => corten_json::concat(&["f:", name]),
+            Self::Key(key) => corten_json::concat(&["k:", key]),
+            Self::Value(value) => corten_json::concat(&["v:", value]),
+            Self::Index(index) => format!("i:{index}").into(),
         }
     }
 }
@@ -66,11 +67,32 @@ impl fmt::Display for Element {
 }
 
 /// JSON with sorted keys, so that equal values have equal strings.
-pub(super) fn canonical(mut value: Value) -> String {
+pub(super) fn canonical(mut value: Value) -> Text {
     if let Value::Object(map) = &mut value {
         map.sort_keys();
     }
-    value.to_string()
+    value.to_string().into()
+}
+
+/// The key of a list item that one string identifies, as nearly all are; `None` if it needs escapes.
+pub(super) fn plain_key(name: &str, value: &str) -> Option<Text> {
+    (is_plain(name) && is_plain(value))
+        .then(|| corten_json::concat(&["{\"", name, "\":\"", value, "\"}"]))
+}
+
+fn is_plain_key(text: &str) -> bool {
+    let inner = text
+        .strip_prefix("{\"")
+        .and_then(|it| it.strip_suffix("\"}"));
+    let parts = inner.and_then(|it| it.split_once('"'));
+    parts.is_some_and(|(name, rest)| {
+        is_plain(name) && rest.strip_prefix(":\"").is_some_and(is_plain)
+    })
+}
+
+fn is_plain(text: &str) -> bool {
+    text.bytes()
+        .all(|it| it >= b' ' && it != b'"' && it != b'\\')
 }
 
 /// Whether a node of `FieldsV1` is a member itself.
@@ -82,18 +104,49 @@ fn is_member(node: &Value) -> bool {
 /// A set of paths.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Set {
-    nodes: BTreeMap<Element, Node>,
+    nodes: Vec<Node>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Node {
+    element: Element,
     member: bool,
     below: Set,
 }
 
 impl Node {
-    fn is_empty(&self) -> bool {
-        !self.member && self.below.is_empty()
+    fn add(&mut self, other: &Self) {
+        self.member |= other.member;
+        self.below = std::mem::take(&mut self.below).union(&other.below);
+    }
+}
+
+/// A set whose elements are still in any order. Most sets have a few, so one sort is cheaper than a tree.
+#[derive(Default)]
+pub(super) struct SetBuilder(Vec<Node>);
+
+impl SetBuilder {
+    /// Puts an element in, with what is below it.
+    pub(super) fn put(&mut self, element: Element, member: bool, below: Set) {
+        if member || !below.is_empty() {
+            self.0.push(Node {
+                element,
+                member,
+                below,
+            });
+        }
+    }
+
+    pub(super) fn build(mut self) -> Set {
+        self.0.sort_by(|a, b| a.element.cmp(&b.element));
+        self.0.dedup_by(|later, first| {
+            let is_same = later.element == first.element;
+            if is_same {
+                first.add(later);
+            }
+            is_same
+        });
+        Set { nodes: self.0 }
     }
 }
 
@@ -103,28 +156,24 @@ impl Set {
         self.nodes.is_empty()
     }
 
-    /// Puts an element in, with what is below it.
-    pub(super) fn put(&mut self, element: Element, member: bool, below: Set) {
-        if !member && below.is_empty() {
-            return;
-        }
-        let node = self.nodes.entry(element).or_default();
-        node.member |= member;
-        if node.below.is_empty() {
-            node.below = below;
-        } else {
-            node.below = std::mem::take(&mut node.below).union(&below);
-        }
+    fn position(&self, element: &Element) -> Option<usize> {
+        self.nodes
+            .binary_search_by(|it| it.element.cmp(element))
+            .ok()
+    }
+
+    fn get(&self, element: &Element) -> Option<&Node> {
+        Some(&self.nodes[self.position(element)?])
     }
 
     /// Whether the element itself is a member.
     pub(super) fn has(&self, element: &Element) -> bool {
-        self.nodes.get(element).is_some_and(|node| node.member)
+        self.get(element).is_some_and(|node| node.member)
     }
 
     /// What is below an element.
     pub(super) fn below(&self, element: &Element) -> Option<&Set> {
-        let below = &self.nodes.get(element)?.below;
+        let below = &self.get(element)?.below;
         (!below.is_empty()).then_some(below)
     }
 
@@ -132,7 +181,7 @@ impl Set {
     pub(super) fn elements(&self) -> impl Iterator<Item = (&Element, bool, &Set)> {
         self.nodes
             .iter()
-            .map(|(element, node)| (element, node.member, &node.below))
+            .map(|node| (&node.element, node.member, &node.below))
     }
 
     /// Whether a path of fields is a member.
@@ -152,29 +201,36 @@ impl Set {
         let Some((first, rest)) = path.split_first() else {
             return;
         };
-        let element = Element::Field((*first).into());
-        let Some(node) = self.nodes.get_mut(&element) else {
+        let is_first = |node: &Node| matches!(&node.element, Element::Field(name) if name == first);
+        let Some(at) = self.nodes.iter().position(is_first) else {
             return;
         };
+        let node = &mut self.nodes[at];
         if rest.is_empty() {
             node.member = false;
         } else {
             node.below.remove(rest);
         }
-        if node.is_empty() {
-            self.nodes.remove(&element);
+        if !node.member && node.below.is_empty() {
+            self.nodes.remove(at);
         }
     }
 
     /// Paths of either.
     #[must_use]
     pub fn union(mut self, other: &Self) -> Self {
-        for (element, theirs) in &other.nodes {
-            let node = self.nodes.entry(element.clone()).or_default();
-            node.member |= theirs.member;
-            node.below = std::mem::take(&mut node.below).union(&theirs.below);
+        let mut more = Vec::new();
+        for theirs in &other.nodes {
+            match self.position(&theirs.element) {
+                Some(at) => self.nodes[at].add(theirs),
+                None => more.push(theirs.clone()),
+            }
         }
-        self
+        if more.is_empty() {
+            return self;
+        }
+        self.nodes.append(&mut more);
+        SetBuilder(self.nodes).build()
     }
 
     /// Paths of this one that the other has not.
@@ -195,17 +251,16 @@ impl Set {
         member: fn(bool, bool) -> bool,
         below: fn(&Self, &Self) -> Self,
     ) -> Self {
-        let nothing = Node::default();
-        let mut out = Self::default();
-        for (element, node) in &self.nodes {
-            let theirs = other.nodes.get(element).unwrap_or(&nothing);
+        let (nothing, mut out) = (Self::default(), SetBuilder::default());
+        for node in &self.nodes {
+            let theirs = other.get(&node.element);
             out.put(
-                element.clone(),
-                member(node.member, theirs.member),
-                below(&node.below, &theirs.below),
+                node.element.clone(),
+                member(node.member, theirs.is_some_and(|it| it.member)),
+                below(&node.below, theirs.map_or(&nothing, |it| &it.below)),
             );
         }
-        out
+        out.build()
     }
 
     /// All members, as people read them: `.spec.replicas`.
@@ -216,9 +271,9 @@ impl Set {
     }
 
     fn collect(&self, path: &mut String, out: &mut Vec<String>) {
-        for (element, node) in &self.nodes {
+        for node in &self.nodes {
             let before = path.len();
-            path.push_str(&element.to_string());
+            path.push_str(&node.element.to_string());
             if node.member {
                 out.push(path.clone());
             }
@@ -229,7 +284,7 @@ impl Set {
 
     /// The number of members.
     pub(super) fn count(&self) -> usize {
-        let nodes = self.nodes.values();
+        let nodes = self.nodes.iter();
         nodes
             .map(|node| usize::from(node.member) + node.below.count())
             .sum()
@@ -239,7 +294,7 @@ impl Set {
     pub(super) fn count_in(&self, fields: &Value) -> usize {
         let fields = fields.as_object().filter(|_| !self.is_empty());
         let counts = fields.into_iter().flatten().filter_map(|(key, theirs)| {
-            let node = self.nodes.get(&Element::parse(key)?)?;
+            let node = self.get(&Element::parse(key)?)?;
             Some(usize::from(node.member && is_member(theirs)) + node.below.count_in(theirs))
         });
         counts.sum()
@@ -251,15 +306,15 @@ impl Set {
     }
 
     fn to_node(&self, member: bool) -> Value {
-        let own = (member && !self.is_empty()).then(|| (".".to_owned(), Map::new().into()));
+        let own = (member && !self.is_empty()).then(|| (Text::new_inline("."), Map::new().into()));
         let below = self.nodes.iter();
-        let below = below.map(|(element, node)| (element.text(), node.below.to_node(node.member)));
+        let below = below.map(|node| (node.element.text(), node.below.to_node(node.member)));
         own.into_iter().chain(below).collect()
     }
 
     /// Parses `FieldsV1`; `None` if it is malformed.
     pub fn from_json(value: &Value) -> Option<Self> {
-        let mut set = Self::default();
+        let mut set = SetBuilder::default();
         for (key, below) in value.as_object()? {
             if key == "." {
                 continue; // the parent has seen it
@@ -270,6 +325,6 @@ impl Set {
                 Self::from_json(below)?,
             );
         }
-        Some(set)
+        Some(set.build())
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use corten_json::{Map, Value};
 
 use super::ObjectType;
-use super::set::{Element, Set, canonical};
+use super::set::{Element, Set, SetBuilder, canonical, plain_key};
 use crate::schema::pointers::zero_means;
 use crate::schema::{Field, ListKind, Shape, Type};
 use crate::structural::{Merge, Schema, Type as SchemaType};
@@ -150,6 +150,11 @@ impl<'a> View<'a> {
         match self {
             Self::Keyed(keys, ty) => {
                 let map = item.as_object()?;
+                if let [key] = keys
+                    && let Some(plain) = item[key].as_str().and_then(|value| plain_key(key, value))
+                {
+                    return Some(Element::Key(plain));
+                }
                 let mut parts = Map::new();
                 for key in keys {
                     let value = map.get(key).cloned().or_else(|| default_of(ty, key))?;
@@ -199,7 +204,7 @@ fn is_empty(value: &Value) -> bool {
 
 /// All fields that a value has.
 pub(super) fn fields_of(view: View, value: &Value) -> Set {
-    let mut set = Set::default();
+    let mut set = SetBuilder::default();
     match (view, value) {
         (View::Struct(_) | View::Map(_) | View::Custom(_) | View::Deduced, Value::Object(map)) => {
             for (name, value) in map {
@@ -221,7 +226,7 @@ pub(super) fn fields_of(view: View, value: &Value) -> Set {
         }
         _ => {}
     }
-    set
+    set.build()
 }
 
 /// What is named more than once in lists that merge, as `.path: duplicate entries for key [name="a"]`.
@@ -320,7 +325,7 @@ pub(super) fn without(view: View, value: &Value, gone: &Set) -> Option<Value> {
 
 /// The set with every named field of a struct on its way made a member: whoever owns something in a struct owns the struct.
 pub(super) fn with_parents(view: View, set: &Set) -> Set {
-    let mut out = Set::default();
+    let mut out = SetBuilder::default();
     for (element, member, below) in set.elements() {
         let (child, named) = match element {
             Element::Field(name) => (view.child(name), view.declares(name)),
@@ -330,5 +335,5 @@ pub(super) fn with_parents(view: View, set: &Set) -> Set {
         let member = member || (named && !below.is_empty());
         out.put(element.clone(), member, below);
     }
-    out
+    out.build()
 }
