@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::selector::LabelMap;
-use corten_api::selector::{LabelSelector, Operator};
+use corten_api::selector::LabelSelector;
 use corten_client::cache::Cache;
 use corten_client::object::Object;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
@@ -44,16 +44,9 @@ pub(crate) fn selected<T: Object>(
             .map(|label| extended(meta.namespace(), label))
             .collect()
     });
-    let keys =
-        selector
-            .requirements()
-            .iter()
-            .filter_map(|it| match (it.operator, &it.values[..]) {
-                (Operator::In | Operator::Equals, [value]) => {
-                    Some(extended(namespace, (&it.key, value)))
-                }
-                _ => None,
-            });
+    let keys = selector
+        .required_labels()
+        .map(|label| extended(namespace, label));
     let mut found = match keys.min_by_key(|key| cache.count_by_index(BY_LABEL, key)) {
         Some(rarest) => cache.by_index(BY_LABEL, &rarest),
         None => cache.list_namespace(namespace),
@@ -90,8 +83,8 @@ pub(crate) fn may_select<K: Selecting>(cache: &Cache<K>, object: &ObjectMeta) ->
     found
 }
 
-fn extended(path: &str, (key, value): (&String, &String)) -> String {
-    [path, ",", key, "=", value].concat()
+fn extended(path: &str, (key, value): (impl AsRef<str>, impl AsRef<str>)) -> String {
+    [path, ",", key.as_ref(), "=", value.as_ref()].concat()
 }
 
 fn match_labels(selector: &meta::LabelSelector) -> &LabelMap {

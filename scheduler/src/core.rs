@@ -10,6 +10,7 @@
 //!                        └─▶ explain, preempt
 //! ```
 
+pub mod anchor;
 pub mod cluster;
 pub mod context;
 pub mod devices;

@@ -231,6 +231,18 @@ impl LabelSelector {
         &self.requirements
     }
 
+    /// The keys and values of labels that every match has. An index of labels can narrow a search to any of them.
+    pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.requirements
+            .iter()
+            .filter_map(|it| match (it.operator, &it.values[..]) {
+                (Operator::In | Operator::Equals, [value]) => {
+                    Some((it.key.as_str(), value.as_str()))
+                }
+                _ => None,
+            })
+    }
+
     /// Whether every object matches.
     pub fn is_everything(&self) -> bool {
         !self.nothing && self.requirements.is_empty()

@@ -235,12 +235,12 @@ pub(super) fn count(cluster: &mut Cluster, kind: &Kind, key: &str) -> (Domains, 
         ..
     } = cluster;
     let topology = topologies.of(key, nodes);
-    let (per_node, total) = groups.count(kind, nodes, namespaces);
+    let per_node = groups.count(kind, nodes, namespaces);
     let domains = Domains {
         ids: Arc::clone(&topology.ids),
         counts: topology.sum(per_node),
     };
-    (domains, i64::try_from(total).unwrap_or(i64::MAX))
+    (domains, per_node.values().copied().map(i64::from).sum())
 }
 
 fn affinity(cluster: &mut Cluster, pod: &PodInfo) -> Option<Affinity> {
@@ -280,7 +280,7 @@ fn avoided(cluster: &mut Cluster, pod: &PodInfo) -> Vec<(Term, Domains)> {
         ..
     } = cluster;
     groups
-        .declared()
+        .declared(pod)
         .filter_map(|(kind, per_node)| match kind {
             Kind::Avoiding(term) if term.pods.selects(pod, namespaces) => {
                 let topology = topologies.of(&term.topology_key, nodes);
@@ -305,12 +305,11 @@ fn hard_spread(cluster: &mut Cluster, pod: &PodInfo, spread: &Spread) -> HardSpr
         ..
     } = cluster;
     let topology = topologies.of(&spread.topology_key, nodes);
-    let (per_node, _) = groups.count(&Kind::Siblings(spread.siblings.clone()), nodes, namespaces);
-    let mut counts = vec![0; topology.domains()];
+    let per_node = groups.count(&Kind::Siblings(spread.siblings.clone()), nodes, namespaces);
+    let counts = topology.sum(per_node.iter().filter(|(slot, _)| eligible[**slot]));
     let mut present = vec![false; topology.domains()];
     for (slot, id) in topology.ids.iter().enumerate() {
         if *id != NONE && eligible.get(slot).copied().unwrap_or(false) {
-            counts[*id as usize] += i64::from(per_node[slot]);
             present[*id as usize] = true;
         }
     }

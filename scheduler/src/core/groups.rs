@@ -1,16 +1,23 @@
-//! Incrementally maintained per-node counts of matching pods, for affinity and topology spread. A group is built by one
-//! scan on first use and evicted when many newer ones are in use. Invariant: its counts equal those of a fresh scan.
+//! Incrementally maintained per-node counts of matching pods, for affinity and topology spread. A group is counted on first use
+//! and evicted when many newer ones are in use.
+//!
+//! Invariant: its counts equal those of a fresh scan. Yet counting visits only the nodes that have a pod with the group's rarest
+//! anchor, and a pod visits only the groups that are filed under one of its anchors.
 
 use std::collections::{BTreeMap, HashMap};
+use std::hash::Hash;
 
 use corten_api::rules::selector::LabelMap;
 
+use super::anchor::Anchor;
 use super::node::NodeInfo;
 use super::pod::{PodInfo, PodSelector, Siblings, Term};
 
-/// The maximum number of cached groups. Each costs four bytes per node, and one match per pod added or removed in its
-/// namespaces.
+/// The maximum number of cached groups.
 const GROUPS_LIMIT: usize = 1_024;
+
+/// How many pods each node has, by slot. Nodes without any are left out.
+pub type PerNode = BTreeMap<usize, u32>;
 
 /// Labels of namespaces, for terms that select namespaces.
 pub type Namespaces = HashMap<String, LabelMap>;
@@ -59,107 +66,165 @@ impl Siblings {
     }
 }
 
+impl Kind {
+    /// The anchors of the pods that it selects; at least one.
+    fn anchors(&self) -> Vec<Anchor> {
+        match self {
+            Self::Selected(all) if !all.is_empty() => {
+                all.iter().flat_map(Anchor::of_selector).collect()
+            }
+            Self::Siblings(Siblings::Selected {
+                namespace,
+                selector,
+            }) => Anchor::of_labels(Some(namespace), selector),
+            Self::Avoiding(term) | Self::Preferring(_, term) => Anchor::of_selector(&term.pods),
+            Self::Selected(_) | Self::Siblings(Siblings::Owned { .. }) => vec![Anchor::of_all()],
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Group {
-    per_node: Vec<u32>,
-    total: u64,
+    per_node: PerNode,
     last_used: u64,
+    anchor: Anchor,
+}
+
+/// Groups, each filed under one of its anchors.
+#[derive(Clone, Debug, Default)]
+struct Filed {
+    groups: HashMap<Kind, Group>,
+    by_anchor: HashMap<Anchor, Vec<Kind>>,
+}
+
+impl Filed {
+    fn entry(&mut self, kind: &Kind) -> &mut Group {
+        if !self.groups.contains_key(kind) {
+            // The selectors of a Helm release share most of their labels.
+            let filed = |anchor: &Anchor| self.by_anchor.get(anchor).map_or(0, Vec::len);
+            let anchor = kind
+                .anchors()
+                .into_iter()
+                .min_by_key(filed)
+                .expect("a kind has an anchor");
+            self.by_anchor.entry(anchor).or_default().push(kind.clone());
+            let group = Group {
+                per_node: PerNode::new(),
+                last_used: 0,
+                anchor,
+            };
+            self.groups.insert(kind.clone(), group);
+        }
+        self.groups.get_mut(kind).expect("just made sure of it")
+    }
+
+    fn remove(&mut self, kind: &Kind) {
+        let Some(Group { anchor, .. }) = self.groups.remove(kind) else {
+            return;
+        };
+        let kinds = self.by_anchor.entry(anchor).or_default();
+        kinds.retain(|it| it != kind);
+        if kinds.is_empty() {
+            self.by_anchor.remove(&anchor);
+        }
+    }
+
+    fn retain(&mut self, keep: impl Fn(&Kind, &Group) -> bool) {
+        self.groups.retain(|kind, group| keep(kind, group));
+        self.by_anchor.retain(|_, kinds| {
+            kinds.retain(|kind| self.groups.contains_key(kind));
+            !kinds.is_empty()
+        });
+    }
 }
 
 /// All groups in use.
 #[derive(Clone, Debug, Default)]
 pub struct Groups {
-    counted: HashMap<Kind, Group>,
+    counted: Filed,
     /// Terms of placed pods: never forgotten while a pod has them.
-    declared: HashMap<Kind, Group>,
-    /// The pods that are not terminating, by controller and node. Nearly every pod is spread by these, and a large
-    /// cluster has more controllers than groups.
-    owned: HashMap<String, BTreeMap<usize, u32>>,
-    /// The counts of the controller that was last asked for.
-    last_owned: Vec<u32>,
+    declared: Filed,
+    /// The pods that are not terminating, by controller. Nearly every pod is spread by these, and a large cluster has more
+    /// controllers than groups.
+    owned: HashMap<String, PerNode>,
+    /// All pods by anchor. It is built for the first group, so a cluster without selectors does not pay for it.
+    anchored: Option<HashMap<Anchor, PerNode>>,
     clock: u64,
+    /// How often a selector was matched against a pod.
+    #[cfg(test)]
+    pub(super) matches: usize,
 }
 
 impl Groups {
-    /// The counts of a group, by a scan at its first use.
-    pub fn count(
-        &mut self,
-        kind: &Kind,
-        nodes: &[NodeInfo],
-        namespaces: &Namespaces,
-    ) -> (&[u32], u64) {
+    /// The counts of a group.
+    pub fn count(&mut self, kind: &Kind, nodes: &[NodeInfo], namespaces: &Namespaces) -> &PerNode {
+        static NONE: PerNode = PerNode::new();
         if let Kind::Siblings(Siblings::Owned { uid }) = kind {
-            return self.count_owned(uid, nodes.len());
+            return self.owned.get(uid).unwrap_or(&NONE);
+        }
+        if !self.counted.groups.contains_key(kind) {
+            self.make_room();
+            let anchored = self.anchored.get_or_insert_with(|| by_anchor(nodes));
+            let each = kind
+                .anchors()
+                .into_iter()
+                .map(|it| anchored.get(&it).unwrap_or(&NONE));
+            let group = self.counted.entry(kind);
+            for slot in each.min_by_key(|it| it.len()).unwrap_or(&NONE).keys() {
+                for pod in nodes[*slot].pods.values() {
+                    #[cfg(test)]
+                    {
+                        self.matches += 1;
+                    }
+                    if counts(kind, pod, namespaces) {
+                        change(&mut group.per_node, *slot, 1);
+                    }
+                }
+            }
         }
         self.clock += 1;
-        if !self.counted.contains_key(kind) {
-            self.make_room();
-            let mut group = Group {
-                per_node: vec![0; nodes.len()],
-                total: 0,
-                last_used: 0,
-            };
-            for (slot, node) in nodes.iter().enumerate() {
-                let found = node
-                    .pods
-                    .values()
-                    .filter(|pod| counts(kind, pod, namespaces))
-                    .count();
-                group.per_node[slot] = u32::try_from(found).unwrap_or(u32::MAX);
-                group.total += found as u64;
-            }
-            self.counted.insert(kind.clone(), group);
-        }
-        let clock = self.clock;
-        let group = self.counted.get_mut(kind).expect("just made sure of it");
-        group.last_used = clock;
-        group.per_node.resize(nodes.len(), 0);
-        (&group.per_node, group.total)
+        let group = self.counted.entry(kind);
+        group.last_used = self.clock;
+        &group.per_node
     }
 
-    fn count_owned(&mut self, uid: &str, slots: usize) -> (&[u32], u64) {
-        self.last_owned.clear();
-        self.last_owned.resize(slots, 0);
-        let mut total = 0;
-        for (slot, count) in self.owned.get(uid).into_iter().flatten() {
-            self.last_owned[*slot] = *count;
-            total += u64::from(*count);
-        }
-        (&self.last_owned, total)
-    }
-
-    /// Terms of placed pods, and how many pods on each node have them.
-    pub fn declared(&self) -> impl Iterator<Item = (&Kind, &[u32])> {
-        self.declared
-            .iter()
-            .map(|(kind, group)| (kind, group.per_node.as_slice()))
+    /// Terms of placed pods that may select `pod`, and how many pods on each node have them.
+    pub fn declared(&self, pod: &PodInfo) -> impl Iterator<Item = (&Kind, &PerNode)> + use<'_> {
+        let Filed { groups, by_anchor } = &self.declared;
+        let anchors = (!groups.is_empty()).then(|| Anchor::of_pod(pod));
+        let kinds = anchors
+            .into_iter()
+            .flatten()
+            .filter_map(|it| by_anchor.get(&it));
+        kinds.flatten().map(|kind| (kind, &groups[kind].per_node))
     }
 
     /// A pod came to a node (`sign` 1) or left it (-1).
-    pub fn adjust(&mut self, pod: &PodInfo, slot: usize, sign: i64, namespaces: &Namespaces) {
+    pub fn adjust(&mut self, pod: &PodInfo, slot: usize, sign: i32, namespaces: &Namespaces) {
         if let Some(uid) = pod.owner.as_ref().filter(|_| !pod.terminating) {
-            let per_node = self.owned.entry(uid.clone()).or_default();
-            let count = i64::from(per_node.remove(&slot).unwrap_or(0)) + sign;
-            if let Ok(count @ 1..) = u32::try_from(count) {
-                per_node.insert(slot, count);
-            } else if per_node.is_empty() {
-                self.owned.remove(uid);
-            }
+            change_in(&mut self.owned, uid, slot, sign);
         }
-        for (kind, group) in &mut self.counted {
-            if counts(kind, pod, namespaces) {
-                group.change(slot, sign);
+        if let Some(anchored) = &mut self.anchored {
+            let Filed { groups, by_anchor } = &mut self.counted;
+            for anchor in Anchor::of_pod(pod) {
+                change_in(anchored, &anchor, slot, sign);
+                for kind in by_anchor.get(&anchor).into_iter().flatten() {
+                    #[cfg(test)]
+                    {
+                        self.matches += 1;
+                    }
+                    if counts(kind, pod, namespaces)
+                        && let Some(group) = groups.get_mut(kind)
+                    {
+                        change(&mut group.per_node, slot, sign);
+                    }
+                }
             }
         }
         for kind in declared_kinds(pod) {
-            let fresh = Group {
-                per_node: Vec::new(),
-                total: 0,
-                last_used: 0,
-            };
-            let group = self.declared.entry(kind.clone()).or_insert(fresh);
-            group.change(slot, sign);
-            if group.total == 0 {
+            let per_node = &mut self.declared.entry(&kind).per_node;
+            change(per_node, slot, sign);
+            if per_node.is_empty() {
                 self.declared.remove(&kind);
             }
         }
@@ -176,32 +241,44 @@ impl Groups {
     }
 
     fn make_room(&mut self) {
-        if self.counted.len() < GROUPS_LIMIT {
+        let groups = self.counted.groups.values();
+        if groups.len() < GROUPS_LIMIT {
             return;
         }
-        let mut uses: Vec<u64> = self.counted.values().map(|group| group.last_used).collect();
+        let mut uses: Vec<u64> = groups.map(|group| group.last_used).collect();
         let middle = uses.len() / 2;
         let median = *uses.select_nth_unstable(middle).1;
         self.counted.retain(|_, group| group.last_used > median);
     }
 }
 
-impl Group {
-    fn change(&mut self, slot: usize, sign: i64) {
-        if self.per_node.len() <= slot {
-            self.per_node.resize(slot + 1, 0);
+fn by_anchor(nodes: &[NodeInfo]) -> HashMap<Anchor, PerNode> {
+    let mut anchored = HashMap::new();
+    for (slot, node) in nodes.iter().enumerate() {
+        for anchor in node.pods.values().flat_map(|pod| Anchor::of_pod(pod)) {
+            change_in(&mut anchored, &anchor, slot, 1);
         }
-        if sign > 0 {
-            self.per_node[slot] += 1;
-            self.total += 1;
-        } else {
-            self.per_node[slot] = self.per_node[slot].saturating_sub(1);
-            self.total = self.total.saturating_sub(1);
-        }
+    }
+    anchored
+}
+
+fn change(per_node: &mut PerNode, slot: usize, sign: i32) {
+    let count = per_node.entry(slot).or_default();
+    *count = count.saturating_add_signed(sign);
+    if *count == 0 {
+        per_node.remove(&slot);
     }
 }
 
-fn counts(kind: &Kind, pod: &PodInfo, namespaces: &Namespaces) -> bool {
+fn change_in<K: Clone + Eq + Hash>(all: &mut HashMap<K, PerNode>, key: &K, slot: usize, sign: i32) {
+    let per_node = all.entry(key.clone()).or_default();
+    change(per_node, slot, sign);
+    if per_node.is_empty() {
+        all.remove(key);
+    }
+}
+
+pub(super) fn counts(kind: &Kind, pod: &PodInfo, namespaces: &Namespaces) -> bool {
     match kind {
         Kind::Selected(selectors) => selectors
             .iter()

@@ -142,7 +142,7 @@ fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> O
             namespaces,
             ..
         } = cluster;
-        for (kind, per_node) in groups.declared() {
+        for (kind, per_node) in groups.declared(pod) {
             let Kind::Preferring(weight, term) = kind else {
                 continue;
             };
@@ -269,15 +269,10 @@ fn sibling_counts(
         ..
     } = cluster;
     let topology = topologies.of(&constraint.topology_key, nodes);
-    let (per_node, _) = groups.count(&kind, nodes, namespaces);
-    let counted: Vec<u32> = per_node
-        .iter()
-        .zip(&eligible)
-        .map(|(count, eligible)| if *eligible { *count } else { 0 })
-        .collect();
+    let per_node = groups.count(&kind, nodes, namespaces);
     Domains {
         ids: std::sync::Arc::clone(&topology.ids),
-        counts: topology.sum(&counted),
+        counts: topology.sum(per_node.iter().filter(|(slot, _)| eligible[**slot])),
     }
 }
 

@@ -42,11 +42,11 @@ impl Topology {
         ids[slot] = id;
     }
 
-    /// Sums counts per node into counts per domain.
-    pub fn sum(&self, per_node: &[u32]) -> Vec<i64> {
+    /// Sums counts by slot into counts per domain.
+    pub fn sum<'a>(&self, per_node: impl IntoIterator<Item = (&'a usize, &'a u32)>) -> Vec<i64> {
         let mut sums = vec![0; self.domains()];
-        for (id, count) in self.ids.iter().zip(per_node) {
-            if *id != NONE {
+        for (slot, count) in per_node {
+            if let Some(id) = self.ids.get(*slot).filter(|id| **id != NONE) {
                 sums[*id as usize] += i64::from(*count);
             }
         }

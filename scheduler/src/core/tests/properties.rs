@@ -6,8 +6,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::context::Context;
-use crate::core::groups::{Kind, declared_kinds};
+use crate::core::groups::{Kind, PerNode, counts, declared_kinds};
 use crate::core::place::fits;
+use crate::core::pod::Siblings;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -123,47 +124,66 @@ fn check_anti_affinity(cluster: &Cluster) {
 
 /// Asserts that the incremental counts equal a fresh scan.
 fn check_groups(cluster: &mut Cluster, kinds: &[Kind]) {
-    for kind in kinds {
-        let Cluster {
-            nodes,
-            groups,
-            namespaces,
-            ..
-        } = cluster;
-        let kept = groups.count(kind, nodes, namespaces).0.to_vec();
-        let fresh = super::super::groups::Groups::default()
-            .count(kind, nodes, namespaces)
-            .0
-            .to_vec();
-        assert_eq!(kept, fresh, "{kind:?}");
+    let Cluster {
+        nodes,
+        groups,
+        namespaces,
+        ..
+    } = cluster;
+    let scan = |count: &dyn Fn(&PodInfo) -> usize| -> PerNode {
+        let sums = nodes
+            .iter()
+            .map(|node| node.pods.values().map(|it| count(it)).sum::<usize>());
+        let sums = sums.map(|sum| u32::try_from(sum).expect("few")).enumerate();
+        sums.filter(|(_, sum)| *sum > 0).collect()
+    };
+    let owned = ["1", "2"].map(|uid| {
+        Kind::Siblings(Siblings::Owned {
+            uid: uid.to_owned(),
+        })
+    });
+    for kind in kinds.iter().chain(&owned) {
+        let scanned = scan(&|pod| counts(kind, pod, namespaces).into());
+        assert_eq!(*groups.count(kind, nodes, namespaces), scanned, "{kind:?}");
     }
-    for uid in ["1", "2"].map(str::to_owned) {
-        let siblings = crate::core::pod::Siblings::Owned { uid };
-        let per_node = cluster.nodes.iter().map(|node| {
-            let pods = node.pods.values();
-            pods.map(|it| u32::from(!it.terminating && siblings.include(it)))
-                .sum()
-        });
-        let scanned: Vec<u32> = per_node.collect();
-        let (kept, _) = cluster.groups.count(
-            &Kind::Siblings(siblings),
-            &cluster.nodes,
-            &cluster.namespaces,
-        );
-        assert_eq!(kept, scanned);
+    let pods = || nodes.iter().flat_map(|node| node.pods.values());
+    for pod in pods() {
+        let selects = |kind: &Kind| matches!(kind, Kind::Avoiding(term) | Kind::Preferring(_, term) if term.pods.selects(pod, namespaces));
+        let having = |kind: &Kind| scan(&|it| declared_kinds(it).filter(|it| it == kind).count());
+        let all = pods().flat_map(|it| declared_kinds(it)).filter(selects);
+        let expected: HashMap<_, _> = all.map(|kind| (kind.clone(), having(&kind))).collect();
+        let found = groups.declared(pod).filter(|(kind, _)| selects(kind));
+        let found: HashMap<_, _> = found.map(|(kind, it)| (kind.clone(), it.clone())).collect();
+        assert_eq!(found, expected);
     }
-    let mut expected: HashMap<Kind, u32> = HashMap::new();
-    for pod in cluster.nodes.iter().flat_map(|node| node.pods.values()) {
-        for kind in declared_kinds(pod) {
-            *expected.entry(kind).or_default() += 1;
+}
+
+/// The selectors matched for one more workload, in a cluster that has this many, each on nodes of its own.
+fn matches_beside(workloads: usize) -> usize {
+    let (mut cluster, mut work) = (Cluster::new(), 0);
+    for number in 0..=workloads {
+        cluster.groups.matches = 0;
+        work = 0;
+        for replica in 0..3 {
+            let (name, labels) = (
+                format!("{number}-{replica}"),
+                json!({"all": "same", "app": number.to_string()}),
+            );
+            let term = json!({"labelSelector": {"matchLabels": labels}, "topologyKey": "host"});
+            let pod = json!({"metadata": {"namespace": "n", "name": name, "uid": name, "labels": labels},
+                "spec": {"containers": [], "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}});
+            let pod = Arc::new(PodInfo::read(&serde_json::from_value(pod).expect("a pod")));
+            work += cluster.groups.declared(&pod).count();
+            Context::build(&mut cluster, &pod);
+            cluster.add_pod(&pod, &name);
         }
     }
-    let declared: HashMap<Kind, u32> = cluster
-        .groups
-        .declared()
-        .map(|(kind, per_node)| (kind.clone(), per_node.iter().sum()))
-        .collect();
-    assert_eq!(declared, expected);
+    work + cluster.groups.matches
+}
+
+#[test]
+fn other_workloads_add_no_work_for_affinity() {
+    assert_eq!(matches_beside(10), matches_beside(100));
 }
 
 fn kinds_of(pod: &PodInfo) -> Vec<Kind> {
