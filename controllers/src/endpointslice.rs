@@ -183,7 +183,7 @@ impl Controller for EndpointSlices {
             zones.extend(zone.map(|zone| (name, zone)));
         }
         View {
-            capacity: topology::is_auto(&service).then(|| topology::capacity(&self.nodes.list())),
+            capacity: topology::is_auto(&service).then(|| topology::capacity(&self.nodes)),
             service: Some(service),
             pods,
             zones,

@@ -4,10 +4,10 @@
 //! Invariant: all ready endpoints of a family have a hint, or none has.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use corten_api::rules;
 use corten_api::rules::keys::{LABEL_ZONE, TOPOLOGY_HINTS, TOPOLOGY_MODE};
+use corten_client::cache::Cache;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForZone};
 
@@ -15,6 +15,9 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForZone};
 const ANNOTATIONS: [&str; 2] = [TOPOLOGY_HINTS, TOPOLOGY_MODE];
 /// The most traffic that an endpoint may get, in percent of an even share.
 const LOAD_PERCENT_MAX: u128 = 120;
+
+/// Index of the nodes that run clients, by `millicores/zone`. A cluster has few sizes of nodes, however many nodes it has.
+const BY_SIZE: &str = "size";
 
 /// Allocatable millicores by zone. Empty if a node lacks its zone or CPU.
 pub(super) type Capacity = BTreeMap<String, u128>;
@@ -44,15 +47,21 @@ pub(super) fn cpu(node: &Node) -> Option<u128> {
     counts.then(|| milli.unwrap_or(0).unsigned_abs().into())
 }
 
-pub(super) fn capacity(nodes: &[Arc<Node>]) -> Capacity {
+pub(super) fn capacity(nodes: &Cache<Node>) -> Capacity {
+    let nodes = nodes.indexed(BY_SIZE, |node| {
+        let key = |cpu| zone(node).map_or_else(|| "0/".to_owned(), |zone| format!("{cpu}/{zone}"));
+        Vec::from_iter(cpu(node).map(key))
+    });
     let mut capacity = Capacity::new();
-    for node in nodes {
-        match (cpu(node), zone(node)) {
-            (None, _) => {}
-            (Some(0), _) | (_, None) => return Capacity::new(),
-            (Some(cpu), Some(zone)) => *capacity.entry(zone.clone()).or_default() += cpu,
-        }
+    for key in nodes.index_keys(BY_SIZE) {
+        let (cpu, zone) = key.split_once('/').unwrap_or_default();
+        let Ok(cpu @ 1..) = cpu.parse::<u128>() else {
+            return Capacity::new();
+        };
+        *capacity.entry(zone.to_owned()).or_default() +=
+            cpu * nodes.count_by_index(BY_SIZE, &key) as u128;
     }
+    capacity.retain(|_, cpu| *cpu > 0);
     capacity
 }
 

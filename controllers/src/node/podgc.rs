@@ -3,7 +3,7 @@
 //! finished pods beyond a threshold. Invariant: a pod has a terminal phase before it is deleted, since no node agent
 //! will give it one, and its owner may hold a finalizer until then.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,8 +39,8 @@ pub struct PodCollector {
     pub nodes: Cache<Node>,
     /// All pods.
     pub pods: Cache<Pod>,
-    /// Since when nodes that pods name are missing.
-    pub missing: Mutex<HashMap<String, Instant>>,
+    /// The nodes that pods may name although they do not exist, each with the first reconcile that found it so.
+    pub missing: Mutex<BTreeMap<String, Option<Instant>>>,
     /// Finished pods that may stay.
     pub terminated_max: usize,
 }
@@ -51,7 +51,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .runner(controller)
         .workers(1)
         .watch(&caches.of::<Node>(), PodCollector::of_node)
-        .wait_for(&caches.of::<Pod>());
+        .watch(&caches.of::<Pod>(), PodCollector::of_pod);
     runner.queue().add(()); // Every plan schedules the next one.
     starter.spawn(runner);
 }
@@ -87,14 +87,26 @@ impl PodCollector {
     /// Enqueues the single key when a node is deleted.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<()> {
         // A node may come back and go again between two reconciles. Its quarantine then begins anew.
-        let (Change::Added(node) | Change::Updated { new: node, .. } | Change::Deleted(node)) =
-            change;
-        self.missing.lock().remove(node.metadata.name());
-        if matches!(change, Change::Deleted(_)) {
-            vec![()]
-        } else {
-            Vec::new()
+        let (name, mut missing) = (change.object().metadata.name(), self.missing.lock());
+        if !change.is_removed() {
+            missing.remove(name);
+            return Vec::new();
         }
+        missing.insert(name.to_owned(), None);
+        vec![()]
+    }
+
+    /// Notes the node of a pod if it does not exist. The next periodic reconcile looks at it.
+    pub fn of_pod(&self, change: &Change<Pod>) -> Vec<()> {
+        let bound = change
+            .object()
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.node_name.as_deref());
+        if let Some(name) = bound.filter(|name| self.nodes.get("", name).is_none()) {
+            self.missing.lock().entry(name.to_owned()).or_default();
+        }
+        Vec::new()
     }
 
     fn suspect(&self, pod: &Arc<Pod>, gone: &BTreeMap<String, bool>) -> Option<Candidate> {
@@ -124,15 +136,16 @@ impl PodCollector {
     fn gone(&self) -> BTreeMap<String, bool> {
         let now = Instant::now();
         let mut missing = self.missing.lock();
-        let mut gone = BTreeMap::new();
-        for name in self.pods.index_keys(BY_NODE) {
-            if self.nodes.get("", &name).is_none() {
-                let since = *missing.entry(name.clone()).or_insert(now);
-                gone.insert(name, now.saturating_duration_since(since) >= QUARANTINE);
-            }
-        }
-        missing.retain(|name, _| gone.contains_key(name));
-        gone
+        missing.retain(|name, _| {
+            self.nodes.get("", name).is_none() && self.pods.count_by_index(BY_NODE, name) > 0
+        });
+        let is_over = |since: &mut Option<Instant>| {
+            now.saturating_duration_since(*since.get_or_insert(now)) >= QUARANTINE
+        };
+        let gone = missing
+            .iter_mut()
+            .map(|(name, since)| (name.clone(), is_over(since)));
+        gone.collect()
     }
 }
 
@@ -236,10 +249,14 @@ mod tests {
             node("broken", json!({"taints": taints})),
         ];
         let nodes = Cache::fixed(nodes, CacheOptions::all());
-        PodCollector {
+        let controller = PodCollector {
             terminated_max: 2,
             ..PodCollector::new(nodes, Cache::fixed(pods, CacheOptions::all()))
+        };
+        for pod in controller.pods.list() {
+            controller.of_pod(&Change::Added(pod));
         }
+        controller
     }
 
     fn summarize(controller: &PodCollector) -> Vec<String> {

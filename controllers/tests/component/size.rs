@@ -119,12 +119,13 @@ async fn add_app(cluster: &Cluster, app: &str) {
     cluster
         .create::<Deployment>(workload(app, "web", "old"))
         .await;
-    cluster
-        .create::<Service>(object(
-            app,
-            &json!({"selector": {"all": "same", "app": app}, "ports": [{"port": 80}]}),
-        ))
-        .await;
+    let spec = json!({"selector": {"all": "same", "app": app}, "ports": [{"port": 80}]});
+    let mut service = object(app, &spec);
+    // Every change of a node concerns such a Service, so only the app under test has one.
+    if app.starts_with("app-") {
+        service["metadata"]["annotations"] = json!({"service.kubernetes.io/topology-mode": "Auto"});
+    }
+    cluster.create::<Service>(service).await;
 }
 
 /// An app comes, is updated and loses its Deployment, and a node fails.
