@@ -2,7 +2,7 @@
 //!
 //! Before a request runs, it passes API Priority and Fairness (`core` decides, `seats` adds the lock, the clock and the
 //! waiting) or, if that is disabled, the fixed limits of `max_in_flight`. While responses are sent, `throttle` limits
-//! lists and watches and `yielding` limits busy connections, so that writes keep their latency.
+//! lists and `yielding` limits busy connections, so that writes keep their latency. The watch cache paces watchers.
 
 pub mod core;
 pub mod max_in_flight;

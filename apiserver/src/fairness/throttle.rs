@@ -1,10 +1,9 @@
-//! A cooperative throttle for lists and watches, which protects the latency of writes.
+//! A cooperative throttle for lists, which protects the latency of writes.
 //!
-//! Tokio runs ready tasks in FIFO order, so with 10,000 ready watchers or fifty lists a write would wait for all of
-//! them at each await. Here they wait for a permit outside the run queue, and a few proceed per scheduler round.
-//! Waiting watchers also batch more events.
+//! Tokio runs ready tasks in FIFO order, so with fifty lists a write would wait for all of them at each await. Here they wait for a
+//! permit outside the run queue, and a few proceed per scheduler round. When other work makes the rounds long, more do.
 //!
-//! A token bucket limits their share of CPU time, because writes slow down without an idle CPU. Under light load the
+//! A token bucket limits their share of time, because writes slow down without an idle CPU. Under light load the
 //! throttle costs one counter check. Invariant: permits are granted in FIFO order and no waiter starves.
 
 use std::sync::Arc;
@@ -20,35 +19,30 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-/// Permits for watchers per CPU and scheduler round; an event costs 4 to 10 µs. With 64, writes next to 10,000 watchers
-/// took 410 ms at p50 on two CPUs, and no more events were sent.
-const WATCHERS_PER_CPU: usize = 8;
-/// Permits for lists per CPU and scheduler round; a chunk costs about 50 µs. Up to this many lists run without queuing.
+/// Permits per CPU and scheduler round; a chunk costs about 50 µs. Up to this many lists run without queuing.
 const LISTS_PER_CPU: usize = 2;
-/// Assumed CPU time for sending one small chunk through HTTP/2, TLS and the kernel.
-const WATCHER_STEP_COST: Duration = Duration::from_micros(25);
+/// The most time that a step takes. The rest of a longer round belongs to other work.
+const STEP_MAX: Duration = Duration::from_micros(250);
 /// A list counts as long after this many steps (about 3 MiB). Short lists, such as a node's pods, cause no pauses.
 const LONG_LIST_STEPS: usize = 100;
-/// Fraction of CPU time for watchers, and of wall time for lists while long lists outnumber the permits. With 0.5 for
-/// lists, p99 write latency was still 1.0 to 1.4 times that without lists.
-const WATCHERS_SHARE: f64 = 0.25;
+/// Fraction of wall time for lists while long lists outnumber the permits. With 0.5, p99 write latency was still 1.0 to 1.4
+/// times that without lists.
 const LISTS_SHARE: f64 = 0.3;
-/// Burst sizes of the token buckets, in seconds. One event for thousands of watchers is sent without a pause.
-const WATCHERS_BURST: f64 = 0.125;
-const LISTS_BURST: f64 = 0.05;
+/// Burst size of the token bucket.
+const LISTS_BURST: Duration = Duration::from_millis(50);
 /// Resolution of tokio's timer.
-const TICK: Duration = Duration::from_millis(1);
+pub(crate) const TICK: Duration = Duration::from_millis(1);
 
 /// The number of CPUs that this process may use; at least 1.
 pub(crate) fn available_cpus() -> usize {
     available_parallelism().map_or(1, |count| count.get())
 }
 
-/// A throttle shared by all lists, or all watchers, of a server.
+/// A throttle shared by all lists of a server.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     permits: Semaphore,
-    /// Permits granted per scheduler round.
+    /// Permits granted per round of an idle scheduler.
     permits_per_round: usize,
     /// Whether the refill task is running.
     refilling: AtomicBool,
@@ -57,8 +51,6 @@ pub(crate) struct Throttle {
     long: AtomicUsize,
     /// The time budget, in seconds.
     time: Mutex<TokenBucket>,
-    /// Budget charged per permit; `None` charges the round's measured duration.
-    step_cost: Option<Duration>,
 }
 
 /// A task that takes many steps. While there are few, they only yield, because queuing makes a list 20% more expensive.
@@ -96,27 +88,15 @@ impl Drop for Participant {
 impl Throttle {
     /// The throttle for lists on `cpus` CPUs (at least 1).
     pub(crate) fn of_lists(cpus: usize) -> Arc<Self> {
-        let time = TokenBucket::new(LISTS_BURST, LISTS_SHARE, Instant::now());
-        Arc::new(Self::new(LISTS_PER_CPU * cpus, time, None))
-    }
-
-    /// The throttle for watchers on `cpus` CPUs (at least 1).
-    pub(crate) fn of_watchers(cpus: usize) -> Arc<Self> {
-        let time = TokenBucket::new(WATCHERS_BURST, WATCHERS_SHARE, Instant::now());
-        let cost = WATCHER_STEP_COST / u32::try_from(cpus).unwrap_or(u32::MAX);
-        Arc::new(Self::new(WATCHERS_PER_CPU * cpus, time, Some(cost)))
-    }
-
-    fn new(permits_per_round: usize, time: TokenBucket, step_cost: Option<Duration>) -> Self {
-        Self {
-            permits: Semaphore::new(permits_per_round),
-            permits_per_round,
+        let time = TokenBucket::new(LISTS_BURST.as_secs_f64(), LISTS_SHARE, Instant::now());
+        Arc::new(Self {
+            permits: Semaphore::new(LISTS_PER_CPU * cpus),
+            permits_per_round: LISTS_PER_CPU * cpus,
             refilling: AtomicBool::new(false),
             participants: AtomicUsize::new(0),
             long: AtomicUsize::new(0),
             time: Mutex::new(time),
-            step_cost,
-        }
+        })
     }
 
     /// Registers a task that will take many steps.
@@ -153,32 +133,43 @@ impl Throttle {
             .saturating_sub(self.permits.available_permits())
     }
 
-    /// How long to pause after a round that used `taken` permits.
-    fn pause(&self, taken: usize, round: Duration) -> Duration {
-        let taken = u32::try_from(taken).unwrap_or(u32::MAX);
-        let spent = match self.step_cost {
-            Some(cost) => cost.saturating_mul(taken),
-            None if self.long.load(Ordering::Relaxed) > self.permits_per_round => round,
-            None => return Duration::ZERO,
-        };
-        let mut time = self.time.lock();
-        time.spend(spent.as_secs_f64(), Instant::now())
+    /// How long to pause after lists have worked for this long.
+    fn pause(&self, spent: Duration) -> Duration {
+        if self.long.load(Ordering::Relaxed) <= self.permits_per_round {
+            return Duration::ZERO;
+        }
+        self.time.lock().spend(spent.as_secs_f64(), Instant::now())
+    }
+
+    /// Grants permits, but leaves no more unused than one round has. Returns how many that were.
+    fn grant(&self, permits: usize) -> usize {
+        self.permits.add_permits(permits);
+        let available = self.permits.available_permits();
+        permits.saturating_sub(
+            self.permits
+                .forget_permits(available.saturating_sub(self.permits_per_round)),
+        )
     }
 }
 
 /// Refills the permits after each scheduler round, until a round uses none.
 async fn refill(throttle: Arc<Throttle>) {
+    let mut additional = 0;
     loop {
         let began = Instant::now();
         yield_now().await;
-        let taken = throttle.taken();
+        let (taken, round) = (throttle.taken(), began.elapsed());
         if taken > 0 {
-            let pause = throttle.pause(taken, began.elapsed());
+            let steps = u32::try_from(taken + additional).unwrap_or(u32::MAX);
+            let spent = round.min(STEP_MAX.saturating_mul(steps));
+            let pause = throttle.pause(spent);
             // Pauses below the timer resolution accumulate in the bucket.
             if pause >= TICK {
                 tokio::time::sleep(pause).await;
             }
-            throttle.permits.add_permits(taken);
+            let due = (round - spent).mul_f64(LISTS_SHARE).min(LISTS_BURST);
+            let due = usize::try_from(due.as_micros() / STEP_MAX.as_micros()).unwrap_or_default();
+            additional = throttle.grant(taken + due).saturating_sub(taken);
             continue;
         }
         throttle.refilling.store(false, Ordering::SeqCst);
@@ -194,20 +185,15 @@ mod tests {
     use super::*;
 
     const CPUS: usize = 2;
-    const WATCHERS: usize = WATCHERS_PER_CPU * CPUS;
     const LISTS: usize = LISTS_PER_CPU * CPUS;
 
-    /// Runs `watchers` tasks of `each` steps. Returns the most steps between two polls of an unthrottled task.
-    async fn max_steps_between_polls(
-        throttle: Arc<Throttle>,
-        watchers: usize,
-        each: usize,
-    ) -> usize {
+    /// Runs `lists` tasks of `each` steps. Returns the most steps between two polls of an unthrottled task.
+    async fn max_steps_between_polls(throttle: Arc<Throttle>, lists: usize, each: usize) -> usize {
         let taken = Arc::new(AtomicUsize::new(0));
         let mut tasks = Vec::new();
-        for _ in 0..watchers {
+        for _ in 0..lists {
             let (participant, taken) = (throttle.participant(), Arc::clone(&taken));
-            tasks.push(spawn("watcher", TaskKind::Background, async move {
+            tasks.push(spawn("list", TaskKind::Background, async move {
                 for _ in 0..each {
                     participant.acquire().await;
                     taken.fetch_add(1, Ordering::Relaxed);
@@ -215,7 +201,7 @@ mod tests {
             }));
         }
         let (mut most, mut before) = (0, 0);
-        while before < watchers * each {
+        while before < lists * each {
             yield_now().await;
             let now = taken.load(Ordering::Relaxed);
             most = most.max(now - before);
@@ -227,36 +213,31 @@ mod tests {
         most
     }
 
-    #[tokio::test]
-    async fn few_watchers_run_per_scheduler_round() {
-        let most = max_steps_between_polls(Throttle::of_watchers(CPUS), 5000, 3).await;
-        assert!(most <= 2 * WATCHERS, "{most} steps in one round");
-    }
-
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn few_lists_run_per_scheduler_round() {
         let most = max_steps_between_polls(Throttle::of_lists(CPUS), 50, 100).await;
         assert!(most <= 2 * LISTS, "{most} steps in one round");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn watchers_stay_within_their_cpu_share() {
-        let throttle = Throttle::of_watchers(CPUS);
-        let cost = throttle.step_cost.expect("a watcher's").as_secs_f64();
-        let taken = Arc::new(AtomicUsize::new(0));
+    async fn lists_get_their_share_however_long_the_rounds_are() {
+        const ROUND: Duration = Duration::from_millis(50);
+        let (throttle, taken) = (Throttle::of_lists(CPUS), Arc::new(AtomicUsize::new(0)));
         for _ in 0..200 {
-            let (throttle, taken) = (Arc::clone(&throttle), Arc::clone(&taken));
-            spawn("watcher", TaskKind::Background, async move {
+            let (participant, taken) = (throttle.participant(), Arc::clone(&taken));
+            spawn("list", TaskKind::Background, async move {
                 loop {
-                    throttle.acquire().await;
+                    participant.acquire().await;
                     taken.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
-        tokio::time::sleep(Duration::from_secs(10)).await;
-        let spent = cost * f64::from(u32::try_from(taken.load(Ordering::Relaxed)).expect("few"));
-        let allowed = 10.0 * WATCHERS_SHARE + WATCHERS_BURST;
-        assert!((0.95..1.01).contains(&(spent / allowed)), "{spent} s");
+        for _ in 0..100 {
+            tokio::time::advance(ROUND).await;
+        }
+        let spent = STEP_MAX * u32::try_from(taken.load(Ordering::Relaxed)).expect("few");
+        let share = spent.div_duration_f64(100 * ROUND);
+        assert!((LISTS_SHARE / 2.0..LISTS_SHARE).contains(&share), "{share}");
     }
 
     /// The ratio of elapsed time to work time for fifty lists of `steps` steps.
@@ -291,9 +272,9 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn no_waiter_starves() {
-        for watchers in [WATCHERS - 1, WATCHERS, WATCHERS + 1, 1000] {
+        for lists in [LISTS - 1, LISTS, LISTS + 1, 1000] {
             for _ in 0..50 {
-                max_steps_between_polls(Throttle::of_watchers(CPUS), watchers, 3).await;
+                max_steps_between_polls(Throttle::of_lists(CPUS), lists, 3).await;
             }
         }
     }

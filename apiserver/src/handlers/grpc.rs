@@ -423,7 +423,7 @@ impl resources_server::Resources for Resources {
             self.enter(&request, target, "watch", selectors, work).await,
             target,
         ) {
-            (Ok(call), _) => watch::open(&self.registry, call.target, message).await,
+            (Ok(call), _) => watch::open(&self.registry, call, message).await,
             (Err(status), Some(target))
                 if status.code() == 404 && message.absent_is_empty && work.initial_events =>
             {

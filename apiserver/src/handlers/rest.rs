@@ -26,7 +26,6 @@ use parking_lot::Mutex;
 
 use crate::access::audit;
 use crate::access::user::Caller;
-use crate::fairness::throttle::{Throttle, available_cpus};
 use crate::http::compress::accepts_gzip;
 use crate::http::request::Body;
 use crate::http::respond;
@@ -38,17 +37,12 @@ use query::Query;
 #[derive(Clone)]
 pub struct Api {
     pub registry: Arc<Registry>,
-    /// The throttle for watchers; the registry has the one for lists.
-    watchers: Arc<Throttle>,
 }
 
 impl Api {
-    /// Creates the handler state. Clones share the throttle.
+    /// Creates the handler state.
     pub fn new(registry: Arc<Registry>) -> Self {
-        Self {
-            registry,
-            watchers: Throttle::of_watchers(available_cpus()),
-        }
+        Self { registry }
     }
 }
 

@@ -211,6 +211,9 @@ impl Registry {
             "" | "0" => WatchStart::After(observed),
             given => WatchStart::After(parse(given)?),
         };
+        if let WatchStart::After(since) = start {
+            Box::pin(self.caches.extend_history(cache, since)).await;
+        }
         Ok(Watch::open(cache, selection, start, observed)?)
     }
 

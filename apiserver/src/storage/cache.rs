@@ -4,8 +4,8 @@
 //! Each event is decoded once, regardless of the number of watchers. Invariant: when [`Caches::observed`] returns N,
 //! every cache is at N or later and all events up to N are queued for their watchers.
 //!
-//! History has a byte budget ([`Limits`]): the oldest events are dropped first, then the slowest watchers are
-//! terminated. Protobuf and gzip encodings have a separate limit (`encodings`).
+//! History has a byte budget ([`Limits`]): the oldest events are dropped first, then the watchers with the longest
+//! queues are terminated. Protobuf and gzip encodings have a separate limit (`encodings`).
 //!
 //! ```text
 //!  store ── watch ──▶ feeder ──▶ ResourceCache ──▶ ring of events ──▶ watchers (bounded queues, closed when full)
@@ -24,8 +24,11 @@ mod item;
 mod mailbox;
 mod metrics;
 mod own_writes;
+mod pacer;
 mod resolver;
+mod resume;
 mod selection;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -47,10 +50,11 @@ pub use custom::{Catalog, CustomObjects, CustomResource};
 pub use encodings::CachedEncoding;
 pub use event::{Event, EventType};
 pub use feeder::object_key;
-pub use hub::{ResourceCache, Snapshot};
+pub use hub::ResourceCache;
 pub use item::{DecodeError, Item, is_rarely_read, metadata_of, read_built_in};
 pub use own_writes::OwnWrite;
 pub use selection::Selection;
+pub use snapshot::Snapshot;
 pub use watch::{Delivery, Watch, WatchStart};
 
 use budget::Budget;

@@ -64,6 +64,14 @@ impl Etcd {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn on_etcd_too_a_watch_resumes_across_a_restart_only_if_it_misses_no_event() {
+    let etcd = Etcd::start(&program());
+    let settings =
+        |config: &mut corten_apiserver::Config| config.store_endpoints = vec![etcd.url.clone()];
+    Box::pin(crate::watches::resume_across_a_restart(settings, None)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upstreams_etcd_serves_as_the_store() {
     let etcd = Etcd::start(&program());
     let url = etcd.url.clone();

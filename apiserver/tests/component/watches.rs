@@ -1,12 +1,14 @@
-//! Watches from a revision that a restarted server no longer has, as other clients than client-go meet them.
+//! Watches from before the restart of a server: when they resume, and how other clients than client-go learn that they cannot.
 
 use std::net::TcpListener;
 
+use corten_apiserver::Config;
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
 use kube::runtime::watcher::{self, Event, watcher};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tonic::transport::Channel;
 
 use crate::harness::{Api, LIMIT, config_map, until};
 
@@ -58,7 +60,7 @@ async fn the_watcher_of_kube_rs_lists_again_after_a_restart() {
     })
     .await;
     create(&other, "meanwhile").await;
-    let same_address = |config: &mut corten_apiserver::Config| {
+    let same_address = |config: &mut Config| {
         config.secure_port = port;
         config.tls_cert_file = Some(first.dir().join("apiserver.crt"));
         config.tls_private_key_file = Some(first.dir().join("apiserver.key"));
@@ -80,11 +82,85 @@ async fn the_watcher_of_kube_rs_lists_again_after_a_restart() {
         .expect("a new list");
 }
 
+/// The type of a watch's first event, or the code of its error.
+async fn first_event(api: &Api, path: &str, since: &Value) -> String {
+    let since = since.as_str().expect("a resourceVersion");
+    let path = format!("{path}?watch=1&timeoutSeconds=1&resourceVersion={since}");
+    let body = api.rest("admin", "GET", &path, None).await.body;
+    let event = serde_json::Deserializer::from_slice(&body)
+        .into_iter()
+        .next();
+    let event: Value = event.expect("an event").expect("JSON");
+    match event["type"].as_str().expect("a type") {
+        "ERROR" => event["object"]["code"].to_string(),
+        other => format!("{other} {}", event["object"]["metadata"]["name"]),
+    }
+}
+
+/// `store` is `None` if `settings` name one.
+pub(crate) async fn resume_across_a_restart(
+    settings: impl Fn(&mut Config),
+    store: Option<Channel>,
+) {
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
+    const LIMITS: &str = "/api/v1/namespaces/default/limitranges";
+    let first = Api::build(&settings, store.clone()).await;
+    create(&first, "first").await;
+    let make = async |api: &Api, path: &str, name: &str| {
+        let object = json!({"metadata": {"name": name}});
+        let made = api.rest("admin", "POST", path, Some(&object)).await;
+        assert_eq!(made.code, 201, "{:?}", made.json());
+        made.json()["metadata"]["resourceVersion"].clone()
+    };
+    let remove = async |path: &str, name: &str| {
+        let path = format!("{path}/{name}");
+        assert_eq!(first.rest("admin", "DELETE", &path, None).await.code, 200);
+    };
+    make(&first, LIMITS, "kept").await;
+    let early = make(&first, ACCOUNTS, "deleted").await;
+    make(&first, SECRETS, "brief").await;
+    remove(SECRETS, "brief").await;
+    remove(ACCOUNTS, "deleted").await;
+    let late = make(&first, MAPS, "late").await;
+    create(&first, "last").await;
+
+    let restarted = Api::build(&settings, store).await;
+    create(&restarted, "after").await;
+    for path in [SECRETS, ACCOUNTS, LIMITS] {
+        make(&restarted, path, "new").await;
+    }
+    const RESUMED: &str = "ADDED \"new\"";
+    for (path, since, expected) in [
+        (LIMITS, &early, RESUMED),
+        (ACCOUNTS, &early, "410"),
+        (ACCOUNTS, &late, RESUMED),
+        (SECRETS, &late, RESUMED),
+        (SECRETS, &early, "410"),
+        (MAPS, &late, "410"),
+    ] {
+        assert_eq!(
+            first_event(&restarted, path, since).await,
+            expected,
+            "{path} {since}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_watch_resumes_across_a_restart_only_if_it_misses_no_event() {
+    Box::pin(resume_across_a_restart(
+        |_| {},
+        Some(corten_store::memory::channel()),
+    ))
+    .await;
+}
+
 #[tokio::test]
 async fn a_watch_over_websocket_gets_the_error_event() {
     let store = corten_store::memory::channel();
     let first = Api::build(|_| {}, Some(store.clone())).await;
-    first.ready().await;
+    create(&first, "missed").await;
     let restarted = Api::build(|_| {}, Some(store)).await;
     create(&restarted, "a").await;
     let url = format!("wss://127.0.0.1{MAPS}?watch=1&resourceVersion=1");

@@ -2,6 +2,8 @@
 //!
 //! The numbers are upstream's. Invariant: the result is between 1 and [`SEATS_MAX`].
 
+use corten_api::selector::FieldSelector;
+
 use super::ObjectCounter;
 use crate::http::request::{RequestInfo, query_flag, query_value};
 
@@ -53,8 +55,8 @@ pub(super) fn seats(info: &RequestInfo, work: WorkEstimate, objects: &ObjectCoun
         "watch" => work.initial_events,
         _ => false,
     };
-    // A request for one name scans nothing.
-    if !scans || !info.is_resource_request || !info.name.is_empty() {
+    // A request for one name scans nothing, and neither does one for the pods of a node.
+    if !scans || !info.is_resource_request || !info.name.is_empty() || is_of_one_node(info) {
         return 1;
     }
     let all = objects(&info.api_group, &info.resource);
@@ -67,6 +69,14 @@ pub(super) fn seats(info: &RequestInfo, work: WorkEstimate, objects: &ObjectCoun
     };
     let seats = u32::try_from(count.div_ceil(OBJECTS_PER_SEAT)).unwrap_or(SEATS_MAX);
     seats.clamp(1, SEATS_MAX)
+}
+
+fn is_of_one_node(info: &RequestInfo) -> bool {
+    let selector = info.field_selector.as_deref().map(FieldSelector::parse);
+    let node = selector
+        .as_ref()
+        .and_then(|it| it.as_ref().ok()?.required_value("spec.nodeName"));
+    info.api_group.is_empty() && info.resource == "pods" && node.is_some_and(|it| !it.is_empty())
 }
 
 #[cfg(test)]
@@ -95,6 +105,8 @@ mod tests {
             ("GET", "/api/v1/secrets", 1),
             ("GET", "/api/v1/namespaces/a/pods/p", 1),
             ("GET", "/api/v1/pods?fieldSelector=metadata.name%3Dp", 1),
+            ("GET", "/api/v1/pods?fieldSelector=spec.nodeName%3Dn", 1),
+            ("GET", "/api/v1/pods?fieldSelector=spec.nodeName%3D", 5),
             ("GET", "/api/v1/pods?watch=true", 5),
             ("GET", "/api/v1/pods?watch=true&resourceVersion=0", 5),
             ("GET", "/api/v1/pods?watch=true&resourceVersion=7", 1),

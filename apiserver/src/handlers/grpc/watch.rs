@@ -14,6 +14,7 @@ use corten_json::Document;
 use corten_proto::corten::api::v1::{self as pb, watch_reply::Type};
 use futures::{Stream, StreamExt};
 
+use super::Call;
 use super::network_view::{ENCODING, Mask};
 use crate::registry::{Registry, RevisionMatch, Target, WatchOptions};
 use crate::storage::Revision;
@@ -24,7 +25,7 @@ pub(super) type Replies = Pin<Box<dyn Stream<Item = Result<pb::WatchReply, tonic
 /// Opens a watch as the message asks for it.
 pub(super) async fn open(
     registry: &Arc<Registry>,
-    target: Target,
+    Call { target, context }: Call,
     message: &pb::WatchRequest,
 ) -> Result<Replies, Status> {
     let initial_events = message.resource_version.is_empty();
@@ -41,6 +42,7 @@ pub(super) async fn open(
         false => Some(current_revision(registry, &message.resource_version).await?),
     };
     let watch = registry.watch(&target, &options).await?;
+    let watch = watch.of_user(&context.user);
     if let Some(current) = current {
         watch.bookmark(current);
     }

@@ -38,7 +38,7 @@ const BOOKMARKS_IN_PAUSE: u32 = 2;
 pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
     let stored = !call.api.registry.caches().converts(&call.target.descriptor);
     let state = WatchEncoder {
-        watch,
+        watch: watch.of_user(&call.context.user),
         binary: call.accepted.format == Format::Protobuf,
         view: call.accepted.view,
         descriptor: call.target.descriptor.clone(),
@@ -48,7 +48,8 @@ pub(super) fn watch(call: &Call<'_>, watch: Watch) -> Response<Body> {
         skipped: None,
         columns_sent: false,
         deadline: Instant::now() + call.query.watch_timeout(),
-        throttle: Arc::clone(&call.api.watchers),
+        lists: Arc::clone(&call.api.registry.lists),
+        is_listing: false,
     };
     let chunks = futures::stream::unfold(Box::new(state), |mut lines| async move {
         let chunk = lines.next_chunk().await?;
@@ -85,14 +86,18 @@ struct WatchEncoder {
     marks_initial_end: bool,
     columns_sent: bool,
     deadline: Instant,
-    throttle: Arc<Throttle>,
+    lists: Arc<Throttle>,
+    /// Whether initial objects filled the last chunk. The next one then waits its turn, like a chunk of a list.
+    is_listing: bool,
 }
 
 impl WatchEncoder {
     /// Waits for something to send; `None` ends the response.
     async fn next_chunk(&mut self) -> Option<Bytes> {
-        let mut lines = Vec::new();
-        let (mut size, mut has_permit) = (0, false);
+        if std::mem::take(&mut self.is_listing) {
+            self.lists.acquire().await;
+        }
+        let (mut lines, mut size) = (Vec::new(), 0);
         loop {
             let delivery = if size == 0 {
                 let next = tokio::time::timeout_at(self.deadline, self.watch.next());
@@ -113,19 +118,16 @@ impl WatchEncoder {
                 // Flush now, so that filtered-out events do not delay the batch.
                 return Some(joined(lines, size));
             };
-            if !has_permit {
-                self.throttle.acquire().await;
-                has_permit = true;
-            }
-            let limit = match delivery {
-                Delivery::Initial(_) => INITIAL_CHUNK_BYTES,
-                _ => EVENT_CHUNK_BYTES,
+            let (limit, is_initial) = match delivery {
+                Delivery::Initial(_) => (INITIAL_CHUNK_BYTES, true),
+                _ => (EVENT_CHUNK_BYTES, false),
             };
             if let Some(line) = self.line(&delivery) {
                 size += line.len();
                 lines.push(line);
             }
             if size >= limit {
+                self.is_listing = is_initial;
                 return Some(joined(lines, size));
             }
         }

@@ -1,8 +1,9 @@
-//! The watch cache's memory budget for event history and watcher queues. The slowest watchers are terminated when it is
-//! exceeded.
+//! The watch cache's memory budget for event history and watcher queues. The watchers with the longest queues are
+//! terminated when it is exceeded.
 //!
 //! Invariant: an event's bytes are counted once, from its creation until its last reference is dropped.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,6 +12,8 @@ use parking_lot::Mutex;
 
 use super::encodings::EncodingCache;
 use super::mailbox::Mailbox;
+use super::pacer::Pacer;
+use crate::fairness::throttle::available_cpus;
 
 /// Memory limits, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +64,7 @@ pub(super) struct Budget {
     churn_at_last_scan: AtomicUsize,
     /// Cached protobuf and gzip encodings.
     pub(super) encodings: Arc<EncodingCache>,
+    pub(super) pacer: Arc<Pacer>,
     watchers: Mutex<HashMap<u64, Weak<Mailbox>>>,
     next: AtomicU64,
     /// Watchers terminated because their queue was full.
@@ -77,6 +81,7 @@ impl Budget {
             churn: AtomicUsize::new(0),
             churn_at_last_scan: AtomicUsize::new(0),
             encodings: Arc::default(),
+            pacer: Pacer::new(available_cpus()),
             watchers: Mutex::default(),
             next: AtomicU64::new(0),
             terminated_slow: AtomicU64::new(0),
@@ -121,8 +126,7 @@ impl Budget {
         self.watchers.lock().remove(&number);
     }
 
-    /// Terminates the slowest watchers until the queues fit the budget. `history` is the size of the event rings, in
-    /// bytes.
+    /// Terminates watchers until the queues fit the budget. `history` is the size of the event rings, in bytes.
     pub(super) fn enforce(&self, history: usize) {
         let over = |budget: &Self| budget.live().saturating_sub(history) > budget.limits.waiting;
         let churn = self.churn.load(Ordering::Relaxed);
@@ -148,12 +152,13 @@ impl Budget {
         if !over(self) {
             return;
         }
-        behind.sort_by_key(|mailbox| mailbox.oldest());
-        for mailbox in behind {
+        // Not by the age of their events: thousands of nodes may wait for the same few, and ending them all frees nothing.
+        behind.sort_by_cached_key(|mailbox| Reverse(mailbox.backlog_bytes()));
+        for mailbox in behind.iter().filter(|it| it.backlog_bytes() > 0) {
             if !over(self) {
                 return;
             }
-            self.terminate(&mailbox);
+            self.terminate(mailbox);
         }
     }
 

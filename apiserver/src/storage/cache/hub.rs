@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use corten_api::handle::Descriptor;
-use imbl::OrdMap;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch as latest;
 
 use super::budget::Budget;
 use super::history::History;
-use super::mailbox::{Mailbox, Put};
+use super::mailbox::{Flow, Mailbox, Put, Wake};
 use super::own_writes::OwnWrites;
-use super::selection::{Scope, node_of, scopes_of};
-use super::{Error, Event, Item, Selection};
+use super::pacer::UNPACED_MAX;
+use super::selection::{Scope, scopes_of};
+use super::{Error, Event, Item, Selection, Snapshot};
 use crate::storage::Revision;
 
 /// Events retained regardless of age.
@@ -29,140 +29,6 @@ const EVENTS_MAX: usize = 100_000;
 const RETENTION: Duration = Duration::from_secs(75);
 /// Minimum number of watchers in a scope before closed ones are pruned.
 const PRUNE_MIN: usize = 64;
-
-/// All objects of one resource at one revision.
-#[derive(Debug, Clone, Default)]
-pub struct Snapshot {
-    /// The revision of this resource's last change.
-    pub revision: Revision,
-    /// By key, in the store's order.
-    objects: OrdMap<Arc<str>, Arc<Item>>,
-    /// Pods indexed by node name, for the node agents' lists.
-    by_node: OrdMap<Arc<str>, OrdMap<Arc<str>, Arc<Item>>>,
-}
-
-/// The part of `objects` that lies in a namespace, or all, from `start` on.
-fn part<'a>(
-    objects: &'a OrdMap<Arc<str>, Arc<Item>>,
-    namespace: Option<&str>,
-    start: Option<&str>,
-) -> impl Iterator<Item = &'a Arc<Item>> + use<'a> {
-    let low = namespace.map(|name| format!("{name}/")).unwrap_or_default();
-    let start = start.unwrap_or("");
-    let from: Arc<str> = if start > low.as_str() {
-        start.into()
-    } else {
-        low.as_str().into()
-    };
-    objects
-        .range(from..)
-        .map(|(_, item)| item)
-        .take_while(move |item| item.key.starts_with(low.as_str()))
-}
-
-impl Snapshot {
-    fn of(items: impl Iterator<Item = Arc<Item>>, revision: Revision) -> Self {
-        let mut snapshot = Self {
-            revision,
-            ..Self::default()
-        };
-        for item in items {
-            snapshot.put(item);
-        }
-        snapshot
-    }
-
-    /// Inserts an item and returns the previous one.
-    fn put(&mut self, item: Arc<Item>) -> Option<Arc<Item>> {
-        let old = self
-            .objects
-            .insert(Arc::clone(&item.key), Arc::clone(&item));
-        let (before, now) = (old.as_ref().and_then(node_of), node_of(&item));
-        if before != now {
-            self.leave_node(before, &item.key);
-        }
-        if let Some(node) = now {
-            let there = self.by_node.entry(node.into()).or_default();
-            there.insert(Arc::clone(&item.key), Arc::clone(&item));
-        }
-        old
-    }
-
-    /// Removes an item.
-    fn take(&mut self, key: &str) -> Option<Arc<Item>> {
-        let old = self.objects.remove(key)?;
-        self.leave_node(node_of(&old), key);
-        Some(old)
-    }
-
-    fn leave_node(&mut self, node: Option<&str>, key: &str) {
-        let Some(node) = node else { return };
-        if let Some(there) = self.by_node.get_mut(node) {
-            there.remove(key);
-            if there.is_empty() {
-                self.by_node.remove(node);
-            }
-        }
-    }
-
-    /// Like [`Snapshot::range`], narrowed to one name or one node if the selection allows it.
-    pub fn candidates<'a>(
-        &'a self,
-        selection: &Selection,
-        start: Option<&str>,
-    ) -> Box<dyn Iterator<Item = &'a Arc<Item>> + Send + 'a> {
-        let is_namespaced = self
-            .iter()
-            .next()
-            .is_some_and(|it| !it.namespace.is_empty());
-        if let Scope::Key(key) = selection.scope(is_namespaced) {
-            let item = self.objects.get(&*key);
-            return Box::new(item.filter(|_| start <= Some(&*key)).into_iter());
-        }
-        let namespace = selection.namespace.as_deref();
-        match selection.pinned_node() {
-            None => Box::new(part(&self.objects, namespace, start)),
-            Some(node) => {
-                let there = self.by_node.get(node);
-                let start = start.map(str::to_owned);
-                let namespace = namespace.map(str::to_owned);
-                Box::new(
-                    there.into_iter().flat_map(move |objects| {
-                        part(objects, namespace.as_deref(), start.as_deref())
-                    }),
-                )
-            }
-        }
-    }
-    /// One object; the namespace is empty for cluster-scoped kinds.
-    pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Item>> {
-        self.objects.get(&*super::object_key(namespace, name))
-    }
-
-    /// The objects of a namespace, or all, whose key is at least `start`.
-    pub fn range<'a>(
-        &'a self,
-        namespace: Option<&str>,
-        start: Option<&str>,
-    ) -> impl Iterator<Item = &'a Arc<Item>> + use<'a> {
-        part(&self.objects, namespace, start)
-    }
-
-    /// The number of objects.
-    pub fn len(&self) -> usize {
-        self.objects.len()
-    }
-
-    /// Whether there are no objects.
-    pub fn is_empty(&self) -> bool {
-        self.objects.is_empty()
-    }
-
-    /// All objects.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Item>> {
-        self.objects.values()
-    }
-}
 
 /// The watchers of one scope.
 #[derive(Default)]
@@ -180,6 +46,26 @@ impl Subscribers {
         }
         self.mailboxes.push(mailbox);
     }
+
+    /// Gives a message to each, and forgets those that are closed. `audience` is the number of all its receivers.
+    fn send(&mut self, audience: usize, budget: &Budget, put: impl Fn(&Mailbox, Wake) -> Put) {
+        let wake = match audience > UNPACED_MAX {
+            true => Wake::InTurn,
+            false => Wake::Now,
+        };
+        self.mailboxes.retain(|mailbox| match put(mailbox, wake) {
+            Put::Waits => true,
+            Put::NeedsTurn(flow) => {
+                budget.pacer.enqueue(mailbox, flow);
+                true
+            }
+            Put::Gone => false,
+            Put::Full => {
+                budget.terminated_slow.fetch_add(1, Ordering::Relaxed);
+                false
+            }
+        });
+    }
 }
 
 #[derive(Default)]
@@ -187,6 +73,8 @@ struct Hub {
     ring: VecDeque<Arc<Event>>,
     /// Events up to this revision have been dropped.
     floor: Revision,
+    /// The floor cannot be lowered beyond this, because the resource changed here or the store no longer knows.
+    floor_min: Revision,
     /// This many events at the front of the ring have dropped their encodings.
     delivered: usize,
     subscribers: HashMap<Scope, Subscribers>,
@@ -208,6 +96,8 @@ pub struct ResourceCache {
     hub: Mutex<Hub>,
     pub(super) own_writes: OwnWrites,
     history: Mutex<History>,
+    /// Held by the watch that asks the store about the time before the floor.
+    pub(super) history_check: tokio::sync::Mutex<()>,
     changed: latest::Sender<Revision>,
     budget: Arc<Budget>,
     /// Bytes that the ring holds.
@@ -227,6 +117,7 @@ impl ResourceCache {
             hub: Mutex::default(),
             own_writes: OwnWrites::default(),
             history: Mutex::default(),
+            history_check: tokio::sync::Mutex::default(),
             changed: latest::Sender::new(Revision::default()),
             budget,
             ring_bytes: Arc::default(),
@@ -259,7 +150,7 @@ impl ResourceCache {
 
     /// The number of objects.
     pub fn objects(&self) -> usize {
-        self.snapshot.read().objects.len()
+        self.snapshot.read().len()
     }
 
     /// Bytes of all objects.
@@ -279,11 +170,7 @@ impl ResourceCache {
 
     #[cfg(test)]
     pub(super) fn subscribers(&self) -> usize {
-        let hub = self.hub.lock();
-        hub.subscribers
-            .values()
-            .map(|subscribers| subscribers.mailboxes.len())
-            .sum()
+        self.hub.lock().watchers()
     }
 
     pub(super) fn budget(&self) -> &Arc<Budget> {
@@ -298,6 +185,28 @@ impl ResourceCache {
     /// The snapshot pinned by an earlier page.
     pub fn page_snapshot(&self, revision: Revision) -> Option<Arc<Snapshot>> {
         self.history.lock().get(revision, Instant::now())
+    }
+
+    /// The floor, if `since` is before it and no change between them is known.
+    pub(super) fn unchecked_until(&self, since: Revision) -> Option<Revision> {
+        let hub = self.hub.lock();
+        Some(hub.floor).filter(|floor| (hub.floor_min..*floor).contains(&since))
+    }
+
+    /// Records that nothing changed after `since` up to `floor`.
+    pub(super) fn lower_floor(&self, floor: Revision, since: Revision) {
+        let mut hub = self.hub.lock();
+        if hub.floor == floor {
+            hub.floor = since;
+        }
+    }
+
+    /// Records that no watch from before `revision` can resume.
+    pub(super) fn limit_floor(&self, floor: Revision, revision: Revision) {
+        let mut hub = self.hub.lock();
+        if hub.floor == floor {
+            hub.floor_min = revision;
+        }
     }
 
     /// Starts a watcher after revision `since`, or at the current state.
@@ -324,6 +233,7 @@ impl ResourceCache {
             self.budget.number(),
             Arc::clone(&self.churn),
             self.budget.limits.waiting_per_watcher,
+            Flow::default().and(&self.prefix),
             replay,
         ));
         let scope = selection.scope(self.descriptor.namespaced());
@@ -338,6 +248,11 @@ impl ResourceCache {
     /// Replaces the contents after a full list. Open watchers are closed and must relist.
     pub(super) fn replace(&self, items: Vec<Item>, revision: Revision) {
         let bytes = items.iter().map(|item| item.json.len()).sum();
+        let floor_min = match self.descriptor.is_custom() {
+            // A change of the definition changes its objects without an event.
+            true => revision,
+            false => items.iter().map(|it| it.revision).max().unwrap_or_default(),
+        };
         self.own_writes.clear();
         let snapshot = Snapshot::of(items.into_iter().map(|item| self.share(item)), revision);
         let mut hub = self.hub.lock();
@@ -349,6 +264,7 @@ impl ResourceCache {
             &mut *hub,
             Hub {
                 floor: revision,
+                floor_min,
                 ..Hub::default()
             },
         );
@@ -438,10 +354,12 @@ impl ResourceCache {
     pub(super) fn progress(&self, revision: Revision) {
         let mut hub = self.hub.lock();
         hub.release_delivered();
+        let audience = hub.watchers();
         hub.subscribers.retain(|_, subscribers| {
-            let mailboxes = &mut subscribers.mailboxes;
-            mailboxes.retain(|mailbox| mailbox.progress(revision));
-            !mailboxes.is_empty()
+            subscribers.send(audience, &self.budget, |it, wake| {
+                it.progress(revision, wake)
+            });
+            !subscribers.mailboxes.is_empty()
         });
         drop(hub);
         let churn = self.churn.load(Ordering::Relaxed);
@@ -452,6 +370,11 @@ impl ResourceCache {
 }
 
 impl Hub {
+    /// Closed ones count until they are forgotten.
+    fn watchers(&self) -> usize {
+        self.subscribers.values().map(|it| it.mailboxes.len()).sum()
+    }
+
     fn publish(&mut self, event: &Arc<Event>, budget: &Budget) {
         let new = event.new.iter().flat_map(|item| scopes_of(item));
         let mut scopes: Vec<Scope> = new.collect();
@@ -464,16 +387,9 @@ impl Hub {
             let Some(subscribers) = self.subscribers.get_mut(&scope) else {
                 continue;
             };
-            let mailboxes = &mut subscribers.mailboxes;
-            mailboxes.retain(|mailbox| match mailbox.put(event) {
-                Put::Waits => true,
-                Put::Gone => false,
-                Put::Full => {
-                    budget.terminated_slow.fetch_add(1, Ordering::Relaxed);
-                    false
-                }
-            });
-            if mailboxes.is_empty() {
+            let audience = subscribers.mailboxes.len();
+            subscribers.send(audience, budget, |it, wake| it.put(event, wake));
+            if subscribers.mailboxes.is_empty() {
                 self.subscribers.remove(&scope);
             }
         }
@@ -502,7 +418,7 @@ impl Hub {
         let Some(first) = self.ring.pop_front() else {
             return false;
         };
-        self.floor = first.revision;
+        (self.floor, self.floor_min) = (first.revision, first.revision);
         self.delivered = self.delivered.saturating_sub(1);
         first.forget();
         true

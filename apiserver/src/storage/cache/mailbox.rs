@@ -4,6 +4,7 @@
 //! memory. Invariant: delivery is in FIFO order and stops on termination.
 
 use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -28,10 +29,33 @@ pub(super) enum Message {
     Progress(Revision),
 }
 
-/// The result of enqueuing an event.
+/// The watchers of one resource that belong to one user.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(super) struct Flow(u64);
+
+impl Flow {
+    /// The part of this flow that has the name.
+    pub(super) fn and(self, name: &str) -> Self {
+        let mut hasher = DefaultHasher::new();
+        (self, name).hash(&mut hasher);
+        Self(hasher.finish())
+    }
+}
+
+/// When a watcher learns of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wake {
+    Now,
+    /// When the pacer calls [`Mailbox::wake_in_turn`].
+    InTurn,
+}
+
+/// The result of enqueuing a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Put {
     Waits,
+    /// The caller must hand the mailbox to the pacer.
+    NeedsTurn(Flow),
     /// The queue overflowed and is now closed.
     Full,
     /// The queue was already closed.
@@ -68,6 +92,9 @@ struct Contents {
     queue: VecDeque<Message>,
     /// Size of the queued events.
     bytes: usize,
+    flow: Flow,
+    /// Whether the pacer has it.
+    awaits_turn: bool,
     /// Whether new messages are rejected.
     closed: bool,
     /// How many more bookmarks are queued without waking the watcher.
@@ -79,6 +106,7 @@ impl Mailbox {
         number: u64,
         churn: Arc<AtomicUsize>,
         bytes_max: usize,
+        flow: Flow,
         replay: VecDeque<Arc<Event>>,
     ) -> Self {
         Self {
@@ -87,6 +115,7 @@ impl Mailbox {
             churn,
             bytes_max,
             contents: Mutex::new(Contents {
+                flow,
                 replay,
                 ..Contents::default()
             }),
@@ -104,7 +133,7 @@ impl Mailbox {
     }
 
     /// Enqueues an event. On overflow the mailbox closes but keeps its contents.
-    pub(super) fn put(&self, event: &Arc<Event>) -> Put {
+    pub(super) fn put(&self, event: &Arc<Event>, wake: Wake) -> Put {
         let mut contents = self.contents.lock();
         if contents.closed {
             return Put::Gone;
@@ -114,20 +143,19 @@ impl Mailbox {
             || (bytes > self.bytes_max && !contents.queue.is_empty());
         if full {
             contents.closed = true;
-        } else {
-            contents.bytes = bytes;
-            contents.queue.push_back(Message::Event(Arc::clone(event)));
+            self.wake.notify_one();
+            return Put::Full;
         }
-        drop(contents);
-        self.wake.notify_one();
-        if full { Put::Full } else { Put::Waits }
+        contents.bytes = bytes;
+        contents.queue.push_back(Message::Event(Arc::clone(event)));
+        self.announce(&mut contents, wake)
     }
 
-    /// Enqueues a bookmark; false if the mailbox is closed.
-    pub(super) fn progress(&self, revision: Revision) -> bool {
+    /// Enqueues a bookmark.
+    pub(super) fn progress(&self, revision: Revision, wake: Wake) -> Put {
         let mut contents = self.contents.lock();
         if contents.closed {
-            return false;
+            return Put::Gone;
         }
         let waiting = contents.queue.len();
         match contents.queue.back_mut() {
@@ -136,11 +164,35 @@ impl Mailbox {
             _ if waiting >= QUEUE_MAX => {}
             _ => contents.queue.push_back(Message::Progress(revision)),
         }
-        match contents.quiet_bookmarks.checked_sub(1) {
-            Some(left) => contents.quiet_bookmarks = left,
-            None => self.wake.notify_one(),
+        let Some(left) = contents.quiet_bookmarks.checked_sub(1) else {
+            return self.announce(&mut contents, wake);
+        };
+        contents.quiet_bookmarks = left;
+        Put::Waits
+    }
+
+    fn announce(&self, contents: &mut Contents, wake: Wake) -> Put {
+        if wake == Wake::Now {
+            self.wake.notify_one();
+        } else if !std::mem::replace(&mut contents.awaits_turn, true) {
+            return Put::NeedsTurn(contents.flow);
         }
-        true
+        Put::Waits
+    }
+
+    /// Wakes the watcher, and returns the bytes that it has to send.
+    pub(super) fn wake_in_turn(&self) -> usize {
+        let mut contents = self.contents.lock();
+        contents.awaits_turn = false;
+        if !contents.queue.is_empty() {
+            self.wake.notify_one();
+        }
+        contents.bytes
+    }
+
+    pub(super) fn set_user(&self, name: &str) {
+        let flow = &mut self.contents.lock().flow;
+        *flow = flow.and(name);
     }
 
     pub(super) fn sleep_through(&self, bookmarks: u32) {
@@ -181,19 +233,11 @@ impl Mailbox {
         !self.contents.lock().closed
     }
 
-    /// The revision of the oldest queued event; the maximum revision if there is none.
-    pub(super) fn oldest(&self) -> Revision {
+    /// The size of the events that are still to be delivered.
+    pub(super) fn backlog_bytes(&self) -> usize {
         let contents = self.contents.lock();
-        let queued = contents.queue.iter().find_map(|message| match message {
-            Message::Event(event) => Some(event.revision),
-            Message::Progress(_) => None,
-        });
-        contents
-            .replay
-            .front()
-            .map(|event| event.revision)
-            .or(queued)
-            .unwrap_or(Revision::new(u64::MAX))
+        let replay = contents.replay.iter().map(|event| event.weight());
+        contents.bytes + replay.sum::<usize>()
     }
 
     /// Closes the mailbox; queued items are still delivered.

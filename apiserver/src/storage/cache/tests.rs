@@ -1,12 +1,17 @@
 //! Tests of the watch cache's memory limits and indexes.
 
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use corten_api::selector::FieldSelector;
+use corten_base::tasks::{TaskKind, spawn};
 use corten_json::json;
 
 use super::mailbox::Next;
 use super::*;
+use crate::access::user::User;
+use crate::fairness::throttle::available_cpus;
 
 const KIB: usize = 1 << 10;
 
@@ -110,12 +115,7 @@ async fn a_slow_watcher_is_closed_but_gets_its_queued_events() {
     for revision in 1..=10 {
         write(&cache, "a", 4 * KIB, revision);
     }
-    assert_eq!(
-        budget
-            .terminated_slow
-            .load(std::sync::atomic::Ordering::Relaxed),
-        1
-    );
+    assert_eq!(budget.terminated_slow.load(Relaxed), 1);
     let mut seen = 0;
     while slow.next().await.is_some() {
         seen += 1;
@@ -127,29 +127,105 @@ async fn a_slow_watcher_is_closed_but_gets_its_queued_events() {
 }
 
 #[tokio::test]
-async fn the_slowest_watcher_is_terminated_first_over_budget() {
+async fn only_the_watchers_that_hold_the_bytes_are_terminated_over_budget() {
     let budget = Arc::new(Budget::new(Limits {
         waiting: 12 * KIB,
         ..limits()
     }));
-    let cache = cache("configmaps", &budget);
-    let mut behind = watch(&cache, WatchStart::After(Revision::ZERO));
-    write(&cache, "a", 7 * KIB, 1);
-    write(&cache, "a", 7 * KIB, 2);
-    let mut later = watch(&cache, WatchStart::After(Revision::new(2)));
-    write(&cache, "a", 10, 3);
-    // Drop the history, so that only the watchers reference the events.
-    cache.forget(usize::MAX);
-    write(&cache, "b", 10, 4);
-    budget.enforce(cache.history_bytes());
-    assert!(budget.live() < 24 * KIB);
-    write(&cache, "a", 8 * KIB, 5);
-    write(&cache, "a", 8 * KIB, 6);
-    write(&cache, "a", 10, 7);
-    cache.forget(usize::MAX);
-    budget.enforce(cache.history_bytes());
-    assert!(behind.next().await.is_none(), "it held the oldest");
-    assert!(budget.live() - cache.history_bytes() <= 12 * KIB || later.next().await.is_none());
+    let (small, large) = (cache("services", &budget), cache("configmaps", &budget));
+    let from_start = |cache| watch(cache, WatchStart::After(Revision::ZERO));
+    let mut nodes: Vec<_> = (0..100).map(|_| from_start(&small)).collect();
+    let mut hoarder = from_start(&large);
+    // The nodes wait for the oldest event. They were once ended first, and all listed again.
+    write(&small, "a", 10, 1);
+    for revision in 2..=5 {
+        write(&large, "a", 3 * KIB, revision);
+    }
+    let mut idle = watch(&large, WatchStart::After(Revision::new(5)));
+    small.forget(usize::MAX);
+    large.forget(usize::MAX);
+    assert!(budget.live() > 12 * KIB);
+    budget.enforce(0);
+    assert!(hoarder.next().await.is_none());
+    for node in &mut nodes {
+        assert!(node.next().await.is_some());
+    }
+    write(&large, "a", 10, 6);
+    assert!(idle.next().await.is_some());
+}
+
+/// Watchers of one user that read all the time. Returns the count of what they have got.
+async fn readers(cache: &ResourceCache, count: usize, user: &User) -> Arc<AtomicUsize> {
+    let delivered = Arc::new(AtomicUsize::new(0));
+    for _ in 0..count {
+        let mut watch = watch(cache, WatchStart::After(Revision::ZERO)).of_user(user);
+        let delivered = Arc::clone(&delivered);
+        spawn("watcher", TaskKind::Background, async move {
+            while watch.next().await.is_some() {
+                delivered.fetch_add(1, Relaxed);
+            }
+        });
+    }
+    // Paused time passes only when all tasks wait.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    delivered
+}
+
+fn node() -> User {
+    User::authenticated("system:node:n", ["system:nodes"])
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_for_many_watchers_wakes_few_at_a_time_and_each_user_in_turn() {
+    let cache = cache("services", &Arc::new(Budget::new(limits())));
+    let count = 200 * available_cpus();
+    let nodes = readers(&cache, count, &node()).await;
+    let controller = readers(&cache, 1, &User::authenticated("controller", [""; 0])).await;
+    write(&cache, "a", 10, 1);
+    let mut before = 0;
+    while before < count {
+        tokio::task::yield_now().await;
+        let now = nodes.load(Relaxed);
+        assert!(now - before <= 20 * available_cpus(), "{before} to {now}");
+        assert!(now < 2 || controller.load(Relaxed) == 1, "{now}");
+        before = now;
+    }
+}
+
+/// With a fixed number for each round, an overloaded server's watchers fell ever further behind.
+#[tokio::test(start_paused = true)]
+async fn paced_watchers_get_their_share_however_long_the_rounds_are() {
+    let cache = cache("services", &Arc::new(Budget::new(limits())));
+    let count = 2000 * available_cpus();
+    let nodes = readers(&cache, count, &node()).await;
+    write(&cache, "a", 10, 1);
+    // A quarter of 400 ms is twice what they need.
+    for _ in 0..8 {
+        tokio::time::advance(Duration::from_millis(50)).await;
+    }
+    let mut rounds = 0;
+    while nodes.load(Relaxed) < count {
+        tokio::task::yield_now().await;
+        rounds += 1;
+    }
+    assert!(rounds < 100, "{rounds}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn paced_watchers_stay_within_their_share() {
+    let cache = cache("services", &Arc::new(Budget::new(limits())));
+    let count = 1000 * available_cpus();
+    let nodes = readers(&cache, count, &node()).await;
+    let began = tokio::time::Instant::now();
+    // Each event takes 25 ms of each CPU, and the first 125 ms are free.
+    for revision in 1..=25 {
+        write(&cache, "a", 10, revision as u64);
+        while nodes.load(Relaxed) < revision * count {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+    let seconds = began.elapsed().as_secs_f64();
+    assert!((1.9..2.2).contains(&seconds), "{seconds}");
 }
 
 #[tokio::test]
@@ -179,8 +255,8 @@ fn page_snapshots_are_kept_within_their_limit() {
     assert!(cache.page_snapshot(Revision::new(1)).is_none());
 }
 
-#[test]
-fn closed_watchers_do_not_leak() {
+#[tokio::test]
+async fn closed_watchers_do_not_leak() {
     let budget = Arc::new(Budget::new(limits()));
     let cache = cache("configmaps", &budget);
     for _ in 0..10_000 {

@@ -10,8 +10,9 @@ use corten_api::status::Status;
 use futures::future::BoxFuture;
 
 use super::budget::Budget;
-use super::mailbox::{Mailbox, Message, Next};
+use super::mailbox::{Mailbox, Message, Next, Wake};
 use super::{Error, Event, EventType, Item, ResourceCache, Selection};
+use crate::access::user::{GROUP_NODES, User};
 use crate::storage::Revision;
 
 /// Where a watch begins.
@@ -100,9 +101,17 @@ impl Watch {
         Ok(watch)
     }
 
+    /// Says whose it is. When an event is for many watchers, users take turns, and all nodes count as one user.
+    #[must_use]
+    pub fn of_user(self, user: &User) -> Self {
+        let name = user.node_name().map_or(&*user.name, |_| GROUP_NODES);
+        self.mailbox.set_user(name);
+        self
+    }
+
     /// Queues a bookmark behind the events that are already queued. The caches must have reached `revision`.
     pub fn bookmark(&self, revision: Revision) {
-        self.mailbox.progress(revision);
+        self.mailbox.progress(revision, Wake::Now);
     }
 
     /// The next `bookmarks` do not wake the watcher. It gets the latest of them when it next looks.

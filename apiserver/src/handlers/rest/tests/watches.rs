@@ -112,7 +112,10 @@ fn batched_events_have_no_excess_capacity() {
 async fn an_unusable_revision_is_reported_in_an_error_event() {
     let channel = corten_store::memory::channel();
     let endpoints = || crate::storage::Endpoints::in_process(channel.clone());
-    let _first = TestApi::on(endpoints()).await;
+    let first = TestApi::on(endpoints()).await;
+    first
+        .create("", "configmaps", "default", config_map("missed", json!({})))
+        .await;
     let restarted = TestApi::on_used(endpoints());
     let old = format!("{MAPS}?watch=1&resourceVersion=1");
     for accept in [

@@ -1,0 +1,59 @@
+//! Lets a watch resume from before the cache was loaded, if the store confirms that its resource has not changed since.
+//!
+//! Otherwise each node would list all Services again after every restart of a server. Invariant: the cache's floor is lowered
+//! only across revisions without an event of its resource.
+
+use super::{Caches, FRESHNESS_TIMEOUT, PROGRESS_REQUEST_DELAY, ResourceCache};
+use crate::storage::{Batch, Error, Revision};
+
+impl Caches {
+    /// Tries to make `since` a revision from which `cache` can be watched. The watch fails with 410 if that does not succeed.
+    pub async fn extend_history(&self, cache: &ResourceCache, since: Revision) {
+        if cache.unchecked_until(since).is_none() {
+            return;
+        }
+        // One check serves all watches from its revision on, so thousands of them cause only a few.
+        let _ = tokio::time::timeout(FRESHNESS_TIMEOUT, async {
+            let _turn = cache.history_check.lock().await;
+            let Some(floor) = cache.unchecked_until(since) else {
+                return;
+            };
+            match self.first_change(cache.prefix(), since, floor).await {
+                Ok(None) => cache.lower_floor(floor, since),
+                Ok(Some(revision)) | Err(Error::Compacted { revision }) => {
+                    cache.limit_floor(floor, revision);
+                }
+                Err(error) => tracing::debug!(%error, "cannot read the store's history"),
+            }
+        })
+        .await;
+    }
+
+    /// The first change below `prefix` that is after `since`, and not after `until`.
+    async fn first_change(
+        &self,
+        prefix: &str,
+        since: Revision,
+        until: Revision,
+    ) -> Result<Option<Revision>, Error> {
+        let from = Revision::new(since.get() + 1);
+        let mut watcher = self.store.watch(prefix, from).await?;
+        loop {
+            // etcd ignores the request while the watch is behind.
+            watcher.progress_requests().ask();
+            let Ok(batch) = tokio::time::timeout(PROGRESS_REQUEST_DELAY, watcher.next()).await
+            else {
+                continue;
+            };
+            match batch? {
+                Batch::Changes(changes) => {
+                    let first = changes.first().map(|change| change.revision);
+                    return Ok(first.filter(|revision| *revision <= until));
+                }
+                Batch::Progress(revision) if revision >= until => return Ok(None),
+                // This member lags behind the one that the cache was loaded from.
+                Batch::Progress(_) => tokio::time::sleep(PROGRESS_REQUEST_DELAY).await,
+            }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The objects of one resource at one revision, in persistent maps.
+//!
+//! Invariant: a clone takes constant time and never changes, and each index holds exactly the objects that belong in it.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::selection::{Scope, node_of};
+use super::{Item, Selection};
+use crate::storage::Revision;
+
+/// All objects of one resource at one revision.
+#[derive(Debug, Clone, Default)]
+pub struct Snapshot {
+    /// The revision of this resource's last change.
+    pub revision: Revision,
+    /// By key, in the store's order.
+    objects: OrdMap<Arc<str>, Arc<Item>>,
+    /// Pods indexed by node name, for the node agents' lists.
+    by_node: OrdMap<Arc<str>, OrdMap<Arc<str>, Arc<Item>>>,
+}
+
+/// The part of `objects` that lies in a namespace, or all, from `start` on.
+fn part<'a>(
+    objects: &'a OrdMap<Arc<str>, Arc<Item>>,
+    namespace: Option<&str>,
+    start: Option<&str>,
+) -> impl Iterator<Item = &'a Arc<Item>> + use<'a> {
+    let low = namespace.map(|name| format!("{name}/")).unwrap_or_default();
+    let start = start.unwrap_or("");
+    let from: Arc<str> = if start > low.as_str() {
+        start.into()
+    } else {
+        low.as_str().into()
+    };
+    objects
+        .range(from..)
+        .map(|(_, item)| item)
+        .take_while(move |item| item.key.starts_with(low.as_str()))
+}
+
+impl Snapshot {
+    pub(super) fn of(items: impl Iterator<Item = Arc<Item>>, revision: Revision) -> Self {
+        let mut snapshot = Self {
+            revision,
+            ..Self::default()
+        };
+        for item in items {
+            snapshot.put(item);
+        }
+        snapshot
+    }
+
+    /// Inserts an item and returns the previous one.
+    pub(super) fn put(&mut self, item: Arc<Item>) -> Option<Arc<Item>> {
+        let old = self
+            .objects
+            .insert(Arc::clone(&item.key), Arc::clone(&item));
+        let (before, now) = (old.as_ref().and_then(node_of), node_of(&item));
+        if before != now {
+            self.leave_node(before, &item.key);
+        }
+        if let Some(node) = now {
+            let there = self.by_node.entry(node.into()).or_default();
+            there.insert(Arc::clone(&item.key), Arc::clone(&item));
+        }
+        old
+    }
+
+    /// Removes an item.
+    pub(super) fn take(&mut self, key: &str) -> Option<Arc<Item>> {
+        let old = self.objects.remove(key)?;
+        self.leave_node(node_of(&old), key);
+        Some(old)
+    }
+
+    fn leave_node(&mut self, node: Option<&str>, key: &str) {
+        let Some(node) = node else { return };
+        if let Some(there) = self.by_node.get_mut(node) {
+            there.remove(key);
+            if there.is_empty() {
+                self.by_node.remove(node);
+            }
+        }
+    }
+
+    /// Like [`Snapshot::range`], narrowed to one name or one node if the selection allows it.
+    pub fn candidates<'a>(
+        &'a self,
+        selection: &Selection,
+        start: Option<&str>,
+    ) -> Box<dyn Iterator<Item = &'a Arc<Item>> + Send + 'a> {
+        let is_namespaced = self
+            .iter()
+            .next()
+            .is_some_and(|it| !it.namespace.is_empty());
+        if let Scope::Key(key) = selection.scope(is_namespaced) {
+            let item = self.objects.get(&*key);
+            return Box::new(item.filter(|_| start <= Some(&*key)).into_iter());
+        }
+        let namespace = selection.namespace.as_deref();
+        match selection.pinned_node() {
+            None => Box::new(part(&self.objects, namespace, start)),
+            Some(node) => {
+                let there = self.by_node.get(node);
+                let start = start.map(str::to_owned);
+                let namespace = namespace.map(str::to_owned);
+                Box::new(
+                    there.into_iter().flat_map(move |objects| {
+                        part(objects, namespace.as_deref(), start.as_deref())
+                    }),
+                )
+            }
+        }
+    }
+
+    /// One object; the namespace is empty for cluster-scoped kinds.
+    pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Item>> {
+        self.objects.get(&*super::object_key(namespace, name))
+    }
+
+    /// The objects of a namespace, or all, whose key is at least `start`.
+    pub fn range<'a>(
+        &'a self,
+        namespace: Option<&str>,
+        start: Option<&str>,
+    ) -> impl Iterator<Item = &'a Arc<Item>> + use<'a> {
+        part(&self.objects, namespace, start)
+    }
+
+    /// The number of objects.
+    pub fn len(&self) -> usize {
+        self.objects.len()
+    }
+
+    /// Whether there are no objects.
+    pub fn is_empty(&self) -> bool {
+        self.objects.is_empty()
+    }
+
+    /// All objects.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Item>> {
+        self.objects.values()
+    }
+}
