@@ -15,12 +15,12 @@
 //! patch, protobuf       JSON, merge and strategic patches; upstream's binary encoding
 //! decode                request bodies to schema-checked objects
 //! strategy              what is special about a kind when it is written
+//! references            which objects a pod names
 //! rules                 what objects mean, for all components
 //! schema                the fields and types of the built-in kinds
 //! selector, validation  label and field selectors; names and addresses
 //! status                errors as the API reports them
 //! account_token, cron   claims of service account tokens; schedules
-//! references            which objects a pod names
 //! field, meta           field paths and errors; metadata
 //! json                  reading JSON
 //! ```

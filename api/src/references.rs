@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use corten_json::Value;
 
 use crate::json::Get;
+use crate::rules::keys::MIRROR_POD;
 
 /// What a pod may refer to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,6 +70,29 @@ pub fn references_of<'a>(spec: &'a Value) -> HashSet<(Referent, &'a str)> {
         add(Referent::Secret, &volume["azureFile"]["secretName"]);
     }
     found
+}
+
+/// What a pod lets its node read: the references of its spec, and the claims that are made for it. A mirror pod grants
+/// nothing, because the node has written it.
+pub fn readable_by_node(pod: &Value) -> Box<[(Referent, Box<str>)]> {
+    let (metadata, spec) = (pod.at("metadata"), pod.at("spec"));
+    if metadata.at("annotations").get(MIRROR_POD).is_some() {
+        return Box::default();
+    }
+    let named = references_of(spec).into_iter();
+    let mut all: Vec<_> = named.map(|(kind, name)| (kind, name.into())).collect();
+    for volume in spec.list("volumes") {
+        if volume.at("ephemeral").is_object() {
+            let claim = format!("{}-{}", metadata.text("name"), volume.text("name"));
+            all.push((Referent::Claim, claim.into()));
+        }
+    }
+    for generated in pod.at("status").list("resourceClaimStatuses") {
+        if let Some(claim) = generated["resourceClaimName"].as_str() {
+            all.push((Referent::ResourceClaim, claim.into()));
+        }
+    }
+    all.into()
 }
 
 /// Volume sources that name a secret in a nested reference.

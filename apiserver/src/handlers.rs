@@ -20,7 +20,7 @@ fn list_for_audit(
 ) -> corten_json::Value {
     /// Decoding a longer list would cost much memory, for an event that is too large to keep.
     const BYTES_MAX: usize = 8 << 20;
-    let bytes: usize = list.items.iter().map(|item| item.json.len()).sum();
+    let bytes: usize = list.items.iter().map(|item| item.json_length()).sum();
     let items = (bytes <= BYTES_MAX).then(|| {
         list.items
             .iter()

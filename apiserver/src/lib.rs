@@ -14,7 +14,7 @@
 //! fairness   API Priority and Fairness, throttling of lists and watches
 //! access     authentication, authorization, tokens, audit
 //! outbound   the HTTPS client for webhooks and aggregated API servers
-//! objects    the trait through which lower layers read API objects
+//! objects    the traits through which lower layers read API objects
 //! http       request parsing, responses, compression, request metrics
 //! ```
 

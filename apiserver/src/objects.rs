@@ -7,6 +7,7 @@
 pub(crate) mod fake;
 
 use async_trait::async_trait;
+use corten_api::references::Referent;
 use corten_api::status::Status;
 use corten_json::{Document, Value};
 use tokio::sync::mpsc;
@@ -51,7 +52,7 @@ pub enum Change {
     },
 }
 
-/// All objects of a resource, as the cache's JSON. The trees of all pods at once would take gigabytes.
+/// All objects of a resource, as the cache's JSON. Their trees all at once would take several times as much.
 #[derive(Debug, Clone, Default)]
 pub struct Listed(pub(crate) Vec<Document>);
 
@@ -71,6 +72,15 @@ impl FromIterator<Value> for Listed {
 
 /// Capacity of a change channel; the sender waits when it is full.
 pub const FOLLOW_QUEUE: usize = 64;
+
+/// The pods of each node. An answer is never older than what a watcher of pods has been sent, so a node may at once read
+/// what a new pod needs.
+pub trait BoundPods: Send + Sync {
+    /// Whether the pod exists and is bound to the node.
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool;
+    /// Whether a pod of the node refers to the object. At most the node's pods in that namespace are visited.
+    fn refer_to(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool;
+}
 
 /// Access to API objects with the server's own identity.
 #[async_trait]

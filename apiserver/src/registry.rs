@@ -104,6 +104,8 @@ impl Registry {
         admission: Admission,
         allocators: Allocators,
     ) -> Self {
+        let pods = caches.named("", "pods").expect("pods are a stored kind");
+        authorizer.read_pods_from(Arc::<ResourceCache>::clone(pods));
         Self {
             dynamic: admission::dynamic::DynamicAdmission::new(&caches),
             converter: custom::Converter::new(&caches),

@@ -157,7 +157,7 @@ impl Kinds {
         self.all
             .iter()
             .copied()
-            .find(|d| d.group == group && d.resource == resource)
+            .find(|d| d.resource == resource && d.group == group)
     }
 
     /// All resources in discovery's order.

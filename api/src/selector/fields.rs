@@ -24,6 +24,9 @@ pub struct FieldSelector {
 }
 
 impl FieldSelector {
+    /// The field that has a pod's node.
+    pub const NODE: &'static str = "spec.nodeName";
+
     /// Matches every object.
     pub fn everything() -> Self {
         Self::default()
@@ -107,6 +110,12 @@ impl FieldSelector {
         found
             .find(|requirement| requirement.field == field)
             .map(|requirement| requirement.value.as_str())
+    }
+
+    /// The node that the selected pods must be bound to, if there is such a condition.
+    pub fn required_node(&self) -> Option<&str> {
+        self.required_value(Self::NODE)
+            .filter(|node| !node.is_empty())
     }
 
     /// Whether an object with these fields matches.

@@ -286,7 +286,7 @@ impl Resources {
 
     fn reply(&self, target: &Target, reply: Reply) -> pb::ObjectReply {
         let object = match &reply.content {
-            Content::Item(item) => watch::object_bytes(&self.registry, target, item.json.clone()),
+            Content::Item(item) => watch::object_bytes(&self.registry, target, item.json()),
             Content::Value(value) => Bytes::from(value.to_string()),
             Content::Status(status) => Bytes::from(status.to_json().to_string()),
         };
@@ -299,7 +299,7 @@ impl Resources {
 
     fn list_reply(&self, target: &Target, list: crate::registry::List) -> pb::ListReply {
         let bytes = |item: &Arc<crate::storage::cache::Item>| {
-            watch::object_bytes(&self.registry, target, item.json.clone())
+            watch::object_bytes(&self.registry, target, item.json())
         };
         audit::response_object(|| super::list_for_audit(target, &list));
         pb::ListReply {

@@ -3,12 +3,14 @@
 use std::collections::HashMap;
 
 use async_trait::async_trait;
+use corten_api::json::Get;
+use corten_api::references::{Referent, readable_by_node};
 use corten_api::status::Status;
 use corten_json::Value;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use super::{Change, Objects, Resource};
+use super::{BoundPods, Change, Objects, Resource};
 
 type Key = (Resource, String, String);
 
@@ -70,6 +72,29 @@ impl Fake {
 
     pub(crate) fn writes(&self) -> usize {
         *self.writes.lock()
+    }
+}
+
+impl Fake {
+    fn pods_of(&self, node: &str, namespace: &str) -> impl Iterator<Item = Value> {
+        self.all(Resource::core("pods"))
+            .into_iter()
+            .filter(move |pod| {
+                pod["spec"].text("nodeName") == node
+                    && pod["metadata"].text("namespace") == namespace
+            })
+    }
+}
+
+impl BoundPods for Fake {
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
+        self.pods_of(node, namespace)
+            .any(|pod| pod["metadata"].text("name") == name)
+    }
+
+    fn refer_to(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool {
+        self.pods_of(node, namespace)
+            .any(|pod| readable_by_node(&pod).contains(&(referent, name.into())))
     }
 }
 

@@ -1,18 +1,22 @@
-//! Implements [`Objects`] for the registry.
+//! Implements [`Objects`] for the registry, and [`BoundPods`] for its cache of pods.
 //!
 //! Invariant: `follow` starts with the complete state and misses no change; after a terminated watch it sends the
 //! complete state again.
 
 use async_trait::async_trait;
 use corten_api::custom::ANY_VERSION;
+use corten_api::references::Referent;
+use corten_api::selector::FieldSelector;
 use corten_api::status::Status;
 use corten_json::Value;
 use tokio::sync::mpsc;
 
 use super::{Context, Registry, Target, WatchOptions};
-use crate::objects::{Change, Listed, Objects, Resource};
+use crate::objects::{BoundPods, Change, Listed, Objects, Resource};
 use crate::storage::Revision;
-use crate::storage::cache::{Delivery, EventType, Item, Selection, Watch, WatchStart};
+use crate::storage::cache::{
+    Delivery, EventType, Item, ResourceCache, Selection, Watch, WatchStart,
+};
 
 #[async_trait]
 impl Objects for Registry {
@@ -110,6 +114,21 @@ impl Objects for Registry {
                 return;
             }
         }
+    }
+}
+
+impl BoundPods for ResourceCache {
+    fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
+        let pods = self.snapshot();
+        pods.get(namespace, name)
+            .is_some_and(|pod| pod.field(FieldSelector::NODE) == Some(node))
+    }
+
+    fn refer_to(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool {
+        let pods = self.snapshot();
+        pods.of_node(node, Some(namespace), None)
+            .flat_map(|pod| pod.readable_by_node())
+            .any(|it| it.0 == referent && *it.1 == *name)
     }
 }
 

@@ -33,7 +33,7 @@ mod snapshot;
 mod tests;
 mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -85,6 +85,8 @@ pub struct Caches {
     store: Store,
     budget: Arc<Budget>,
     by_prefix: BTreeMap<String, Arc<ResourceCache>>,
+    /// The same caches, for the several lookups of each write.
+    by_storage_prefix: HashMap<&'static str, Arc<ResourceCache>>,
     catalog: latest::Sender<Arc<Catalog>>,
     observed: latest::Sender<Revision>,
     progress: ArcSwapOption<ProgressRequests>,
@@ -101,22 +103,24 @@ impl Caches {
     /// Like [`Caches::new`], with explicit memory limits.
     pub fn with_limits(store: Store, limits: Limits) -> Arc<Self> {
         let budget = Arc::new(Budget::new(limits));
-        let mut by_prefix = BTreeMap::new();
+        let (mut by_prefix, mut by_storage_prefix) = (BTreeMap::new(), HashMap::new());
         for descriptor in kinds::registry().all().filter(|kind| !kind.is_virtual()) {
             let prefix = format!("{ROOT}{}/", descriptor.storage_prefix);
             // Of API versions that share a prefix, the first is the storage version.
-            by_prefix.entry(prefix.clone()).or_insert_with(|| {
+            let cache = by_prefix.entry(prefix.clone()).or_insert_with(|| {
                 Arc::new(ResourceCache::new(
                     prefix,
                     descriptor.into(),
                     Arc::clone(&budget),
                 ))
             });
+            by_storage_prefix.insert(descriptor.storage_prefix, Arc::clone(cache));
         }
         Arc::new(Self {
             store,
             budget,
             by_prefix,
+            by_storage_prefix,
             catalog: latest::Sender::default(),
             observed: latest::Sender::new(Revision::default()),
             progress: ArcSwapOption::empty(),
@@ -132,8 +136,7 @@ impl Caches {
     /// The cache that holds a resource's objects; `None` for virtual and custom kinds.
     pub fn of(&self, descriptor: &Descriptor) -> Option<&Arc<ResourceCache>> {
         let descriptor = descriptor.built_in().filter(|kind| !kind.is_virtual())?;
-        self.by_prefix
-            .get(&format!("{ROOT}{}/", descriptor.storage_prefix))
+        self.by_storage_prefix.get(descriptor.storage_prefix)
     }
 
     /// The cache of a resource by group and plural name.

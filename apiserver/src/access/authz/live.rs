@@ -5,8 +5,8 @@
 //! too.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use corten_api::json::Get;
@@ -19,18 +19,17 @@ use tokio::sync::{mpsc, watch};
 
 use crate::access::authz::node::{self, Graph};
 use crate::access::authz::policy::{Policy, Rule};
-use crate::access::authz::{Attributes, Authorizer, Decision, escalation, ingress, rbac};
+use crate::access::authz::{Attributes, Authorizer, Decision, escalation, ingress, rbac, storage};
 use crate::access::user::{GROUP_MASTERS, User};
 use crate::access::webhook::ReviewWebhook;
-use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
+use crate::objects::{BoundPods, Change, FOLLOW_QUEUE, Objects, Resource};
 
-/// The watched resources: RBAC objects, and pods, volumes and attachments for the node authorizer.
-pub const FOLLOWED: [Resource; 7] = [
+/// The watched resources: RBAC objects, and volumes and attachments for the node authorizer.
+pub const FOLLOWED: [Resource; 6] = [
     Resource::rbac("clusterroles"),
     Resource::rbac("clusterrolebindings"),
     Resource::rbac("roles"),
     Resource::rbac("rolebindings"),
-    Resource::core("pods"),
     Resource::core("persistentvolumes"),
     Resource {
         group: "storage.k8s.io",
@@ -43,9 +42,8 @@ pub struct ClusterAuthorizer {
     policy: ArcSwap<Policy>,
     /// Serializes writers of `policy`. Tracks each resource's keys, so that a reset can remove stale entries.
     writer: Mutex<KeysByResource>,
-    /// The same for pods, whose reset takes seconds and must not delay a change of RBAC.
-    pods: Mutex<KeysByResource>,
-    graph: RwLock<Graph>,
+    pods: OnceLock<Arc<dyn BoundPods>>,
+    storage: RwLock<storage::Edges>,
     certificates: Arc<RwLock<ingress::Certificates>>,
     synced: watch::Sender<usize>,
     /// True during startup, while default rules may still be missing.
@@ -60,8 +58,8 @@ impl Default for ClusterAuthorizer {
         Self {
             policy: ArcSwap::default(),
             writer: Mutex::default(),
-            pods: Mutex::default(),
-            graph: RwLock::default(),
+            pods: OnceLock::new(),
+            storage: RwLock::default(),
             certificates: Arc::default(),
             synced: watch::Sender::new(0),
             loading: AtomicBool::new(false),
@@ -82,6 +80,11 @@ impl ClusterAuthorizer {
             webhook,
             ..Self::default()
         })
+    }
+
+    /// Says where the pods are. Only the first call counts, and before it no node has any.
+    pub fn read_pods_from(&self, pods: Arc<dyn BoundPods>) {
+        self.pods.get_or_init(|| pods);
     }
 
     /// The decision of the node authorizer, else of RBAC, else of the webhook.
@@ -138,35 +141,25 @@ impl ClusterAuthorizer {
         }
     }
 
-    fn keys_of(&self, resource: &str) -> &Mutex<KeysByResource> {
-        match resource {
-            "pods" => &self.pods,
-            _ => &self.writer,
-        }
-    }
-
     /// Applies one change of a watched resource.
     pub fn apply(&self, resource: &'static str, change: Change) {
-        let mut known = self.keys_of(resource).lock();
+        let mut known = self.writer.lock();
         let present = known.entry(resource).or_default();
-        // RBAC changes at once. The graph changes object by object, so that no request waits for all pods.
+        // RBAC changes at once. Volumes change one by one, so that no request waits for all of them.
         let mut policy = None;
-        let mut put =
-            |(namespace, name): &(String, String), object: Option<&Value>| match (resource, object)
-            {
-                ("pods", Some(pod)) => self.graph.write().set_pod(pod),
-                ("pods", None) => self.graph.write().remove_pod(namespace, name),
-                ("persistentvolumes" | "volumeattachments", _) => {
-                    self.graph.write().storage.set(resource, name, object)
+        let mut put = |(namespace, name): &(String, String), object: Option<&Value>| match resource
+        {
+            "persistentvolumes" | "volumeattachments" => {
+                self.storage.write().set(resource, name, object)
+            }
+            _ => {
+                let policy = policy.get_or_insert_with(|| Policy::clone(&self.policy.load()));
+                match object {
+                    Some(object) => policy.set(resource, object),
+                    None => policy.remove(resource, namespace, name),
                 }
-                _ => {
-                    let policy = policy.get_or_insert_with(|| Policy::clone(&self.policy.load()));
-                    match object {
-                        Some(object) => policy.set(resource, object),
-                        None => policy.remove(resource, namespace, name),
-                    }
-                }
-            };
+            }
+        };
         let mut set = |object: Value| {
             let key = key_of(&object);
             put(&key, Some(&object));
@@ -196,7 +189,7 @@ impl ClusterAuthorizer {
 
     /// Whether the object has been indexed.
     pub fn has(&self, resource: &'static str, namespace: &str, name: &str) -> bool {
-        let known = self.keys_of(resource).lock();
+        let known = self.writer.lock();
         let key = (namespace.to_owned(), name.to_owned());
         known.get(resource).is_some_and(|held| held.contains(&key))
     }
@@ -240,11 +233,6 @@ impl ClusterAuthorizer {
         }
         escalation::check(&policy, self, write)
     }
-
-    /// Whether the pod is bound to the node. For token requests and NodeRestriction.
-    pub fn pod_runs_on(&self, node: &str, namespace: &str, name: &str) -> bool {
-        self.graph.read().runs(node, namespace, name)
-    }
 }
 
 impl Authorizer for ClusterAuthorizer {
@@ -252,7 +240,13 @@ impl Authorizer for ClusterAuthorizer {
         if attributes.user.in_group(GROUP_MASTERS) {
             return Decision::Allow(String::new());
         }
-        let by_node = node::authorize(&self.graph.read(), attributes);
+        let by_node = node::authorize(
+            &Graph {
+                pods: self.pods.get().map(|pods| &**pods),
+                storage: &self.storage.read(),
+            },
+            attributes,
+        );
         if let Decision::Allow(_) | Decision::Deny(_) = by_node {
             return by_node;
         }

@@ -1,120 +1,46 @@
 //! The node authorizer: a node agent can access only the objects that its pods reference.
 //!
-//! A graph from nodes through pods to Secrets, ConfigMaps, claims and service accounts is built from the pod watch.
+//! The path from a node through its pods to Secrets, ConfigMaps, claims and service accounts is read from the watch cache.
 //! Other permissions are a fixed list of rules, and `restriction` checks the content of writes. Invariant: an edge
 //! exists only while a pod bound to the node has the reference, which limits what a stolen node certificate exposes.
 
-use std::collections::{HashMap, HashSet};
-
-use corten_api::json::Get;
 use corten_api::references::Referent;
-use corten_api::rules::keys::MIRROR_POD;
 use corten_api::rules::{load_balancer, network_policy};
 use corten_api::selector::FieldSelector;
-use corten_json::Value;
 
 use crate::access::authz::policy::Rule;
 use crate::access::authz::{Attributes, Decision, rbac, storage};
+use crate::objects::BoundPods;
 
-type PodKey = (String, String);
-/// Kind, namespace and name of a referenced object.
-type Reference = (Referent, String, String);
-
-/// The objects that each node's pods reference.
-#[derive(Debug, Default)]
-pub struct Graph {
-    pods: HashMap<PodKey, (String, Box<[Reference]>)>,
-    nodes: HashMap<String, HashMap<Reference, usize>>,
-    pub(super) storage: storage::Edges,
+/// What leads from a node to other objects.
+pub(super) struct Graph<'a> {
+    /// `None` for an authorizer that no registry uses.
+    pub(super) pods: Option<&'a dyn BoundPods>,
+    pub(super) storage: &'a storage::Edges,
 }
 
-impl Graph {
-    /// Adds or updates a pod.
-    pub fn set_pod(&mut self, pod: &Value) {
-        let namespace = pod.at("metadata").text("namespace");
-        let name = pod.at("metadata").text("name");
-        self.remove_pod(namespace, name);
-        let node = pod.at("spec").text("nodeName");
-        if node.is_empty() {
-            return;
-        }
-        let mirror = pod
-            .at("metadata")
-            .at("annotations")
-            .get(MIRROR_POD)
-            .is_some();
-        let references = if mirror {
-            HashSet::new()
-        } else {
-            let mut references = references_of(pod.at("spec"), namespace);
-            let volumes = pod.at("spec").list("volumes").iter();
-            for volume in volumes.filter(|volume| volume.at("ephemeral").is_object()) {
-                let claim = format!("{name}-{}", volume.text("name"));
-                references.insert((Referent::Claim, namespace.to_owned(), claim));
-            }
-            for generated in pod.at("status").list("resourceClaimStatuses") {
-                let claim = generated.text("resourceClaimName").to_owned();
-                references.insert((Referent::ResourceClaim, namespace.to_owned(), claim));
-            }
-            references
-        };
-        let edges = self.nodes.entry(node.to_owned()).or_default();
-        for reference in &references {
-            *edges.entry(reference.clone()).or_default() += 1;
-        }
-        self.pods.insert(
-            (namespace.to_owned(), name.to_owned()),
-            (node.to_owned(), references.into_iter().collect()),
-        );
-    }
-
-    /// Removes a pod and its edges.
-    pub fn remove_pod(&mut self, namespace: &str, name: &str) {
-        let Some((node, references)) = self.pods.remove(&(namespace.to_owned(), name.to_owned()))
-        else {
-            return;
-        };
-        let Some(edges) = self.nodes.get_mut(&node) else {
-            return;
-        };
-        for reference in references {
-            if let Some(count) = edges.get_mut(&reference) {
-                *count -= 1;
-                if *count == 0 {
-                    edges.remove(&reference);
-                }
-            }
-        }
-        if edges.is_empty() {
-            self.nodes.remove(&node);
-        }
-    }
-
+impl Graph<'_> {
     /// Whether a pod on the node refers to the object.
-    pub fn reaches(&self, node: &str, referent: Referent, namespace: &str, name: &str) -> bool {
-        let reference = (referent, namespace.to_owned(), name.to_owned());
-        self.nodes
-            .get(node)
-            .is_some_and(|edges| edges.contains_key(&reference))
+    pub(super) fn reaches(
+        &self,
+        node: &str,
+        referent: Referent,
+        namespace: &str,
+        name: &str,
+    ) -> bool {
+        self.pods
+            .is_some_and(|pods| pods.refer_to(node, referent, namespace, name))
     }
 
     /// Whether the pod is bound to the node.
-    pub fn runs(&self, node: &str, namespace: &str, name: &str) -> bool {
-        let key = (namespace.to_owned(), name.to_owned());
-        self.pods.get(&key).is_some_and(|(bound, _)| bound == node)
+    fn runs(&self, node: &str, namespace: &str, name: &str) -> bool {
+        self.pods
+            .is_some_and(|pods| pods.is_bound(node, namespace, name))
     }
 }
 
-/// The objects that a pod spec references.
-fn references_of(spec: &Value, namespace: &str) -> HashSet<Reference> {
-    let found = corten_api::references::references_of(spec).into_iter();
-    found
-        .map(|(referent, name)| (referent, namespace.to_owned(), name.to_owned()))
-        .collect()
-}
-
 /// Decides for members of `system:nodes`; has no opinion on other users.
-pub fn authorize(graph: &Graph, attributes: &Attributes<'_>) -> Decision {
+pub(super) fn authorize(graph: &Graph<'_>, attributes: &Attributes<'_>) -> Decision {
     let Some(node) = attributes.user.node_name() else {
         return Decision::NoOpinion(String::new());
     };
@@ -156,7 +82,7 @@ pub fn authorize(graph: &Graph, attributes: &Attributes<'_>) -> Decision {
 }
 
 struct NodeRequest<'a> {
-    graph: &'a Graph,
+    graph: &'a Graph<'a>,
     node: &'a str,
     attributes: &'a Attributes<'a>,
 }
@@ -256,8 +182,7 @@ impl NodeRequest<'_> {
     fn selects_own_node(&self) -> bool {
         let text = self.attributes.field_selector.unwrap_or_default();
         // Use the registry's parser: an escaped comma is part of a value.
-        FieldSelector::parse(text)
-            .is_ok_and(|selector| selector.required_value("spec.nodeName") == Some(self.node))
+        FieldSelector::parse(text).is_ok_and(|selector| selector.required_node() == Some(self.node))
     }
 
     fn lease(&self) -> Decision {

@@ -93,8 +93,8 @@ impl Edges {
 }
 
 /// Whether the node's volumes entitle it to this request.
-pub(super) fn allows(graph: &Graph, node: &str, asked: &Attributes<'_>) -> bool {
-    let edges = &graph.storage;
+pub(super) fn allows(graph: &Graph<'_>, node: &str, asked: &Attributes<'_>) -> bool {
+    let edges = graph.storage;
     let uses = |volume: &str| {
         let claim = edges.volumes.get(volume).and_then(|it| it.claim.as_ref());
         claim.is_some_and(|(namespace, name)| graph.reaches(node, Referent::Claim, namespace, name))

@@ -72,11 +72,10 @@ pub(super) fn seats(info: &RequestInfo, work: WorkEstimate, objects: &ObjectCoun
 }
 
 fn is_of_one_node(info: &RequestInfo) -> bool {
-    let selector = info.field_selector.as_deref().map(FieldSelector::parse);
-    let node = selector
-        .as_ref()
-        .and_then(|it| it.as_ref().ok()?.required_value("spec.nodeName"));
-    info.api_group.is_empty() && info.resource == "pods" && node.is_some_and(|it| !it.is_empty())
+    let names_node = |text| FieldSelector::parse(text).is_ok_and(|it| it.required_node().is_some());
+    info.api_group.is_empty()
+        && info.resource == "pods"
+        && info.field_selector.as_deref().is_some_and(names_node)
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ impl Mask {
 
     /// The view of an object, as JSON.
     pub(super) fn item(&self, item: &Item) -> Bytes {
-        item.copy(&item.network_view, || {
+        item.copy(item.network_view(), || {
             encode(keep(&self.0, &item.value()), item.revision)
         })
     }

@@ -138,7 +138,7 @@ fn reply(
             object: match mask {
                 Some(mask) => mask.item(item),
                 None if view != pb::View::Full => reduced(view, item, item.revision),
-                None => object_bytes(registry, target, item.json.clone()),
+                None => object_bytes(registry, target, item.json()),
             },
             resource_version: item.revision.to_string(),
             initial_events_end: false,

@@ -54,7 +54,7 @@ pub(super) fn partial(metadata: &str) -> Vec<u8> {
 /// A stored object in its envelope.
 pub(super) fn item(item: &Item, descriptor: &Descriptor) -> Bytes {
     if is_rarely_read(descriptor) {
-        return stored(&item.json, descriptor);
+        return stored(&item.json(), descriptor);
     }
     protobuf::envelope(
         &descriptor.api_version(),

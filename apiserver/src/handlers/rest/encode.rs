@@ -20,7 +20,7 @@ pub(super) fn reply(call: &Call<'_>, reply: Reply) -> Result<Response<Body>, Sta
         && call.accepted.format == Format::Json
         && !call.query.pretty;
     let bytes = match &reply.content {
-        Content::Item(item) if as_is && !converts(&call.target, call) => item.json.clone(),
+        Content::Item(item) if as_is && !converts(&call.target, call) => item.json(),
         Content::Item(item) if is_plain_protobuf(call) => {
             binary::item(item, &call.target.descriptor)
         }

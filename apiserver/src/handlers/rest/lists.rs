@@ -15,7 +15,7 @@ use super::{Call, binary, pretty, table};
 use crate::http::request::{Body, full};
 use crate::registry::List;
 use crate::storage::Revision;
-use crate::storage::cache::Item;
+use crate::storage::cache::{Item, metadata_of};
 use chunks::{Chunks, Items, Message};
 
 /// A page of objects.
@@ -161,17 +161,18 @@ impl ItemEncoder {
     /// The item's JSON without the opening brace.
     fn json(&self, item: &Item) -> Bytes {
         if self.is_plain() {
-            let is_start = |of_type: &&String| item.json.starts_with(of_type.as_bytes());
+            let json = item.json();
+            let is_start = |of_type: &&String| json.starts_with(of_type.as_bytes());
             let start = self
                 .types
                 .iter()
                 .find(is_start)
                 .filter(|_| !self.descriptor.is_custom())
                 .map_or(1, String::len);
-            return item.json.slice(start..);
+            return json.slice(start..);
         }
         let made = match self.view {
-            View::Metadata if !self.converts => table::partial_json(item.metadata()),
+            View::Metadata if !self.converts => table::partial_json(metadata_of(&item.json())),
             _ => self.tree(item).to_string(),
         };
         Bytes::from(made).slice(1..)
@@ -180,7 +181,9 @@ impl ItemEncoder {
     fn protobuf(&self, item: &Item) -> Bytes {
         match self.view {
             _ if self.is_plain() => binary::item_message(item, &self.descriptor),
-            View::Metadata if !self.converts => binary::partial_message(item.metadata()).into(),
+            View::Metadata if !self.converts => {
+                binary::partial_message(metadata_of(&item.json())).into()
+            }
             // The encoder finds the schema by `apiVersion` and `kind`, which `tree` removes.
             View::Object => binary::message(&self.object(item)).into(),
             _ => binary::message(&self.tree(item)).into(),

@@ -140,7 +140,7 @@ impl WatchEncoder {
                 Some(self.item_frame(EventType::Added, item))
             }
             Delivery::Initial(item) => {
-                Some(self.object_line(EventType::Added, &item.json, || item.value()))
+                Some(self.object_line(EventType::Added, &item.json(), || item.value()))
             }
             Delivery::Event(kind, event) => Some(self.event_line(*kind, event)),
             Delivery::Bookmark {

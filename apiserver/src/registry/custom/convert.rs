@@ -75,7 +75,7 @@ impl Converter {
                 *item = known;
                 continue;
             }
-            bytes += item.json.len();
+            bytes += item.json_length();
             batch.push(item);
             if bytes >= REVIEW_BYTES {
                 self.batch(std::mem::take(&mut batch), to).await?;

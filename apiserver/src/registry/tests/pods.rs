@@ -43,6 +43,53 @@ async fn admission_completes_a_pod() {
     assert_eq!(refused.code(), 403);
 }
 
+/// An index of its own lagged behind the watches under load, so nodes got 403 for the token of a new pod.
+#[tokio::test]
+async fn a_node_may_read_what_a_pod_needs_exactly_while_the_cache_shows_it_bound() {
+    use crate::access::authz::{Attributes, Authorizer};
+    use crate::access::user::User;
+
+    let api = TestApi::start().await;
+    let may_read = async |node: &str, namespace: &str| {
+        api.registry.caches.wait_fresh().await.unwrap();
+        let user = User::authenticated(format!("system:node:{node}"), ["system:nodes"]);
+        let reads = [
+            ("pods", "a"),
+            ("secrets", "pull"),
+            ("secrets", "other"),
+            ("configmaps", "pull"),
+        ];
+        reads.map(|(resource, name)| {
+            let get = Attributes::resource(&user, "get", "", resource)
+                .in_namespace(namespace)
+                .named(name);
+            api.registry.authorizer().authorize(&get).is_allowed()
+        })
+    };
+    let mut object = pod("a");
+    object["spec"]["imagePullSecrets"] = json!([{"name": "pull"}]);
+    api.create("", "pods", "default", object).await;
+    assert_eq!(may_read("n1", "default").await, [false; 4]);
+    let (context, at) = (Context::internal(), target("a", "binding"));
+    api.registry
+        .create(&context, &at, binding("n1"))
+        .await
+        .unwrap();
+    assert_eq!(may_read("n1", "default").await, [true, true, false, false]);
+    for (node, namespace) in [("n2", "default"), ("n1", "def"), ("n1", "")] {
+        assert_eq!(may_read(node, namespace).await, [false; 4]);
+    }
+    let at_once = DeleteOptions {
+        grace_period_seconds: Some(0),
+        ..DeleteOptions::default()
+    };
+    api.registry
+        .delete(&context, &target("a", ""), &at_once)
+        .await
+        .unwrap();
+    assert_eq!(may_read("n1", "default").await, [false; 4]);
+}
+
 #[tokio::test]
 async fn a_pod_is_bound_once() {
     let api = TestApi::start().await;

@@ -60,12 +60,14 @@ pub(super) struct Budget {
     live: AtomicUsize,
     /// Cumulative bytes of replaced and deleted objects.
     churn: AtomicUsize,
-    /// The value of `churn` when the watchers were last scanned.
+    /// The value of `churn` when the starting watchers were last scanned.
     churn_at_last_scan: AtomicUsize,
     /// Cached protobuf and gzip encodings.
     pub(super) encodings: Arc<EncodingCache>,
     pub(super) pacer: Arc<Pacer>,
     watchers: Mutex<HashMap<u64, Weak<Mailbox>>>,
+    /// Those that may not have taken their initial state yet. They are few, so they can be scanned often.
+    starting: Mutex<HashMap<u64, Weak<Mailbox>>>,
     next: AtomicU64,
     /// Watchers terminated because their queue was full.
     pub(super) terminated_slow: AtomicU64,
@@ -83,6 +85,7 @@ impl Budget {
             encodings: Arc::default(),
             pacer: Pacer::new(available_cpus()),
             watchers: Mutex::default(),
+            starting: Mutex::default(),
             next: AtomicU64::new(0),
             terminated_slow: AtomicU64::new(0),
             terminated_over_budget: AtomicU64::new(0),
@@ -122,8 +125,15 @@ impl Budget {
             .insert(mailbox.number, Arc::downgrade(mailbox));
     }
 
+    /// Says that a watcher has been given an initial state.
+    pub(super) fn start(&self, mailbox: &Arc<Mailbox>) {
+        let mut starting = self.starting.lock();
+        starting.insert(mailbox.number, Arc::downgrade(mailbox));
+    }
+
     pub(super) fn leave(&self, number: u64) {
         self.watchers.lock().remove(&number);
+        self.starting.lock().remove(&number);
     }
 
     /// Terminates watchers until the queues fit the budget. `history` is the size of the event rings, in bytes.
@@ -131,27 +141,30 @@ impl Budget {
         let over = |budget: &Self| budget.live().saturating_sub(history) > budget.limits.waiting;
         let churn = self.churn.load(Ordering::Relaxed);
         let since = churn.saturating_sub(self.churn_at_last_scan.load(Ordering::Relaxed));
-        // Scanning all watchers is expensive, so skip it without memory pressure.
         if !over(self) && since < self.limits.waiting / 4 {
             return;
         }
         self.churn_at_last_scan.store(churn, Ordering::Relaxed);
+        self.starting.lock().retain(|_, mailbox| {
+            let Some(mailbox) = mailbox.upgrade() else {
+                return false;
+            };
+            let held = mailbox.initial_holds_at_most();
+            if held > Some(self.limits.waiting) {
+                self.terminate(&mailbox);
+            }
+            held.is_some()
+        });
+        // Scanning all watchers is expensive, so skip it without memory pressure.
+        if !over(self) {
+            return;
+        }
         let mut behind: Vec<Arc<Mailbox>> = self
             .watchers
             .lock()
             .values()
             .filter_map(Weak::upgrade)
             .collect();
-        behind.retain(|mailbox| {
-            let stale = mailbox.initial_holds_at_most() > self.limits.waiting;
-            if stale {
-                self.terminate(mailbox);
-            }
-            !stale
-        });
-        if !over(self) {
-            return;
-        }
         // Not by the age of their events: thousands of nodes may wait for the same few, and ending them all frees nothing.
         behind.sort_by_cached_key(|mailbox| Reverse(mailbox.backlog_bytes()));
         for mailbox in behind.iter().filter(|it| it.backlog_bytes() > 0) {

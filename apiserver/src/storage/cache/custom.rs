@@ -291,7 +291,7 @@ impl Drop for LoadGuard<'_> {
 
 /// A built-in kind wins over a definition that an older release, which lacked the kind, has accepted.
 fn parse(item: &Item) -> Option<Definition> {
-    let mut definition = Definition::parse(&item.json)
+    let mut definition = Definition::parse(&item.json())
         .inspect_err(|error| feeder::skip(&item.key, error))
         .ok()?;
     if kinds::registry()

@@ -112,8 +112,8 @@ impl Event {
             (EventType::Deleted, _, Some(old)) => {
                 self.encoded(EventType::Deleted, 0, || old.json_at(self.revision))
             }
-            (_, Some(new), _) => new.json.clone(),
-            _ => self.subject().json.clone(),
+            (_, Some(new), _) => new.json(),
+            _ => self.subject().json(),
         }
     }
 
@@ -155,13 +155,13 @@ impl Event {
     fn base(&self) -> usize {
         self.old
             .as_ref()
-            .map_or(0, |old| old.json.len() + ITEM_OVERHEAD)
+            .map_or(0, |old| old.json_length() + ITEM_OVERHEAD)
             + OVERHEAD
     }
 
     /// Bytes charged to a watcher's queue; at least the size that will be sent.
     pub(super) fn weight(&self) -> usize {
-        self.subject().json.len() + OVERHEAD
+        self.subject().json_length() + OVERHEAD
     }
 
     /// Adds the event's bytes to a ring's counter.

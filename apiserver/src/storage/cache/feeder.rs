@@ -3,6 +3,7 @@
 //!
 //! Invariant: the observed revision is published only after every cache has applied it.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,11 @@ use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision};
 
 /// Interval between bookmarks, from which watchers can resume.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(20);
+/// The time between two watchers' bookmarks. It is less if a pass would take longer than [`PASS_MAX`].
+const BOOKMARK_SPACING: Duration = Duration::from_micros(250);
+const PASS_MAX: Duration = Duration::from_secs(15);
+/// Shorter pauses are added up, so that a small server wakes once for a pass.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Resources that are loaded at the same time.
 const LOADS_MAX: usize = 4;
 /// How often the watch is compared with the store's current revision.
@@ -80,22 +86,14 @@ async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error
     caches
         .progress
         .store(Some(Arc::new(watcher.progress_requests())));
-    let mut bookmarks = tokio::time::interval(BOOKMARK_EVERY);
-    let stalled = stalled(caches);
-    tokio::pin!(stalled);
+    let (stalled, bookmarks) = (stalled(caches), send_bookmarks(caches));
+    tokio::pin!(stalled, bookmarks);
     loop {
         tokio::select! {
             biased;
             error = &mut stalled => return Err(error),
             // Before the changes, which never pause under overload. A client gives up a watch without bookmarks.
-            _ = bookmarks.tick() => {
-                let observed = caches.observed();
-                for cache in caches.all() {
-                    cache.progress(observed);
-                }
-                // Encodings are made after their events were counted.
-                caches.trim();
-            }
+            never = &mut bookmarks => match never {},
             batch = watcher.next() => {
                 backoff.reset();
                 match batch? {
@@ -104,6 +102,32 @@ async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error
                 }
             }
         }
+    }
+}
+
+/// Sends all watchers a bookmark periodically.
+///
+/// A bookmark is never urgent, so a pass is spread out. With 140,000 watchers at once, writes took over a second.
+async fn send_bookmarks(caches: &Caches) -> Infallible {
+    let mut ticks = tokio::time::interval(BOOKMARK_EVERY);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let count = |watchers: usize| u32::try_from(watchers).unwrap_or(u32::MAX);
+        let spacing = BOOKMARK_SPACING.min(PASS_MAX / count(caches.budget.watchers()).max(1));
+        let mut pause = Duration::ZERO;
+        for cache in caches.all() {
+            cache.expire();
+            let mut left = usize::MAX;
+            while left > 0 {
+                pause += spacing * count(cache.progress(caches.observed(), &mut left));
+                if pause >= PAUSE_MIN {
+                    tokio::time::sleep(std::mem::take(&mut pause)).await;
+                }
+            }
+        }
+        // Encodings are made after their events were counted.
+        caches.trim();
     }
 }
 

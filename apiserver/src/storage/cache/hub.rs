@@ -3,12 +3,13 @@
 //! Invariant: all three change under one lock, so a new watcher sees each event exactly once. The ring stays within its
 //! share of the budget.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use corten_api::handle::Descriptor;
+use indexmap::IndexMap;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch as latest;
 
@@ -29,6 +30,8 @@ const EVENTS_MAX: usize = 100_000;
 const RETENTION: Duration = Duration::from_secs(75);
 /// Minimum number of watchers in a scope before closed ones are pruned.
 const PRUNE_MIN: usize = 64;
+/// One step of sending bookmarks ends with the scope in which it reaches this many watchers.
+const BOOKMARKS_PER_STEP: usize = 512;
 
 /// The watchers of one scope.
 #[derive(Default)]
@@ -77,7 +80,7 @@ struct Hub {
     floor_min: Revision,
     /// This many events at the front of the ring have dropped their encodings.
     delivered: usize,
-    subscribers: HashMap<Scope, Subscribers>,
+    subscribers: IndexMap<Scope, Subscribers>,
 }
 
 /// A new watcher's initial snapshot and mailbox.
@@ -168,9 +171,11 @@ impl ResourceCache {
         self.ring_bytes.load(Ordering::Relaxed)
     }
 
+    /// Closed ones count until they are forgotten.
     #[cfg(test)]
     pub(super) fn subscribers(&self) -> usize {
-        self.hub.lock().watchers()
+        let hub = self.hub.lock();
+        hub.subscribers.values().map(|it| it.mailboxes.len()).sum()
     }
 
     pub(super) fn budget(&self) -> &Arc<Budget> {
@@ -247,7 +252,7 @@ impl ResourceCache {
 
     /// Replaces the contents after a full list. Open watchers are closed and must relist.
     pub(super) fn replace(&self, items: Vec<Item>, revision: Revision) {
-        let bytes = items.iter().map(|item| item.json.len()).sum();
+        let bytes = items.iter().map(|item| item.json_length()).sum();
         let floor_min = match self.descriptor.is_custom() {
             // A change of the definition changes its objects without an event.
             true => revision,
@@ -312,12 +317,12 @@ impl ResourceCache {
             };
             next.revision = revision;
             if let Some(item) = &new {
-                self.count_added(item.json.len());
+                self.count_added(item.json_length());
             }
             if let Some(item) = &old {
                 self.object_bytes
-                    .fetch_sub(item.json.len(), Ordering::Relaxed);
-                self.leave(item.json.len());
+                    .fetch_sub(item.json_length(), Ordering::Relaxed);
+                self.leave(item.json_length());
             }
             if new.is_some() || old.is_some() {
                 events.push(Arc::new(Event::new(revision, new, old, now, &self.budget)));
@@ -350,18 +355,32 @@ impl ResourceCache {
         while self.history_bytes() > target && hub.forget_oldest() {}
     }
 
-    /// Sends a bookmark to all watchers and removes closed ones.
-    pub(super) fn progress(&self, revision: Revision) {
-        let mut hub = self.hub.lock();
-        hub.release_delivered();
-        let audience = hub.watchers();
-        hub.subscribers.retain(|_, subscribers| {
-            subscribers.send(audience, &self.budget, |it, wake| {
+    /// Sends a bookmark to some watchers and removes closed ones. Returns how many watchers it has visited.
+    ///
+    /// `left` is `usize::MAX` before a pass and 0 after it. A pass goes from the last scope to the first, because a removal moves the last one.
+    pub(super) fn progress(&self, revision: Revision, left: &mut usize) -> usize {
+        let scopes = &mut self.hub.lock().subscribers;
+        *left = scopes.len().min(*left);
+        let mut sent = 0;
+        while *left > 0 && sent < BOOKMARKS_PER_STEP {
+            *left -= 1;
+            let others = scopes.len() - 1;
+            let scope = &mut scopes[*left];
+            let watchers = scope.mailboxes.len();
+            sent += watchers;
+            scope.send(watchers + others, &self.budget, |it, wake| {
                 it.progress(revision, wake)
             });
-            !subscribers.mailboxes.is_empty()
-        });
-        drop(hub);
+            if scope.mailboxes.is_empty() {
+                scopes.swap_remove_index(*left);
+            }
+        }
+        sent
+    }
+
+    /// Frees what is otherwise freed by the next change.
+    pub(super) fn expire(&self) {
+        self.hub.lock().release_delivered();
         let churn = self.churn.load(Ordering::Relaxed);
         let mut history = self.history.lock();
         history.expire(Instant::now());
@@ -370,11 +389,6 @@ impl ResourceCache {
 }
 
 impl Hub {
-    /// Closed ones count until they are forgotten.
-    fn watchers(&self) -> usize {
-        self.subscribers.values().map(|it| it.mailboxes.len()).sum()
-    }
-
     fn publish(&mut self, event: &Arc<Event>, budget: &Budget) {
         let new = event.new.iter().flat_map(|item| scopes_of(item));
         let mut scopes: Vec<Scope> = new.collect();
@@ -390,7 +404,7 @@ impl Hub {
             let audience = subscribers.mailboxes.len();
             subscribers.send(audience, budget, |it, wake| it.put(event, wake));
             if subscribers.mailboxes.is_empty() {
-                self.subscribers.remove(&scope);
+                self.subscribers.swap_remove(&scope);
             }
         }
     }

@@ -4,12 +4,14 @@
 //! its `metadata.resourceVersion`, and the index was taken from the same bytes.
 
 mod custom;
+mod json;
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
+use corten_api::references::{self, Referent};
 use corten_api::selector::Labels;
 use corten_api::strategy::Fields;
 use corten_api::{kinds, meta, schema};
@@ -18,6 +20,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use custom::CustomIndex;
+use json::Json;
 
 use super::encodings::{CachedEncoding, Encoding, EncodingCache};
 use crate::http::gzip::Deflated;
@@ -42,25 +45,31 @@ pub struct Item {
     pub uid: Box<str>,
     /// The revision that wrote this state.
     pub revision: Revision,
-    /// The object in its stored version, as compact JSON.
-    pub json: Bytes,
+    json: Json,
     pub labels: Box<[(Box<str>, Box<str>)]>,
     /// The other fields for field selectors that are not empty: each name, and where its value ends in `field_values`.
     fields: Box<[(&'static str, usize)]>,
     field_values: Box<str>,
     /// `None` for built-in kinds.
     custom: Option<Box<CustomIndex>>,
-    /// The protobuf message without envelope, and its length; both computed on first use.
-    protobuf: CachedEncoding<Bytes>,
-    protobuf_length: OnceLock<u32>,
-    /// Precompressed entries for gzip lists.
-    pub deflated: DeflatedEntries,
-    /// What all nodes are sent of a pod or a Node.
-    pub network_view: CachedEncoding<Bytes>,
-    /// The same bytes as `json`.
-    document: Document,
+    /// Most items are Events that are never read, so this is allocated on first use.
+    derived: OnceLock<Box<Derived>>,
     /// The encoding cache; `None` for an item outside the watch cache.
     encodings: Option<Arc<EncodingCache>>,
+}
+
+/// The kind and name of an object in a pod's namespace.
+type Reference = (Referent, Box<str>);
+
+/// What is computed from an item on first use.
+#[derive(Debug, Default)]
+struct Derived {
+    /// The protobuf message without envelope, and its length.
+    protobuf: CachedEncoding<Bytes>,
+    protobuf_length: OnceLock<u32>,
+    deflated: DeflatedEntries,
+    network_view: CachedEncoding<Bytes>,
+    readable_by_node: OnceLock<Box<[Reference]>>,
 }
 
 /// An item compressed together with its list separator. Only for large items, as small ones compress better together.
@@ -136,23 +145,19 @@ impl Item {
                 fields.push((name, field_values.len()));
             }
         }
-        let (fields, document) = (fields[..].into(), Document::of(&object));
+        let fields = fields[..].into();
         Ok(Self {
             key: key.into(),
             namespace,
             name,
             uid,
             revision,
-            json: Bytes::from_owner(document.clone()),
+            json: Json::of(descriptor, &object),
             labels,
             fields,
             custom,
             field_values: field_values[..].into(),
-            protobuf: CachedEncoding::default(),
-            protobuf_length: OnceLock::new(),
-            deflated: DeflatedEntries::default(),
-            network_view: CachedEncoding::default(),
-            document,
+            derived: OnceLock::new(),
             encodings: None,
         })
     }
@@ -163,32 +168,60 @@ impl Item {
         Arc::new(self)
     }
 
+    /// The object in its stored version, as compact JSON. An Event is decompressed for each call.
+    pub fn json(&self) -> Bytes {
+        self.json.bytes()
+    }
+
+    /// The length of [`Item::json`], in bytes.
+    pub fn json_length(&self) -> usize {
+        self.json.length()
+    }
+
     /// The object's tree. Only the parts that are read get parsed.
     pub fn value(&self) -> Value {
-        self.document.value()
+        self.json.value()
     }
 
     /// The same, for a reader that outlives the item.
     pub fn document(&self) -> Document {
-        self.document.clone()
+        self.json.document()
     }
 
-    /// The JSON of its metadata.
-    pub fn metadata(&self) -> &str {
-        metadata_of(&self.json)
+    fn derived(&self) -> &Derived {
+        self.derived.get_or_init(Box::default)
+    }
+
+    /// Precompressed entries for gzip lists.
+    pub fn deflated(&self) -> &DeflatedEntries {
+        &self.derived().deflated
+    }
+
+    /// What all nodes are sent of a pod or a Node.
+    pub fn network_view(&self) -> &CachedEncoding<Bytes> {
+        &self.derived().network_view
+    }
+
+    /// The objects that a pod lets its node read.
+    pub fn readable_by_node(&self) -> &[Reference] {
+        let known = &self.derived().readable_by_node;
+        known.get_or_init(|| references::readable_by_node(&self.value()))
     }
 
     /// The object in protobuf, made from its JSON if there is no copy.
     pub fn protobuf(&self, make: impl FnOnce(&[u8]) -> Vec<u8>) -> Bytes {
-        let protobuf = self.copy(&self.protobuf, || Bytes::copy_from_slice(&make(&self.json)));
-        self.protobuf_length
+        let protobuf = self.copy(&self.derived().protobuf, || {
+            Bytes::copy_from_slice(&make(&self.json()))
+        });
+        self.derived()
+            .protobuf_length
             .get_or_init(|| u32::try_from(protobuf.len()).unwrap_or(u32::MAX));
         protobuf
     }
 
     /// The length of the protobuf message, in bytes.
     pub fn protobuf_length(&self, make: impl FnOnce(&[u8]) -> Vec<u8>) -> usize {
-        match self.protobuf_length.get() {
+        match self.derived().protobuf_length.get() {
             Some(known) => *known as usize,
             None => self.protobuf(make).len(),
         }
@@ -196,12 +229,16 @@ impl Item {
 
     /// Whether the protobuf length is known.
     pub fn knows_protobuf(&self) -> bool {
-        self.protobuf_length.get().is_some()
+        self.derived
+            .get()
+            .is_some_and(|it| it.protobuf_length.get().is_some())
     }
 
     /// Drops the cached protobuf encoding.
     pub fn clear_protobuf(&self) {
-        self.protobuf.clear();
+        if let Some(derived) = self.derived.get() {
+            derived.protobuf.clear();
+        }
     }
 
     /// Returns the encoding in `slot`, or computes it and caches it if there is capacity.
@@ -219,7 +256,7 @@ impl Item {
 
     /// Whether the protobuf encoding is cached.
     pub fn has_protobuf(&self) -> bool {
-        self.protobuf.is_cached()
+        self.derived.get().is_some_and(|it| it.protobuf.is_cached())
     }
 
     /// The value of a label.

@@ -219,13 +219,13 @@ impl Mailbox {
         self.contents.lock().initial.iter().cloned().collect()
     }
 
-    /// An upper limit on the bytes of outdated objects that the unsent initial state pins.
-    pub(super) fn initial_holds_at_most(&self) -> usize {
+    /// An upper limit on the bytes of outdated objects that the unsent initial state pins; `None` once all is sent.
+    pub(super) fn initial_holds_at_most(&self) -> Option<usize> {
         if self.contents.lock().initial.is_empty() {
-            return 0;
+            return None;
         }
         let churn = self.churn.load(Ordering::Relaxed);
-        churn.saturating_sub(self.churn_at_open)
+        Some(churn.saturating_sub(self.churn_at_open))
     }
 
     /// Whether the mailbox accepts messages.

@@ -103,8 +103,8 @@ impl Entry {
         let made = Item::from_value(&cache.descriptor, key, self.value.value(), revision)?;
         if !cache.descriptor.is_custom() {
             debug_assert_eq!(
-                made.json,
-                Item::decode(&cache.descriptor, key, self.value.as_ref(), revision)?.json
+                made.json(),
+                Item::decode(&cache.descriptor, key, self.value.as_ref(), revision)?.json()
             );
         }
         Ok(Arc::clone(item.insert(cache.share(made))))

@@ -29,12 +29,10 @@ pub(super) enum Scope {
     Node(Box<str>),
 }
 
-/// The field that gives [`Scope::Node`].
-const NODE_FIELD: &str = "spec.nodeName";
-
 /// The node that an item is bound to; only pods are.
 pub(super) fn node_of(item: &Arc<Item>) -> Option<&str> {
-    item.field(NODE_FIELD).filter(|node| !node.is_empty())
+    item.field(FieldSelector::NODE)
+        .filter(|node| !node.is_empty())
 }
 
 impl Selection {
@@ -58,12 +56,6 @@ impl Selection {
         self.fields.required_value("metadata.name")
     }
 
-    /// The node that the field selector demands, if it does.
-    pub(super) fn pinned_node(&self) -> Option<&str> {
-        let node = self.fields.required_value(NODE_FIELD);
-        node.filter(|node| !node.is_empty())
-    }
-
     pub(super) fn scope(&self, namespaced: bool) -> Scope {
         let namespace = self
             .namespace
@@ -76,7 +68,7 @@ impl Selection {
             (Some(name), _) if !namespaced => return Scope::Key(name.into()),
             _ => {}
         }
-        if let Some(node) = self.pinned_node() {
+        if let Some(node) = self.fields.required_node() {
             return Scope::Node(node.into());
         }
         namespace.map_or(Scope::All, |namespace| Scope::Namespace(namespace.into()))
@@ -86,7 +78,9 @@ impl Selection {
 /// The scopes in which an item's watchers are to be found.
 pub(super) fn scopes_of(item: &Item) -> impl Iterator<Item = Scope> + '_ {
     let namespace = (!item.namespace.is_empty()).then(|| Scope::Namespace(item.namespace.clone()));
-    let node = item.field(NODE_FIELD).map(|node| Scope::Node(node.into()));
+    let node = item
+        .field(FieldSelector::NODE)
+        .map(|node| Scope::Node(node.into()));
     [Scope::All, Scope::Key((*item.key).into())]
         .into_iter()
         .chain(namespace)

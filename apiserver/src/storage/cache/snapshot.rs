@@ -100,19 +100,24 @@ impl Snapshot {
             return Box::new(item.filter(|_| start <= Some(&*key)).into_iter());
         }
         let namespace = selection.namespace.as_deref();
-        match selection.pinned_node() {
+        match selection.fields.required_node() {
             None => Box::new(part(&self.objects, namespace, start)),
-            Some(node) => {
-                let there = self.by_node.get(node);
-                let start = start.map(str::to_owned);
-                let namespace = namespace.map(str::to_owned);
-                Box::new(
-                    there.into_iter().flat_map(move |objects| {
-                        part(objects, namespace.as_deref(), start.as_deref())
-                    }),
-                )
-            }
+            Some(node) => Box::new(self.of_node(node, namespace, start)),
         }
+    }
+
+    /// Like [`Snapshot::range`], but only the pods of one node.
+    pub fn of_node<'a>(
+        &'a self,
+        node: &str,
+        namespace: Option<&str>,
+        start: Option<&str>,
+    ) -> impl Iterator<Item = &'a Arc<Item>> + use<'a> {
+        let there = self.by_node.get(node);
+        there
+            .map(|objects| part(objects, namespace, start))
+            .into_iter()
+            .flatten()
     }
 
     /// One object; the namespace is empty for cluster-scoped kinds.

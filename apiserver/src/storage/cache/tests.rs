@@ -269,11 +269,48 @@ async fn closed_watchers_do_not_leak() {
         ..Selection::default()
     };
     let kept = Watch::open(&cache, one, WatchStart::State, Revision::ZERO).expect("a watch");
-    cache.progress(Revision::new(1));
+    cache.progress(Revision::new(1), &mut { usize::MAX });
     assert_eq!(cache.subscribers(), 1);
     drop(kept);
-    cache.progress(Revision::new(2));
+    cache.progress(Revision::new(2), &mut { usize::MAX });
     assert_eq!(cache.subscribers(), 0);
+}
+
+/// All watchers in one step stalled the writes of a large cluster every 20 s.
+#[tokio::test]
+async fn a_pass_of_bookmarks_has_short_steps_and_misses_no_watcher_when_others_leave() {
+    let budget = Arc::new(Budget::new(limits()));
+    let cache = cache("configmaps", &budget);
+    let open = |number: u64| {
+        let one = Selection {
+            namespace: Some("n".to_owned()),
+            fields: FieldSelector::equals("metadata.name", number.to_string()),
+            ..Selection::default()
+        };
+        Watch::open(
+            &cache,
+            one,
+            WatchStart::After(Revision::ZERO),
+            Revision::ZERO,
+        )
+        .expect("a watch")
+    };
+    let mut watches: Vec<_> = (0..4000).map(|number| Some(open(number))).collect();
+    let (mut left, mut steps) = (usize::MAX, 0);
+    while left > 0 {
+        assert!(cache.progress(Revision::new(100), &mut left) <= 512);
+        steps += 1;
+        // The event removes a closed watcher's scope, which the pass has not reached.
+        watches[steps] = None;
+        write(&cache, &steps.to_string(), 1, steps as u64);
+    }
+    for watch in watches.iter_mut().flatten() {
+        let delivery = futures::FutureExt::now_or_never(watch.next()).flatten();
+        assert!(
+            matches!(delivery, Some(Delivery::Bookmark { .. })),
+            "{delivery:?}"
+        );
+    }
 }
 
 /// Writes a pod, deletes it (`None`), or binds it to a node (empty for none yet).
@@ -354,7 +391,7 @@ fn a_write_shares_its_item_only_with_the_event_of_the_same_bytes_and_revision() 
             revision,
         )
         .expect("an item")
-        .json
+        .json()
     };
     let (own, other) = (Revision::new(7), Revision::new(6));
     for (data, revision, is_shared) in [
@@ -376,9 +413,9 @@ fn a_write_shares_its_item_only_with_the_event_of_the_same_bytes_and_revision() 
                 early.unwrap_or_else(event),
             );
             assert_eq!(Arc::ptr_eq(&reply, &event), is_shared);
-            assert_eq!(reply.json, decoded("AAAA", own));
-            assert_eq!(reply.json, reply.value().to_vec());
-            assert_eq!(event.json, decoded(data, revision));
+            assert_eq!(reply.json(), decoded("AAAA", own));
+            assert_eq!(reply.json(), reply.value().to_vec());
+            assert_eq!(event.json(), decoded(data, revision));
         }
     }
 }

@@ -97,6 +97,7 @@ impl Watch {
                 .collect();
             let end = observed.max(snapshot.revision);
             watch.mailbox.begin_with(initial, end);
+            watch.budget.start(&watch.mailbox);
         }
         Ok(watch)
     }

@@ -74,7 +74,7 @@ impl Items {
     pub(super) async fn trees(mut self) -> Vec<Value> {
         let mut trees = Vec::with_capacity(self.left.len());
         for item in self.left {
-            self.meter.spend(item.json.len()).await;
+            self.meter.spend(item.json_length()).await;
             trees.push(self.encoder.tree(&item));
         }
         trees
@@ -91,7 +91,7 @@ impl Items {
             let spent = if known {
                 CACHED_ITEM_COST
             } else {
-                item.json.len()
+                item.json_length()
             };
             self.meter.spend(spent).await;
             messages[at] = self.encoder.message(item);
@@ -229,7 +229,7 @@ impl Chunks {
         while let Some(item) = self.items.left.front() {
             let size = match self.messages.as_ref().and_then(VecDeque::front) {
                 Some(message) => message.len(),
-                None if self.items.encoder.is_plain() => item.json.len(),
+                None if self.items.encoder.is_plain() => item.json_length(),
                 // Not known before it is made, and small.
                 None => 0,
             };
@@ -257,9 +257,9 @@ impl Chunks {
         let first = std::mem::take(&mut self.first);
         let encoder = &self.items.encoder;
         let slot = match &message {
-            Some(Message::Stored(_)) => Some(&item.deflated.protobuf),
+            Some(Message::Stored(_)) => Some(&item.deflated().protobuf),
             // The cached entry starts with a comma, so the first item cannot use it.
-            None if encoder.is_plain() && !first => Some(&item.deflated.json),
+            None if encoder.is_plain() && !first => Some(&item.deflated().json),
             _ => None,
         };
         if let Out::Gzip(stream, _) = &mut self.out
@@ -294,7 +294,7 @@ impl Chunks {
         }
         match self.out {
             Out::Plain(_) if cached => CACHED_ITEM_COST,
-            Out::Plain(_) => item.json.len(),
+            Out::Plain(_) => item.json_length(),
             Out::Gzip(..) => bytes.len(),
         }
     }

@@ -113,6 +113,6 @@ impl Item {
 
 impl Encoding for Vec<Arc<Item>> {
     fn size(&self) -> usize {
-        self.iter().map(|item| item.json.len()).sum()
+        self.iter().map(|item| item.json_length()).sum()
     }
 }
