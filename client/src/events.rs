@@ -68,7 +68,8 @@ pub(crate) struct Occurrence {
 /// A cheap handle; clones feed the same writers.
 #[derive(Clone, Debug)]
 pub struct Recorder {
-    writers: Arc<[mpsc::Sender<Occurrence>]>,
+    /// Boxed, because even an unused channel holds room for 32 items, and a process has hundreds of them.
+    writers: Arc<[mpsc::Sender<Box<Occurrence>>]>,
     dropped: Arc<AtomicU64>,
 }
 
@@ -140,7 +141,7 @@ impl Recorder {
             reason: reason.to_owned(),
             message: message.into(),
         };
-        if self.writers[shard].try_send(occurrence).is_err() {
+        if self.writers[shard].try_send(Box::new(occurrence)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -171,7 +172,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(self, receiver: mpsc::Receiver<Occurrence>, shutdown: Shutdown) {
+    async fn run(self, receiver: mpsc::Receiver<Box<Occurrence>>, shutdown: Shutdown) {
         tokio::select! {
             biased;
             () = shutdown.wait() => {}
@@ -179,13 +180,13 @@ impl Writer {
         }
     }
 
-    async fn write_all(&self, mut receiver: mpsc::Receiver<Occurrence>) {
+    async fn write_all(&self, mut receiver: mpsc::Receiver<Box<Occurrence>>) {
         let mut waiting = Vec::new();
         while receiver.recv_many(&mut waiting, BATCH_MAX).await > 0 {
             while !waiting.is_empty() {
                 let mut names = HashSet::new();
                 let firsts = waiting.extract_if(.., |it| names.insert(it.regarding.name.clone()));
-                join_all(firsts.map(|it| self.write(it))).await;
+                join_all(firsts.map(|it| self.write(*it))).await;
             }
         }
     }

@@ -196,7 +196,7 @@ impl Controllers {
             }
             let metrics = Metrics::default();
             let (leadership, election) = self.elect(&shutdown);
-            let caches = Caches::new(&self.client, &shutdown);
+            let caches = Caches::new(&self.client, &shutdown).strip(crate::pods::strip);
             let nodes = node_metrics::NodeReadiness(caches.of());
             self.admin.with_registry(|registry| {
                 metrics.register(registry);

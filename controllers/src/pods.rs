@@ -7,7 +7,7 @@ use corten_client::events::EventKind;
 use corten_client::object::{Object, controller_of};
 use corten_client::runner::Action;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodTemplateSpec, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde_json::{Value, json};
 
@@ -20,6 +20,55 @@ pub fn controller_uid<T: corten_client::object::Cached>(object: &T) -> Vec<Strin
         .map(|owner| owner.uid.clone())
         .into_iter()
         .collect()
+}
+
+/// Drops the parts of a cached pod's spec that only its node reads. References to Secrets and claims stay.
+///
+/// The status stays whole, because it is written back. An update of the spec would be refused.
+pub fn strip(pod: &mut Pod) {
+    let Some(spec) = &mut pod.spec else { return };
+    let inits = spec.init_containers.iter_mut().flatten();
+    inits.chain(&mut spec.containers).for_each(strip_container);
+    retain(&mut spec.volumes, may_name_secret_or_claim);
+}
+
+fn strip_container(container: &mut Container) {
+    retain(&mut container.env, |variable| {
+        let source = variable.value_from.as_ref();
+        source.is_some_and(|it| it.secret_key_ref.is_some())
+    });
+    retain(&mut container.env_from, |it| it.secret_ref.is_some());
+    container.command = None;
+    container.args = None;
+    container.volume_mounts = None;
+    container.liveness_probe = None;
+    container.readiness_probe = None;
+    container.startup_probe = None;
+    container.lifecycle = None;
+    container.security_context = None;
+}
+
+fn may_name_secret_or_claim(volume: &Volume) -> bool {
+    if let Some(projected) = &volume.projected {
+        return projected
+            .sources
+            .iter()
+            .flatten()
+            .any(|it| it.secret.is_some());
+    }
+    volume.config_map.is_none()
+        && volume.downward_api.is_none()
+        && volume.empty_dir.is_none()
+        && volume.host_path.is_none()
+}
+
+/// Also frees the room of the others: a `Volume` takes kilobytes.
+fn retain<T>(list: &mut Option<Vec<T>>, keep: impl Fn(&T) -> bool) {
+    if let Some(items) = list {
+        items.retain(keep);
+        items.shrink_to_fit();
+    }
+    list.take_if(|items| items.is_empty());
 }
 
 /// The condition type of a pod that is terminated by a disruption.
@@ -135,6 +184,35 @@ mod tests {
         assert_eq!(short_name(b"x", 5), short_name(b"x", 5));
         assert_ne!(short_name(b"x", 5), short_name(b"y", 5));
         assert_eq!(short_name(b"x", 5).len(), 5);
+    }
+
+    #[test]
+    fn a_stripped_pod_keeps_its_secrets_and_claims() {
+        use corten_api::codec::Encode;
+        use corten_api::references::{Referent, references_of};
+
+        let named = |name: &str| json!({"name": name});
+        let key = |name: &str| json!({"name": name, "key": "k"});
+        let container = json!({"name": "c", "args": ["a"],
+            "env": [{"name": "A", "value": "a"}, {"name": "B", "valueFrom": {"secretKeyRef": key("env")}}],
+            "envFrom": [{"secretRef": named("all")}, {"configMapRef": named("settings")}]});
+        let mut pod: Pod = serde_json::from_value(json!({"spec": {"containers": [container], "volumes": [
+            {"name": "a", "projected": {"sources": [{"configMap": named("ca")}]}},
+            {"name": "b", "projected": {"sources": [{"configMap": named("beside")}, {"secret": named("projected")}]}},
+            {"name": "c", "secret": {"secretName": "volume"}},
+            {"name": "d", "csi": {"driver": "d", "nodePublishSecretRef": named("csi")}},
+            {"name": "e", "persistentVolumeClaim": {"claimName": "data"}}]}})).expect("pod");
+        strip(&mut pod);
+        let spec = (&pod.to_value()["spec"]).into();
+        let mut left = Vec::from_iter(references_of(&spec));
+        left.sort_unstable();
+        let secrets =
+            ["all", "csi", "env", "projected", "volume"].map(|name| (Referent::Secret, name));
+        assert_eq!(left[..5], secrets);
+        assert_eq!(
+            left[5..],
+            [(Referent::ConfigMap, "beside"), (Referent::Claim, "data")]
+        );
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub struct Caches {
     shutdown: Shutdown,
     started: Arc<Mutex<HashMap<CacheKey, Arc<AnyCache>>>>,
     shared: Arc<Mutex<HashMap<TypeId, Box<dyn Any + Send>>>>,
+    /// For a type `K`, an `fn(&mut K)`.
+    strips: HashMap<TypeId, Arc<dyn Any + Send + Sync>>,
 }
 
 type CacheKey = (TypeId, Target, ListOptions);
@@ -33,7 +35,15 @@ impl Caches {
             shutdown: shutdown.clone(),
             started: Arc::default(),
             shared: Arc::default(),
+            strips: HashMap::new(),
         }
+    }
+
+    /// Applies [`CacheOptions::strip`] to the caches of `K` that are started from now on.
+    #[must_use]
+    pub fn strip<K: Object>(mut self, strip: fn(&mut K)) -> Self {
+        self.strips.insert(TypeId::of::<K>(), Arc::new(strip));
+        self
     }
 
     /// All objects of a kind.
@@ -43,7 +53,12 @@ impl Caches {
 
     /// The objects of a kind that match `select`.
     pub fn selected<K: Object>(&self, select: ListOptions) -> Cache<K> {
-        self.get_or_start(Target::of::<K>(), CacheOptions::all().select(select))
+        let mut options = CacheOptions::all().select(select);
+        let strip = self.strips.get(&TypeId::of::<K>());
+        if let Some(strip) = strip.and_then(|it| it.downcast_ref()) {
+            options = options.strip(*strip);
+        }
+        self.get_or_start(Target::of::<K>(), options)
     }
 
     /// The objects of a kind that have this name, in any namespace.

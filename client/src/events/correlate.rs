@@ -1,15 +1,15 @@
 //! Event correlation: deduplication, aggregation and rate limiting, with client-go's defaults. No IO; memory is
 //! bounded.
 
-use std::collections::{HashMap, HashSet};
-use std::hash::Hash;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use corten_base::tokens::TokenBucket;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::{EventKind, Occurrence};
+use super::Occurrence;
 
 /// Distinct messages per object and reason within the window before they are aggregated into one Event.
 const SIMILAR_LIMIT: usize = 10;
@@ -39,33 +39,11 @@ pub(super) enum Decision {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct InvolvedObject {
-    namespace: Option<String>,
-    kind: Option<String>,
-    name: Option<String>,
-    uid: Option<String>,
-    field_path: Option<String>,
-}
-
-impl InvolvedObject {
-    fn of(occurrence: &Occurrence) -> Self {
-        let regarding = &occurrence.regarding;
-        Self {
-            namespace: regarding.namespace.clone(),
-            kind: regarding.kind.clone(),
-            name: regarding.name.clone(),
-            uid: regarding.uid.clone(),
-            field_path: regarding.field_path.clone(),
-        }
-    }
-}
-
-type AggregateKey = (InvolvedObject, EventKind, String);
-type EventKey = (InvolvedObject, EventKind, String, String);
+/// A keyed hash, which stands for texts that would take most of the memory. A collision only merges two Events.
+type Digest = u64;
 
 struct RecentMessages {
-    seen: HashSet<String>,
+    seen: Vec<Digest>,
     last: Instant,
 }
 
@@ -79,9 +57,13 @@ struct RecordedEvent {
 /// The correlation state of one writer.
 #[derive(Default)]
 pub(super) struct Correlator {
-    similar: HashMap<AggregateKey, RecentMessages>,
-    known: HashMap<EventKey, RecordedEvent>,
-    buckets: HashMap<InvolvedObject, TokenBucket>,
+    hasher: RandomState,
+    /// By object, type and reason.
+    similar: HashMap<Digest, RecentMessages>,
+    /// By those and the message.
+    known: HashMap<Digest, RecordedEvent>,
+    /// By object.
+    buckets: HashMap<Digest, TokenBucket>,
 }
 
 impl Correlator {
@@ -91,17 +73,12 @@ impl Correlator {
         wall: Timestamp,
         now: Instant,
     ) -> Decision {
-        let about = InvolvedObject::of(occurrence);
-        if !self.has_token(&about, now) {
+        let (object, similar) = self.digests(occurrence);
+        if !self.has_token(object, now) {
             return Decision::Spam;
         }
-        let message = self.message(occurrence, &about, now);
-        let same = (
-            about,
-            occurrence.kind,
-            occurrence.reason.clone(),
-            text_key(&message),
-        );
+        let message = self.message(occurrence, similar, now);
+        let same = self.hasher.hash_one((similar, text_key(&message)));
         evict_oldest(&mut self.known, |known| known.last);
         if let Some(known) = self.known.get_mut(&same)
             && now.saturating_duration_since(known.last) < EVENT_TTL
@@ -130,40 +107,51 @@ impl Correlator {
 
     /// Call when an Event could not be stored, so that the next occurrence creates it.
     pub(super) fn forget(&mut self, occurrence: &Occurrence) {
-        let same = (
-            InvolvedObject::of(occurrence),
-            occurrence.kind,
-            occurrence.reason.clone(),
-            occurrence.message.clone(),
-        );
+        let (_, similar) = self.digests(occurrence);
+        let same = self
+            .hasher
+            .hash_one((similar, text_key(&occurrence.message)));
         self.known.remove(&same);
     }
 
+    /// The keys of `buckets` and of `similar`.
+    fn digests(&self, occurrence: &Occurrence) -> (Digest, Digest) {
+        let it = &occurrence.regarding;
+        let object =
+            self.hasher
+                .hash_one([&it.namespace, &it.kind, &it.name, &it.uid, &it.field_path]);
+        (
+            object,
+            self.hasher
+                .hash_one((object, occurrence.kind, &occurrence.reason)),
+        )
+    }
+
     /// The original message, or the aggregate one if there were too many distinct messages.
-    fn message(&mut self, occurrence: &Occurrence, about: &InvolvedObject, now: Instant) -> String {
+    fn message(&mut self, occurrence: &Occurrence, key: Digest, now: Instant) -> String {
         evict_oldest(&mut self.similar, |texts| texts.last);
-        let key = (about.clone(), occurrence.kind, occurrence.reason.clone());
         let texts = self.similar.entry(key).or_insert_with(|| RecentMessages {
-            seen: HashSet::new(),
+            seen: Vec::new(),
             last: now,
         });
         if now.saturating_duration_since(texts.last) > SIMILAR_WINDOW {
             texts.seen.clear();
         }
         texts.last = now;
-        if texts.seen.len() < SIMILAR_LIMIT {
-            texts.seen.insert(occurrence.message.clone());
+        let text = self.hasher.hash_one(&occurrence.message);
+        if texts.seen.len() < SIMILAR_LIMIT && !texts.seen.contains(&text) {
+            texts.seen.push(text);
         }
-        if texts.seen.contains(&occurrence.message) {
+        if texts.seen.contains(&text) {
             return occurrence.message.clone();
         }
         format!("{COMBINED}{}", occurrence.message)
     }
 
-    fn has_token(&mut self, about: &InvolvedObject, now: Instant) -> bool {
+    fn has_token(&mut self, object: Digest, now: Instant) -> bool {
         evict_oldest(&mut self.buckets, TokenBucket::last);
         let full = || TokenBucket::new(SPAM_BURST, 1.0 / SPAM_REFILL.as_secs_f64(), now);
-        let bucket = self.buckets.entry(about.clone()).or_insert_with(full);
+        let bucket = self.buckets.entry(object).or_insert_with(full);
         bucket.take(now)
     }
 }
@@ -171,17 +159,16 @@ impl Correlator {
 const COMBINED: &str = "(combined from similar events): ";
 
 /// All combined texts are one Event, whose text is the newest.
-fn text_key(message: &str) -> String {
-    let key = if message.starts_with(COMBINED) {
+fn text_key(message: &str) -> &str {
+    if message.starts_with(COMBINED) {
         COMBINED
     } else {
         message
-    };
-    key.to_owned()
+    }
 }
 
 /// Forgets the older half of a full map.
-fn evict_oldest<K: Clone + Eq + Hash, V>(map: &mut HashMap<K, V>, last: impl Fn(&V) -> Instant) {
+fn evict_oldest<V>(map: &mut HashMap<Digest, V>, last: impl Fn(&V) -> Instant) {
     if map.len() < ENTRIES_MAX {
         return;
     }

@@ -178,7 +178,7 @@ impl<'a> Rollout<'a> {
     }
 
     /// Restores a pod's identity. Volumes are immutable, so the server rejects a change to them, which is recorded as
-    /// an event.
+    /// an event. That is also why it does no harm that the cached pod lacks parts of its spec.
     fn repair_identity(&self, ordinal: i32, pod: &Pod, with_owners: bool, plan: &mut Plan) {
         let mounted = storage::is_mounted(self.set, pod, ordinal);
         let labelled = identity::is_labelled(pod);

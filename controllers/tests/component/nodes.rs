@@ -83,7 +83,7 @@ async fn pod(cluster: &Cluster, name: &str, node: &str, toleration_seconds: i64)
     cluster
         .create::<Pod>(json!({"metadata": {"namespace": "default", "name": name}, "spec": {
             "nodeName": node,
-            "containers": [{"name": "c", "image": "i"}],
+            "containers": [{"name": "c", "image": "i", "args": ["a"]}],
             "tolerations": [toleration("node.kubernetes.io/unreachable"), toleration("node.kubernetes.io/not-ready")]}}))
         .await;
 }
@@ -136,6 +136,10 @@ async fn a_silent_node_is_marked_and_its_pods_move_on() {
         pod.metadata.deletion_timestamp.is_some().then_some(pod)
     })
     .await;
+    // The controller wrote the status from a stripped copy, which must change neither the spec nor who owns it.
+    let owners = json!(leaves.metadata.managed_fields).to_string();
+    assert!(owners.contains("f:args"), "{owners}");
+    assert_eq!(json!(leaves.spec)["containers"][0]["args"], json!(["a"]));
     let conditions = leaves
         .status
         .and_then(|status| status.conditions)
