@@ -78,6 +78,9 @@ impl RocksOptions {
             // About what level 0 holds when it is compacted. With the default of 256 MiB, each compaction would rewrite up to
             // that much, which is gigabytes before compression.
             options.set_max_bytes_for_level_base(self.memtable_bytes as u64);
+            // Writes go to keys all over, so each compaction into the last level rewrites about all of it, with zstd. With the
+            // default of 10, that was 40 % of a member's CPU time at 150,000 pods. The price is a fifth more space on disk.
+            options.set_max_bytes_for_level_multiplier(4.0);
             options.set_target_file_size_base(32 << 20);
             options.set_block_based_table_factory(&blocks);
             ColumnFamilyDescriptor::new(space.name(), options)
