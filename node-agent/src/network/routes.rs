@@ -7,16 +7,17 @@
 //!
 //! Invariant: no Node object attracts traffic for addresses outside the cluster's CIDR, or for another node's pods.
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, PerFamily, pod_cidrs};
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
-use corten_client::cache::{Cache, Changes};
+use corten_client::cache::{Cache, Change, Changes};
 use corten_net::link::Vxlan;
 use corten_net::monitor::Monitor;
 use corten_net::route::NextHop;
@@ -24,6 +25,7 @@ use corten_net::{address, link, neighbor, route};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
+use self::claims::{Claim, Claims, within};
 use super::links::mac;
 use super::{netlink, repair, sysctl};
 use crate::config::Overlay;
@@ -68,12 +70,13 @@ pub struct RouteReconciler {
 #[derive(Default)]
 struct Applied {
     own: Vec<IpNet>,
+    claims: Claims,
     /// The peers that may have a route.
     peers: BTreeMap<IpNet, Peer>,
-    /// Those whose route is known to be in the kernel.
-    routed: BTreeSet<IpNet>,
-    /// Kept so that each is logged once.
-    refused: BTreeSet<(String, IpNet)>,
+    /// How many of them each host is.
+    hosts: BTreeMap<IpAddr, usize>,
+    /// Those whose route is not known to be in the kernel.
+    unrouted: BTreeSet<IpNet>,
 }
 
 impl RouteReconciler {
@@ -91,19 +94,25 @@ impl RouteReconciler {
             false,
         );
         let mut retries = Backoff::new(repair::INTERVAL, RESYNC);
+        let mut changed = BTreeSet::new();
         loop {
-            let reconciler = self.clone();
+            while let Some(change) = changes.try_next() {
+                changed.extend(self.name_if_relevant(&change));
+            }
+            let (reconciler, names) = (self.clone(), std::mem::take(&mut changed));
             let synced = netlink(move || {
                 if has_changed && let Ok(present) = route::destinations() {
-                    applied.routed.retain(|it| present.contains(it));
+                    let missing = applied.peers.keys().filter(|it| !present.contains(it));
+                    applied.unrouted.extend(missing);
                 }
-                reconciler.sync(&mut applied);
+                reconciler.update(&mut applied, &names);
+                reconciler.set_routes(&mut applied);
                 Ok(applied)
             });
             let Ok(now) = synced.await else { return };
             (applied, has_changed) = (now, false);
             let retry = retries.next_delay();
-            let has_failed = applied.routed.len() < applied.peers.len();
+            let has_failed = !applied.unrouted.is_empty();
             if !has_failed {
                 retries.reset();
             }
@@ -118,65 +127,100 @@ impl RouteReconciler {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                _ = resync.tick() => applied.routed.clear(),
+                _ = resync.tick() => applied.unrouted.extend(applied.peers.keys()),
                 () = kernel_change => has_changed = true,
                 () = tokio::time::sleep(retry), if has_failed => {}
-                is_watching = self.next_relevant(&mut changes) => if !is_watching { return },
+                name = self.next_relevant(&mut changes) => match name {
+                    Some(name) => drop(changed.insert(name)),
+                    None => return,
+                },
             }
-            while changes.try_next().is_some() {}
         }
     }
 
-    /// Waits until a Node comes, goes, moves or gets a pod CIDR; false if the cache has stopped. Cancel-safe.
-    async fn next_relevant(&self, changes: &mut Changes<Node>) -> bool {
-        let inputs = |node: &Node| {
-            (
-                pod_cidrs(node),
-                peers(node, &self.node, Family::of(self.hosts.primary())),
-            )
-        };
-        while let Some(change) = changes.next().await {
-            if change
-                .old()
-                .is_none_or(|old| inputs(old) != inputs(change.object()))
-            {
-                return true;
+    /// The next Node that [is relevant](Self::name_if_relevant); `None` if the cache has stopped. Cancel-safe.
+    async fn next_relevant(&self, changes: &mut Changes<Node>) -> Option<String> {
+        loop {
+            if let Some(name) = self.name_if_relevant(&changes.next().await?) {
+                return Some(name);
             }
         }
-        false
     }
 
-    fn sync(&self, applied: &mut Applied) {
-        let nodes = self.nodes.list();
-        let refused = refused_cidrs(&nodes, &self.node, self.cluster_cidr);
-        for (node, pods) in refused.difference(&applied.refused) {
-            tracing::warn!(node, %pods, "not routing a pod CIDR that is outside the cluster's or overlaps another node's");
+    /// The name of a Node that has come, gone, moved or got a pod CIDR.
+    fn name_if_relevant(&self, change: &Change<Node>) -> Option<String> {
+        let (old, new) = (change.old(), change.object());
+        old.is_none_or(|old| self.claims_of(old) != self.claims_of(new))
+            .then(|| name(new).to_owned())
+    }
+
+    fn claims_of(&self, node: &Node) -> Vec<Claim> {
+        let peers = peers(node, &self.node, Family::of(self.hosts.primary()));
+        let claim = |cidr| Claim {
+            cidr,
+            is_own: name(node) == self.node,
+            created: node.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            peer: peers.iter().find(|peer| peer.pods == cidr).cloned(),
+        };
+        pod_cidrs(node).into_iter().map(claim).collect()
+    }
+
+    /// Reads these Nodes again, and deletes the routes that are no longer wanted.
+    fn update(&self, applied: &mut Applied, names: &BTreeSet<String>) {
+        let mut cidrs = Vec::new();
+        for name in names {
+            let node = self.nodes.get("", name);
+            let claims = node.map(|it| self.claims_of(&it)).unwrap_or_default();
+            if *name == self.node {
+                applied.own = claims.iter().map(|it| it.cidr).collect();
+                applied.unrouted.extend(applied.peers.keys());
+            }
+            cidrs.extend(applied.claims.set(name, claims));
         }
-        let mut wanted = BTreeMap::new();
-        for node in &nodes {
-            let mut peers = peers(node, &self.node, Family::of(self.hosts.primary()));
-            peers.retain(|peer| !refused.contains(&(name(node).to_owned(), peer.pods)));
-            wanted.extend(peers.into_iter().map(|peer| (peer.pods, peer)));
-        }
-        let own = nodes.iter().find(|node| name(node) == self.node);
-        let own = own.map(|node| pod_cidrs(node)).unwrap_or_default();
-        for (pods, peer) in &applied.peers {
-            if !wanted.contains_key(pods)
-                && let Err(error) = self.forget(peer, &wanted)
-            {
-                tracing::warn!(%pods, %error, "cannot delete the route to a node");
+        let ranges = cidrs.into_iter().map(|it| applied.claims.widest(it));
+        for range in BTreeSet::from_iter(ranges) {
+            let mut wanted = applied.claims.accepted(range, self.cluster_cidr);
+            let before = applied.peers.range(within(range)).map(|(pods, _)| *pods);
+            for pods in BTreeSet::from_iter(before.chain(wanted.keys().copied())) {
+                if let Err(error) = self.set_peer(applied, pods, wanted.remove(&pods)) {
+                    tracing::warn!(%pods, %error, "cannot delete the route to a node");
+                }
             }
         }
-        let is_same =
-            |pods: &IpNet| applied.own == own && applied.peers.get(pods) == wanted.get(pods);
-        let routed = applied.routed.iter().copied().filter(is_same).collect();
-        *applied = Applied {
-            own,
-            peers: wanted,
-            routed,
-            refused,
-        };
-        if applied.routed.len() == applied.peers.len() {
+    }
+
+    /// Replaces the peer for `pods`, and removes what only the old one needed from the kernel.
+    fn set_peer(
+        &self,
+        applied: &mut Applied,
+        pods: IpNet,
+        peer: Option<Peer>,
+    ) -> corten_net::Result<()> {
+        if applied.peers.get(&pods) == peer.as_ref() {
+            return Ok(());
+        }
+        let (old, mut result) = (applied.peers.remove(&pods), Ok(()));
+        if let Some(peer) = peer {
+            *applied.hosts.entry(peer.host).or_default() += 1;
+            applied.peers.insert(pods, peer);
+            applied.unrouted.insert(pods);
+        } else {
+            applied.unrouted.remove(&pods);
+            result = route::delete(pods).and(neighbor::delete(&self.vxlan, pods.network()));
+        }
+        if let Some(Peer { host, .. }) = old {
+            let count = applied.hosts.entry(host).or_insert(1);
+            *count -= 1;
+            if *count == 0 {
+                applied.hosts.remove(&host);
+                result = result.and(neighbor::delete_fdb(&self.vxlan, mac(host), host));
+            }
+        }
+        result
+    }
+
+    fn set_routes(&self, applied: &mut Applied) {
+        if applied.unrouted.is_empty() {
             return;
         }
         let local: Vec<IpNet> = match address::list() {
@@ -186,18 +230,12 @@ impl RouteReconciler {
             }
         };
         let mut vxlan_made = false;
-        for (pods, peer) in &applied.peers {
-            if applied.routed.contains(pods) {
-                continue;
-            }
-            match self.route(peer, &local, &applied.own, &mut vxlan_made) {
-                Ok(()) => drop(applied.routed.insert(*pods)),
-                // One node's bad address must not cut off the others.
-                Err(error) => {
-                    tracing::warn!(%pods, %error, "cannot set the route to a node; trying again")
-                }
-            }
-        }
+        // One node's bad address must not cut off the others.
+        applied.unrouted.retain(|pods| {
+            self.route(&applied.peers[pods], &local, &applied.own, &mut vxlan_made)
+                .inspect_err(|error| tracing::warn!(%pods, %error, "cannot set the route to a node; trying again"))
+                .is_err()
+        });
     }
 
     fn route(
@@ -220,19 +258,6 @@ impl RouteReconciler {
         neighbor::replace_fdb(name, mac, peer.host)?;
         neighbor::replace(name, gateway, mac)?;
         route::replace(peer.pods, NextHop::OnLink(gateway, name))
-    }
-
-    /// Removes a peer's route and tunnel entries.
-    fn forget(&self, peer: &Peer, remaining: &BTreeMap<IpNet, Peer>) -> corten_net::Result<()> {
-        let (name, is_last) = (
-            &self.vxlan,
-            remaining.values().all(|other| other.host != peer.host),
-        );
-        let mut result = route::delete(peer.pods).and(neighbor::delete(name, peer.pods.network()));
-        if is_last {
-            result = result.and(neighbor::delete_fdb(name, mac(peer.host), peer.host));
-        }
-        result
     }
 
     fn ensure_vxlan(&self, own: &[IpNet]) -> corten_net::Result<()> {
@@ -258,40 +283,6 @@ impl RouteReconciler {
 
 fn name(node: &Node) -> &str {
     node.metadata.name()
-}
-
-/// The pod CIDRs that get no route, each with its node. Of two that overlap, this node's counts, or else the older node's.
-fn refused_cidrs(
-    nodes: &[Arc<Node>],
-    own: &str,
-    cluster: Option<PerFamily<IpNet>>,
-) -> BTreeSet<(String, IpNet)> {
-    let mut claims: Vec<(&Node, IpNet)> = Vec::new();
-    for node in nodes {
-        claims.extend(pod_cidrs(node).into_iter().map(|cidr| (&**node, cidr)));
-    }
-    claims.sort_by_key(|&(node, cidr)| {
-        let created = node.metadata.creation_timestamp.as_ref().map(|time| time.0);
-        (
-            name(node) != own,
-            created,
-            std::cmp::Reverse(cidr.prefix_len()),
-            name(node),
-        )
-    });
-    // The first address of each accepted range, and its last.
-    let mut taken: BTreeMap<IpAddr, IpAddr> = BTreeMap::new();
-    let mut refused = BTreeSet::new();
-    for (node, cidr) in claims {
-        let is_inside = cluster.is_none_or(|all| all.iter().any(|it| it.contains(&cidr)));
-        let before = taken.range(..=cidr.broadcast()).next_back();
-        if is_inside && before.is_none_or(|(_, last)| *last < cidr.network()) {
-            taken.insert(cidr.network(), cidr.broadcast());
-        } else {
-            refused.insert((name(node).to_owned(), cidr));
-        }
-    }
-    refused
 }
 
 /// A node's pod CIDRs as peers. `underlay` is the family of the tunnel's ends.

@@ -70,18 +70,71 @@ fn a_pod_cidr_outside_the_clusters_or_over_another_nodes_is_refused() {
         ("10.244.2.0/24", 0, Some("peer")),
     ] {
         let nodes = [
-            node("new", minute, "", &[cidr]),
+            node("new", minute, "192.0.2.3", &[cidr]),
             node("own", 1, "", &["10.244.1.0/24"]),
-            node("peer", 1, "", &["10.244.2.0/24", "fd00:0:0:2::/64"]),
+            node(
+                "peer",
+                1,
+                "192.0.2.2",
+                &["10.244.2.0/24", "fd00:0:0:2::/64"],
+            ),
         ];
-        let found = refused_cidrs(&nodes.map(Arc::new), "own", cluster);
-        let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();
+        let (reconciler, mut claims) = (reconciler(&[]), Claims::default());
+        for node in &nodes {
+            claims.set(name(node), reconciler.claims_of(node));
+        }
+        let is_refused = |node: &&Node| {
+            pod_cidrs(node).into_iter().any(|cidr| {
+                let accepted = claims.accepted(claims.widest(cidr), cluster);
+                let host = |it: &Peer| it.host;
+                accepted.get(&cidr).map(host) != peers(node, "own", Family::V4).first().map(host)
+            })
+        };
+        let names: Vec<&str> = nodes.iter().filter(is_refused).map(name).collect();
         assert_eq!(names, Vec::from_iter(refused), "{cidr} {minute}");
     }
 }
 
+fn reconciler(nodes: &[Node]) -> RouteReconciler {
+    RouteReconciler {
+        node: "own".to_owned(),
+        hosts: PerFamily::single([192, 0, 2, 1].into()),
+        vxlan: "vxlan".to_owned(),
+        mtu: 1450,
+        overlay: Overlay::Auto,
+        cluster_cidr: "10.244.0.0/16".parse().ok(),
+        nodes: Cache::fixed(nodes.to_vec(), corten_client::cache::CacheOptions::all()),
+    }
+}
+
+fn names(nodes: &[Node]) -> BTreeSet<String> {
+    nodes.iter().map(|it| name(it).to_owned()).collect()
+}
+
 #[test]
-fn a_route_that_the_kernel_refuses_holds_up_no_other() {
+fn a_node_that_joins_is_compared_with_no_other() {
+    let nodes: Vec<_> = (1..=200)
+        .map(|it| {
+            node(
+                &format!("n{it}"),
+                1,
+                &format!("192.0.2.{it}"),
+                &[&format!("10.244.{it}.0/24")],
+            )
+        })
+        .collect();
+    let (reconciler, mut applied) = (reconciler(&nodes), Applied::default());
+    reconciler.update(&mut applied, &names(&nodes[1..]));
+    applied.unrouted.clear();
+    reconciler.update(&mut applied, &names(&nodes[..1]));
+    let cidr = pod_cidrs(&nodes[0])[0];
+    assert_eq!(applied.unrouted, [cidr].into());
+    let range = applied.claims.widest(cidr);
+    assert_eq!(applied.claims.accepted(range, None).len(), 1);
+}
+
+#[test]
+fn routes_follow_the_nodes_and_one_that_the_kernel_refuses_holds_up_no_other() {
     // Commands inherit the namespace of the thread.
     let thread = std::thread::spawn(|| {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("needs root");
@@ -101,24 +154,33 @@ async fn check_routes() {
         node("broadcast", 1, "192.0.2.255", &["10.244.1.0/24"]),
         node("good", 1, "192.0.2.2", &["10.244.2.0/24"]),
         node("outside", 1, "192.0.2.3", &["198.51.100.0/24"]),
+        node("wide", 2, "192.0.2.4", &["10.244.2.0/23"]),
+        node("youngest", 3, "192.0.2.5", &["10.244.3.0/24"]),
     ];
-    let reconciler = RouteReconciler {
-        node: "own".to_owned(),
-        hosts: PerFamily::single([192, 0, 2, 1].into()),
-        vxlan: "vxlan".to_owned(),
-        mtu: 1450,
-        overlay: Overlay::Auto,
-        cluster_cidr: "10.244.0.0/16".parse().ok(),
-        nodes: Cache::fixed(nodes, corten_client::cache::CacheOptions::all()),
-    };
-    let mut applied = Applied::default();
-    let mut routes = async || {
-        reconciler.sync(&mut applied);
+    let (reconciler, mut applied) = (reconciler(&nodes), Applied::default());
+    let mut routes = async |changed: &[Node]| {
+        reconciler.update(&mut applied, &names(changed));
+        reconciler.set_routes(&mut applied);
         let text = run("ip", &["route"], "").await.expect("routes");
         let lines = text.lines().filter(|line| line.contains("via"));
         lines.map(str::trim).collect::<Vec<_>>().join(", ")
     };
-    assert_eq!(routes().await, "10.244.2.0/24 via 192.0.2.2 dev u0");
+    let youngest = "10.244.3.0/24 via 192.0.2.5 dev u0";
+    assert_eq!(
+        routes(&nodes).await,
+        format!("10.244.2.0/24 via 192.0.2.2 dev u0, {youngest}")
+    );
     reconciler.nodes.remove_for_test("", "good").await;
-    assert_eq!(routes().await, "");
+    assert_eq!(
+        routes(&nodes[1..2]).await,
+        "10.244.2.0/23 via 192.0.2.4 dev u0"
+    );
+    reconciler.nodes.remove_for_test("", "wide").await;
+    assert_eq!(routes(&nodes[3..4]).await, youngest);
+    let moved = node("youngest", 3, "192.0.2.6", &["10.244.3.0/24"]);
+    reconciler.nodes.put_for_test(moved).await;
+    assert_eq!(
+        routes(&nodes[4..]).await,
+        "10.244.3.0/24 via 192.0.2.6 dev u0"
+    );
 }

@@ -1,0 +1,94 @@
+//! Which of the nodes' pod CIDRs get a route. Pure.
+//!
+//! Two CIDRs overlap only if one contains the other. So a change matters only within the widest CIDR around it, which in a
+//! healthy cluster is its own. Invariant: the result depends on the Nodes, not on the order of their changes.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use corten_api::rules::ip::PerFamily;
+use ipnet::IpNet;
+use jiff::Timestamp;
+
+use super::Peer;
+
+/// One pod CIDR of a node.
+#[derive(PartialEq)]
+pub(super) struct Claim {
+    pub(super) cidr: IpNet,
+    pub(super) is_own: bool,
+    pub(super) created: Option<Timestamp>,
+    /// `None` for this node, and for one without an address.
+    pub(super) peer: Option<Peer>,
+}
+
+#[derive(Default)]
+pub(super) struct Claims {
+    by_node: BTreeMap<String, Vec<IpNet>>,
+    /// Each has the claims by node.
+    by_cidr: BTreeMap<IpNet, BTreeMap<String, Claim>>,
+}
+
+impl Claims {
+    /// Replaces the claims of a node. Returns its CIDRs from before and after.
+    pub(super) fn set(&mut self, node: &str, claims: Vec<Claim>) -> Vec<IpNet> {
+        let mut cidrs = self.by_node.remove(node).unwrap_or_default();
+        for cidr in &cidrs {
+            let nodes = self.by_cidr.entry(*cidr).or_default();
+            nodes.remove(node);
+            if nodes.is_empty() {
+                self.by_cidr.remove(cidr);
+            }
+        }
+        for claim in claims {
+            let cidr = claim.cidr;
+            cidrs.push(cidr);
+            self.by_node.entry(node.to_owned()).or_default().push(cidr);
+            let nodes = self.by_cidr.entry(cidr).or_default();
+            nodes.insert(node.to_owned(), claim);
+        }
+        cidrs
+    }
+
+    /// The widest claim around `cidr`, or else `cidr`.
+    pub(super) fn widest(&self, cidr: IpNet) -> IpNet {
+        let around = std::iter::successors(Some(cidr), IpNet::supernet);
+        let claimed = around.filter(|it| self.by_cidr.contains_key(it));
+        claimed.last().unwrap_or(cidr)
+    }
+
+    /// The peers within a result of [`Claims::widest`], by their CIDR. Of two claims that overlap, this node's counts, or
+    /// else the older node's. Those that are refused are logged.
+    pub(super) fn accepted(
+        &self,
+        range: IpNet,
+        cluster: Option<PerFamily<IpNet>>,
+    ) -> BTreeMap<IpNet, Peer> {
+        let nodes = self.by_cidr.range(within(range));
+        let mut claims: Vec<_> = nodes.flat_map(|(_, nodes)| nodes).collect();
+        claims.sort_by_key(|&(node, it)| {
+            (!it.is_own, it.created, Reverse(it.cidr.prefix_len()), node)
+        });
+        // The first address of each accepted range, and its last.
+        let mut taken: BTreeMap<IpAddr, IpAddr> = BTreeMap::new();
+        let mut peers = BTreeMap::new();
+        for (node, Claim { cidr, peer, .. }) in claims {
+            let is_inside = cluster.is_none_or(|all| all.iter().any(|it| it.contains(cidr)));
+            let before = taken.range(..=cidr.broadcast()).next_back();
+            if is_inside && before.is_none_or(|(_, last)| *last < cidr.network()) {
+                taken.insert(cidr.network(), cidr.broadcast());
+                peers.extend(peer.clone().map(|peer| (*cidr, peer)));
+            } else {
+                tracing::warn!(node, pods = %cidr, "not routing a pod CIDR that is outside the cluster's or overlaps another node's");
+            }
+        }
+        peers
+    }
+}
+
+/// The keys of a sorted map that begin within `range`, and are no wider if they begin with it.
+pub(super) fn within(range: IpNet) -> RangeInclusive<IpNet> {
+    range..=range.broadcast().into()
+}
