@@ -34,6 +34,12 @@ pub(super) struct Routes {
     pub(super) services: BTreeMap<String, ServiceRef>,
     pub(super) parts: BTreeMap<PartKey, Part>,
     pub(super) needs: Index<PartKey, Need>,
+    /// The namespaces that each HTTPRoute names for its backends.
+    pub(super) backend_namespaces: Index<PartKey, String>,
+    /// The Gateways that each HTTPRoute names, whether they exist or not.
+    parents: Index<PartKey, ObjectName>,
+    /// The state of each Gateway that its routes were built from.
+    gateways: BTreeMap<ObjectName, gateways::Version>,
     /// The host patterns that each object touches.
     patterns: Index<PartKey, String>,
     /// The keys of `hosts`, by pattern.
@@ -58,6 +64,9 @@ pub(super) struct Part {
     pub(super) needs: Vec<(Option<Owner>, Need)>,
     pub(super) warnings: Vec<Warning>,
     ports: Vec<(u16, bool)>,
+    /// For the indexes of [`Routes`] with these names.
+    parents: Vec<ObjectName>,
+    backend_namespaces: Vec<String>,
     services: Vec<(String, ServiceRef)>,
     /// The hosts of each pattern that it touches, by port.
     hosts: BTreeMap<String, BTreeMap<u16, Unsorted>>,
@@ -128,7 +137,7 @@ impl Routes {
     /// Reads these objects again. Without `sources`, it removes them.
     pub(super) fn update(
         &mut self,
-        objects: BTreeSet<PartKey>,
+        mut objects: BTreeSet<PartKey>,
         sources: Option<&Sources>,
         certificates: &Certificates,
     ) -> Rebuilt {
@@ -146,6 +155,9 @@ impl Routes {
             })
             .unwrap_or_default();
         let gateways = gateway::resolve(&classes, &gateways, &grants);
+        if needs_gateways {
+            objects.extend(self.set_gateways(&gateways));
+        }
         let old_default = self.oldest_default().cloned();
         let (mut rebuilt, mut patterns) = (Rebuilt::default(), BTreeSet::new());
         for key in objects {
@@ -162,10 +174,7 @@ impl Routes {
                 }
                 PartKey::Pattern(_) => None,
             });
-            patterns.extend(self.patterns.values_of(&key).cloned());
-            self.patterns
-                .set(&key, part.iter().flat_map(|it| it.hosts.keys().cloned()));
-            patterns.extend(self.patterns.values_of(&key).cloned());
+            patterns.extend(self.set_patterns(&key, part.as_ref()));
             let default = part.as_ref().and_then(|it| {
                 it.ingress
                     .as_ref()?
@@ -201,6 +210,34 @@ impl Routes {
             self.replace(PartKey::Pattern(pattern), part, &mut rebuilt);
         }
         rebuilt
+    }
+
+    /// Returns the HTTPRoutes of the Gateways that have changed.
+    fn set_gateways(&mut self, resolved: &[gateway::Resolved<'_>]) -> Vec<PartKey> {
+        let new = resolved
+            .iter()
+            .map(|it| (ObjectName::of(it.gateway), gateways::version(it)));
+        let old = std::mem::replace(&mut self.gateways, new.collect());
+        let names = old.keys().chain(self.gateways.keys());
+        names
+            .filter(|name| old.get(*name) != self.gateways.get(*name))
+            .flat_map(|name| self.parents.keys_of(name).cloned())
+            .collect()
+    }
+
+    /// Returns the patterns that must be merged again if the object gets this part.
+    fn set_patterns(&mut self, key: &PartKey, part: Option<&Part>) -> Vec<String> {
+        let both = [self.parts.get(key), part];
+        let all = || both.iter().flatten().flat_map(|it| it.hosts.keys());
+        // A listener adds nothing to a pattern but its hosts.
+        let has_changed = |pattern: &&String| {
+            let [old, new] = both.map(|part| part?.hosts.get(*pattern));
+            *key != PartKey::Gateways || old != new
+        };
+        let changed = all().filter(has_changed).cloned().collect();
+        self.patterns
+            .set(key, part.iter().flat_map(|it| it.hosts.keys().cloned()));
+        changed
     }
 
     fn oldest_default(&self) -> Option<&Arc<Ingress>> {
@@ -255,6 +292,10 @@ impl Routes {
             }
             rebuilt.needs.insert(need);
         }
+        let parents = part.iter().flat_map(|it| it.parents.iter().cloned());
+        self.parents.set(&key, parents);
+        let namespaces = part.iter().flat_map(|it| &it.backend_namespaces);
+        self.backend_namespaces.set(&key, namespaces.cloned());
         if let Some(mut part) = part {
             self.ports.extend(std::mem::take(&mut part.ports));
             self.services.extend(std::mem::take(&mut part.services));

@@ -24,8 +24,11 @@ use crate::services::sync::service_of;
 /// What has changed.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
-    /// A class, Gateway or ReferenceGrant, which any route may depend on.
-    AllRoutes,
+    IngressClasses,
+    /// A Gateway or its class. All are checked together, because they compete for ports.
+    Gateways,
+    /// The ReferenceGrants of a namespace.
+    Grants(String),
     Ingress(ObjectName),
     HttpRoute(ObjectName),
     Namespace(String),
@@ -111,16 +114,18 @@ impl Sources {
             })
             .await;
         queue
-            .follow(&self.classes, is_built_in, |_| Some(Key::AllRoutes))
+            .follow(&self.classes, is_built_in, |_| Some(Key::IngressClasses))
             .await;
         queue
-            .follow(&self.gateway_classes, generation, |_| Some(Key::AllRoutes))
+            .follow(&self.gateway_classes, generation, |_| Some(Key::Gateways))
             .await;
         queue
-            .follow(&self.gateways, generation, |_| Some(Key::AllRoutes))
+            .follow(&self.gateways, generation, |_| Some(Key::Gateways))
             .await;
         queue
-            .follow(&self.grants, generation, |_| Some(Key::AllRoutes))
+            .follow(&self.grants, generation, |it| {
+                Some(Key::Grants(it.metadata.namespace().to_owned()))
+            })
             .await;
         queue
             .follow(&self.services, version, |it| {

@@ -170,7 +170,12 @@ impl State {
             (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for key in keys {
             match key {
-                Key::AllRoutes => objects.extend(self.routes.all_objects(sources)),
+                Key::IngressClasses => objects.extend(self.routes.all_objects(sources)),
+                Key::Gateways => objects.extend([PartKey::Gateways]),
+                Key::Grants(namespace) => {
+                    let routes = self.routes.backend_namespaces.keys_of(&namespace);
+                    objects.extend(routes.cloned().chain([PartKey::Gateways]));
+                }
                 Key::Ingress(name) => objects.extend([PartKey::Ingress(name)]),
                 Key::HttpRoute(name) => objects.extend([PartKey::HttpRoute(name)]),
                 Key::Namespace(name) => {

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corten_api::rules::gateway::objects::{self, Field, HttpRoute, Listener, ReferenceGrant, Rule};
+use corten_api::rules::MetaExt;
+use corten_api::rules::gateway::objects::{
+    self, Field, HttpRoute, Listener, Reference, ReferenceGrant, Rule,
+};
 use corten_api::rules::gateway::{self, Resolved, ResolvedListener, covers};
 use corten_api::rules::selector::LabelMap;
 use corten_client::ObjectName;
@@ -14,6 +17,15 @@ use k8s_openapi::api::networking::v1::ServiceBackendPort;
 
 use super::backends::ServiceRef;
 use super::{Need, Part, rank};
+
+/// All that routes depend on in a Gateway: its UID, its generation, and whether each listener is served.
+pub(super) type Version = (Option<String>, Option<i64>, Vec<bool>);
+
+pub(super) fn version(resolved: &Resolved<'_>) -> Version {
+    let metadata = &resolved.gateway.metadata;
+    let served = resolved.listeners.iter().map(is_served).collect();
+    (metadata.uid.clone(), metadata.generation, served)
+}
 
 pub(super) fn listeners(gateways: &[Resolved<'_>]) -> Part {
     let mut part = Part::default();
@@ -43,8 +55,20 @@ pub(super) fn route(
     gateways: &[Resolved<'_>],
     grants: &[Arc<ReferenceGrant>],
 ) -> Part {
+    let parent = |it: &Reference| {
+        let namespace = it.namespace.as_deref();
+        ObjectName::new(
+            namespace.unwrap_or(route.metadata.namespace()),
+            it.name.as_str(),
+        )
+    };
+    let backends = route.spec.rules.iter().flat_map(|it| &it.backend_refs);
     let mut part = Part {
         created: route.metadata.creation_timestamp.clone(),
+        parents: route.spec.parent_refs.iter().map(parent).collect(),
+        backend_namespaces: backends
+            .filter_map(|it| it.reference.namespace.clone())
+            .collect(),
         ..Part::default()
     };
     let mut places = BTreeSet::new();

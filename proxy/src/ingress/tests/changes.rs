@@ -11,7 +11,7 @@ use super::*;
 use crate::ingress::sources::Key;
 use crate::ingress::state::{State, View};
 
-const KINDS: [&str; 9] = [
+const KINDS: [&str; 10] = [
     "Ingress",
     "HTTPRoute",
     "Service",
@@ -21,6 +21,7 @@ const KINDS: [&str; 9] = [
     "Namespace",
     "NetworkPolicy",
     "Gateway",
+    "ReferenceGrant",
 ];
 
 /// Objects by kind and number, as the node `n0` sees them.
@@ -35,7 +36,7 @@ impl Cluster {
     fn new(size: usize) -> Self {
         let mut cluster = Self::default();
         for kind in KINDS {
-            for id in 0..if kind == "Gateway" { 1 } else { size } {
+            for id in 0..size {
                 cluster.set(kind, id, Some((id, 0)));
             }
         }
@@ -52,7 +53,8 @@ impl Cluster {
             "Node" => Key::Node(name.name),
             "Namespace" => Key::Namespace(name.name),
             "NetworkPolicy" => Key::Policies,
-            _ => Key::AllRoutes,
+            "Gateway" => Key::Gateways,
+            _ => Key::Grants(name.name),
         };
         self.changed.insert(key.clone());
         self.all.insert(key);
@@ -137,15 +139,8 @@ fn generate(kind: &str, id: usize, target: usize, flags: u8) -> Value {
             it["spec"]["tls"] = json!([{"secretName": other, "hosts": flag(3).then_some([host])}]);
             it["spec"]["defaultBackend"] = json!(flag(6).then(|| service(&other)));
         }
-        "HTTPRoute" => {
-            let rule = json!({"backendRefs": [{"name": name, "port": 80}]});
-            it["spec"] =
-                json!({"parentRefs": [{"name": "n0"}], "hostnames": [host], "rules": [rule]});
-        }
-        "Gateway" => {
-            let allowed = json!({"namespaces": {"from": "Selector", "selector": {"matchLabels": {"a": "n0"}}}});
-            let listener = json!({"name": "web", "port": 80 + target, "protocol": "HTTP", "allowedRoutes": allowed});
-            it["spec"] = json!({"gatewayClassName": "corten", "listeners": [listener]});
+        "HTTPRoute" | "Gateway" | "ReferenceGrant" => {
+            fill_gateway_kind(&mut it, &host, target, flags)
         }
         "Service" => {
             it["spec"] = json!({"ports": [{"name": "web", "port": 80, "protocol": "TCP"}]});
@@ -180,8 +175,34 @@ fn generate(kind: &str, id: usize, target: usize, flags: u8) -> Value {
     it
 }
 
+fn fill_gateway_kind(it: &mut Value, host: &str, target: usize, flags: u8) {
+    let flag = |bit: u8| flags & (1 << bit) != 0;
+    let (name, other) = (it["metadata"]["name"].clone(), json!(format!("n{target}")));
+    match it["kind"].as_str().unwrap() {
+        "HTTPRoute" => {
+            let backend = json!({"name": name, "namespace": flag(2).then_some(&other), "port": 80});
+            let parent = if flag(3) { &other } else { &name };
+            it["spec"] = json!({"parentRefs": [{"name": parent}], "hostnames": [host], "rules": [{"backendRefs": [backend]}]});
+        }
+        "Gateway" => {
+            let allowed = json!({"namespaces": {"from": "Selector", "selector": {"matchLabels": {"a": "n0"}}}});
+            let listener = json!({"name": "web", "port": 80 + target, "protocol": if flag(2) { "HTTPS" } else { "HTTP" },
+                "hostname": if flag(3) { "" } else { host }, "allowedRoutes": allowed,
+                "tls": {"certificateRefs": [{"name": name, "namespace": other}]}});
+            it["spec"] = json!({"gatewayClassName": "corten", "listeners": [listener]});
+            it["metadata"]["generation"] = json!(target * 256 + usize::from(flags));
+        }
+        _ => {
+            let from = |kind| json!({"group": "gateway.networking.k8s.io", "kind": kind, "namespace": "n0"});
+            it["metadata"]["namespace"] = json!(name);
+            it["spec"] = json!({"from": [from("HTTPRoute"), from("Gateway")],
+                "to": [{"group": "", "kind": if flag(0) { "Secret" } else { "Service" }}]});
+        }
+    }
+}
+
 proptest! {
-    #![proptest_config(proptest::test_runner::Config::with_cases(64))]
+    #![proptest_config(proptest::test_runner::Config::with_cases(128))]
 
     #[test]
     fn any_sequence_of_changes_gives_the_state_of_a_full_build(
@@ -209,10 +230,8 @@ fn the_work_of_a_change_does_not_depend_on_the_size_of_the_cluster() {
         let (mut cluster, mut state) = (Cluster::new(size), State::new("n0"));
         cluster.sync(&mut state);
         let mut counts = Vec::new();
-        for kind in KINDS
-            .into_iter()
-            .filter(|it| !["Gateway", "Namespace"].contains(it))
-        {
+        // All objects are in one namespace.
+        for kind in KINDS.into_iter().filter(|it| *it != "Namespace") {
             for variant in [Some((2, 0)), None, Some((1, 0))] {
                 state.work = 0;
                 cluster.set(kind, 1, variant);
