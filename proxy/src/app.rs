@@ -196,18 +196,13 @@ impl Proxy {
     }
 
     fn start_policies_ingress_and_announcer(&self, sync: &Sync, shutdown: &Shutdown) {
-        let sources = crate::policy::Sources::start(&self.client, shutdown);
+        let sources = crate::policy::Sources::start(&self.client, &self.node, shutdown);
         let shared = crate::ingress::Shared {
             client: self.client.clone(),
             node: self.node.clone(),
             services: sync.services.clone(),
             slices: sync.slices.clone(),
-            policy_changes: crate::policy::Enforcer::start(
-                &self.node,
-                &sources,
-                &self.admin,
-                shutdown,
-            ),
+            policy_changes: crate::policy::Enforcer::start(&sources, &self.admin, shutdown),
             policies: sources,
         };
         crate::ingress::start(&self.config, shared, &self.admin, shutdown);

@@ -26,6 +26,8 @@ pub mod ingress;
 pub mod nft;
 pub mod policy;
 pub mod services;
+#[cfg(test)]
+mod testing;
 
 pub use app::Proxy;
 pub use config::Config;

@@ -1,7 +1,7 @@
 //! NetworkPolicy: what policies mean, and the nftables tables that enforce them for this node's pods.
 //!
 //! ```text
-//!  sources (caches) ─▶ snapshot ─▶ allowed (per pod) ─▶ compile ─▶ table (diff) ─▶ nft -f -
+//!  sources (caches) ─▶ relevant ─▶ peers (watches) ─▶ snapshot ─▶ allowed (per pod) ─▶ compile ─▶ table (diff) ─▶ nft
 //!                   └▶ evaluate (one connection) ─▶ the ingress, `corten policy check`
 //! ```
 //!
@@ -12,6 +12,7 @@ mod compile;
 mod enforce;
 mod evaluate;
 mod explain;
+mod peers;
 mod pod;
 mod ranges;
 mod relevant;

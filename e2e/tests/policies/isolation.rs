@@ -13,6 +13,15 @@ kind: NetworkPolicy
 metadata: {name: no-egress}
 spec: {podSelector: {matchLabels: {app: confined}}, policyTypes: [Egress]}
 ";
+const TRUSTED: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: trusted}
+spec:
+  podSelector: {matchLabels: {app: backend}}
+  ingress:
+  - from: [{namespaceSelector: {matchLabels: {trusted: 'yes'}}}]
+  - from: [{namespaceSelector: {}, podSelector: {matchLabels: {role: monitor}}}]
+";
 /// New rules cut a connection that has just opened. Without a total limit, curl would wait a minute for httpd's 408.
 const CURL: &str = "curl -so /dev/null --connect-timeout 0.5 -m 5";
 
@@ -41,6 +50,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     reaches(cluster, "backend", &service, 0)?;
     cluster.curl("h1", &format!("{ip}:8080"))?;
     explanations(cluster)?;
+    namespace_selectors(cluster, &direct)?;
 
     step("source addresses are checked on every pod's interface");
     let checked = cluster.on("h1", &["nft", "list map bridge corten-policy veths"])?;
@@ -112,6 +122,23 @@ fn explanations(cluster: &Cluster) -> Result<()> {
         ensure!(output.contains(expected), "{output}");
     }
     Ok(())
+}
+
+/// Each of these labels changes which pods the backend's node watches, or what a watch has.
+fn namespace_selectors(cluster: &Cluster, urls: &str) -> Result<()> {
+    step("peers follow the labels of namespaces and pods");
+    cluster.apply(TRUSTED)?;
+    for (label, code) in [
+        ("namespace default trusted=yes", 0),
+        ("namespace default trusted-", TIMED_OUT),
+        ("pod other-far role=monitor", 0),
+        ("pod other-far role-", TIMED_OUT),
+    ] {
+        kubectl(cluster, &format!("label {label}"))?;
+        reaches(cluster, "other-far", urls, code)?;
+        reaches(cluster, "frontend-far", urls, 0)?;
+    }
+    kubectl(cluster, "delete networkpolicy trusted").map(drop)
 }
 
 fn revocation(cluster: &Cluster, ip: &str) -> Result<()> {

@@ -12,12 +12,14 @@ use corten_base::command::CommandError;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::Cache;
-use corten_client::object::Cached;
+use corten_client::options::ListOptions;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::relevant::Relevant;
+use super::peers::Peers;
+use super::relevant::{Relevant, Selection};
+use super::sources::{follow, snapshot};
 use super::table::FAMILIES;
 use super::{PodInfo, Sources, Tables, compile};
 use crate::nft;
@@ -29,23 +31,24 @@ const READINESS: &str = "policies";
 
 /// The owner of the tables.
 pub struct Enforcer {
-    node: String,
     sources: Sources,
     admin: AdminServer,
     durations: Histogram,
     /// Signalled after each change of the caches that may change a verdict.
     changed: watch::Sender<()>,
+    /// Notified when the rules may have to change.
+    dirty: Arc<Notify>,
+    peers: Peers,
+    /// The last rules that were made from synced caches.
+    wanted: Option<Arc<Tables>>,
     /// What the kernel holds; `None` if that is nothing, or unknown.
-    applied: Option<Tables>,
-    /// What the rules depend on; `None` before the first are made.
-    relevant: watch::Sender<Option<Arc<Relevant>>>,
+    applied: Option<Arc<Tables>>,
 }
 
 impl Enforcer {
-    /// Enforces policies for the pods of `node` until `shutdown`; the rules stay afterwards. The receiver is signalled
+    /// Enforces policies for the node's pods until `shutdown`; the rules stay afterwards. The receiver is signalled
     /// whenever a verdict of `sources` may have changed.
     pub fn start(
-        node: &str,
         sources: &Sources,
         admin: &AdminServer,
         shutdown: &Shutdown,
@@ -63,14 +66,16 @@ impl Enforcer {
             .readiness()
             .set(READINESS, Err("not listed yet".to_owned()));
         let (changed, receiver) = watch::channel(());
+        let dirty = Arc::default();
         let enforcer = Self {
-            node: node.to_owned(),
             sources: sources.clone(),
             admin: admin.clone(),
             durations,
             changed,
+            peers: Peers::new(&dirty, shutdown),
+            dirty,
+            wanted: None,
             applied: None,
-            relevant: watch::Sender::new(None),
         };
         let shutdown = shutdown.clone();
         spawn("policy-rules", TaskKind::Critical, async move {
@@ -85,43 +90,37 @@ impl Enforcer {
     }
 
     async fn run(mut self) {
-        let dirty = Arc::new(Notify::new());
+        let (dirty, stop) = (Arc::clone(&self.dirty), self.sources.shutdown.clone());
         self.sources.policies.wait_synced().await;
-        follow(&self.sources.policies, &dirty, |old, new| {
-            old.spec == new.spec
-        });
-        let mut follows_peers = false;
+        follow(
+            &self.sources.policies,
+            &dirty,
+            |old, new| old.spec == new.spec,
+            &stop,
+        );
+        let mut follows_inputs = false;
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
         let mut check = tokio::time::interval(CHECK_INTERVAL);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut removed = false;
         loop {
             let needed = !self.sources.policies.is_empty();
-            if needed && !std::mem::replace(&mut follows_peers, true) {
-                let peers = self.sources.peers();
-                peers.wait_synced().await;
-                let (relevant, changed) = (self.relevant.subscribe(), self.changed.clone());
-                follow_if(&peers.pods, &dirty, PodInfo::is_equivalent, move |pod| {
-                    // The ingress has backends on all nodes.
-                    changed.send_replace(());
-                    relevant.borrow().as_ref().is_none_or(|it| it.includes(pod))
-                });
-                follow(&peers.namespaces, &dirty, |old, new| {
-                    old.metadata.labels == new.metadata.labels
-                });
-                follow(&peers.nodes, &dirty, |old, new| {
-                    pod_cidrs(old) == pod_cidrs(new) && old.status == new.status
-                });
+            if needed && !std::mem::replace(&mut follows_inputs, true) {
+                self.follow_inputs().await;
             }
             if needed || !removed {
                 self.changed.send_replace(());
                 let result = if needed {
                     self.apply().await
                 } else {
-                    self.remove().await
+                    self.remove().await.map(|()| true)
                 };
                 let result = result.map_err(|error| error.to_string());
-                self.admin.readiness().set(READINESS, result.clone());
+                if result != Ok(false) {
+                    self.admin
+                        .readiness()
+                        .set(READINESS, result.clone().map(drop));
+                }
                 if let Err(error) = result {
                     tracing::error!(
                         error,
@@ -149,38 +148,66 @@ impl Enforcer {
         }
     }
 
-    async fn apply(&mut self) -> Result<(), CommandError> {
+    async fn follow_inputs(&self) {
+        let (inputs, dirty, stop) = (self.sources.inputs(), &self.dirty, &self.sources.shutdown);
+        inputs.wait_synced().await;
+        follow(&inputs.local, dirty, PodInfo::is_equivalent, stop);
+        follow(
+            &inputs.namespaces,
+            dirty,
+            |old, new| old.metadata.labels == new.metadata.labels,
+            stop,
+        );
+        follow(
+            &inputs.nodes,
+            dirty,
+            |old, new| pod_cidrs(old) == pod_cidrs(new) && old.status == new.status,
+            stop,
+        );
+    }
+
+    /// Returns false if there are no rules yet, because peers are still being listed. Later on, the last rules stay
+    /// meanwhile, and come back if they are flushed.
+    async fn apply(&mut self) -> Result<bool, CommandError> {
         let started = Instant::now();
-        let peers = self.sources.peers();
-        let relevant = Arc::new(Relevant::of(
-            &self.node,
-            &self.sources.policies,
-            &peers.pods,
-            &peers.namespaces,
-        ));
-        // Before the peers are read, so that each later change is judged by it.
-        self.relevant.send_replace(Some(Arc::clone(&relevant)));
-        let snapshot = self.sources.snapshot(&self.node, &relevant);
-        // The Node is not registered yet, or was deleted while its pods still run.
-        if snapshot.pod_cidrs.is_empty() {
-            return Ok(());
+        let (sources, inputs) = (&self.sources, self.sources.inputs());
+        let relevant = Relevant::of(inputs.local.list(), &sources.policies, &inputs.namespaces);
+        let relevant = Arc::new(relevant);
+        let start = |it: &Selection, stop: &Shutdown| {
+            sources.pods(
+                ListOptions::namespace(&it.namespace).labels(&it.labels),
+                stop,
+            )
+        };
+        if let Some(peers) = self.peers.watch(&relevant, start) {
+            let (node, nodes) = (sources.node.clone(), inputs.nodes.clone());
+            let compiled = blocking(move || {
+                let peers = peers.iter().flat_map(Cache::list).collect();
+                let now = snapshot(&node, &relevant, peers, &nodes);
+                (!now.pod_cidrs.is_empty()).then(|| compile(&now))
+            });
+            // The Node is not registered yet, or was deleted while its pods still run.
+            let Some(tables) = compiled.await else {
+                return Ok(true);
+            };
+            self.wanted = Some(Arc::new(tables));
         }
+        let Some(wanted) = self.wanted.clone() else {
+            return Ok(false);
+        };
         let applied = self.applied.take();
-        // In a large cluster this takes long enough to delay DNS answers.
-        let compiled = tokio::task::spawn_blocking(move || {
-            let wanted = compile(&snapshot);
-            (wanted.script(applied.as_ref()), wanted)
-        });
-        let (script, wanted) = compiled.await.expect("compiling does not panic");
+        let script = blocking(move || wanted.script(applied.as_deref())).await;
         if !script.is_empty() {
             nft::apply(&script).await?;
         }
-        self.applied = Some(wanted);
+        self.applied.clone_from(&self.wanted);
         self.durations.observe(started.elapsed().as_secs_f64());
-        Ok(())
+        Ok(true)
     }
 
     async fn remove(&mut self) -> Result<(), CommandError> {
+        self.peers = Peers::new(&self.dirty, &self.sources.shutdown);
+        self.wanted = None;
         // A cluster without policies must not need the kernel's bridge tables.
         if self.applied.take().is_none() && intact_tables() == 0 {
             return Ok(());
@@ -197,32 +224,8 @@ fn intact_tables() -> usize {
         .count()
 }
 
-/// Notifies `dirty` of every change except updates that are `equivalent`.
-fn follow<T: Cached>(cache: &Cache<T>, dirty: &Arc<Notify>, equivalent: fn(&T, &T) -> bool) {
-    follow_if(cache, dirty, equivalent, |_| true);
-}
-
-/// The same, but only if the state before or after `matters`.
-fn follow_if<T: Cached>(
-    cache: &Cache<T>,
-    dirty: &Arc<Notify>,
-    equivalent: fn(&T, &T) -> bool,
-    matters: impl Fn(&T) -> bool + Send + 'static,
-) {
-    let (mut changes, dirty) = (cache.subscribe(), Arc::clone(dirty));
-    spawn("policy-watch", TaskKind::Critical, async move {
-        while let Some(change) = changes.next().await {
-            if !change
-                .old()
-                .is_some_and(|old| equivalent(old, change.object()))
-                && change
-                    .old()
-                    .into_iter()
-                    .chain([change.object()])
-                    .any(|it| matters(it))
-            {
-                dirty.notify_one();
-            }
-        }
-    });
+/// With many peers, `work` takes long enough to delay DNS answers.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.expect("compiling does not panic")
 }

@@ -1,4 +1,4 @@
-//! What policies need to know of a pod. Every node holds one for each pod of the cluster, so it is small.
+//! What policies need to know of a pod. A node may hold one for each pod of the cluster, so it is small.
 
 use std::net::IpAddr;
 

@@ -1,276 +1,207 @@
-//! The policies and pods that one node's rules depend on: its own pods, the policies that isolate them, and their peers.
+//! What one node's rules depend on: its own pods, the policies that isolate them, and their peers. Pure.
 //!
-//! Invariant: leaving out all else changes no rule. Pods that share an address count together, because only one can have it.
+//! Invariant: leaving out all else changes no rule, as long as no two pods report the same address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
-use corten_client::ObjectName;
+use corten_api::rules::selector::{compile, selects};
+use corten_api::selector::{Operator, Requirement};
 use corten_client::cache::Cache;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
 use super::pod::PodInfo;
-use super::rule::{self, Direction};
+use super::rule::{self, Direction, Rule};
 
-/// Index of pods by address, by `@node` and by `key=value` of each label.
-pub(super) const BY_KEY: &str = "key";
+/// Each selection is a watch, which may stay until its successor is listed. The API server allows 250 on a connection.
+const SELECTIONS_MAX: usize = 100;
+/// Keeps a selector far below the length that the API server refuses.
+const VALUES_MAX: usize = 100;
+/// Index of namespaces by `key=value` of each label.
+const BY_LABEL: &str = "label";
 
-/// The keys of [`BY_KEY`]. Policies ignore a pod without an address.
-pub(super) fn keys_of(pod: &PodInfo) -> Vec<String> {
-    let labels = pod
-        .metadata
-        .labels
-        .iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}={value}"));
-    let all = pod
-        .ips
-        .iter()
-        .map(ToString::to_string)
-        .chain([format!("@{}", pod.node)])
-        .chain(labels);
-    all.filter(|_| !pod.ips.is_empty()).collect()
+/// Some pods, as a watch asks for them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Selection {
+    /// Empty for all.
+    pub(super) namespace: String,
+    /// A label selector.
+    pub(super) labels: String,
 }
 
+/// By namespace and label, the values that peers require. An empty namespace or label stands for all pods. One watch for
+/// each means that a pod is sent a few times at most, however many peers select it.
+type Required = BTreeMap<(String, String), BTreeSet<String>>;
+
 pub(super) struct Relevant {
-    node: String,
-    pods: Cache<PodInfo>,
-    namespaces: Cache<Namespace>,
-    local: Vec<Arc<PodInfo>>,
+    /// The node's own pods that have an address.
+    pub(super) local: Vec<Arc<PodInfo>>,
     /// In order of namespace and name.
     pub(super) policies: Vec<Arc<NetworkPolicy>>,
     /// Each with the namespace of its policy.
     peers: Vec<(String, NetworkPolicyPeer)>,
     /// Whether a rule allows egress to a named port of any pod.
     has_all: bool,
+    /// Whether a rule allows ingress from addresses, which may be those of nodes.
+    has_blocks: bool,
+    pub(super) namespaces: Cache<Namespace>,
 }
 
 impl Relevant {
+    /// `local` must be in order of namespace.
     pub(super) fn of(
-        node: &str,
+        mut local: Vec<Arc<PodInfo>>,
         policies: &Cache<NetworkPolicy>,
-        pods: &Cache<PodInfo>,
         namespaces: &Cache<Namespace>,
     ) -> Self {
-        let local = pods.by_index(BY_KEY, &format!("@{node}"));
-        let of_namespaces = local.chunk_by(|a, b| a.namespace() == b.namespace());
-        let policies: Vec<_> = of_namespaces
-            .flat_map(|pods| policies.list_namespace(pods[0].namespace()))
-            .collect();
-        let (mut peers, mut has_all) = (Vec::new(), false);
-        for (policy, direction) in policies
-            .iter()
-            .flat_map(|it| Direction::ALL.map(|way| (it, way)))
-        {
-            if local
-                .iter()
-                .any(|pod| rule::isolates(policy, pod, direction))
-            {
-                for rule in rule::rules(policy, direction) {
-                    let of_pods = rule.peers.iter().filter(|it| it.ip_block.is_none());
-                    peers.extend(
-                        of_pods.map(|it| (policy.metadata.namespace().to_owned(), it.clone())),
-                    );
-                    has_all |= direction == Direction::Egress
-                        && rule.peers.is_empty()
-                        && rule
-                            .ports
-                            .iter()
-                            .any(|it| rule::resolve(it, None).is_none());
-                }
-            }
-        }
-        Self {
-            node: node.to_owned(),
-            pods: pods.clone(),
+        local.retain(|pod| !pod.ips.is_empty());
+        let mut all = Self {
+            local: local.clone(),
+            policies: Vec::new(),
+            peers: Vec::new(),
+            has_all: false,
+            has_blocks: false,
             namespaces: namespaces.clone(),
-            local,
-            policies,
-            peers,
-            has_all,
-        }
-    }
-
-    /// Whether the coming or going of this state of a pod can change a rule.
-    pub(super) fn includes(&self, pod: &PodInfo) -> bool {
-        !pod.ips.is_empty()
-            && (self.is_named(pod) || self.sharing(pod).any(|it| self.is_named(&it)))
-    }
-
-    /// In order of namespace and name. The node's own pods are those that the policies were picked for.
-    pub(super) fn pods(&self) -> Vec<Arc<PodInfo>> {
-        let mut found = if self.has_all {
-            self.pods.list()
-        } else {
-            Vec::new()
         };
-        found.extend(
-            self.peers
-                .iter()
-                .flat_map(|(namespace, peer)| self.candidates(namespace, peer)),
-        );
-        let sharing: Vec<_> = found.iter().flat_map(|pod| self.sharing(pod)).collect();
-        let all = sharing
-            .into_iter()
-            .chain(found)
-            .filter(|pod| pod.node != self.node)
-            .chain(self.local.iter().cloned());
-        all.map(|pod| (ObjectName::of(&*pod), pod))
-            .collect::<BTreeMap<_, _>>()
-            .into_values()
-            .collect()
-    }
-
-    fn is_named(&self, pod: &PodInfo) -> bool {
-        let own = self.namespaces.get("", pod.namespace());
-        let labels = own.as_ref().and_then(|it| it.metadata.labels.as_ref());
-        self.has_all
-            || pod.node == self.node
-            || self
-                .peers
-                .iter()
-                .any(|(namespace, peer)| rule::selects_peer(peer, namespace, pod, labels))
-    }
-
-    fn sharing(&self, pod: &PodInfo) -> impl Iterator<Item = Arc<PodInfo>> {
-        pod.ips
-            .iter()
-            .flat_map(|ip| self.pods.by_index(BY_KEY, &ip.to_string()))
-    }
-
-    /// At least the pods that a peer selects.
-    fn candidates(&self, namespace: &str, peer: &NetworkPolicyPeer) -> Vec<Arc<PodInfo>> {
-        let required = peer
-            .pod_selector
-            .iter()
-            .flat_map(|it| it.match_labels.iter().flatten());
-        let rarest = required
-            .map(|(key, value)| format!("{key}={value}"))
-            .map(|key| (self.pods.count_by_index(BY_KEY, &key), key))
-            .min();
-        match (rarest, &peer.namespace_selector) {
-            (Some((count, key)), selector)
-                if selector.is_some() || count < self.pods.count_namespace(namespace) =>
-            {
-                self.pods.by_index(BY_KEY, &key)
+        for pods in local.chunk_by(|a, b| a.namespace() == b.namespace()) {
+            for policy in policies.list_namespace(pods[0].namespace()) {
+                for direction in Direction::ALL {
+                    if pods.iter().any(|it| rule::isolates(&policy, it, direction)) {
+                        for rule in rule::rules(&policy, direction) {
+                            all.add(rule, direction, pods[0].namespace());
+                        }
+                    }
+                }
+                all.policies.push(policy);
             }
-            (_, None) => self.pods.list_namespace(namespace),
-            (_, Some(selector)) => {
-                let all = self.namespaces.list().into_iter();
-                all.filter(|it| {
-                    corten_api::rules::selector::selects(selector, it.metadata.labels.as_ref())
-                })
-                .flat_map(|it| self.pods.list_namespace(it.metadata.name()))
-                .collect()
+        }
+        all
+    }
+
+    /// Adds the peers of a rule of a policy in the namespace `own`.
+    fn add(&mut self, rule: Rule<'_>, direction: Direction, own: &str) {
+        let mut ports = rule.ports.iter();
+        self.has_all |= direction == Direction::Egress
+            && rule.peers.is_empty()
+            && ports.any(|it| rule::resolve(it, None).is_none());
+        for peer in rule.peers {
+            match peer.ip_block {
+                Some(_) => self.has_blocks |= direction == Direction::Ingress,
+                None => self.peers.push((own.to_owned(), peer.clone())),
             }
         }
     }
+
+    /// Whether the coming or going of this state of another node's pod can change a rule.
+    pub(super) fn includes(&self, pod: &PodInfo) -> bool {
+        !pod.ips.is_empty() && (self.has_all || self.is_peer(pod))
+    }
+
+    /// Whether other nodes can be peers: by their addresses, or as the ingress.
+    pub(super) fn includes_nodes(&self) -> bool {
+        self.has_blocks || self.is_peer(&PodInfo::ingress(Vec::new()))
+    }
+
+    fn is_peer(&self, pod: &PodInfo) -> bool {
+        let namespace = self.namespaces.get("", pod.namespace());
+        let labels = namespace
+            .as_ref()
+            .and_then(|it| it.metadata.labels.as_ref());
+        let mut peers = self.peers.iter();
+        peers.any(|(own, peer)| rule::selects_peer(peer, own, pod, labels))
+    }
+
+    /// At most [`SELECTIONS_MAX`], which have at least the pods that [`Relevant::includes`].
+    pub(super) fn selections(&self) -> BTreeSet<Selection> {
+        let mut all = Required::new();
+        if self.has_all {
+            all.entry(Default::default()).or_default();
+        }
+        for (own, peer) in &self.peers {
+            let names = match &peer.namespace_selector {
+                None => Some(vec![own.clone()]),
+                Some(selector) => selected(selector, &self.namespaces),
+            };
+            let (key, values) = required_label(peer).unwrap_or_default();
+            for namespace in names.unwrap_or_else(|| vec![String::new()]) {
+                let required = all.entry((namespace, key.clone())).or_default();
+                required.extend(values.iter().cloned());
+            }
+        }
+        let selection =
+            |((namespace, key), values): ((String, String), BTreeSet<String>)| Selection {
+                namespace,
+                labels: match values.len() {
+                    1..=VALUES_MAX => format!("{key} in ({})", Vec::from_iter(values).join(",")),
+                    _ => String::new(),
+                },
+            };
+        bounded(&all.into_iter().map(selection).collect())
+    }
+}
+
+/// A label that a peer's pods must have, with its possible values.
+fn required_label(peer: &NetworkPolicyPeer) -> Option<(String, Vec<String>)> {
+    // The server would refuse a watch with an invalid one for ever.
+    let is_valid =
+        |it: &&Requirement| Requirement::new(&it.key, it.operator, it.values.clone()).is_ok();
+    let selector = compile(peer.pod_selector.as_ref());
+    let all = selector.requirements().iter();
+    let first = all
+        .filter(|it| it.operator == Operator::In)
+        .find(is_valid)?;
+    Some((first.key.clone(), first.values.clone()))
+}
+
+/// The names of the selected namespaces. `None` if no value of a label is required, which commonly selects most of them.
+fn selected(selector: &meta::LabelSelector, namespaces: &Cache<Namespace>) -> Option<Vec<String>> {
+    let namespaces = namespaces.indexed(BY_LABEL, |it| {
+        let labels = it.metadata.labels.iter().flatten();
+        labels
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect()
+    });
+    let count = |key: &String| namespaces.count_by_index(BY_LABEL, key);
+    let rarest = compile(Some(selector))
+        .requirements()
+        .iter()
+        .filter(|it| it.operator == Operator::In)
+        .map(|it| Vec::from_iter(it.values.iter().map(|value| format!("{}={value}", it.key))))
+        .min_by_key(|keys| keys.iter().map(count).sum::<usize>())?;
+    let names = rarest
+        .iter()
+        .flat_map(|key| namespaces.by_index(BY_LABEL, key))
+        .filter(|it| selects(selector, it.metadata.labels.as_ref()))
+        .map(|it| it.metadata.name().to_owned());
+    Some(names.collect())
+}
+
+/// Widens selections until they are few enough: first to whole namespaces, then to the whole cluster.
+fn bounded(exact: &BTreeSet<Selection>) -> BTreeSet<Selection> {
+    let whole = |it: &Selection| Selection {
+        namespace: it.namespace.clone(),
+        labels: String::new(),
+    };
+    let is_covered = |it: &Selection| {
+        let mut wider = [whole(it), Selection::default()].into_iter();
+        wider.any(|wider| wider != *it && exact.contains(&wider))
+    };
+    let mut all: BTreeSet<_> = exact.iter().filter(|it| !is_covered(it)).cloned().collect();
+    if all.len() > SELECTIONS_MAX {
+        let widen = |it: Selection| match it.namespace.is_empty() {
+            true => it,
+            false => whole(&it),
+        };
+        all = all.into_iter().map(widen).collect();
+    }
+    if all.len() > SELECTIONS_MAX {
+        all = [Selection::default()].into();
+    }
+    all
 }
 
 #[cfg(test)]
-mod tests {
-    use corten_client::Target;
-    use corten_client::cache::CacheOptions;
-    use k8s_openapi::api::core::v1::Pod;
-    use serde_json::{Value, from_value, json};
-
-    use super::*;
-    use crate::policy::{Snapshot, compile};
-
-    /// Each team has six pods on three nodes of its own. A pod of the second repeats an address of the first.
-    fn pod(number: usize) -> PodInfo {
-        let (team, ip) = (number / 6, if number == 11 { 2 } else { number });
-        from_value(json!({"metadata": {"namespace": format!("t{team}"), "name": format!("p{number}"), "uid": format!("{number}"),
-                "labels": {"app": format!("a{}", number % 2)}},
-            "spec": {"nodeName": format!("n{}", number / 2),
-                "containers": [{"name": "c", "ports": [{"name": "web", "containerPort": 80 + number}]}]},
-            "status": {"podIPs": [{"ip": format!("10.0.{}.{}", ip / 2, 2 + ip % 2)}]}})).unwrap()
-    }
-
-    /// Returns how many pods are relevant if each team has a policy with `spec`.
-    fn assert_same_rules(teams: usize, spec: &Value) -> usize {
-        let names = || (0..teams).map(|it| format!("t{it}"));
-        let policies = Cache::fixed(
-            names().map(|it| {
-                from_value(json!({"metadata": {"namespace": it, "name": "p"}, "spec": spec}))
-                    .unwrap()
-            }),
-            CacheOptions::all(),
-        );
-        let namespaces = Cache::fixed(
-            names().map(|it| {
-                from_value(json!({"metadata": {"name": it, "labels": {"team": it}}})).unwrap()
-            }),
-            CacheOptions::all(),
-        );
-        let pods = Cache::fixed_target(
-            Target::of::<Pod>(),
-            (0..teams * 6).map(pod),
-            CacheOptions::all().index(BY_KEY, keys_of),
-        );
-        let rules = |policies, pods| {
-            compile(&Snapshot {
-                node: "n0".to_owned(),
-                pod_cidrs: vec!["10.0.0.0/24".parse().unwrap()],
-                policies,
-                pods,
-                tunnels: Vec::new(),
-                namespaces: names()
-                    .map(|it| (it.clone(), [("team".to_owned(), it)].into()))
-                    .collect(),
-            })
-        };
-        let (relevant, expected) = (
-            Relevant::of("n0", &policies, &pods, &namespaces),
-            rules(policies.list(), pods.list()),
-        );
-        assert_eq!(
-            rules(relevant.policies.clone(), relevant.pods()),
-            expected,
-            "{spec}"
-        );
-        let included = pods
-            .list()
-            .into_iter()
-            .filter(|it| relevant.includes(it))
-            .collect();
-        assert_eq!(rules(policies.list(), included), expected, "{spec}");
-        relevant.pods().len()
-    }
-
-    fn spec(peers: &Value, port: &Value) -> Value {
-        json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"],
-            "ingress": [{"from": peers, "ports": [{"port": port}]}], "egress": [{"to": peers, "ports": [{"port": port}]}]})
-    }
-
-    #[test]
-    fn leaving_out_the_other_pods_changes_no_rule() {
-        let (app, team) = (
-            json!({"matchLabels": {"app": "a0"}}),
-            json!({"matchLabels": {"team": "t2"}}),
-        );
-        for peers in [
-            json!([]),
-            json!([{"podSelector": {}}]),
-            json!([{"podSelector": app}]),
-            json!([{"namespaceSelector": team}]),
-            json!([{"namespaceSelector": team, "podSelector": app}]),
-            json!([{"ipBlock": {"cidr": "10.0.0.0/21"}}]),
-        ] {
-            for port in [json!(80), json!("web")] {
-                assert_same_rules(3, &spec(&peers, &port));
-            }
-        }
-    }
-
-    #[test]
-    fn other_teams_add_no_work() {
-        let spec = spec(
-            &json!([{"podSelector": {"matchLabels": {"app": "a0"}}}]),
-            &json!("web"),
-        );
-        assert_eq!(assert_same_rules(4, &spec), assert_same_rules(40, &spec));
-    }
-}
+mod tests;

@@ -21,7 +21,7 @@ pub struct Snapshot {
     /// This node's pod CIDRs, at most one per family.
     pub pod_cidrs: Vec<IpNet>,
     pub policies: Vec<Arc<NetworkPolicy>>,
-    /// The pods of all nodes, and the ingress.
+    /// This node's pods, and at least their peers. The ingress can be one.
     pub pods: Vec<Arc<PodInfo>>,
     /// Each address of a node, and the source that its own packets have in the tunnel.
     pub tunnels: Vec<(IpAddr, IpAddr)>,

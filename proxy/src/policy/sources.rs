@@ -1,74 +1,81 @@
 //! The caches that policies are evaluated over. Pods, namespaces and nodes are watched only once a policy exists.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use corten_api::rules::ip::{nth, pod_cidrs};
 use corten_api::rules::network_policy::POD_SUBRESOURCE;
-use corten_base::shutdown::Shutdown;
+use corten_api::rules::selector::LabelMap;
+use corten_api::selector::FieldSelector;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_client::cache::{Cache, CacheOptions};
-use corten_client::{Client, Target};
+use corten_client::object::{Cached, Revision};
+use corten_client::options::ListOptions;
+use corten_client::{Client, ObjectName, Target};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use tokio::sync::Notify;
 
-use super::relevant::{BY_KEY, Relevant, keys_of};
+use super::relevant::Relevant;
 use super::{Connection, Direction, Party, PodInfo, Snapshot, evaluate};
+
+/// Index of pods by address.
+const BY_ADDRESS: &str = "address";
 
 /// A cheap handle; clones share the caches.
 #[derive(Clone)]
 pub struct Sources {
+    pub(super) node: String,
     pub(super) policies: Cache<NetworkPolicy>,
-    peers: Arc<OnceLock<Peers>>,
+    inputs: Arc<OnceLock<Inputs>>,
     client: Client,
-    shutdown: Shutdown,
+    pub(super) shutdown: Shutdown,
 }
 
-pub(super) struct Peers {
-    pub(super) pods: Cache<PodInfo>,
+/// What any policy needs. The pods of other nodes depend on its rules: see [`super::peers`].
+pub(super) struct Inputs {
+    pub(super) local: Cache<PodInfo>,
     pub(super) namespaces: Cache<Namespace>,
     pub(super) nodes: Cache<Node>,
 }
 
 impl Sources {
-    pub fn start(client: &Client, shutdown: &Shutdown) -> Self {
+    /// Starts the caches for the pods of `node`.
+    pub fn start(client: &Client, node: &str, shutdown: &Shutdown) -> Self {
         let options = CacheOptions::all()
             .strip(|policy: &mut NetworkPolicy| policy.metadata.annotations = None);
         Self {
+            node: node.to_owned(),
             policies: Cache::start(client, options, shutdown),
-            peers: Arc::default(),
+            inputs: Arc::default(),
             client: client.clone(),
             shutdown: shutdown.clone(),
         }
     }
 
-    /// Returns when the policies and, if there are any, their peers are listed. Cancel-safe.
+    /// Returns when all that [`Sources::admits_ingress`] reads is listed. Cancel-safe.
     pub async fn wait_synced(&self) {
         self.policies.wait_synced().await;
         if !self.policies.is_empty() {
-            self.peers().wait_synced().await;
+            self.inputs().wait_synced().await;
         }
     }
 
-    /// Whether the built-in ingress may open a TCP connection. The kernel does not check that for pods of its own node.
+    /// Whether the built-in ingress may open a TCP connection to a pod of its own node, which the kernel does not check.
     pub fn admits_ingress(&self, from: IpAddr, to: SocketAddr) -> bool {
         if self.policies.is_empty() {
             return true;
         }
-        let peers = self.peers();
-        let (ingress, pods) = (
-            PodInfo::ingress(vec![from]),
-            peers.pods.by_index(BY_KEY, &to.ip().to_string()),
-        );
-        let namespace = peers.namespaces.get("", ingress.namespace());
-        let namespace_labels = namespace
-            .as_ref()
-            .and_then(|namespace| namespace.metadata.labels.as_ref());
+        let (inputs, ingress) = (self.inputs(), PodInfo::ingress(vec![from]));
+        let pods = inputs.local.by_index(BY_ADDRESS, &to.ip().to_string());
+        let namespace_labels = labels_of(&inputs.namespaces, ingress.namespace());
         pods.iter().all(|pod| {
             let connection = Connection {
                 from: Party {
                     ip: from,
                     pod: Some(&ingress),
-                    namespace_labels,
+                    namespace_labels: namespace_labels.as_ref(),
                 },
                 to: Party {
                     ip: to.ip(),
@@ -83,62 +90,105 @@ impl Sources {
         })
     }
 
-    pub(super) fn peers(&self) -> &Peers {
-        self.peers.get_or_init(|| {
+    pub(super) fn inputs(&self) -> &Inputs {
+        self.inputs.get_or_init(|| {
             let (client, shutdown) = (&self.client, &self.shutdown);
-            let by_key = CacheOptions::all().index(BY_KEY, keys_of);
+            let own = format!("{}={}", FieldSelector::NODE, self.node);
             let only_addresses = CacheOptions::network_view().strip(|node: &mut Node| {
                 let addresses = node.status.take().and_then(|it| it.addresses);
                 node.status.get_or_insert_default().addresses = addresses;
             });
-            Peers {
-                pods: Cache::start_target(
-                    client,
-                    Target::of::<Pod>().sub(POD_SUBRESOURCE),
-                    by_key,
-                    shutdown,
-                ),
+            let addresses = |pod: &PodInfo| pod.ips.iter().map(IpAddr::to_string).collect();
+            Inputs {
+                local: self
+                    .pods(ListOptions::default().fields(&own), shutdown)
+                    .with_index(BY_ADDRESS, addresses),
                 namespaces: Cache::start(client, CacheOptions::all(), shutdown),
                 nodes: Cache::start(client, only_addresses, shutdown),
             }
         })
     }
 
-    pub(super) fn snapshot(&self, node: &str, relevant: &Relevant) -> Snapshot {
-        let peers = self.peers();
-        let nodes = peers.nodes.list();
-        let bridges = nodes
-            .iter()
-            .flat_map(|node| pod_cidrs(node))
-            .map(|cidr| nth(cidr, 1));
-        let mut pods = relevant.pods();
-        pods.push(Arc::new(PodInfo::ingress(bridges.collect())));
-        let labels = |namespace: Arc<Namespace>| {
-            namespace
-                .metadata
-                .name
-                .clone()
-                .zip(namespace.metadata.labels.clone())
-        };
-        Snapshot {
-            node: node.to_owned(),
-            pod_cidrs: peers
-                .nodes
-                .get("", node)
-                .as_deref()
-                .map(pod_cidrs)
-                .unwrap_or_default(),
-            policies: relevant.policies.clone(),
-            pods,
-            tunnels: nodes.iter().flat_map(|node| tunnels(node)).collect(),
-            namespaces: peers
-                .namespaces
-                .list()
-                .into_iter()
-                .filter_map(labels)
-                .collect(),
-        }
+    /// Starts a cache of some pods.
+    pub(super) fn pods(&self, select: ListOptions, stop: &Shutdown) -> Cache<PodInfo> {
+        let (target, options) = (
+            Target::of::<Pod>().sub(POD_SUBRESOURCE),
+            CacheOptions::all().select(select),
+        );
+        Cache::start_target(&self.client, target, options, stop)
     }
+}
+
+/// The compiler's input for `node`. `peers` has the pods of the selections of `relevant`.
+pub(super) fn snapshot(
+    node: &str,
+    relevant: &Relevant,
+    mut peers: Vec<Arc<PodInfo>>,
+    nodes: &Cache<Node>,
+) -> Snapshot {
+    // Two watches may have a pod in different versions, of which the last counts. The node's own pods are those that the
+    // policies were picked for.
+    peers.retain(|pod| pod.node != node && relevant.includes(pod));
+    peers.sort_by_cached_key(|pod| Revision::of(&pod.metadata));
+    let all = peers.into_iter().chain(relevant.local.iter().cloned());
+    let by_name: BTreeMap<_, _> = all.map(|pod| (ObjectName::of(&*pod), pod)).collect();
+    let others = match relevant.includes_nodes() {
+        true => nodes.list(),
+        false => Vec::new(),
+    };
+    let cidrs = others.iter().flat_map(|node| pod_cidrs(node));
+    let ingress = PodInfo::ingress(cidrs.map(|cidr| nth(cidr, 1)).collect());
+    let pods: Vec<_> = by_name.into_values().chain([Arc::new(ingress)]).collect();
+    let names: BTreeSet<_> = pods.iter().map(|pod| pod.namespace()).collect();
+    let labels = |name: &str| Some((name.to_owned(), labels_of(&relevant.namespaces, name)?));
+    let own = nodes.get("", node);
+    Snapshot {
+        node: node.to_owned(),
+        pod_cidrs: own.as_deref().map(pod_cidrs).unwrap_or_default(),
+        policies: relevant.policies.clone(),
+        tunnels: others.iter().flat_map(|node| tunnels(node)).collect(),
+        namespaces: names.into_iter().filter_map(labels).collect(),
+        pods,
+    }
+}
+
+/// `None` for an unknown namespace.
+fn labels_of(namespaces: &Cache<Namespace>, name: &str) -> Option<LabelMap> {
+    namespaces.get("", name)?.metadata.labels.clone()
+}
+
+/// Notifies `dirty` when the cache is synced, and then of every change except updates that are `equivalent`.
+pub(super) fn follow<T: Cached>(
+    cache: &Cache<T>,
+    dirty: &Arc<Notify>,
+    equivalent: fn(&T, &T) -> bool,
+    stop: &Shutdown,
+) {
+    follow_if(cache, dirty, equivalent, |_| true, stop);
+}
+
+/// The same, but only if the state before or after `matters`.
+pub(super) fn follow_if<T: Cached>(
+    cache: &Cache<T>,
+    dirty: &Arc<Notify>,
+    equivalent: fn(&T, &T) -> bool,
+    matters: impl Fn(&T) -> bool + Send + 'static,
+    stop: &Shutdown,
+) {
+    let (cache, dirty) = (cache.clone(), Arc::clone(dirty));
+    spawn_until("policy-watch", stop, async move {
+        cache.wait_synced().await;
+        let mut changes = cache.subscribe();
+        dirty.notify_one();
+        while let Some(change) = changes.next().await {
+            let (old, new) = (change.old(), change.object());
+            if !old.is_some_and(|old| equivalent(old, new))
+                && old.into_iter().chain([new]).any(|it| matters(it))
+            {
+                dirty.notify_one();
+            }
+        }
+    });
 }
 
 /// The node agent gives its end of the tunnel the first address of the pod CIDR.
@@ -162,10 +212,10 @@ fn tunnels(node: &Node) -> Vec<(IpAddr, IpAddr)> {
     .collect()
 }
 
-impl Peers {
+impl Inputs {
     pub(super) async fn wait_synced(&self) {
         tokio::join!(
-            self.pods.wait_synced(),
+            self.local.wait_synced(),
             self.namespaces.wait_synced(),
             self.nodes.wait_synced()
         );

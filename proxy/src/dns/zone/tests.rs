@@ -268,33 +268,10 @@ async fn only_cluster_ips_and_ready_headless_endpoints_have_reverse_names() {
     }
 }
 
-/// A client of an API server that is not there.
-fn client(dir: &std::path::Path) -> corten_client::Client {
-    use corten_base::pki::{Authority, CertRequest};
-    let file = |name: &str| Some(dir.join(name));
-    let authority = Authority::create("test").expect("authority");
-    authority.write(dir, "ca").expect("files");
-    authority
-        .issue_to_files(
-            &CertRequest::default(),
-            &dir.join("c.crt"),
-            &dir.join("c.key"),
-        )
-        .expect("certificate");
-    let config = corten_client::ClientConfig {
-        servers: vec!["https://127.0.0.1:1".to_owned()],
-        ca: file("ca.crt"),
-        cert: file("c.crt"),
-        key: file("c.key"),
-        servers_file: None,
-    };
-    corten_client::Client::connect(&config).expect("a client")
-}
-
 #[tokio::test]
 async fn no_nxdomain_before_the_caches_have_synced() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let client = client(dir.path());
+    let client = crate::testing::unreachable_client(dir.path());
     let shutdown = corten_base::shutdown::Shutdown::new();
     let mut waiting = zone();
     waiting.slices = Cache::start(
