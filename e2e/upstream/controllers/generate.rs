@@ -46,6 +46,8 @@ struct Generator {
     is_parallel: bool,
     /// Whether the StatefulSet has a claim template.
     has_claims: bool,
+    /// Whether the Job is `Indexed`.
+    is_indexed: bool,
     /// Whether the CronJob has had the one run that a history can give it.
     was_due: bool,
 }
@@ -59,6 +61,7 @@ pub(super) fn history(seed: u64) -> History {
         has_quota: false,
         is_parallel: false,
         has_claims: false,
+        is_indexed: false,
         was_due: false,
     };
     match subject {

@@ -160,10 +160,13 @@ impl Generator {
     }
 
     fn job_spec(&mut self) -> Value {
-        let mut spec = json!({"parallelism": 1 + self.below(3), "completions": 1 + self.below(4),
+        let parallelism = 1 + self.below(3);
+        let mut spec = json!({"completions": 1 + self.below(4),
             "backoffLimit": self.pick(&[0, 1, 2, 6]), "suspend": self.percent(12)});
         let mut actions = vec!["FailJob", "Ignore", "Count"];
-        if self.percent(45) {
+        self.is_indexed = self.percent(45);
+        spec["parallelism"] = json!(self.limit_parallelism(parallelism));
+        if self.is_indexed {
             spec["completionMode"] = json!("Indexed");
             if self.percent(50) {
                 spec["backoffLimitPerIndex"] = json!(self.below(2));
@@ -186,6 +189,15 @@ impl Generator {
         spec
     }
 
+    /// Upstream creates the second and the third pod at once, and they race for the rest of a quota. That matters only
+    /// if they have indexes: see `findings/indexed-job-skips-an-index-under-a-quota.sh`.
+    fn limit_parallelism(&self, drawn: usize) -> usize {
+        match self.is_indexed && self.has_quota {
+            true => drawn.min(2),
+            false => drawn,
+        }
+    }
+
     fn edit(&mut self, kind: &'static str) {
         let spec = match (kind, self.below(12)) {
             ("CronJob", 0..=2) if !self.was_due => return self.make_due(),
@@ -196,10 +208,14 @@ impl Generator {
             ("CronJob", _) => return self.delete_any("Job"),
             ("Job", 0..=4) => return self.befall_pod(kind),
             ("Job", 5 | 6) => json!({"suspend": self.percent(60)}),
-            ("Job", 7 | 8) => json!({"parallelism": self.below(4)}),
+            ("Job", 7 | 8) => {
+                let drawn = self.below(4);
+                json!({"parallelism": self.limit_parallelism(drawn)})
+            }
             ("Job", 9) => {
                 // Only an indexed Job whose two numbers are equal may be resized.
-                let size = 1 + self.below(3);
+                let drawn = 1 + self.below(3);
+                let size = self.limit_parallelism(drawn);
                 json!({"parallelism": size, "completions": size})
             }
             ("Job", 10) => json!({"activeDeadlineSeconds": 1}),
