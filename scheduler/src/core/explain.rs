@@ -1,4 +1,7 @@
-//! Explains why a pod is unschedulable: upstream's summary message, followed by details per node.
+//! Explains why a pod is unschedulable: upstream's summary message, followed by details per node. The nodes that come
+//! closest to fitting are first, and [`parse_details`] reads them back for `corten why`.
+
+mod parse;
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -7,8 +10,13 @@ use super::cluster::Cluster;
 use super::devices::filter::Conflict as DeviceConflict;
 use super::volumes::filter::Conflict;
 
+pub use parse::parse_details;
+
 /// Events and conditions are cut at this size, in bytes.
 pub const MESSAGE_LIMIT: usize = 1_024;
+/// More nodes than this cannot fit into a message.
+const DETAILS_MAX: usize = MESSAGE_LIMIT / 8;
+const DETAILS_LEAD: &str = " Node by node:";
 
 /// Why a pod cannot go to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +127,40 @@ impl Reason {
         }
     }
 
+    /// How far it keeps a node from fitting. The later the filter, the more filters the node has passed.
+    fn distance(&self) -> i128 {
+        match self {
+            Self::Affinity
+            | Self::AntiAffinity
+            | Self::ExistingAntiAffinity
+            | Self::Spread
+            | Self::SpreadLabel => 0,
+            Self::Devices(_) | Self::Volumes(_) => 1,
+            Self::TooManyPods => 1_000,
+            Self::Insufficient { wanted, free, .. } => {
+                let had = i128::from(*free.max(&0)) * 1_000 / i128::from(*wanted.max(&1));
+                2_000 - had
+            }
+            Self::Ports => 100_000,
+            Self::NodeAffinity => 100_001,
+            // These pass, unlike the taints that reserve a node.
+            Self::Unschedulable => 100_002,
+            Self::Taint { key, .. } if key.starts_with("node.kubernetes.io/") => 100_002,
+            Self::Taint { .. } => 100_003,
+        }
+    }
+
+    /// Whether it means that the pod asks for other nodes than this one.
+    pub(super) fn points_elsewhere(&self) -> bool {
+        matches!(
+            self,
+            Self::Affinity
+                | Self::SpreadLabel
+                | Self::Volumes(Conflict::Affinity)
+                | Self::Devices(DeviceConflict::AllocatedElsewhere)
+        )
+    }
+
     /// Whether evicting pods could help.
     pub fn is_resolvable(&self) -> bool {
         match self {
@@ -180,6 +222,8 @@ pub struct NodeReasons {
     pub slot: usize,
     pub first: Reason,
     pub more: Vec<Reason>,
+    /// Whether the pod's selectors, affinity, volumes and devices admit the node, even if an earlier filter has refused it.
+    pub is_wanted: bool,
 }
 
 impl NodeReasons {
@@ -252,11 +296,25 @@ impl NoFit {
         message
     }
 
+    fn closest(&self) -> impl Iterator<Item = &NodeReasons> {
+        let rank = |(at, node): (usize, &NodeReasons)| {
+            let distance: i128 = node.all().map(Reason::distance).sum();
+            (!node.is_wanted, distance, at)
+        };
+        let mut ranks = Vec::from_iter(self.nodes.iter().enumerate().map(rank));
+        if ranks.len() > DETAILS_MAX {
+            ranks.select_nth_unstable(DETAILS_MAX);
+            ranks.truncate(DETAILS_MAX);
+        }
+        ranks.sort_unstable();
+        ranks.into_iter().map(|(.., at)| &self.nodes[at])
+    }
+
     fn add_details(&self, cluster: &Cluster, message: &mut String) {
         cut(message, MESSAGE_LIMIT);
-        for (done, node) in self.nodes.iter().enumerate() {
+        for (done, node) in self.closest().enumerate() {
             let details: Vec<String> = node.all().map(Reason::detail).collect();
-            let lead = if done == 0 { " Node by node:" } else { "" };
+            let lead = if done == 0 { DETAILS_LEAD } else { "" };
             let entry = format!(
                 "{lead} {} ({});",
                 cluster.node(node.slot).name,

@@ -159,24 +159,27 @@ fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFi
         .enumerate()
         .filter_map(|(slot, node)| {
             let spec = node.spec.as_ref()?;
-            let by_statics = by_statics(pod, spec, verdicts.of(slot, node));
-            if let Some(first) = by_statics {
+            let (verdict, by_context) = (verdicts.of(slot, node), context.check(slot));
+            let is_offered = |name| spec.allocatable.extended.contains_key(name);
+            let is_wanted = verdict.selected
+                && pod.requests.extended.keys().all(is_offered)
+                && !by_context.as_ref().is_some_and(Reason::points_elsewhere);
+            if let Some(first) = by_statics(pod, spec, verdict) {
                 return Some(NodeReasons {
                     slot,
                     first,
                     more: Vec::new(),
+                    is_wanted,
                 });
             }
             let mut reasons = by_room(pod, node, spec, reservations).into_iter();
             // If nothing else failed, the cause is a host port reserved by a nominated pod.
-            let first = reasons
-                .next()
-                .or_else(|| context.check(slot))
-                .unwrap_or(Reason::Ports);
+            let first = reasons.next().or(by_context).unwrap_or(Reason::Ports);
             Some(NodeReasons {
                 slot,
                 first,
                 more: reasons.collect(),
+                is_wanted,
             })
         })
         .collect();
