@@ -136,6 +136,7 @@ fn exit_record(started: &StartedRecord, exit_code: i32) -> ExitRecord {
         exit_code,
         signal: None,
         oom_killed: false,
+        memory_peak: None,
         started_at: Some(started.started_at),
         finished_at: Timestamp::now(),
         start_error: None,

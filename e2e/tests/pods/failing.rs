@@ -111,7 +111,11 @@ fn out_of_memory(cluster: &Cluster) -> Result<()> {
     );
     cluster.shows(
         &["describe", "pod", "oom"],
-        &["Reason:       OOMKilled", "Exit Code:    137"],
+        &[
+            "Reason:       OOMKilled",
+            "Exit Code:    137",
+            "ran out of memory at a peak of 3",
+        ],
     )?;
     has(
         &cluster.kubectl(&["logs", "oom", "--previous"])?,

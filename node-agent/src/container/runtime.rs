@@ -222,6 +222,7 @@ impl OciRuntime {
             exit_code: 137,
             signal: None,
             oom_killed: false,
+            memory_peak: None,
             started_at: container.dir.started().map(|started| started.started_at),
             finished_at: Timestamp::now(),
             start_error: None,

@@ -67,6 +67,7 @@ mod tests {
             exit_code,
             signal: None,
             oom_killed: false,
+            memory_peak: None,
             started_at: None,
             finished_at: now().wall,
             start_error: None,

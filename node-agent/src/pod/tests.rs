@@ -115,6 +115,7 @@ impl Fixture {
             exit_code,
             signal: None,
             oom_killed: false,
+            memory_peak: None,
             started_at: Some(self.now().wall),
             finished_at: self.now().wall,
             start_error: None,

@@ -29,6 +29,8 @@ pub struct Exit {
     pub exit_code: i32,
     pub signal: Option<i32>,
     pub oom_killed: bool,
+    /// In bytes, if known.
+    pub memory_peak: Option<u64>,
     pub started_at: Option<Timestamp>,
     pub finished_at: Timestamp,
     /// The runtime's error if create or start failed.

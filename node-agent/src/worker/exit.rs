@@ -77,6 +77,7 @@ pub(super) fn exit_of(
         exit_code: record.exit_code,
         signal: record.signal,
         oom_killed: record.oom_killed,
+        memory_peak: record.memory_peak,
         started_at: record.started_at,
         finished_at: record.finished_at,
         start_error: record.start_error,

@@ -300,6 +300,20 @@ impl Cgroups {
             .map_or(0, |file| keyed_value(&file, "oom_kill"))
     }
 
+    /// The most bytes that this cgroup has used. Cgroups v2 tell it since Linux 5.19.
+    pub fn memory_peak(&self, path: &str) -> Option<u64> {
+        let name = if self.is_v2() {
+            "memory.peak"
+        } else {
+            "memory.max_usage_in_bytes"
+        };
+        std::fs::read_to_string(self.file("memory", path, name)?)
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    }
+
     /// Removes the cgroup and all cgroups below it, waiting a moment for dying processes. Absent is fine.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         let mut result = Ok(());

@@ -68,6 +68,8 @@ pub struct ExitRecord {
     pub exit_code: i32,
     pub signal: Option<i32>,
     pub oom_killed: bool,
+    /// The most bytes that its cgroup has used. None if the kernel does not tell, and from an older supervisor.
+    pub memory_peak: Option<u64>,
     /// None when the container never started.
     pub started_at: Option<Timestamp>,
     pub finished_at: Timestamp,

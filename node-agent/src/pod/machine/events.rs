@@ -172,6 +172,14 @@ impl PodMachine {
                         let text = format!("Error: {error}");
                         self.report(EventKind::Warning, "Failed", text, Some(&container));
                     }
+                    if let Some(peak) = exit.memory_peak.filter(|_| exit.oom_killed) {
+                        // Unlike upstream's reason alone, this tells the container's own limit from a shortage of the node.
+                        let text = format!(
+                            "Container {container} ran out of memory at a peak of {}Mi",
+                            peak.div_ceil(1 << 20)
+                        );
+                        self.report(EventKind::Warning, "OOMKilled", text, Some(&container));
+                    }
                     self.containers[at].exited(id, exit, now);
                 }
             }
