@@ -20,4 +20,5 @@ mod sync;
 mod tests;
 
 pub use corten_ingress::main;
+pub use routes::review;
 pub(crate) use sync::{Shared, start};

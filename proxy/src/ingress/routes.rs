@@ -350,6 +350,31 @@ impl Part {
     }
 }
 
+/// What keeps `ingress` from being served as it is written, apart from its Services and Secrets: the reasons and messages
+/// of its warning events. `served` are the Ingresses of the built-in classes, itself included, oldest first.
+pub fn review(ingress: &Arc<Ingress>, served: &[Arc<Ingress>]) -> Vec<(&'static str, String)> {
+    let certificates = Certificates::new();
+    let Some(Part {
+        mut warnings,
+        hosts,
+        ..
+    }) = ingresses::part(ingress, &certificates)
+    else {
+        return Vec::new();
+    };
+    for host in hosts.keys() {
+        let rivals = served.iter().filter(|other| {
+            ingresses::hosts(other).any(|it| it == host)
+                && ingresses::part(other, &certificates).is_some_and(|it| it.ingress.is_some())
+        });
+        let rivals = Vec::from_iter(rivals.map(Arc::as_ref));
+        warnings.extend(ingresses::merge(host, &rivals, None, &certificates).warnings);
+    }
+    let own = corten_client::object::reference(&**ingress);
+    let warnings = warnings.into_iter().filter(|it| *it.owner == own);
+    warnings.map(|it| (it.reason, it.message)).collect()
+}
+
 fn sorted((mut host, mut routes): Unsorted) -> Host {
     // An exact path that matches is never shorter than a prefix that does, so this order serves both APIs.
     // The sort is stable, and older objects were added first.

@@ -95,6 +95,16 @@ pub(super) fn merge(
     merge.part
 }
 
+/// The host pattern of each rule; empty for any host.
+pub(super) fn hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    ingress.spec.iter().flat_map(hosts_of)
+}
+
+fn hosts_of(spec: &IngressSpec) -> impl Iterator<Item = &str> {
+    let rules = spec.rules.iter().flatten();
+    rules.map(|rule| rule.host.as_deref().unwrap_or_default())
+}
+
 impl<'a> Source<'a> {
     fn new(ingress: &'a Ingress) -> Option<Self> {
         Some(Self {
@@ -119,11 +129,7 @@ impl<'a> Source<'a> {
     }
 
     fn hosts(&self) -> impl Iterator<Item = &'a str> {
-        self.spec
-            .rules
-            .iter()
-            .flatten()
-            .map(|rule| rule.host.as_deref().unwrap_or_default())
+        hosts_of(self.spec)
     }
 }
 
