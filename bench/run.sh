@@ -25,6 +25,7 @@ compare() { "$BUILT/corten-bench" "$suite" --ours "$BUILT" --theirs "$bin" "$@";
 
 case "$suite" in
     machine) $tools etcd-3.6; build corten; bench/machine.sh ;;
+    why) build corten; bench/why.sh ;;
     node) xtask/setup/packages.sh node; build corten; bench/node.sh --corten "$BUILT/corten" "${args[@]}" ;;
     kubelet)
         xtask/setup/packages.sh kubelet
@@ -54,5 +55,5 @@ case "$suite" in
         "$BUILT/corten-bench" storage --ours "$BUILT" --image "$CORTEN_CACHE/demo.tar" \
             --binder "$bin/kube-controller-manager" --provisioner "$bin/local-path-provisioner" "${args[@]}" ;;
     plots) cargo run -q --locked -p corten-bench -- plot "${@:2}" docs/plots/*.tsv ;;
-    *) echo "SUITE is one of: machine node kubelet store volume api crds scheduler cluster top network storage plots" >&2; exit 2 ;;
+    *) echo "SUITE is one of: machine why node kubelet store volume api crds scheduler cluster top network storage plots" >&2; exit 2 ;;
 esac

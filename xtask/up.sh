@@ -33,6 +33,7 @@ Try next:
   curl --noproxy '*' $demo
 $get_kubectl  kubectl get all -o wide
   kubectl scale deployment demo --replicas=5
+  kubectl set image deployment/demo web=corten/demo:2; sleep 5; corten why      # break it, and ask
   corten lab --members 3 --nodes 3      # a cluster of three hosts on this machine
   corten down                           # stop everything; state is kept
 TXT

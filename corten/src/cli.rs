@@ -13,6 +13,7 @@ mod recover;
 mod release;
 mod restore;
 mod upgrade;
+mod why;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -69,6 +70,8 @@ enum Subcommands {
         #[command(flatten)]
         place: Place,
     },
+    /// Say why an object does not work, or what is wrong in a namespace or the cluster.
+    Why(Box<why::Why>),
     /// Print the path of the administrator's kubeconfig, or create one for a user.
     Kubeconfig {
         #[command(flatten)]
@@ -153,6 +156,9 @@ pub(crate) fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
+    if let Subcommands::Why(why) = cli.command {
+        return why.run();
+    }
     let run = || -> Result<()> {
         match cli.command {
             // These only start and signal processes, so they need no async runtime.
@@ -255,6 +261,7 @@ async fn run_async(
         | Subcommands::Kubectl { .. }
         | Subcommands::Lab(_)
         | Subcommands::Version
+        | Subcommands::Why(_)
         | Subcommands::Completion { .. } => {
             bail!("handled before")
         }

@@ -19,6 +19,8 @@ pub struct Recipe {
     pub command: Vec<String>,
     /// The image's user; empty for root.
     pub user: String,
+    /// The image's architecture, if it is not amd64.
+    pub architecture: Option<&'static str>,
     /// `NAME=value` pairs.
     pub env: Vec<String>,
     /// Programs of this machine, as absolute paths.
@@ -117,7 +119,7 @@ pub fn build(recipe: &Recipe, tag: &str, dir: &Path) -> Result<PathBuf> {
     let mut env = vec![PATH.to_owned()];
     env.extend(recipe.env.iter().cloned());
     let config = serde_json::json!({
-        "architecture": "amd64", "os": "linux", "created": "2026-01-01T00:00:00Z",
+        "architecture": recipe.architecture.unwrap_or("amd64"), "os": "linux", "created": "2026-01-01T00:00:00Z",
         "config": {"Entrypoint": recipe.entrypoint, "Cmd": recipe.command, "User": recipe.user, "Env": env, "WorkingDir": "/"},
         "rootfs": {"type": "layers", "diff_ids": [diff_id]},
         "history": [{"created": "2026-01-01T00:00:00Z", "created_by": "corten e2e"}],

@@ -34,3 +34,4 @@ mod trace;
 mod up;
 mod upgrade;
 mod vm;
+mod why;

@@ -166,6 +166,18 @@ pub(crate) const TABLE: &[Edges] = &[
         ],
         dev: COMPONENT_TESTS,
     },
+    // Like the launcher it stands above the components, whose verdicts it repeats: docs/decisions/0040.
+    Edges {
+        name: "corten-why",
+        normal: &[
+            "corten-base",
+            "corten-api",
+            "corten-client",
+            "corten-scheduler",
+            "corten-proxy",
+        ],
+        dev: &[],
+    },
     Edges {
         name: "corten",
         normal: &[
@@ -180,6 +192,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-controllers",
             "corten-node-agent",
             "corten-proxy",
+            "corten-why",
         ],
         dev: &[],
     },

@@ -33,9 +33,7 @@ pub(super) fn exec(kubeconfig: &Path, arguments: &[OsString]) -> Result<()> {
     } else {
         "kubectl".into()
     });
-    let has_own = std::env::var_os("KUBECONFIG").is_some_and(|it| !it.is_empty())
-        || std::env::home_dir().is_some_and(|it| it.join(".kube/config").exists());
-    if !has_own && std::fs::File::open(kubeconfig).is_ok() {
+    if corten::remote::falls_back_to(kubeconfig) {
         command.env("KUBECONFIG", kubeconfig);
     }
     Err(command.args(arguments).exec()).context(missing)

@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# `make bench SUITE=why`: `corten why` beside `kubectl describe`, in turns, with 10,000 pods in the same namespace.
+# CLIENT names another binary for `corten why` than the cluster's.
+. "$(dirname "$0")/../xtask/setup/env.sh"
+. "$CORTEN_ROOT/bench/namespace.sh"
+client="${CLIENT:-$corten}" turns=11
+export KUBECONFIG="$work/config/admin.kubeconfig" KUBECACHEDIR="$work/kubectl"
+
+step "creating the demo, and 100 Deployments of 100 pods that do not fit"
+inside "$corten" up --detach --node-ip 192.168.98.1 "${paths[@]}" >/dev/null
+"$CORTEN_ROOT/examples/demo/image.sh" - | inside "$corten" image "${paths[@]}" import - >/dev/null
+inside kubectl apply -f "$CORTEN_ROOT/examples/demo/demo.yaml" >/dev/null
+for number in $(seq 100); do
+    sed -e "s/web/web$number/g" -e 's/^spec:/&\n  replicas: 100/' -e '$a---' "$CORTEN_ROOT/examples/broken/pending-cpu.yaml"
+done | inside kubectl create -f - >/dev/null
+inside kubectl rollout status deployment/demo >/dev/null
+refused() { inside kubectl get pods -o jsonpath='{range .items[*]}{.status.conditions[0].reason}{"\n"}{end}' | grep -c Unschedulable; }
+deadline=$((SECONDS + 600))
+until [ "$(refused)" = 10000 ]; do
+    [ "$SECONDS" -lt "$deadline" ] || { echo "the scheduler has not seen all pods" >&2; exit 1; }
+    sleep 5
+done
+sleep 20
+
+# usage: milliseconds COMMAND...; exit code 1 is that of findings.
+milliseconds() {
+    local began="${EPOCHREALTIME/./}" status=0
+    inside "$@" >/dev/null || status=$?
+    [ "$status" -le 1 ] || exit "$status"
+    echo $(((${EPOCHREALTIME/./} - began) / 1000))
+}
+median() { sort -n "$1" | sed -n "$((turns / 2 + 1))p"; }
+pod() { inside kubectl get pods -l "app=$1" -o name | sed -n 1p; }
+printf '%-40s %8s %12s\n' object 'why ms' 'describe ms'
+for object in "$(pod web1)" deployment/web1 "$(pod demo)" deployment/demo service/demo "$(inside kubectl get nodes -o name)"; do
+    for _ in $(seq "$turns"); do
+        milliseconds "$client" why "$object" >&3
+        milliseconds kubectl describe "$object" >&4
+    done 3>"$work/why" 4>"$work/describe"
+    printf '%-40s %8s %12s\n' "$object" "$(median "$work/why")" "$(median "$work/describe")"
+done
+printf '%-40s %8s\n' 'all namespaces' "$(milliseconds "$client" why -A)"

@@ -1,0 +1,32 @@
+# The backend has another name than the Service.
+#
+# ask: ingress/web
+# cause: MissingService
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec:
+      containers:
+      - name: web
+        image: corten/demo:1
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec:
+  selector: {app: web}
+  ports: [{port: 80, targetPort: 8080}]
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec:
+  rules:
+  - host: service.example.com
+    http:
+      paths:
+      - {path: /, pathType: Prefix, backend: {service: {name: web-service, port: {number: 80}}}}

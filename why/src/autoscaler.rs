@@ -1,0 +1,155 @@
+//! Why a HorizontalPodAutoscaler does not scale. The verdict is the controller's, from its conditions.
+
+use corten_api::rules::{MetaExt, conditions};
+use k8s_openapi::api::autoscaling::v2::{
+    HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition,
+};
+use serde_json::json;
+
+use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, kubectl, under};
+use crate::owner::{Owner, Workload, containers};
+use crate::snapshot::Snapshot;
+use crate::text::{between, nearest, or_empty, similar};
+use crate::workload;
+
+pub(crate) fn findings(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler) -> Vec<Finding> {
+    under(
+        &ObjectRef::of(autoscaler),
+        "does not scale",
+        causes(snapshot, autoscaler).unwrap_or_default(),
+    )
+}
+
+fn causes(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler) -> Option<Vec<Finding>> {
+    let (object, spec, status) = (
+        ObjectRef::of(autoscaler),
+        autoscaler.spec.as_ref()?,
+        autoscaler.status.as_ref()?,
+    );
+    let named = &spec.scale_target_ref;
+    let group = or_empty(&named.api_version)
+        .split_once('/')
+        .unwrap_or_default()
+        .0;
+    let target = ObjectRef::new(group, &named.kind, &object.namespace, &named.name);
+    let find = |type_| conditions::find(status.conditions.iter().flatten(), type_);
+    let cause = |reason, summary: &str| Cause::new(reason, &object, summary);
+    let cause = if let Some(able) = find("AbleToScale").filter(|it| it.status == "False") {
+        unusable_target(snapshot, &object, &target, or_empty(&able.message))
+    } else if let Some(active) = find("ScalingActive").filter(|it| it.status == "False") {
+        return Some(inactive(snapshot, &object, &target, active));
+    } else if find("ScalingLimited")
+        .is_some_and(|it| it.status == "True" && or_empty(&it.reason) == "TooManyReplicas")
+    {
+        cause(
+            "AtMaximum",
+            &format!(
+                "it wants more than its maximum of {} replicas",
+                spec.max_replicas
+            ),
+        )
+        .fix(
+            "Raise the maximum, or check the target.",
+            object.patch(&json!({"spec": {"maxReplicas": spec.max_replicas.saturating_mul(2)}})),
+        )
+    } else {
+        let able = find("AbleToScale").filter(|it| or_empty(&it.reason).ends_with("Stabilized"))?;
+        let direction = if or_empty(&able.reason).starts_with("ScaleUp") {
+            "scaleUp"
+        } else {
+            "scaleDown"
+        };
+        cause(
+            "Stabilizing",
+            "it waits for its stabilization window to pass",
+        )
+        .evidence(or_empty(&able.message))
+        .fix(
+            "Wait, or shorten the window.",
+            object.patch(
+                &json!({"spec": {"behavior": {direction: {"stabilizationWindowSeconds": 0}}}}),
+            ),
+        )
+        .expected()
+    };
+    Some(vec![cause.into()])
+}
+
+/// The cause if a utilization is asked of a container without a request.
+fn missing_request(snapshot: &Snapshot, workload: &Workload, message: &str) -> Option<Cause> {
+    let (resource, name) =
+        between(message, "missing request for ", " of Pod")?.split_once(" in container ")?;
+    let (owner, spec) = (Owner::of_workload(snapshot, workload), workload.pod_spec()?);
+    let container = containers(spec).find(|it| it.name == name)?;
+    let command = owner.set_resource(spec, container, "requests", resource);
+    let cause = Cause::new(
+        "MissingRequests",
+        &owner.object,
+        format!(
+            "the container {name} of {} requests no {resource}",
+            owner.object
+        ),
+    );
+    Some(
+        cause
+            .evidence("Utilization is a percentage of the request.")
+            .fix("Set a request.", command),
+    )
+}
+
+fn unusable_target(
+    snapshot: &Snapshot,
+    object: &ObjectRef,
+    target: &ObjectRef,
+    message: &str,
+) -> Cause {
+    let workloads = Workload::topmost(snapshot, &object.namespace);
+    let same_kind = workloads
+        .iter()
+        .filter(|it| it.object().kind == target.kind);
+    let names = Vec::from_iter(same_kind.map(|it| it.meta().name()));
+    let summary = format!("it cannot read or change the scale of {target}");
+    let cause = Cause::new("ScaleTargetUnusable", object, summary).evidence(message);
+    if names.contains(&target.name.as_str()) {
+        return cause.describe(object);
+    }
+    let nearest = nearest(&target.name, names.iter().copied());
+    let patch = json!({"spec": {"scaleTargetRef": {"name": nearest.first().unwrap_or(&"<NAME>")}}});
+    cause
+        .lines(similar(&target.name, names))
+        .fix("Correct scaleTargetRef.", object.patch(&patch))
+}
+
+/// For an autoscaler that cannot compute a size.
+fn inactive(
+    snapshot: &Snapshot,
+    object: &ObjectRef,
+    target: &ObjectRef,
+    active: &HorizontalPodAutoscalerCondition,
+) -> Vec<Finding> {
+    let (reason, message) = (or_empty(&active.reason), or_empty(&active.message));
+    if reason == "ScalingDisabled" {
+        return vec![workload::scaled_to_zero(target).into()];
+    }
+    if let Some(workload) = Workload::get(snapshot, target) {
+        if let Some(cause) = missing_request(snapshot, &workload, message) {
+            return vec![cause.into()];
+        }
+        // Pods that do not run have no metrics.
+        let below = workload::findings(snapshot, &workload);
+        if !below.is_empty() && workload.replicas().is_some_and(|it| it.available == 0) {
+            return below;
+        }
+    }
+    let cause = Cause::new("NoMetrics", object, "it gets no metrics").evidence(message);
+    let cause = if reason.contains("Resource") {
+        let command = format!("{} top pods", kubectl(&object.namespace));
+        cause
+            .inspect("See whether the pods have metrics.", command)
+            .expected_if(snapshot.is_recent(active.last_transition_time.as_ref()))
+    } else {
+        let advice = "Custom and external metrics need an adapter that serves their API.";
+        cause.inspect(advice, format!("{KUBECTL} get apiservices"))
+    };
+    vec![cause.into()]
+}

@@ -1,0 +1,263 @@
+//! Why a PersistentVolumeClaim has no volume.
+
+use std::sync::Arc;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::storage::{self, NO_PROVISIONER, claim, format_size, local, volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use serde_json::{Value, json};
+
+use crate::deletion;
+use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::request::Resource;
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{list, nearest, or_empty};
+
+/// The reason of a claim that is bound once a pod of it is scheduled.
+pub(crate) const WAITS_FOR_POD: &str = "WaitsForFirstConsumer";
+const RECREATE: &str = "The claim has no data yet, so create it again";
+
+pub(crate) fn findings(snapshot: &Snapshot, claim: &PersistentVolumeClaim) -> Vec<Finding> {
+    let object = ObjectRef::of(claim);
+    if claim.metadata.deletion_timestamp.is_some() {
+        return deletion::findings(snapshot, &object, &claim.metadata);
+    }
+    match claim::phase(claim) {
+        "Bound" => Vec::new(),
+        "Lost" => {
+            let summary = format!(
+                "its volume {} was deleted or given to another claim",
+                claim::volume_name(claim).unwrap_or_default()
+            );
+            under(
+                &object,
+                "Lost",
+                [Cause::new("VolumeLost", &object, summary).describe(&object)],
+            )
+        }
+        _ => {
+            let cause = pending(snapshot, claim, &object)
+                .unwrap_or_else(|| from_events(snapshot, claim, &object));
+            under(&object, "Pending", [cause])
+        }
+    }
+}
+
+/// A command that creates the claim again with another value of a field of its spec. It fails if the claim has been bound
+/// in the meantime, because it may then have data.
+fn recreate(claim: &ObjectRef, field: &str, value: Value) -> String {
+    let is_pending = json!({"op": "test", "path": "/status/phase", "value": "Pending"});
+    claim.recreate(
+        &json!([is_pending, {"op": "add", "path": format!("/spec/{field}"), "value": value}]),
+    )
+}
+
+/// The cause if a claim is larger than any node's free space.
+pub(crate) fn too_large(claim: &PersistentVolumeClaim, evidence: String) -> Cause {
+    let object = ObjectRef::of(claim);
+    let summary = format!(
+        "no node has room for a volume of {}",
+        format_size(claim::requested(claim))
+    );
+    Cause::new("NoSpaceForVolume", &object, summary)
+        .evidence(evidence)
+        .fix(
+            format!("{RECREATE} with a smaller size, or add a disk."),
+            recreate(&object, "resources/requests/storage", json!("<SIZE>")),
+        )
+}
+
+/// `None` if only the claim's events can tell.
+fn pending(
+    snapshot: &Snapshot,
+    claim: &PersistentVolumeClaim,
+    object: &ObjectRef,
+) -> Option<Cause> {
+    if let Some(name) = claim::volume_name(claim) {
+        return named_volume(snapshot, claim, object, name);
+    }
+    let classes = snapshot.list::<StorageClass>("")?;
+    let names = || classes.iter().map(|it| it.metadata.name());
+    let default = classes.iter().find(|it| storage::is_default(it));
+    let default = default.map(|it| it.metadata.name());
+    let (cause, other) = match claim::class(claim) {
+        // The binder is about to write the default.
+        None if default.is_some() => return None,
+        None => {
+            let summary = "it names no class, and none is the default";
+            (Cause::new("NoDefaultStorageClass", object, summary), None)
+        }
+        Some("") => (
+            no_volume(
+                snapshot,
+                claim,
+                "it asks for a volume without a class, and none fits",
+            ),
+            default,
+        ),
+        Some(name) => match classes.iter().find(|it| it.metadata.name() == name) {
+            Some(class) => (
+                with_class(snapshot, claim, class)?,
+                default.filter(|it| *it != name),
+            ),
+            None => {
+                let summary = format!("the StorageClass {name} does not exist");
+                let other = nearest(name, names()).first().copied().or(default);
+                (Cause::new("MissingStorageClass", object, summary), other)
+            }
+        },
+    };
+    if cause.next.is_some() || cause.reason == WAITS_FOR_POD {
+        return Some(cause);
+    }
+    let command = recreate(
+        object,
+        "storageClassName",
+        json!(other.unwrap_or("<CLASS>")),
+    );
+    let cause = cause.evidence(format!("Classes: {}.", list(names())));
+    Some(cause.fix(format!("{RECREATE} with another class."), command))
+}
+
+fn named_volume(
+    snapshot: &Snapshot,
+    claim: &PersistentVolumeClaim,
+    object: &ObjectRef,
+    name: &str,
+) -> Option<Cause> {
+    let why = match snapshot.lookup::<PersistentVolume>("", name)? {
+        Lookup::Absent => "does not exist".to_owned(),
+        Lookup::Found(named) if volume::phase(&named) == "Released" => {
+            let named = ObjectRef::of(&*named);
+            let summary = format!("the volume {name} still refers to a deleted claim");
+            let command = named.patch(&json!({"spec": {"claimRef": null}}));
+            let cause = Cause::new("VolumeReleased", &named, summary);
+            return Some(cause.fix("If this claim may have its data, release it.", command));
+        }
+        Lookup::Found(named) => unfit(&named, claim)?,
+    };
+    let summary = format!("the volume {name} that it names {why}");
+    Some(Cause::new("VolumeUnusable", object, summary).fix(
+        "Provide that volume. If you need none of its data, create the claim again without it.",
+        recreate(object, "volumeName", json!("")),
+    ))
+}
+
+/// For a claim whose class exists. The cause has no next step if another class is the way out.
+fn with_class(
+    snapshot: &Snapshot,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+) -> Option<Cause> {
+    let (object, name) = (&ObjectRef::of(claim), class.metadata.name());
+    let unsupported = local::unsupported(claim, class);
+    if let Some(why) = unsupported.filter(|_| class.provisioner == local::DRIVER) {
+        let summary = format!("the class {name} cannot serve it");
+        let cause = Cause::new("UnsupportedClaim", object, summary).evidence(why);
+        let command = recreate(object, "accessModes", json!(["ReadWriteOnce"]));
+        return Some(match why.contains("ReadWriteOnce") {
+            true => cause.fix(format!("{RECREATE} for one node."), command),
+            false => cause,
+        });
+    }
+    let fits = |it: &Arc<PersistentVolume>| volume::class(it) == name && unfit(it, claim).is_none();
+    if class.provisioner == NO_PROVISIONER && !snapshot.list("")?.iter().any(fits) {
+        let summary = "no volume fits, and its class has no provisioner";
+        return Some(no_volume(snapshot, claim, summary));
+    }
+    if storage::waits_for_consumer(class) && claim::selected_node(claim).is_none() {
+        let summary = format!("the class {name} binds it only once a pod of it is scheduled");
+        return Some(Cause::new(WAITS_FOR_POD, object, summary).expected());
+    }
+    None
+}
+
+fn no_volume(snapshot: &Snapshot, claim: &PersistentVolumeClaim, summary: &str) -> Cause {
+    Cause::new("NoMatchingVolume", &ObjectRef::of(claim), summary).lines(volumes(snapshot, claim))
+}
+
+fn from_events(snapshot: &Snapshot, claim: &PersistentVolumeClaim, object: &ObjectRef) -> Cause {
+    let events = snapshot.events(&claim.metadata);
+    let warning = events.iter().find(|it| or_empty(&it.type_) == "Warning");
+    let waiting = events
+        .iter()
+        .find(|it| or_empty(&it.reason) == "ExternalProvisioning");
+    let is_new = snapshot.is_recent(claim.metadata.creation_timestamp.as_ref());
+    let (reason, summary, event) = match (warning, waiting) {
+        (Some(event), _) => (
+            "ProvisioningFailed",
+            "no volume could be made for it",
+            event,
+        ),
+        (None, Some(event)) => (
+            "ProvisionerSilent",
+            "its provisioner has not made a volume",
+            event,
+        ),
+        (None, None) => return Cause::unknown(object).expected_if(is_new),
+    };
+    let cause = Cause::new(reason, object, summary).evidence(or_empty(&event.message));
+    cause
+        .describe(object)
+        .expected_if(is_new && warning.is_none())
+}
+
+/// Why the claim cannot have this volume.
+fn unfit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+    match volume::claim_ref(volume) {
+        Some(_) if volume::phase(volume) == "Released" => {
+            Some("is Released: it still refers to a deleted claim".to_owned())
+        }
+        Some(_) if !volume::refers_to(volume, claim) => Some("belongs to another claim".to_owned()),
+        _ => volume::mismatch(volume, claim).map(|why| format!("does not fit: {why}")),
+    }
+}
+
+/// Why the first few volumes that are not bound were passed over.
+fn volumes(snapshot: &Snapshot, claim: &PersistentVolumeClaim) -> Vec<String> {
+    let all = snapshot.list::<PersistentVolume>("").unwrap_or_default();
+    let free = all.iter().filter(|it| volume::phase(it) != "Bound");
+    free.filter_map(|it| {
+        Some(format!(
+            "The volume {} {}.",
+            volume::name(it),
+            unfit(it, claim)?
+        ))
+    })
+    .take(3)
+    .collect()
+}
+
+/// The findings of a claim that a pod names.
+pub(crate) fn named(snapshot: &Snapshot, namespace: &str, name: &str) -> Vec<Finding> {
+    match snapshot.lookup::<PersistentVolumeClaim>(namespace, name) {
+        None => Vec::new(),
+        Some(Lookup::Found(claim)) => findings(snapshot, &claim),
+        Some(Lookup::Absent) => {
+            let object = ObjectRef::named::<PersistentVolumeClaim>(namespace, name);
+            let manifest = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name},
+                "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "<SIZE>"}}}});
+            let create = format!(
+                "echo {} | {} create -f -",
+                crate::text::quote(&manifest.to_string()),
+                crate::finding::kubectl(namespace)
+            );
+            let cause = Cause::new(
+                "MissingClaim",
+                &object,
+                format!("the claim {name} does not exist"),
+            )
+            .lines(snapshot.similar(
+                &Resource::of::<PersistentVolumeClaim>(),
+                namespace,
+                name,
+            ));
+            vec![
+                cause
+                    .fix("Create it, or correct the name in the pod.", create)
+                    .into(),
+            ]
+        }
+    }
+}

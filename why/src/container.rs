@@ -1,0 +1,206 @@
+//! Why a container of a pod with a node does not run, or is not ready.
+
+mod config;
+mod exit;
+mod image;
+mod probe;
+
+use std::sync::Arc;
+
+use corten_api::rules::pod::is_sidecar;
+use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Event};
+use serde_json::Value;
+
+use crate::finding::{Cause, Finding, Output, under};
+use crate::owner::{Case, containers};
+use crate::request::PodCall;
+use crate::text::{or_empty, quote};
+
+pub(crate) use config::missing_object;
+pub(crate) use probe::start_seconds;
+
+/// A container that has ended within this many seconds may well end again.
+const RESTARTING_SECONDS: i64 = 600;
+
+/// One container of a pod that is not well.
+struct Subject<'a> {
+    case: &'a Case<'a>,
+    spec: &'a Container,
+    status: &'a ContainerStatus,
+    /// Whether it is an init container that must end before the others start.
+    must_end: bool,
+}
+
+/// Nothing if the containers only wait for the pod to be set up, or are well.
+pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
+    let Some(status) = &case.pod.status else {
+        return Vec::new();
+    };
+    let inits = case.spec.init_containers.iter().flatten().count();
+    let statuses = || {
+        status
+            .init_container_statuses
+            .iter()
+            .chain(&status.container_statuses)
+            .flatten()
+    };
+    let mut found = Vec::new();
+    for (position, spec) in containers(case.spec).enumerate() {
+        let Some(status) = statuses().find(|it| it.name == spec.name) else {
+            continue;
+        };
+        let must_end = position < inits && !is_sidecar(spec);
+        if let Some((state, cause)) = (Subject {
+            case,
+            spec,
+            status,
+            must_end,
+        })
+        .diagnose()
+        {
+            let kind = if position < inits {
+                "init container"
+            } else {
+                "container"
+            };
+            found.extend(under(
+                &case.object,
+                format!("{kind} {} {state}", spec.name),
+                [cause],
+            ));
+        }
+    }
+    found
+}
+
+/// Whether the container waits for nothing of its own.
+pub(crate) fn is_creating(status: &ContainerStatus) -> bool {
+    let waiting = status.state.as_ref().and_then(|it| it.waiting.as_ref());
+    waiting.is_some_and(|it| {
+        matches!(
+            or_empty(&it.reason),
+            "ContainerCreating" | "PodInitializing"
+        )
+    })
+}
+
+impl Subject<'_> {
+    /// The container's state as the end of a sentence, and its cause.
+    fn diagnose(&self) -> Option<(&'static str, Cause)> {
+        let state = self.status.state.as_ref()?;
+        let last = self
+            .status
+            .last_state
+            .as_ref()
+            .and_then(|it| it.terminated.as_ref());
+        if let Some(waiting) = &state.waiting {
+            let (reason, message) = (or_empty(&waiting.reason), or_empty(&waiting.message));
+            let cause = image::cause(self, reason, message)
+                .or_else(|| config::cause(self, reason, message));
+            // After a reboot, all containers wait for the pod to be set up again.
+            let is_over =
+                |last: &&ContainerStateTerminated| exit::is_reboot(last) || last.exit_code == 0;
+            let last = last.filter(|last| !is_creating(self.status) || !is_over(last));
+            return match cause {
+                Some(cause) => Some(("does not start", cause)),
+                None => Some(("keeps restarting", exit::cause(self, last?, true))),
+            };
+        }
+        if let Some(ended) = &state.terminated {
+            let policy = self.spec.restart_policy.as_ref().or(self
+                .case
+                .spec
+                .restart_policy
+                .as_ref());
+            let is_done = self.must_end || policy.is_some_and(|it| it != "Always");
+            return match (ended.exit_code, is_done) {
+                (0, true) => None,
+                _ if policy.is_some_and(|it| it == "Never") => {
+                    Some(("has failed", exit::cause(self, ended, false)))
+                }
+                _ => Some(("keeps restarting", exit::cause(self, ended, false))),
+            };
+        }
+        let started = state.running.as_ref()?.started_at.as_ref();
+        let restarts = last.is_some_and(|last| {
+            let is_repeated = self.status.restart_count > 1
+                || !self.status.ready
+                || or_empty(&last.reason) == exit::OOM_KILLED;
+            is_repeated
+                && self
+                    .case
+                    .snapshot
+                    .is_within(last.finished_at.as_ref(), RESTARTING_SECONDS)
+                && !exit::is_reboot(last)
+        });
+        if restarts {
+            return Some(("keeps restarting", exit::cause(self, last?, true)));
+        }
+        if self.must_end {
+            let cause = self.cause(
+                "InitContainerRuns",
+                format!("the init container {} has not ended", self.spec.name),
+            );
+            let cause = self
+                .with_output(cause, "", Some(false))
+                .inspect("See what it waits for.", self.logs_command(false));
+            return Some((
+                "still runs",
+                cause.expected_if(self.case.snapshot.is_recent(started)),
+            ));
+        }
+        match self.status.ready {
+            true => Some((
+                "has restarted",
+                exit::cause(self, last?, true).past_if(true),
+            )),
+            false => Some(("is not ready", probe::not_ready(self, started)?)),
+        }
+    }
+
+    fn cause(&self, reason: &'static str, summary: impl Into<String>) -> Cause {
+        Cause::new(reason, &self.case.owner.object, summary)
+    }
+
+    /// A command that changes these fields of the container.
+    fn patch(&self, fields: Value) -> String {
+        self.case
+            .owner
+            .patch_container(self.case.spec, self.spec, fields)
+    }
+
+    /// The newest event of the container with this reason whose message contains `part`.
+    fn event(&self, reason: &str, part: &str) -> Option<&Arc<Event>> {
+        let field = format!("{{{}}}", self.spec.name);
+        self.case
+            .snapshot
+            .events(&self.case.pod.metadata)
+            .iter()
+            .find(|it| {
+                or_empty(&it.reason) == reason
+                    && or_empty(&it.involved_object.field_path).ends_with(&field)
+                    && or_empty(&it.message).contains(part)
+            })
+    }
+
+    fn logs_command(&self, previous: bool) -> String {
+        let previous = if previous { " --previous" } else { "" };
+        self.case
+            .object
+            .kubectl("logs", &format!("-c {}{previous}", quote(&self.spec.name)))
+    }
+
+    /// Adds text that the container may have had a hand in. With `previous`, the end of that run's log follows it.
+    fn with_output(&self, mut cause: Cause, message: &str, previous: Option<bool>) -> Cause {
+        cause.output = Some(Output {
+            pod: self.case.object.clone(),
+            secrets: config::secrets(self.case.spec),
+            message: message.to_owned(),
+            log: previous.map(|previous| PodCall::Log {
+                container: self.spec.name.clone(),
+                previous,
+            }),
+        });
+        cause
+    }
+}

@@ -1,0 +1,202 @@
+//! Why a container's environment or volumes cannot be put together. Invariant: of a Secret, only names and keys are shown.
+
+use std::collections::BTreeSet;
+
+use corten_api::references::{Referent, references_of};
+use k8s_openapi::api::core::v1::{ConfigMap, PodSpec, Secret};
+use serde_json::json;
+
+use super::Subject;
+use crate::finding::{Cause, ObjectRef, kubectl};
+use crate::owner::{Case, containers};
+use crate::request::Resource;
+use crate::text::{between, is_name, list, quote, similar};
+
+/// `None` unless the waiting reason is about the configuration.
+pub(super) fn cause(subject: &Subject<'_>, reason: &str, message: &str) -> Option<Cause> {
+    if !matches!(
+        reason,
+        "CreateContainerConfigError" | "CreateContainerError"
+    ) {
+        return None;
+    }
+    let name = &subject.spec.name;
+    Some(missing_object(subject.case, message).unwrap_or_else(|| {
+        if message.contains("runAsNonRoot") || message.contains("non-root policy") {
+            let patch = subject.patch(json!({"securityContext": {"runAsUser": 65534}}));
+            let cause = subject.cause(
+                "RunAsNonRoot",
+                format!("{name} must not run as root, and has no other numeric user"),
+            );
+            cause.evidence(message).fix(
+                "Name a user by number. The image must work as that user.",
+                patch,
+            )
+        } else {
+            subject
+                .cause("ContainerConfig", format!("{name} cannot be created"))
+                .evidence(message)
+                .describe(&subject.case.object)
+        }
+    }))
+}
+
+/// The cause if the agent's message is about a ConfigMap or Secret, or a key of one, that is not there.
+pub(crate) fn missing_object(case: &Case<'_>, message: &str) -> Option<Cause> {
+    if let Some(key) = between(message, "couldn't find key ", " ") {
+        let name = message.rsplit_once('/')?.1;
+        return Some(missing_key(
+            case,
+            message.contains(" in Secret "),
+            name,
+            key,
+        ));
+    }
+    if let Some(key) = between(message, "references non-existent key: ", " ") {
+        let what = between(message, " : ", " references")?;
+        let name = what.rsplit([' ', '/']).next()?.trim_matches('"');
+        return Some(missing_key(
+            case,
+            what.to_lowercase().starts_with("secret"),
+            name,
+            key,
+        ));
+    }
+    let namespace = &case.object.namespace;
+    let named = |word: &str| {
+        between(message, word, "\"").filter(|it| is_name(it) && message.ends_with("not found"))
+    };
+    let (reason, resource, name, create) = match (named("secret \""), named("configmap \"")) {
+        (Some(name), _) => (
+            "MissingSecret",
+            Resource::of::<Secret>(),
+            name,
+            "secret generic",
+        ),
+        (_, Some(name)) => (
+            "MissingConfigMap",
+            Resource::of::<ConfigMap>(),
+            name,
+            "configmap",
+        ),
+        _ => return None,
+    };
+    let mut keys = keys_of(case.spec, resource.kind == "Secret", name);
+    if keys.is_empty() {
+        keys.insert("<KEY>".to_owned());
+    }
+    let literals = String::from_iter(
+        keys.iter()
+            .map(|key| format!(" --from-literal={key}=<VALUE>")),
+    );
+    let cause = Cause::new(
+        reason,
+        &ObjectRef::new("", &resource.kind, namespace, name),
+        format!("the {} {name} does not exist", resource.kind),
+    )
+    .lines(case.snapshot.similar(&resource, namespace, name));
+    Some(cause.fix(
+        "Create it in this namespace, or correct the name.",
+        format!(
+            "{} create {create} {}{literals}",
+            kubectl(namespace),
+            quote(name)
+        ),
+    ))
+}
+
+fn missing_key(case: &Case<'_>, is_secret: bool, name: &str, key: &str) -> Cause {
+    let (snapshot, namespace) = (case.snapshot, &case.object.namespace);
+    let (object, field, keys): (_, _, Option<Vec<String>>) = match is_secret {
+        true => {
+            let keys = snapshot
+                .get::<Secret>(namespace, name)
+                .map(|it| it.data.iter().flat_map(|it| it.keys().cloned()).collect());
+            (
+                ObjectRef::named::<Secret>(namespace, name),
+                "stringData",
+                keys,
+            )
+        }
+        false => {
+            let keys = snapshot
+                .get::<ConfigMap>(namespace, name)
+                .map(|it| it.data.iter().flat_map(|it| it.keys().cloned()).collect());
+            (ObjectRef::named::<ConfigMap>(namespace, name), "data", keys)
+        }
+    };
+    // Keys often differ only in their case.
+    let same = |keys: &Vec<String>| {
+        keys.iter()
+            .find(|it| it.eq_ignore_ascii_case(key))
+            .map(|it| format!("Did you mean {it}?"))
+    };
+    let hint = keys.map(|keys| {
+        let hint = same(&keys).or_else(|| similar(key, keys.iter().map(String::as_str)));
+        hint.unwrap_or_else(|| format!("Its keys: {}.", list(&keys)))
+    });
+    Cause::new(
+        "MissingKey",
+        &object,
+        format!("the {} {name} has no key {key}", object.kind),
+    )
+    .lines(hint)
+    .fix(
+        "Add it, or correct the key in the pod.",
+        object.patch(&json!({field: {key: "<VALUE>"}})),
+    )
+}
+
+/// The keys that the pod needs of a Secret or ConfigMap, quoted.
+fn keys_of(spec: &PodSpec, is_secret: bool, name: &str) -> BTreeSet<String> {
+    let sources = containers(spec)
+        .flat_map(|it| it.env.iter().flatten())
+        .filter_map(|it| it.value_from.as_ref());
+    let in_env = sources.filter_map(|source| match is_secret {
+        true => source
+            .secret_key_ref
+            .as_ref()
+            .filter(|it| it.name == name)
+            .map(|it| &it.key),
+        false => source
+            .config_map_key_ref
+            .as_ref()
+            .filter(|it| it.name == name)
+            .map(|it| &it.key),
+    });
+    let in_volumes = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| match is_secret {
+            true => volume
+                .secret
+                .as_ref()
+                .filter(|it| it.secret_name.as_deref() == Some(name))?
+                .items
+                .as_ref(),
+            false => volume
+                .config_map
+                .as_ref()
+                .filter(|it| it.name == name)?
+                .items
+                .as_ref(),
+        });
+    in_env
+        .chain(in_volumes.flatten().map(|it| &it.key))
+        .map(|key| quote(key))
+        .collect()
+}
+
+/// The names of the Secrets that a pod's containers can read.
+pub(super) fn secrets(spec: &PodSpec) -> Vec<String> {
+    let spec = PodSpec {
+        image_pull_secrets: None,
+        ..spec.clone()
+    };
+    let spec: corten_api::json::Value = serde_json::from_value(json!(spec)).unwrap_or_default();
+    let secrets = references_of(&spec)
+        .into_iter()
+        .filter(|(kind, _)| *kind == Referent::Secret);
+    secrets.map(|(_, name)| name.to_owned()).collect()
+}

@@ -1,0 +1,215 @@
+//! Why a container has ended.
+
+use corten_api::rules::quantity;
+use corten_api::rules::storage::format_size;
+use k8s_openapi::api::core::v1::ContainerStateTerminated;
+use serde_json::json;
+
+use super::{Subject, image, probe};
+use crate::finding::Cause;
+use crate::text::{between, or_empty};
+
+pub(super) const OOM_KILLED: &str = "OOMKilled";
+
+/// `previous` tells whether this is no longer the container's latest run.
+pub(super) fn cause(
+    subject: &Subject<'_>,
+    ended: &ContainerStateTerminated,
+    previous: bool,
+) -> Cause {
+    let cause = match or_empty(&ended.reason) {
+        OOM_KILLED => out_of_memory(subject),
+        "StartError" => not_started(subject, or_empty(&ended.message)),
+        _ if is_reboot(ended) => subject
+            .cause(
+                "ContainerLost",
+                format!("{} was lost, as when its node restarts", subject.spec.name),
+            )
+            .expected(),
+        _ => probe::killed(subject, ended).unwrap_or_else(|| exited(subject, ended, previous)),
+    };
+    let (count, ago) = (
+        subject.status.restart_count,
+        subject.case.snapshot.age(ended.finished_at.as_ref()),
+    );
+    cause.lines((count > 0).then(|| format!("Restarts: {count}. It last ended {ago} ago.")))
+}
+
+/// Whether nobody saw the container end.
+pub(super) fn is_reboot(ended: &ContainerStateTerminated) -> bool {
+    matches!(
+        or_empty(&ended.reason),
+        "Unknown" | "ContainerStatusUnknown"
+    )
+}
+
+fn out_of_memory(subject: &Subject<'_>) -> Cause {
+    let name = &subject.spec.name;
+    let limits = subject
+        .spec
+        .resources
+        .as_ref()
+        .and_then(|it| it.limits.as_ref());
+    let event = subject.event(OOM_KILLED, "");
+    let peak =
+        event.and_then(|it| quantity::whole(between(or_empty(&it.message), "peak of ", " ")?));
+    // The kernel charges in batches, so a peak can stay a little below the limit that it ran into.
+    let limit = quantity::of(limits, "memory")
+        .filter(|limit| peak.is_none_or(|peak| peak >= limit / 10 * 9));
+    let (reason, summary, field) = match limit {
+        Some(limit) => (
+            "OutOfMemory",
+            format!(
+                "{name} ran out of memory, with a limit of {}",
+                format_size(limit)
+            ),
+            "limits",
+        ),
+        None => (
+            "NodeOutOfMemory",
+            format!("{name} was killed when its pod or node ran out of memory"),
+            "requests",
+        ),
+    };
+    let command = subject
+        .case
+        .owner
+        .set_resource(subject.case.spec, subject.spec, field, "memory");
+    subject
+        .cause(reason, summary)
+        .lines(peak.map(|peak| format!("At its peak it used {}.", format_size(peak))))
+        .fix("Give it more, or make the program use less.", command)
+}
+
+/// For a process that the runtime could not start.
+fn not_started(subject: &Subject<'_>, message: &str) -> Cause {
+    let (name, lower) = (&subject.spec.name, message.to_lowercase());
+    let has = |parts: &[&str]| parts.iter().any(|part| lower.contains(part));
+    let cause = if has(&["exec format error"]) {
+        not_executable(subject)
+    } else if has(&["mount"]) {
+        subject
+            .cause(
+                "MountFailed",
+                format!("a volume of {name} cannot be mounted at its path"),
+            )
+            .describe(&subject.case.object)
+    } else if has(&["not found", "no such file"]) {
+        other_command(
+            subject,
+            subject.cause(
+                "CommandNotFound",
+                format!("the command of {name} is not in its image"),
+            ),
+        )
+    } else if has(&["permission denied", "not executable", "not permitted"]) {
+        other_command(
+            subject,
+            subject.cause(
+                "CommandNotExecutable",
+                format!("the command of {name} may not be executed"),
+            ),
+        )
+    } else {
+        subject
+            .cause("StartError", format!("the runtime cannot start {name}"))
+            .describe(&subject.case.object)
+    };
+    subject.with_output(cause, message, None)
+}
+
+fn not_executable(subject: &Subject<'_>) -> Cause {
+    match subject.event("ImagePlatformMismatch", "") {
+        Some(event) => {
+            let summary = format!(
+                "{} is not built for the node's architecture",
+                or_empty(&subject.spec.image)
+            );
+            image::other_image(subject, "WrongArchitecture", summary)
+                .evidence(or_empty(&event.message))
+        }
+        None => {
+            let summary = format!(
+                "the command of {} is a program for another architecture, or a script without #!",
+                subject.spec.name
+            );
+            other_command(subject, subject.cause("CommandNotExecutable", summary))
+        }
+    }
+}
+
+fn other_command(subject: &Subject<'_>, cause: Cause) -> Cause {
+    match &subject.spec.command {
+        Some(command) => cause
+            .lines(command.first().filter(|it| it.contains(' ')).map(|_| {
+                "No shell reads `command`: each word must be an item of its own.".to_owned()
+            }))
+            .fix(
+                "Correct the command, or use the image's own.",
+                subject.patch(json!({"command": null, "args": null})),
+            ),
+        None => cause.fix(
+            "Correct the image, or name a command.",
+            subject.patch(json!({"command": ["<COMMAND>"]})),
+        ),
+    }
+}
+
+fn exited(subject: &Subject<'_>, ended: &ContainerStateTerminated, previous: bool) -> Cause {
+    let (name, code) = (&subject.spec.name, ended.exit_code);
+    // Only events tell a program that ends by itself from one that obeys a SIGTERM.
+    let (_, has_events) = subject
+        .case
+        .snapshot
+        .checked(|| subject.event("Killing", ""));
+    let may_be_killed = !has_events
+        && subject
+            .spec
+            .liveness_probe
+            .as_ref()
+            .or(subject.spec.startup_probe.as_ref())
+            .is_some();
+    let cause = if code != 0 && subject.event("ImagePlatformMismatch", "").is_some() {
+        // Some runtimes report a failed exec only in the log.
+        not_executable(subject)
+    } else if subject.event("FailedPostStartHook", "").is_some() {
+        let cause = subject.cause(
+            "PostStartHookFailed",
+            format!("the postStart hook of {name} fails"),
+        );
+        cause.fix(
+            "Correct the hook, or drop it.",
+            subject.patch(json!({"lifecycle": {"postStart": null}})),
+        )
+    } else if code == 0 && !may_be_killed {
+        let cause = subject.cause(
+            "ExitsWithoutError",
+            format!("{name} ends without an error, but is meant to keep running"),
+        );
+        other_command(
+            subject,
+            cause.evidence(
+                "Its command must stay in the foreground. Work that ends belongs in a Job.",
+            ),
+        )
+    } else if code == 127 {
+        other_command(
+            subject,
+            subject.cause(
+                "CommandNotFound",
+                format!("a shell in {name} does not find a command"),
+            ),
+        )
+    } else {
+        let signal = match code {
+            134 => " (SIGABRT)",
+            137 => " (SIGKILL)",
+            139 => " (SIGSEGV)",
+            143 => " (SIGTERM)",
+            _ => "",
+        };
+        let cause = subject.cause("ExitCode", format!("{name} exits with code {code}{signal}"));
+        cause.inspect("Read its whole log.", subject.logs_command(previous))
+    };
+    subject.with_output(cause, or_empty(&ended.message), Some(previous))
+}

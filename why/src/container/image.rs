@@ -1,0 +1,163 @@
+//! Why an image cannot be pulled. The node agent's message tells the causes apart.
+
+use corten_api::rules::MetaExt;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::json;
+
+use super::Subject;
+use crate::finding::{Cause, ObjectRef, kubectl};
+use crate::request::Resource;
+use crate::text::{or_empty, quote};
+
+/// The name that is suggested for a new pull Secret.
+const PULL_SECRET: &str = "registry-credentials";
+
+/// `None` unless the waiting reason is about the image.
+pub(super) fn cause(subject: &Subject<'_>, reason: &str, message: &str) -> Option<Cause> {
+    let image = or_empty(&subject.spec.image);
+    let has = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
+    let cause = match reason {
+        "InvalidImageName" => other_image(
+            subject,
+            "InvalidImageName",
+            format!("{image} is not a valid name of an image"),
+        ),
+        "ErrImageNeverPull" => subject
+            .cause(
+                "ImageNotOnNode",
+                format!("{image} is not on the node, and must not be pulled"),
+            )
+            .fix(
+                "Load it on every node with `corten image import`, or let it be pulled.",
+                subject.patch(json!({"imagePullPolicy": "IfNotPresent"})),
+            ),
+        "ErrImagePull" | "ImagePullBackOff" | "RegistryUnavailable" | "ImageInspectError" => {
+            if has(&["no match for platform"]) {
+                other_image(
+                    subject,
+                    "WrongArchitecture",
+                    format!("{image} is not built for the node's architecture"),
+                )
+            } else if has(&["pull access denied", "were refused for this repository"]) {
+                credentials(subject, image, has(&["were refused"]))
+            } else if has(&["not found"]) {
+                other_image(
+                    subject,
+                    "ImageNotFound",
+                    format!("the registry has no {image}"),
+                )
+            } else if has(&[
+                "cannot connect",
+                "the connection failed",
+                "hosts.toml",
+                "registry is unavailable",
+            ]) {
+                other_image(
+                    subject,
+                    "RegistryUnreachable",
+                    format!("the node cannot reach the registry {}", registry(image)),
+                )
+            } else {
+                subject
+                    .cause("ImagePullFailed", format!("{image} cannot be pulled"))
+                    .describe(&subject.case.object)
+            }
+        }
+        _ => return None,
+    };
+    // Each layer of the message repeats the image's name.
+    let last = message
+        .rsplit_once("\": ")
+        .map_or(message, |(_, last)| last);
+    let mut by_endpoint = Vec::from_iter(last.split("; ").map(str::to_owned));
+    by_endpoint.dedup();
+    Some(cause.lines(by_endpoint))
+}
+
+/// A cause whose fix is to name another image.
+pub(super) fn other_image(subject: &Subject<'_>, reason: &'static str, summary: String) -> Cause {
+    let short = subject
+        .case
+        .owner
+        .set("image", &format!("{}=<IMAGE>", quote(&subject.spec.name)));
+    let command = short.unwrap_or_else(|| subject.patch(json!({"image": "<IMAGE>"})));
+    subject
+        .cause(reason, summary)
+        .fix("Check the registry, name and tag.", command)
+}
+
+fn registry(image: &str) -> &str {
+    match image.split_once('/') {
+        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => host,
+        _ => "docker.io",
+    }
+}
+
+fn credentials(subject: &Subject<'_>, image: &str, were_refused: bool) -> Cause {
+    let case = subject.case;
+    let namespace = &case.object.namespace;
+    let create = |name: &str| {
+        let (kubectl, name, server) = (kubectl(namespace), quote(name), quote(registry(image)));
+        format!(
+            "{kubectl} create secret docker-registry {name} --docker-server={server} --docker-username=<USER> --docker-password=<PASSWORD>"
+        )
+    };
+    let names = Vec::from_iter(
+        case.spec
+            .image_pull_secrets
+            .iter()
+            .flatten()
+            .map(|it| it.name.as_str()),
+    );
+    if were_refused {
+        let cause = subject.cause(
+            "CredentialsRefused",
+            format!("{} refuses the credentials for {image}", registry(image)),
+        );
+        return match names[..] {
+            [name] => cause.fix(
+                "Replace them.",
+                format!(
+                    "{} --dry-run=client -o json | {} replace -f -",
+                    create(name),
+                    kubectl(namespace)
+                ),
+            ),
+            _ => cause.describe(&case.object),
+        };
+    }
+    let existing = names
+        .first()
+        .and_then(|_| case.snapshot.metadata(&Resource::of::<Secret>(), namespace));
+    if let Some(name) = existing.and_then(|all| {
+        names
+            .iter()
+            .find(|name| all.iter().all(|it| it.name() != **name))
+    }) {
+        return Cause::new(
+            "MissingPullSecret",
+            &ObjectRef::named::<Secret>(namespace, name),
+            format!("the pull Secret {name} does not exist"),
+        )
+        .lines(
+            case.snapshot
+                .similar(&Resource::of::<Secret>(), namespace, name),
+        )
+        .fix("Create it in this namespace.", create(name));
+    }
+    let mut all = Vec::from_iter(names.iter().map(|name| json!({"name": name})));
+    all.push(json!({"name": PULL_SECRET}));
+    subject
+        .cause(
+            "PullDenied",
+            format!("{image} is private, or its repository does not exist"),
+        )
+        .fix(
+            "Check the name. If it is right, give the pods credentials.",
+            format!(
+                "{} && {}",
+                create(PULL_SECRET),
+                case.owner.patch(json!({"imagePullSecrets": all}))
+            ),
+        )
+}

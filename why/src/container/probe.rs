@@ -1,0 +1,186 @@
+//! Probes that fail: which one, what it got, and what would let it pass.
+
+use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, Probe};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use serde_json::json;
+
+use super::Subject;
+use crate::finding::Cause;
+use crate::snapshot::{STARTING_SECONDS, last_seen};
+use crate::text::{list, or_empty};
+
+/// The time that a suggested startup probe gives a container, in seconds.
+const STARTUP_SECONDS: i32 = 300;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Startup,
+    Liveness,
+    Readiness,
+}
+
+/// The cause if a probe made the agent stop this run.
+pub(super) fn killed(subject: &Subject<'_>, ended: &ContainerStateTerminated) -> Option<Cause> {
+    [Kind::Liveness, Kind::Startup]
+        .into_iter()
+        .find_map(|kind| {
+            kind.of(subject)?;
+            let event = subject.event("Killing", &format!("failed {} probe", kind.word()))?;
+            // Repeated events are rate-limited, so that of a later run may be missing.
+            let is_of_this_run = last_seen(event) >= ended.started_at.as_ref().map(|time| time.0)
+                || matches!(ended.exit_code, 0 | 137 | 143);
+            is_of_this_run
+                .then(|| failure(subject, kind))?
+                .map(|(cause, _)| cause)
+        })
+}
+
+/// How long the container may take to become ready: the usual time, and what its probes allow beyond that.
+pub(crate) fn start_seconds(container: &Container) -> i64 {
+    let delay = |probe: &Probe| i64::from(probe.initial_delay_seconds.unwrap_or(0));
+    let attempts = |it: &Probe| {
+        i64::from(it.failure_threshold.unwrap_or(3)) * i64::from(it.period_seconds.unwrap_or(10))
+    };
+    let startup = container
+        .startup_probe
+        .as_ref()
+        .map_or(0, |it| delay(it) + attempts(it));
+    STARTING_SECONDS + startup.max(container.readiness_probe.as_ref().map_or(0, delay))
+}
+
+/// The cause if a probe keeps a running container from being ready.
+pub(super) fn not_ready(subject: &Subject<'_>, started: Option<&Time>) -> Option<Cause> {
+    let kind = if subject.status.started == Some(false) {
+        Kind::Startup
+    } else {
+        Kind::Readiness
+    };
+    let (cause, is_certain) = failure(subject, kind)?;
+    let has_been_ready = corten_api::rules::pod::condition(subject.case.pod, "ContainersReady")
+        .is_some_and(|it| it.last_transition_time.as_ref() > started);
+    Some(
+        cause.expected_if(
+            !is_certain
+                && !has_been_ready
+                && subject
+                    .case
+                    .snapshot
+                    .is_within(started, start_seconds(subject.spec)),
+        ),
+    )
+}
+
+/// The cause, and whether it cannot be only a slow start. `None` if the probe has not been seen to fail.
+fn failure(subject: &Subject<'_>, kind: Kind) -> Option<(Cause, bool)> {
+    let (probe, word, field) = (
+        kind.of(subject)?,
+        kind.word(),
+        format!("{}Probe", kind.word()),
+    );
+    let event = subject.event("Unhealthy", &format!("{} probe failed", &word[1..]))?;
+    let got = or_empty(&event.message);
+    let cause = subject.cause(
+        kind.reason(),
+        format!("the {word} probe of {} fails", subject.spec.name),
+    );
+    let cause = match probe.exec {
+        Some(_) => subject.with_output(cause, got, None),
+        None => cause.evidence(got),
+    };
+    let patch = |fields| subject.patch(json!({&field: fields}));
+    let ports = subject.spec.ports.as_deref().unwrap_or_default();
+    let target = probe.http_get.as_ref().map(|it| ("httpGet", &it.port));
+    let target = target.or(probe.tcp_socket.as_ref().map(|it| ("tcpSocket", &it.port)));
+    let is_declared = |port: &IntOrString| match port {
+        IntOrString::Int(number) => ports.iter().any(|it| it.container_port == *number),
+        IntOrString::String(name) => ports.iter().any(|it| it.name.as_ref() == Some(name)),
+    };
+    let is_closed = got.to_lowercase().contains("connection refused") || got.contains("not found");
+    if let (Some((handler, port)), Some(first), true) = (target, ports.first(), is_closed)
+        && !is_declared(port)
+    {
+        let cause = cause.evidence(format!(
+            "The container declares other ports: {}.",
+            list(ports.iter().map(|it| it.container_port))
+        ));
+        return Some((
+            cause.fix(
+                "Probe the port that the program listens on.",
+                patch(json!({handler: {"port": first.container_port}})),
+            ),
+            true,
+        ));
+    }
+    if let Some(get) = probe
+        .http_get
+        .as_ref()
+        .filter(|_| got.contains("statuscode: 404"))
+    {
+        let advice = format!(
+            "The program has no {}. Probe a path that it serves.",
+            or_empty(&get.path)
+        );
+        return Some((
+            cause.fix(advice, patch(json!({"httpGet": {"path": "<PATH>"}}))),
+            true,
+        ));
+    }
+    Some((more_time(subject, kind, probe, got, cause), false))
+}
+
+/// Suggests more time if that could let the probe pass.
+fn more_time(subject: &Subject<'_>, kind: Kind, probe: &Probe, got: &str, cause: Cause) -> Cause {
+    let patch = |fields| subject.patch(json!({format!("{}Probe", kind.word()): fields}));
+    let is_closed = got.to_lowercase().contains("connection refused");
+    let attempts = STARTUP_SECONDS / probe.period_seconds.unwrap_or(10).max(1) + 1;
+    if got.contains("timed out") || got.contains("deadline exceeded") {
+        let seconds = probe.timeout_seconds.unwrap_or(1).saturating_mul(5);
+        cause.fix(
+            "If the program is only slow, give the probe more time.",
+            patch(json!({"timeoutSeconds": seconds})),
+        )
+    } else if kind == Kind::Startup && probe.failure_threshold < Some(attempts) {
+        cause.fix(
+            "If the program starts slowly, give it five minutes.",
+            patch(json!({"failureThreshold": attempts})),
+        )
+    } else if kind == Kind::Liveness && is_closed && subject.spec.startup_probe.is_none() {
+        let startup = Probe {
+            failure_threshold: Some(attempts),
+            ..probe.clone()
+        };
+        cause.fix(
+            "If the program starts slowly, a startup probe gives it five minutes.",
+            subject.patch(json!({"startupProbe": startup})),
+        )
+    } else {
+        cause.inspect("See what the program says.", subject.logs_command(false))
+    }
+}
+
+impl Kind {
+    fn of<'a>(self, subject: &Subject<'a>) -> Option<&'a Probe> {
+        match self {
+            Self::Startup => subject.spec.startup_probe.as_ref(),
+            Self::Liveness => subject.spec.liveness_probe.as_ref(),
+            Self::Readiness => subject.spec.readiness_probe.as_ref(),
+        }
+    }
+
+    fn word(self) -> &'static str {
+        match self {
+            Self::Startup => "startup",
+            Self::Liveness => "liveness",
+            Self::Readiness => "readiness",
+        }
+    }
+
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Startup => "StartupProbeFails",
+            Self::Liveness => "LivenessProbeFails",
+            Self::Readiness => "ReadinessProbeFails",
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! Why a controller cannot create pods. The verdict is the API server's: this only tells its refusals apart.
+
+use corten_api::quantity::Quantity;
+use k8s_openapi::api::core::v1::{PodSpec, ResourceQuota, ServiceAccount};
+use serde_json::{Map, Value, json};
+
+use crate::finding::{Cause, KUBECTL, ObjectRef, kubectl};
+use crate::owner::{Owner, containers};
+use crate::request::Resource;
+use crate::snapshot::Snapshot;
+use crate::text::{between, or_empty, quote};
+
+pub(crate) const QUOTA_EXCEEDED: &str = "QuotaExceeded";
+const ADMISSION: &str = "admissionregistration.k8s.io";
+
+/// A refusal of the API server.
+pub(crate) struct Refusal<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) owner: &'a Owner,
+    pub(crate) spec: &'a PodSpec,
+    pub(crate) message: &'a str,
+    /// How many pods are missing.
+    pub(crate) missing: i32,
+}
+
+impl Refusal<'_> {
+    pub(crate) fn cause(&self) -> Cause {
+        let rules: [fn(&Self) -> Option<Cause>; 7] = [
+            Self::webhook,
+            Self::quota,
+            Self::requests,
+            Self::limit_range,
+            Self::pod_security,
+            Self::account,
+            Self::class,
+        ];
+        let object = &self.owner.object;
+        let cause = rules.iter().find_map(|rule| rule(self));
+        let cause = cause.unwrap_or_else(|| {
+            Cause::new("PodsRefused", object, "the API server refuses its pods").describe(object)
+        });
+        cause.evidence(
+            self.message
+                .split_once(" is forbidden: ")
+                .map_or(self.message, |(_, why)| why),
+        )
+    }
+
+    fn namespace(&self) -> &str {
+        &self.owner.object.namespace
+    }
+
+    fn quota(&self) -> Option<Cause> {
+        let name = between(self.message, "exceeded quota: ", ",")?;
+        // Each is a list such as `pods=1,requests.cpu=100m`.
+        let amounts = |label: &str| -> Option<Vec<(&str, Quantity)>> {
+            let pairs = between(self.message, label, ", ")?.split(',');
+            pairs
+                .map(|pair| {
+                    pair.split_once('=')
+                        .and_then(|(key, it)| Some((key, it.trim().parse().ok()?)))
+                })
+                .collect()
+        };
+        let needed = amounts("requested: ")?
+            .into_iter()
+            .zip(amounts("used: ")?)
+            .map(|((key, each), (_, used))| {
+                (
+                    key.to_owned(),
+                    json!((used + each.times(self.missing.max(1).unsigned_abs())).to_string()),
+                )
+            });
+        let object = ObjectRef::named::<ResourceQuota>(self.namespace(), name);
+        let patch = json!({"spec": {"hard": Map::from_iter(needed)}});
+        let cause = Cause::new(
+            QUOTA_EXCEEDED,
+            &object,
+            format!("the quota {name} is used up"),
+        );
+        Some(cause.fix("Ask for less, or raise the quota.", object.patch(&patch)))
+    }
+
+    fn requests(&self) -> Option<Cause> {
+        let name = between(self.message, "failed quota: ", ":")?;
+        // As in "must specify limits.cpu for: a,b; requests.cpu for: a".
+        let mut resources: Vec<(&str, Value)> = Vec::new();
+        for entry in between(self.message, "must specify ", "\n")?.split("; ") {
+            let (key, names) = entry.split_once(" for: ")?;
+            let (field, resource) = key.split_once('.').unwrap_or(("requests", key));
+            for name in names.split(',') {
+                let at = resources
+                    .iter()
+                    .position(|it| it.0 == name)
+                    .unwrap_or_else(|| {
+                        resources.push((name, json!({})));
+                        resources.len() - 1
+                    });
+                resources[at].1[field][resource] = placeholder(resource);
+            }
+        }
+        let patch = self.each_container(|name| {
+            Some(json!({"resources": resources.iter().find(|it| it.0 == name)?.1}))
+        });
+        let cause = Cause::new(
+            "QuotaNeedsResources",
+            &self.owner.object,
+            format!("the quota {name} admits only containers with requests or limits"),
+        );
+        Some(cause.fix("Set them.", self.owner.patch(patch)))
+    }
+
+    fn limit_range(&self) -> Option<Cause> {
+        let is_ratio = self.message.contains("max limit to request ratio per");
+        if !is_ratio && !self.message.contains(" usage per ") {
+            return None;
+        }
+        let cause = Cause::new(
+            "LimitRange",
+            &self.owner.object,
+            "its resources are outside the namespace's LimitRange",
+        );
+        let bound = ["maximum ", "minimum "].into_iter().find_map(|word| {
+            let (resource, rest) =
+                between(self.message, word, ",")?.split_once(" usage per Container is ")?;
+            Some((
+                word == "maximum ",
+                resource,
+                rest.split(". ").next()?.parse::<Quantity>().ok()?,
+            ))
+        });
+        let Some((is_maximum, resource, bound)) = bound else {
+            return Some(cause.inspect(
+                "Compare them with its bounds.",
+                format!("{} describe limitrange", kubectl(self.namespace())),
+            ));
+        };
+        let patch = self.each_container(|name| {
+            let resources = containers(self.spec)
+                .find(|it| it.name == name)?
+                .resources
+                .as_ref()?;
+            let mut changed = Map::new();
+            for (field, list) in [
+                ("requests", &resources.requests),
+                ("limits", &resources.limits),
+            ] {
+                let amount = list
+                    .as_ref()
+                    .and_then(|it| it.get(resource)?.0.parse::<Quantity>().ok());
+                if amount.is_some_and(|it| if is_maximum { it > bound } else { it < bound }) {
+                    changed.insert(field.to_owned(), json!({resource: bound.to_string()}));
+                }
+            }
+            (!changed.is_empty()).then(|| json!({"resources": changed}))
+        });
+        Some(cause.fix("Keep within its bounds.", self.owner.patch(patch)))
+    }
+
+    fn pod_security(&self) -> Option<Cause> {
+        let level = between(self.message, "violates PodSecurity \"", ":")?;
+        let cause = Cause::new(
+            "PodSecurity",
+            &self.owner.object,
+            format!("its pods violate the namespace's Pod Security level {level}"),
+        );
+        let needs_host = [
+            "host namespaces (",
+            "hostPort (",
+            "hostPorts (",
+            "hostPath volumes (",
+            "privileged (",
+            "volume types (",
+            "non-default capabilities (",
+        ]
+        .iter()
+        .any(|it| self.message.contains(it));
+        if level != "restricted" || needs_host {
+            let label = format!(
+                "{KUBECTL} label namespace {} --overwrite pod-security.kubernetes.io/enforce=privileged",
+                quote(self.namespace())
+            );
+            let advice =
+                "Remove what it names. Lower the level only if you trust all that runs here.";
+            return Some(cause.fix(advice, label));
+        }
+        let context = json!({"securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}});
+        let mut patch = self.each_container(|_| Some(context.clone()));
+        let user = self
+            .spec
+            .security_context
+            .as_ref()
+            .and_then(|it| it.run_as_user)
+            .filter(|user| *user != 0);
+        patch["securityContext"] = json!({"runAsNonRoot": true, "runAsUser": user.unwrap_or(65534),
+            "seccompProfile": {"type": "RuntimeDefault"}});
+        Some(cause.fix(
+            "Run them without privileges. The image must work as this user.",
+            self.owner.patch(patch),
+        ))
+    }
+
+    fn webhook(&self) -> Option<Cause> {
+        let object = &self.owner.object;
+        if let Some(name) = between(self.message, "failed calling webhook \"", "\"") {
+            // Corten adds the configuration to upstream's message.
+            let source = self
+                .message
+                .rsplit_once("(from ")
+                .and_then(|(_, it)| it.trim_end_matches(')').split_once('/'));
+            let kind = source.map(|(kind, name)| match kind.starts_with("mutating") {
+                true => ObjectRef::new(ADMISSION, "MutatingWebhookConfiguration", "", name),
+                false => ObjectRef::new(ADMISSION, "ValidatingWebhookConfiguration", "", name),
+            });
+            let cause = Cause::new(
+                "WebhookUnreachable",
+                kind.as_ref().unwrap_or(object),
+                format!("the webhook {name} does not answer"),
+            );
+            return Some(match kind {
+                Some(it) => cause.fix(
+                    "Repair its server. If that is gone for good, remove its configuration.",
+                    it.kubectl("delete", ""),
+                ),
+                None => cause.describe(object),
+            });
+        }
+        let advice = "Change the pods as the message asks.";
+        if let Some(name) = between(self.message, "admission webhook \"", "\"") {
+            return Some(
+                Cause::new(
+                    "WebhookDenied",
+                    object,
+                    format!("the webhook {name} denies its pods"),
+                )
+                .fix(advice, object.kubectl("edit", "")),
+            );
+        }
+        let name = between(self.message, "olicy '", "'")
+            .filter(|_| self.message.contains("denied request"))?;
+        Some(
+            Cause::new(
+                "PolicyDenied",
+                object,
+                format!("the admission policy {name} denies its pods"),
+            )
+            .fix(advice, object.kubectl("edit", "")),
+        )
+    }
+
+    fn account(&self) -> Option<Cause> {
+        between(self.message, "error looking up service account ", ":")?;
+        let name = self
+            .spec
+            .service_account_name
+            .as_deref()
+            .unwrap_or("default");
+        let object = ObjectRef::named::<ServiceAccount>(self.namespace(), name);
+        let cause = Cause::new(
+            "MissingServiceAccount",
+            &object,
+            format!("the ServiceAccount {name} does not exist"),
+        )
+        .lines(self.snapshot.similar(
+            &Resource::of::<ServiceAccount>(),
+            self.namespace(),
+            name,
+        ));
+        Some(cause.fix(
+            "Create it, or correct the name.",
+            format!(
+                "{} create serviceaccount {}",
+                kubectl(self.namespace()),
+                quote(name)
+            ),
+        ))
+    }
+
+    fn class(&self) -> Option<Cause> {
+        let (reason, kind, field, name) = if self.message.contains("no PriorityClass with name") {
+            (
+                "MissingPriorityClass",
+                "PriorityClass",
+                "priorityClassName",
+                &self.spec.priority_class_name,
+            )
+        } else if self.message.contains("pod rejected: RuntimeClass") {
+            (
+                "MissingRuntimeClass",
+                "RuntimeClass",
+                "runtimeClassName",
+                &self.spec.runtime_class_name,
+            )
+        } else {
+            return None;
+        };
+        let cause = Cause::new(
+            reason,
+            &self.owner.object,
+            format!("the {kind} {} does not exist", or_empty(name)),
+        );
+        Some(cause.fix(
+            "Create it, or do without it.",
+            self.owner.patch(json!({field: null})),
+        ))
+    }
+
+    /// A patch of the pod's spec with the fields that `fields` gives for each container's name.
+    fn each_container(&self, fields: impl Fn(&str) -> Option<Value>) -> Value {
+        let mut patch = json!({});
+        for (key, list) in [
+            (
+                "initContainers",
+                self.spec.init_containers.as_deref().unwrap_or_default(),
+            ),
+            ("containers", &self.spec.containers),
+        ] {
+            let entries = Vec::from_iter(list.iter().filter_map(|container| {
+                let mut entry = fields(&container.name)?;
+                entry["name"] = json!(container.name);
+                Some(entry)
+            }));
+            if !entries.is_empty() {
+                patch[key] = json!(entries);
+            }
+        }
+        patch
+    }
+}
+
+fn placeholder(resource: &str) -> Value {
+    json!(format!("<{}>", resource.to_uppercase()))
+}

@@ -1,0 +1,339 @@
+//! Why an object that was deleted is still there.
+
+use std::collections::BTreeSet;
+
+use corten_api::rules::keys::{FINALIZER_CLAIM, FINALIZER_VOLUME};
+use corten_api::rules::storage::{pod_claims, volume};
+use corten_api::rules::{MetaExt, conditions, pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use serde_json::json;
+
+use crate::discovery::{self, Served};
+use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::node;
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{between, list, or_empty};
+
+/// A deletion that has taken longer than this many seconds is stuck.
+const STUCK_SECONDS: i64 = 30;
+/// Real chains of owners are far shorter.
+const DEPTH_MAX: usize = 16;
+
+/// Nothing if the object is not being deleted.
+pub(crate) fn findings(snapshot: &Snapshot, object: &ObjectRef, meta: &ObjectMeta) -> Vec<Finding> {
+    Search {
+        snapshot,
+        visited: BTreeSet::new(),
+        depth: 0,
+        revisits: 0,
+    }
+    .findings(object, meta)
+}
+
+/// The cause if an aggregated API does not answer.
+pub(crate) fn api_service(service: &APIService) -> Option<Cause> {
+    let mut all = service.status.as_ref()?.conditions.iter().flatten();
+    let available = all.find(|it| it.type_ == "Available" && it.status != "True")?;
+    let object = ObjectRef::of(service);
+    let cause = Cause::new(
+        "APIServiceUnavailable",
+        &object,
+        format!("the API {} does not answer", object.name),
+    )
+    .evidence(format!(
+        "{}: {}",
+        or_empty(&available.reason),
+        or_empty(&available.message)
+    ))
+    .evidence("No namespace can be deleted meanwhile, because it may have objects there.");
+    Some(cause.fix(
+        "Repair its server. If that is gone for good, remove the APIService.",
+        object.kubectl("delete", ""),
+    ))
+}
+
+struct Search<'a> {
+    snapshot: &'a Snapshot,
+    /// Owners can share dependents, and form cycles.
+    visited: BTreeSet<ObjectRef>,
+    /// How many objects wait for the present one.
+    depth: usize,
+    /// How often an object was passed over, because its causes have been told.
+    revisits: usize,
+}
+
+impl Search<'_> {
+    fn findings(&mut self, object: &ObjectRef, meta: &ObjectMeta) -> Vec<Finding> {
+        let Some(due) = meta
+            .deletion_timestamp
+            .as_ref()
+            .filter(|_| self.depth < DEPTH_MAX)
+        else {
+            return Vec::new();
+        };
+        if !self.visited.insert(object.clone()) {
+            self.revisits += 1;
+            return Vec::new();
+        }
+        let revisits = self.revisits;
+        self.depth += 1;
+        let mut found = Vec::new();
+        if object.is::<Namespace>() {
+            found = self.namespace(object).unwrap_or_default();
+        } else if object.is::<Pod>() {
+            found = self.pod(object).unwrap_or_default();
+        }
+        // Finalizers may be waiting for what was found above.
+        if found.is_empty() {
+            for (position, finalizer) in meta.finalizers.iter().flatten().enumerate() {
+                let known = match finalizer.as_str() {
+                    FINALIZER_CLAIM => self.claim_users(object),
+                    FINALIZER_VOLUME => self.volume_user(object),
+                    "foregroundDeletion" => self.dependents(meta),
+                    _ => Some(vec![
+                        self.finalizer(object, meta, position, finalizer).into(),
+                    ]),
+                };
+                found.extend(known.unwrap_or_default());
+            }
+        }
+        self.depth -= 1;
+        if found.is_empty() && (self.depth == 0 || revisits == self.revisits) {
+            let cause = Cause::new(
+                "Deleting",
+                object,
+                "the control plane has not finished with it",
+            )
+            .describe(object);
+            found.push(
+                cause
+                    .expected_if(self.snapshot.is_within(Some(due), STUCK_SECONDS))
+                    .into(),
+            );
+        }
+        // The timestamp is the end of the grace period.
+        let grace =
+            jiff::SignedDuration::from_secs(meta.deletion_grace_period_seconds.unwrap_or(0));
+        let since = crate::text::age(
+            due.0.saturating_sub(grace).unwrap_or(due.0),
+            self.snapshot.now(),
+        );
+        under(object, format!("Terminating for {since}"), found)
+    }
+
+    fn finalizer(
+        &self,
+        object: &ObjectRef,
+        meta: &ObjectMeta,
+        position: usize,
+        name: &str,
+    ) -> Cause {
+        let key = format!("v:{}", json!(name));
+        let managers = meta.managed_fields.iter().flatten().filter(|entry| {
+            entry
+                .fields_v1
+                .as_ref()
+                .is_some_and(|fields| fields.0["f:metadata"]["f:finalizers"].get(&key).is_some())
+        });
+        let managers = Vec::from_iter(managers.map(|entry| or_empty(&entry.manager)));
+        let path = format!("/metadata/finalizers/{position}");
+        let patch =
+            json!([{"op": "test", "path": path, "value": name}, {"op": "remove", "path": path}]);
+        Cause::new("Finalizer", object, format!("the finalizer {name} has not been removed"))
+            .lines((!managers.is_empty()).then(|| format!("It was added by {}.", list(managers))))
+            .fix(
+                "Repair the controller that owns it. If that is gone, remove it; what it was to clean up then stays.",
+                object.json_patch(&patch),
+            )
+            .expected_if(self.snapshot.is_within(meta.deletion_timestamp.as_ref(), STUCK_SECONDS))
+    }
+
+    /// A pod whose containers have not been seen to stop.
+    fn pod(&self, object: &ObjectRef) -> Option<Vec<Finding>> {
+        let pod = self.snapshot.get::<Pod>(&object.namespace, &object.name)?;
+        let (meta, name) = (&pod.metadata, pod.spec.as_ref()?.node_name.as_ref()?);
+        let grace = meta
+            .deletion_grace_period_seconds
+            .filter(|seconds| *seconds > 0)?;
+        if let Some(Lookup::Found(host)) = self.snapshot.lookup::<Node>("", name)
+            && !corten_api::rules::node::is_ready(&host)
+        {
+            let lost = node::findings(self.snapshot, &host).into_iter().next();
+            let summary =
+                format!("{name} is not ready, and cannot confirm that its pods have stopped");
+            let cause = Cause::new("NodeLost", &ObjectRef::of(&*host), summary)
+                .lines(lost.into_iter().flat_map(|it| it.cause.evidence))
+                .fix(
+                    "Bring the node back. Only if you know that it is switched off, force the deletion.",
+                    object.kubectl("delete", "--force --grace-period=0"),
+                );
+            return Some(vec![cause.into()]);
+        }
+        let is_due = !self
+            .snapshot
+            .is_within(meta.deletion_timestamp.as_ref(), STUCK_SECONDS);
+        let events = if is_due {
+            self.snapshot.events(meta)
+        } else {
+            &[]
+        };
+        let failed = events.iter().find(|it| {
+            matches!(
+                or_empty(&it.reason),
+                "FailedKillPod" | "FailedUnmount" | "FailedPreStopHook"
+            )
+        });
+        let cause = Cause::new(
+            "Stopping",
+            object,
+            format!("its containers are stopping, with a grace period of {grace}s"),
+        )
+        .lines(failed.and_then(|it| it.message.clone()))
+        .fix(
+            "Wait, or cut the grace period short.",
+            object.kubectl("delete", "--now"),
+        );
+        Some(vec![cause.expected_if(!is_due).into()])
+    }
+
+    fn claim_users(&mut self, claim: &ObjectRef) -> Option<Vec<Finding>> {
+        let mut found = Vec::new();
+        for user in self.snapshot.list::<Pod>(&claim.namespace)? {
+            let is_bound = user.spec.as_ref().is_some_and(|it| it.node_name.is_some());
+            if !is_bound || !pod_claims(&user).any(|(_, name)| name == claim.name) {
+                continue;
+            }
+            let object = ObjectRef::of(&*user);
+            let cause = Cause::new("ClaimInUse", claim, format!("{object} still uses it"))
+                .lines(
+                    pod::is_terminal(&user)
+                        .then(|| "A pod that has ended counts until it is deleted.".to_owned()),
+                )
+                .fix(
+                    "Delete the pod. The claim and perhaps its data then go for good.",
+                    object.kubectl("delete", ""),
+                );
+            found.extend(self.or_else(&object, &user.metadata, cause));
+        }
+        Some(found)
+    }
+
+    fn volume_user(&mut self, object: &ObjectRef) -> Option<Vec<Finding>> {
+        let volume = self.snapshot.get::<PersistentVolume>("", &object.name)?;
+        let bound = volume::claim_ref(&volume)?;
+        let claim = self
+            .snapshot
+            .get::<PersistentVolumeClaim>(or_empty(&bound.namespace), or_empty(&bound.name))?;
+        let user = ObjectRef::of(&*claim);
+        let cause = Cause::new(
+            "VolumeInUse",
+            object,
+            format!("it is bound to {user} in namespace {}", user.namespace),
+        )
+        .fix(
+            "Delete the claim. The volume and perhaps its data then go for good.",
+            user.kubectl("delete", ""),
+        );
+        Some(self.or_else(&user, &claim.metadata, cause))
+    }
+
+    /// Why `object` is still there if it has been deleted, and otherwise `cause`.
+    fn or_else(&mut self, object: &ObjectRef, meta: &ObjectMeta, cause: Cause) -> Vec<Finding> {
+        match meta.deletion_timestamp {
+            Some(_) => self.findings(object, meta),
+            None => vec![cause.into()],
+        }
+    }
+
+    fn dependents(&mut self, owner: &ObjectMeta) -> Option<Vec<Finding>> {
+        let namespace = owner.namespace();
+        let kinds = discovery::served(self.snapshot)?;
+        let kinds = kinds
+            .iter()
+            .filter(|it| it.resource.kind != "Event" && (it.is_namespaced || namespace.is_empty()));
+        let blocks = |meta: &ObjectMeta| {
+            let mut references = meta.owner_references.iter().flatten();
+            references.any(|it| it.uid == owner.uid() && it.block_owner_deletion == Some(true))
+        };
+        Some(self.among(kinds, namespace, &blocks))
+    }
+
+    fn namespace(&mut self, object: &ObjectRef) -> Option<Vec<Finding>> {
+        let namespace = self.snapshot.get::<Namespace>("", &object.name)?;
+        let message = |type_| {
+            let all = namespace
+                .status
+                .iter()
+                .flat_map(|it| it.conditions.iter().flatten());
+            conditions::find_true(all, type_).map(|it| or_empty(&it.message))
+        };
+        let mut found: Vec<Finding> = Vec::new();
+        for type_ in [
+            "NamespaceDeletionDiscoveryFailure",
+            "NamespaceDeletionContentFailure",
+        ] {
+            let Some(message) = message(type_) else {
+                continue;
+            };
+            let services = self.snapshot.list::<APIService>("").unwrap_or_default();
+            let mut causes = Vec::from_iter(services.iter().filter_map(|it| api_service(it)));
+            if causes.is_empty() {
+                causes.push(
+                    Cause::new(
+                        "ContentNotDeleted",
+                        object,
+                        "its objects cannot all be listed or deleted",
+                    )
+                    .evidence(message)
+                    .describe(object),
+                );
+            }
+            found.extend(causes.into_iter().map(Finding::from));
+        }
+        // As in "Some resources are remaining: pods. has 2 resource instances, widgets.example.com has 1 resource instances".
+        let remaining = message("NamespaceContentRemaining").and_then(|it| between(it, ": ", "\n"));
+        if let Some(remaining) = remaining {
+            let names = Vec::from_iter(
+                remaining
+                    .split(", ")
+                    .filter_map(|it| Some(it.split(' ').next()?.trim_end_matches('.'))),
+            );
+            let kinds = discovery::served(self.snapshot)?;
+            let kinds = kinds
+                .iter()
+                .filter(|it| names.contains(&it.resource.qualified().as_str()));
+            found.extend(self.among(kinds, &object.name, &|_| true));
+        }
+        Some(found)
+    }
+
+    /// The findings of the objects of these kinds that are being deleted and for which `counts` holds.
+    fn among<'k>(
+        &mut self,
+        kinds: impl Iterator<Item = &'k Served>,
+        namespace: &str,
+        counts: &dyn Fn(&ObjectMeta) -> bool,
+    ) -> Vec<Finding> {
+        let mut found = Vec::new();
+        for Served { resource, .. } in kinds.filter(|it| it.can_list) {
+            for meta in self
+                .snapshot
+                .metadata(resource, namespace)
+                .iter()
+                .flatten()
+                .filter(|it| counts(it))
+            {
+                let object = ObjectRef::new(
+                    &resource.group,
+                    &resource.kind,
+                    meta.namespace(),
+                    meta.name(),
+                );
+                found.extend(self.findings(&object, meta));
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,292 @@
+//! Answers a question: chooses the rules for an object's kind, or runs all of them over a namespace or the cluster.
+
+mod survey;
+
+use std::sync::Arc;
+
+use corten_api::rules::pod::is_active;
+use corten_api::rules::{MetaExt, storage};
+use corten_client::Object;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, Service};
+use serde_json::Value;
+
+use self::survey::{deleted, of_api_service, of_node, survey};
+use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::owner::Workload;
+use crate::report::Report;
+use crate::request::Resource;
+use crate::service::{Access, Client};
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{list, similar};
+use crate::{autoscaler, claim, deletion, discovery, ingress, pod, service, workload};
+
+/// The conditions by which kinds without rules of their own say that they work.
+const HEALTH_CONDITIONS: [&str; 6] = [
+    "Ready",
+    "Available",
+    "Accepted",
+    "Programmed",
+    "Established",
+    "Synced",
+];
+
+/// What the user asks.
+#[derive(Clone, Debug, Default)]
+pub struct Question {
+    /// The kind as the user wrote it, and the name. `None` asks what is wrong in the namespace.
+    pub object: Option<(String, String)>,
+    /// Empty for the whole cluster.
+    pub namespace: String,
+    /// Namespace and name of a pod that cannot reach the Service in question.
+    pub from: Option<(String, String)>,
+    /// Arguments for each kubectl in the suggested commands, such as `--context=staging`.
+    pub kubectl_flags: Vec<String>,
+}
+
+/// Why a question has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cluster serves no such kind.
+    #[error("the cluster has no kind {word:?}.{hint}")]
+    UnknownKind {
+        /// What the user wrote.
+        word: String,
+        /// Empty, or a space and a sentence with the nearest names.
+        hint: String,
+    },
+    /// The object does not exist.
+    #[error("{what}.{hint}")]
+    NotFound {
+        /// A sentence with the object and its namespace.
+        what: String,
+        /// Empty, or sentences with the nearest names, each after a space.
+        hint: String,
+    },
+    /// The object could not be read; these are the calls that failed.
+    #[error("cannot {}", .0.join("; cannot "))]
+    Unreadable(Vec<String>),
+    /// Only Services have clients.
+    #[error("--from works only with a Service")]
+    NoService,
+}
+
+/// The answer, as far as the snapshot goes. It holds only if [`Snapshot::take_missing`] is empty afterwards.
+///
+/// # Errors
+/// The object in question or its kind does not exist, or cannot be read.
+pub fn diagnose(snapshot: &Snapshot, question: &Question) -> Result<Report, Error> {
+    snapshot.take_unchecked();
+    let (subject, namespace, found) = match (&question.object, question.namespace.as_str()) {
+        (Some((kind, name)), _) => {
+            let (object, found) = one(snapshot, question, kind, name)?;
+            let namespace = if object.is::<Namespace>() {
+                &object.name
+            } else {
+                &object.namespace
+            };
+            (object.to_string(), namespace.clone(), found)
+        }
+        (None, "") => (
+            "the cluster".to_owned(),
+            String::new(),
+            survey(snapshot, "")?,
+        ),
+        (None, namespace) => {
+            // Users of a namespace often may not read the Namespace itself.
+            let own = match snapshot.lookup::<Namespace>("", namespace) {
+                Some(Lookup::Absent) => {
+                    return Err(not_found(
+                        snapshot,
+                        &Resource::of::<Namespace>(),
+                        "",
+                        namespace,
+                    ));
+                }
+                Some(Lookup::Found(it)) => deleted(snapshot, &*it),
+                None => Vec::new(),
+            };
+            (
+                format!("namespace {namespace}"),
+                namespace.to_owned(),
+                [own, survey(snapshot, namespace)?].concat(),
+            )
+        }
+    };
+    Ok(Report::new(snapshot, subject, &namespace, found)
+        .with_kubectl_flags(&question.kubectl_flags))
+}
+
+fn unreadable(snapshot: &Snapshot) -> Error {
+    let calls = snapshot.take_unchecked();
+    Error::Unreadable(if calls.is_empty() {
+        vec!["read the server's aggregated discovery".to_owned()]
+    } else {
+        calls
+    })
+}
+
+fn not_found(snapshot: &Snapshot, resource: &Resource, namespace: &str, name: &str) -> Error {
+    let mut what = format!(
+        "{} does not exist",
+        ObjectRef::new(&resource.group, &resource.kind, namespace, name)
+    );
+    let mut hints = Vec::from_iter(snapshot.similar(resource, namespace, name));
+    if !namespace.is_empty() {
+        what.push_str(&format!(" in namespace {namespace}"));
+        let all = snapshot.metadata(resource, "").unwrap_or_default();
+        let elsewhere = Vec::from_iter(
+            all.iter()
+                .filter(|it| it.name() == name)
+                .map(|it| it.namespace()),
+        );
+        hints.extend(
+            (!elsewhere.is_empty())
+                .then(|| format!("There is one in namespace {}.", list(elsewhere))),
+        );
+    }
+    Error::NotFound {
+        what,
+        hint: hints.iter().flat_map(|it| [" ", it]).collect(),
+    }
+}
+
+fn one(
+    snapshot: &Snapshot,
+    question: &Question,
+    word: &str,
+    name: &str,
+) -> Result<(ObjectRef, Vec<Finding>), Error> {
+    let kinds = discovery::served(snapshot).ok_or_else(|| unreadable(snapshot))?;
+    let Some(kind) = kinds.iter().find(|it| it.is_called(word)) else {
+        let hint = similar(
+            &word.to_lowercase(),
+            kinds
+                .iter()
+                .filter_map(|it| it.names.first().map(String::as_str)),
+        );
+        return Err(Error::UnknownKind {
+            word: word.to_owned(),
+            hint: hint.map(|it| format!(" {it}")).unwrap_or_default(),
+        });
+    };
+    let (resource, namespace) = (
+        &kind.resource,
+        if kind.is_namespaced {
+            question.namespace.as_str()
+        } else {
+            ""
+        },
+    );
+    let Lookup::Found(untyped) = snapshot
+        .untyped(resource, namespace, name)
+        .ok_or_else(|| unreadable(snapshot))?
+    else {
+        return Err(not_found(snapshot, resource, namespace, name));
+    };
+    let object = ObjectRef::new(&resource.group, &resource.kind, namespace, name);
+    let client = match &question.from {
+        None => None,
+        Some(_) if !object.is::<Service>() => return Err(Error::NoService),
+        Some((namespace, name)) => match snapshot
+            .lookup::<Pod>(namespace, name)
+            .ok_or_else(|| unreadable(snapshot))?
+        {
+            Lookup::Found(pod) => Some(Client::Pod(pod)),
+            Lookup::Absent => {
+                return Err(not_found(snapshot, &Resource::of::<Pod>(), namespace, name));
+            }
+        },
+    };
+    let found = if untyped.metadata.deletion_timestamp.is_some() {
+        deletion::findings(snapshot, &object, &untyped.metadata)
+    } else if object.is::<Namespace>() {
+        survey(snapshot, name)?
+    } else {
+        by_kind(snapshot, &object, client.as_ref())
+            .unwrap_or_else(|| by_conditions(&object, &untyped.status))
+    };
+    Ok((object, found))
+}
+
+/// `None` for a kind without rules.
+fn by_kind(
+    snapshot: &Snapshot,
+    object: &ObjectRef,
+    client: Option<&Client>,
+) -> Option<Vec<Finding>> {
+    fn get<K: Object>(snapshot: &Snapshot, object: &ObjectRef) -> Option<Arc<K>> {
+        object
+            .is::<K>()
+            .then(|| snapshot.get(&object.namespace, &object.name))?
+    }
+    let access = Access {
+        client,
+        port: None,
+        is_thorough: true,
+    };
+    None.or_else(|| Some(pod::findings(snapshot, &*get(snapshot, object)?)))
+        .or_else(|| {
+            Some(workload::findings(
+                snapshot,
+                &Workload::get(snapshot, object)?,
+            ))
+        })
+        .or_else(|| {
+            Some(service::without_past(service::findings(
+                snapshot,
+                &*get(snapshot, object)?,
+                access,
+            )))
+        })
+        .or_else(|| Some(ingress::findings(snapshot, &get(snapshot, object)?, true)))
+        .or_else(|| Some(ingress::route(snapshot, &*get(snapshot, object)?, true)))
+        .or_else(|| Some(of_claim(snapshot, &*get(snapshot, object)?)))
+        .or_else(|| Some(of_node(snapshot, &*get(snapshot, object)?)))
+        .or_else(|| Some(autoscaler::findings(snapshot, &*get(snapshot, object)?)))
+        .or_else(|| Some(of_api_service(&*get(snapshot, object)?)))
+}
+
+fn by_conditions(object: &ObjectRef, status: &Value) -> Vec<Finding> {
+    let failed = status["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|condition| {
+            let text = |field: &str| condition[field].as_str().unwrap_or_default();
+            (HEALTH_CONDITIONS.contains(&text("type")) && text("status") != "True").then(|| {
+                let cause = Cause::new(
+                    "ConditionFalse",
+                    object,
+                    format!("its controller reports {}", text("reason")),
+                )
+                .evidence(text("message"));
+                under(
+                    object,
+                    format!("is not {}", text("type")),
+                    [cause.describe(object)],
+                )
+            })
+        });
+    failed.flatten().collect()
+}
+
+/// A claim that waits for a pod has that pod's causes.
+fn of_claim(snapshot: &Snapshot, claim: &PersistentVolumeClaim) -> Vec<Finding> {
+    let (object, found) = (ObjectRef::of(claim), claim::findings(snapshot, claim));
+    if found
+        .iter()
+        .all(|it| it.cause.reason != claim::WAITS_FOR_POD)
+    {
+        return found;
+    }
+    let pods = snapshot.list::<Pod>(&object.namespace).unwrap_or_default();
+    let users = pods
+        .iter()
+        .filter(|it| is_active(it) && storage::pod_claims(it).any(|(_, name)| name == object.name));
+    let below = Vec::from_iter(users.flat_map(|it| pod::findings(snapshot, it)));
+    if below.is_empty() {
+        found
+    } else {
+        under(&object, "Pending until a pod of it is scheduled", below)
+    }
+}

@@ -1,0 +1,103 @@
+//! Runs all rules over a namespace or the cluster.
+
+use std::sync::Arc;
+
+use corten_api::rules::gateway::objects::HttpRoute;
+use corten_client::Object;
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::core::v1::{
+    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service,
+};
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+
+use super::{Error, unreadable};
+use crate::finding::{Finding, ObjectRef, Severity, under};
+use crate::owner::{Owner, Workload};
+use crate::service::Access;
+use crate::snapshot::Snapshot;
+use crate::{autoscaler, claim, deletion, drain, ingress, node, pod, service, workload};
+
+/// The problems of a namespace, or of the cluster if it is empty. What is expected or past is left out.
+pub(super) fn survey(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error> {
+    let workloads = Workload::topmost(snapshot, namespace);
+    let pods = snapshot.list::<Pod>(namespace);
+    let claims = snapshot.list::<PersistentVolumeClaim>(namespace);
+    let services = snapshot.list::<Service>(namespace);
+    let ingresses = snapshot.list::<Ingress>(namespace);
+    let routes = snapshot.list::<HttpRoute>(namespace);
+    let autoscalers = snapshot.list::<HorizontalPodAutoscaler>(namespace);
+    snapshot.list::<NetworkPolicy>(namespace);
+    let nodes = namespace
+        .is_empty()
+        .then(|| snapshot.list::<Node>(""))
+        .flatten();
+    // These lists answer most later reads, which would otherwise be one call for each object.
+    if snapshot.is_incomplete() || (pods.is_none() && workloads.is_empty() && nodes.is_none()) {
+        return Err(unreadable(snapshot));
+    }
+    let mut found = each(&nodes, |it| of_node(snapshot, it));
+    if namespace.is_empty() {
+        found.extend(each(&snapshot.list::<APIService>(""), |it| {
+            of_api_service(it)
+        }));
+        found.extend(each(&snapshot.list::<Namespace>(""), |it| {
+            deleted(snapshot, &**it)
+        }));
+        found.extend(each(&snapshot.list::<PersistentVolume>(""), |it| {
+            deleted(snapshot, &**it)
+        }));
+    }
+    found.extend(
+        workloads
+            .iter()
+            .flat_map(|it| workload::findings(snapshot, it)),
+    );
+    found.extend(each(&pods, |it| outside_workloads(snapshot, it)));
+    found.extend(each(&claims, |it| claim::findings(snapshot, it)));
+    found.extend(each(&services, |it| {
+        service::findings(snapshot, it, Access::default())
+    }));
+    found.extend(each(&ingresses, |it| {
+        ingress::findings(snapshot, it, false)
+    }));
+    found.extend(each(&ingresses, |it| deleted(snapshot, &**it)));
+    found.extend(each(&routes, |it| ingress::route(snapshot, it, false)));
+    found.extend(each(&autoscalers, |it| autoscaler::findings(snapshot, it)));
+    found.retain(|it| it.cause.severity == Severity::Problem);
+    Ok(found)
+}
+
+fn each<K>(objects: &Option<Vec<Arc<K>>>, rule: impl Fn(&Arc<K>) -> Vec<Finding>) -> Vec<Finding> {
+    objects.iter().flatten().flat_map(rule).collect()
+}
+
+/// The findings of a pod that no workload has looked at.
+fn outside_workloads(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
+    let mut found = pod::findings(snapshot, pod);
+    // A workload that is scaled down or deleted no longer looks at its pods.
+    let is_leaving = pod.metadata.deletion_timestamp.is_some();
+    found.retain(|_| is_leaving || Owner::of_pod(snapshot, pod).workload.is_none());
+    found
+}
+
+pub(super) fn of_node(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
+    [
+        node::findings(snapshot, node),
+        drain::findings(snapshot, node),
+        deleted(snapshot, node),
+    ]
+    .concat()
+}
+
+pub(super) fn of_api_service(service: &APIService) -> Vec<Finding> {
+    under(
+        &ObjectRef::of(service),
+        "is not available",
+        deletion::api_service(service),
+    )
+}
+
+pub(super) fn deleted<K: Object>(snapshot: &Snapshot, object: &K) -> Vec<Finding> {
+    deletion::findings(snapshot, &ObjectRef::of(object), object.metadata())
+}

@@ -1,0 +1,379 @@
+//! Why an Ingress or HTTPRoute gives 404 or 503, or has no valid certificate.
+
+use std::sync::Arc;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::gateway::GROUP;
+use corten_api::rules::gateway::objects::{Gateway, HttpRoute};
+use corten_api::rules::ingress::{
+    CLASS_ANNOTATION, class_of, is_built_in, key_pair, precedence, secrets_of, service_port,
+};
+use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
+use serde_json::{Value, json};
+
+use crate::finding::{Cause, Finding, ObjectRef, kubectl, under};
+use crate::node::expiry;
+use crate::request::Resource;
+use crate::service::{self, Access, Client};
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{age, list, nearest, or_empty, quote};
+
+/// A Service's port as a route names it.
+struct Backend<'a> {
+    namespace: &'a str,
+    service: &'a str,
+    number: Option<i32>,
+    name: Option<&'a str>,
+    /// JSON pointers to the Service's name and to the port, in the route.
+    pointers: (String, String),
+}
+
+pub(crate) fn findings(
+    snapshot: &Snapshot,
+    ingress: &Arc<Ingress>,
+    is_thorough: bool,
+) -> Vec<Finding> {
+    let object = ObjectRef::of(&**ingress);
+    let classes = snapshot.list::<IngressClass>("");
+    if let Some(cause) = classes.as_ref().and_then(|classes| class(ingress, classes)) {
+        return under(&object, "is not served", [cause]);
+    }
+    let is_ours = |it: &Ingress| {
+        classes
+            .iter()
+            .flatten()
+            .any(|class| Some(class.metadata.name()) == class_of(it) && is_built_in(class))
+    };
+    let mut found = Vec::new();
+    if is_ours(ingress) {
+        let mut served = snapshot
+            .list::<Ingress>("")
+            .or_else(|| snapshot.list(&object.namespace))
+            .unwrap_or_default();
+        served.retain(|it| is_ours(it));
+        served.sort_by(|a, b| precedence(&a.metadata).cmp(&precedence(&b.metadata)));
+        let warnings = corten_proxy::ingress::review(ingress, &served).into_iter();
+        found = under(
+            &object,
+            "is not served as it is written",
+            warnings.map(|(reason, message)| warning(ingress, reason, message)),
+        );
+    }
+    let access = Access {
+        client: is_ours(ingress).then_some(&Client::Ingress),
+        port: None,
+        is_thorough,
+    };
+    for backend in backends(ingress) {
+        found.extend(under(
+            &object,
+            "gives 503",
+            backend.findings(snapshot, &object, access),
+        ));
+    }
+    let certificates =
+        secrets_of(ingress).filter_map(|name| certificate(snapshot, &object.namespace, name));
+    found.extend(under(&object, "has no valid certificate", certificates));
+    found
+}
+
+fn class(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> Option<Cause> {
+    let (object, name) = (ObjectRef::of(ingress), class_of(ingress));
+    // Other controllers may serve an Ingress without a class, or by the annotation alone, and then report an address.
+    let has_address = ingress
+        .status
+        .as_ref()
+        .and_then(|it| it.load_balancer.as_ref()?.ingress.as_ref())
+        .is_some_and(|it| !it.is_empty());
+    if has_address || classes.iter().any(|it| Some(it.metadata.name()) == name) {
+        return None;
+    }
+    let summary = name.map_or_else(
+        || "it has no class".to_owned(),
+        |name| format!("the IngressClass {name} does not exist"),
+    );
+    let other = classes
+        .iter()
+        .find(|it| is_built_in(it))
+        .or(classes.first())
+        .map_or("<CLASS>", |it| it.metadata.name());
+    let mut patch = json!({"spec": {"ingressClassName": other}});
+    if ingress.metadata.annotation(CLASS_ANNOTATION).is_some() {
+        patch["metadata"] = json!({"annotations": {CLASS_ANNOTATION: null}});
+    }
+    let cause = Cause::new("MissingIngressClass", &object, summary).evidence(format!(
+        "Classes: {}.",
+        list(classes.iter().map(|it| it.metadata.name()))
+    ));
+    Some(cause.fix("Use a class that exists.", object.patch(&patch)))
+}
+
+/// The cause for a warning of the built-in ingress.
+fn warning(ingress: &Ingress, reason: &'static str, message: String) -> Cause {
+    let object = ObjectRef::of(ingress);
+    let cause = Cause::new(reason, &object, &message);
+    let mut rules = ingress.spec.iter().flat_map(|it| it.rules.iter().flatten());
+    match (
+        reason,
+        rules.position(|it| message.starts_with(&format!("{}/", or_empty(&it.host)))),
+    ) {
+        ("PathConflict", Some(rule)) => {
+            let patch = json!([{"op": "add", "path": format!("/spec/rules/{rule}/host"), "value": "<HOST>"}]);
+            cause.fix(
+                "Choose another host or path, unless the older Ingress is only left over.",
+                object.json_patch(&patch),
+            )
+        }
+        ("UnsupportedAnnotation", _) => {
+            let key = message.split(' ').next().unwrap_or_default();
+            let advice = match message.contains("503") {
+                true => {
+                    "It restricts access. Remove it only if the backend may be open without it."
+                }
+                false => "Correct or remove it.",
+            };
+            cause
+                .fix(
+                    advice,
+                    object.kubectl("annotate", &quote(&format!("{key}-"))),
+                )
+                .expected_if(message.ends_with("is ignored"))
+        }
+        _ => cause.fix(
+            "Write it in a way that is supported.",
+            object.kubectl("edit", ""),
+        ),
+    }
+}
+
+fn backends(ingress: &Ingress) -> Vec<Backend<'_>> {
+    let mut all: Vec<(String, &IngressBackend)> = Vec::new();
+    if let Some(spec) = &ingress.spec {
+        all.extend(
+            spec.default_backend
+                .iter()
+                .map(|it| ("/spec/defaultBackend".to_owned(), it)),
+        );
+        for (rule, entry) in spec.rules.iter().flatten().enumerate() {
+            let paths = entry.http.iter().flat_map(|it| &it.paths).enumerate();
+            all.extend(paths.map(|(path, it)| {
+                (
+                    format!("/spec/rules/{rule}/http/paths/{path}/backend"),
+                    &it.backend,
+                )
+            }));
+        }
+    }
+    let backends = all.into_iter().filter_map(|(pointer, backend)| {
+        let service = backend.service.as_ref()?;
+        let port = service.port.as_ref()?;
+        Some(Backend {
+            namespace: ingress.metadata.namespace(),
+            service: &service.name,
+            number: port.number,
+            name: port.name.as_deref(),
+            pointers: (
+                format!("{pointer}/service/name"),
+                format!("{pointer}/service/port"),
+            ),
+        })
+    });
+    backends.collect()
+}
+
+impl Backend<'_> {
+    fn findings(&self, snapshot: &Snapshot, route: &ObjectRef, access: Access<'_>) -> Vec<Finding> {
+        let service = match snapshot.lookup::<Service>(self.namespace, self.service) {
+            None => return Vec::new(),
+            Some(Lookup::Absent) => return vec![self.missing_service(snapshot, route).into()],
+            Some(Lookup::Found(service)) => service,
+        };
+        if let Some(port) = service_port(&service, self.number, self.name) {
+            let access = Access {
+                port: Some(port.port),
+                ..access
+            };
+            return service::without_past(service::findings(snapshot, &service, access));
+        }
+        let spec = service.spec.clone().unwrap_or_default();
+        if or_empty(&spec.type_) != "ExternalName" {
+            return vec![
+                self.missing_port(route, &spec.ports.unwrap_or_default())
+                    .into(),
+            ];
+        }
+        let summary = format!("the Service {} is an ExternalName", self.service);
+        let cause = Cause::new("UnsupportedBackend", route, summary).describe(route);
+        // Other controllers serve those.
+        Vec::from_iter(access.client.map(|_| cause.into()))
+    }
+
+    fn missing_service(&self, snapshot: &Snapshot, route: &ObjectRef) -> Cause {
+        let Self {
+            namespace, service, ..
+        } = self;
+        let all = snapshot.metadata(&Resource::of::<Service>(), namespace);
+        let names = || all.iter().flatten().map(|it| it.name());
+        let other = json!(nearest(service, names()).first().unwrap_or(&"<SERVICE>"));
+        let summary = format!("the Service {service} does not exist in namespace {namespace}");
+        Cause::new("MissingService", route, summary)
+            .lines(
+                all.as_ref()
+                    .map(|_| format!("Services: {}.", list(names()))),
+            )
+            .fix(
+                "Create it, or name another.",
+                replace(route, &self.pointers.0, other),
+            )
+    }
+
+    fn missing_port(&self, route: &ObjectRef, ports: &[ServicePort]) -> Cause {
+        let number = self.number.unwrap_or(0).to_string();
+        let wanted = self.name.unwrap_or(&number);
+        let summary = format!("the Service {} has no TCP port {wanted}", self.service);
+        let cause = Cause::new("MissingServicePort", route, summary).evidence(format!(
+            "Its ports: {}. A route names the Service's port, not the pod's.",
+            list(ports.iter().map(|it| it.port))
+        ));
+        let port = match ports.first() {
+            None => {
+                return cause.describe(&ObjectRef::named::<Service>(self.namespace, self.service));
+            }
+            Some(first) if route.is::<Ingress>() => json!({"number": first.port}),
+            Some(first) => json!(first.port),
+        };
+        cause.fix("Name one of them.", replace(route, &self.pointers.1, port))
+    }
+}
+
+fn replace(route: &ObjectRef, pointer: &str, value: Value) -> String {
+    route.json_patch(&json!([{"op": "replace", "path": pointer, "value": value}]))
+}
+
+fn certificate(snapshot: &Snapshot, namespace: &str, name: &str) -> Option<Cause> {
+    let object = ObjectRef::named::<Secret>(namespace, name);
+    let create = format!(
+        "{} create secret tls {} --cert=<CERT_FILE> --key=<KEY_FILE>",
+        kubectl(namespace),
+        quote(name)
+    );
+    let Lookup::Found(secret) = snapshot.lookup::<Secret>(namespace, name)? else {
+        let cause = Cause::new(
+            "MissingTLSSecret",
+            &object,
+            format!("the TLS Secret {name} does not exist"),
+        );
+        let cause = cause.lines(snapshot.similar(&Resource::of::<Secret>(), namespace, name));
+        return Some(cause.fix(
+            "Create it in this namespace, or see why its issuer has not.",
+            create,
+        ));
+    };
+    let [chain, key] = key_pair(&secret);
+    // The parser's message could quote the key.
+    let cause = if corten_base::tls::check_pair(chain, key).is_err() {
+        Cause::new(
+            "InvalidCertificate",
+            &object,
+            format!("the Secret {name} has no certificate with a key that belongs to it"),
+        )
+    } else {
+        let expired = expiry(chain).filter(|it| *it < snapshot.now())?;
+        Cause::new(
+            "CertificateExpired",
+            &object,
+            format!(
+                "the certificate in the Secret {name} expired {} ago",
+                age(expired, snapshot.now())
+            ),
+        )
+    };
+    Some(cause.fix(
+        "Replace it.",
+        format!(
+            "{create} --dry-run=client -o json | {} replace --force -f -",
+            kubectl(namespace)
+        ),
+    ))
+}
+
+/// The controllers' verdicts on a route, then what is wrong with its backends.
+pub(crate) fn route(snapshot: &Snapshot, route: &HttpRoute, is_thorough: bool) -> Vec<Finding> {
+    let (object, namespace) = (ObjectRef::of(route), route.metadata.namespace());
+    let mut causes = missing_gateways(snapshot, route);
+    let parents = || route.status["parents"].as_array().into_iter().flatten();
+    let is_ours =
+        parents().any(|it| it["controllerName"] == corten_api::rules::ingress::CONTROLLER);
+    let conditions = parents().flat_map(|it| it["conditions"].as_array().into_iter().flatten());
+    // A missing backend is told in more detail below.
+    for condition in
+        conditions.filter(|it| it["status"] == "False" && it["reason"] != "BackendNotFound")
+    {
+        let summary = format!(
+            "{}: {}",
+            condition["reason"].as_str().unwrap_or_default(),
+            condition["message"].as_str().unwrap_or_default()
+        );
+        causes.push(Cause::new("RouteRefused", &object, summary).describe(&object));
+    }
+    let mut found = under(&object, "is not served", causes);
+    let access = Access {
+        client: is_ours.then_some(&Client::Ingress),
+        port: None,
+        is_thorough,
+    };
+    for (rule, entry) in route.spec.rules.iter().enumerate() {
+        for (position, backend) in entry
+            .backend_refs
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.reference.is("", "Service") && it.weight != Some(0))
+        {
+            let (named, pointer) = (
+                &backend.reference,
+                format!("/spec/rules/{rule}/backendRefs/{position}"),
+            );
+            let backend = Backend {
+                namespace: named.namespace.as_deref().unwrap_or(namespace),
+                service: &named.name,
+                number: named.port.map(i32::from),
+                name: None,
+                pointers: (format!("{pointer}/name"), format!("{pointer}/port")),
+            };
+            found.extend(under(
+                &object,
+                "gives 500 or 503",
+                backend.findings(snapshot, &object, access),
+            ));
+        }
+    }
+    found
+}
+
+fn missing_gateways(snapshot: &Snapshot, route: &HttpRoute) -> Vec<Cause> {
+    let object = ObjectRef::of(route);
+    let parents = route.spec.parent_refs.iter();
+    let missing = parents
+        .filter(|it| it.is(GROUP, "Gateway"))
+        .filter_map(|parent| {
+            let (namespace, name) = (
+                parent.namespace.as_ref().unwrap_or(&object.namespace),
+                &parent.name,
+            );
+            let Lookup::Absent = snapshot.lookup::<Gateway>(namespace, name)? else {
+                return None;
+            };
+            let summary = format!("the Gateway {name} does not exist in namespace {namespace}");
+            let cause = Cause::new("MissingGateway", &object, summary).lines(snapshot.similar(
+                &Resource::of::<Gateway>(),
+                namespace,
+                name,
+            ));
+            Some(cause.fix(
+                "Create it, or correct parentRefs.",
+                object.kubectl("edit", ""),
+            ))
+        });
+    missing.collect()
+}

@@ -1,0 +1,56 @@
+//! The rules of `corten why`: from a symptom to its root cause, with evidence and the next command.
+//!
+//! There is no IO here. The rules read a [`Snapshot`], which notes what they miss. The caller fetches that with the
+//! user's rights and asks again, until nothing is missing: docs/decisions/0040.
+//!
+//! Invariant: what could not be read is named as unchecked, and no finding rests on it.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! diagnose                  answers a question: about one object, a namespace or the cluster
+//! report                    findings grouped by cause, as text and data
+//! ingress, drain            Ingresses and routes; what keeps a node from draining
+//! service, autoscaler       why a Service does not answer; why an autoscaler does not scale
+//! workload                  missing replicas and stuck rollouts
+//! pod                       the stage at which a pod is stuck
+//! container, scheduling     why a container does not start or restarts; why a pod is Pending
+//! creation, claim           why pods cannot be created; why a claim is not bound
+//! deletion                  why an object does not go away
+//! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
+//! snapshot                  what has been read, and what is missing
+//! finding, request          symptoms, causes and commands; the reads of the API
+//! text                      quoting, ages and the nearest names
+//! ```
+
+#![warn(missing_docs)]
+
+mod autoscaler;
+mod claim;
+mod container;
+mod creation;
+mod deletion;
+mod diagnose;
+mod discovery;
+mod drain;
+mod finding;
+mod ingress;
+mod node;
+mod owner;
+mod pod;
+mod report;
+mod request;
+mod scheduling;
+mod service;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod text;
+mod workload;
+
+pub use diagnose::{Error, Question, diagnose};
+pub use finding::{Cause, Next, ObjectRef, Severity};
+pub use report::{Group, Report, Step};
+pub use request::{Request, Response};
+pub use snapshot::Snapshot;
+pub use text::printable;

@@ -1,0 +1,170 @@
+//! Why a node is not ready, or takes no pods.
+
+use corten_api::rules::{MetaExt, conditions};
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, NodeCondition};
+
+use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, under};
+use crate::snapshot::Snapshot;
+use crate::text::{age, or_empty, quote};
+
+/// Conditions that are true on a node in trouble, each with what is short and a command that shows it.
+const PRESSURES: [(&str, &str, &str); 3] = [
+    ("MemoryPressure", "memory", "ps -eo rss,comm --sort=-rss"),
+    (
+        "DiskPressure",
+        "disk space",
+        "df -h /var/lib/corten /var/log/pods",
+    ),
+    (
+        "PIDPressure",
+        "process IDs",
+        "ps -eo nlwp,comm --sort=-nlwp",
+    ),
+];
+
+pub(crate) fn findings(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
+    let (object, host) = (ObjectRef::of(node), quote(node.metadata.name()));
+    let all = || {
+        node.status
+            .iter()
+            .flat_map(|it| it.conditions.iter().flatten())
+    };
+    let ready = conditions::find(all(), "Ready");
+    let since = |condition: &NodeCondition| snapshot.age(condition.last_transition_time.as_ref());
+    let Some(ready) = ready.filter(|it| it.status != "Unknown") else {
+        let symptom = ready.map_or_else(
+            || "NotReady".to_owned(),
+            |it| format!("NotReady for {}", since(it)),
+        );
+        let is_new =
+            ready.is_none() && snapshot.is_recent(node.metadata.creation_timestamp.as_ref());
+        return under(
+            &object,
+            symptom,
+            [silent(snapshot, &object).expected_if(is_new)],
+        );
+    };
+    let mut found = Vec::new();
+    if ready.status != "True" {
+        let cause = Cause::new(
+            "NodeNotReady",
+            &object,
+            "its agent reports that it cannot run pods",
+        )
+        .evidence(or_empty(&ready.message))
+        .inspect("Look at the host.", format!("ssh {host} corten status"))
+        .expected_if(snapshot.is_recent(node.metadata.creation_timestamp.as_ref()));
+        found = under(&object, format!("NotReady for {}", since(ready)), [cause]);
+    }
+    for (type_, what, command) in PRESSURES {
+        if let Some(condition) = conditions::find_true(all(), type_) {
+            let cause = Cause::new(
+                type_,
+                &object,
+                format!("{} is short of {what}", object.name),
+            )
+            .evidence(or_empty(&condition.message))
+            .inspect(
+                format!("Find out what takes the {what}."),
+                format!("ssh {host} {command}"),
+            );
+            found.extend(under(
+                &object,
+                format!(
+                    "{type_} for {}: it evicts pods and takes no new ones",
+                    since(condition)
+                ),
+                [cause],
+            ));
+        }
+    }
+    found
+}
+
+/// The findings of a node, if it can be read.
+pub(crate) fn named(snapshot: &Snapshot, name: &str) -> Vec<Finding> {
+    snapshot
+        .get::<Node>("", name)
+        .map(|node| findings(snapshot, &node))
+        .unwrap_or_default()
+}
+
+fn silent(snapshot: &Snapshot, node: &ObjectRef) -> Cause {
+    let lease = snapshot.get::<Lease>("kube-node-lease", &node.name);
+    let renewed = lease.and_then(|it| it.spec.as_ref()?.renew_time.clone());
+    let renewed = renewed.map(|time| {
+        format!(
+            "It last renewed its Lease {} ago.",
+            age(time.0, snapshot.now())
+        )
+    });
+    let cause = certificate(snapshot, node).unwrap_or_else(|| {
+        Cause::new(
+            "NodeSilent",
+            node,
+            format!("the agent of {} has stopped reporting", node.name),
+        )
+        .inspect(
+            "The host is down or cut off, or its agent does not run.",
+            format!("ssh {} corten status", quote(&node.name)),
+        )
+    });
+    cause.lines(renewed)
+}
+
+/// The cause if the node's newest request for a client certificate waits, or has given one that is expired.
+fn certificate(snapshot: &Snapshot, node: &ObjectRef) -> Option<Cause> {
+    let user = format!("system:node:{}", node.name);
+    let requests = snapshot.list::<CertificateSigningRequest>("")?;
+    let own = requests.iter().filter(|it| {
+        it.spec.signer_name == corten_api::rules::keys::SIGNER_KUBELET_CLIENT
+            && it.spec.username.as_ref() == Some(&user)
+    });
+    let request = own.max_by_key(|it| &it.metadata.creation_timestamp)?;
+    let (status, name) = (
+        request.status.clone().unwrap_or_default(),
+        request.metadata.name(),
+    );
+    if let Some(pem) = &status.certificate {
+        let expiry = expiry(&pem.0).filter(|expiry| *expiry < snapshot.now())?;
+        let summary = format!(
+            "the certificate of {} expired {} ago",
+            node.name,
+            age(expiry, snapshot.now())
+        );
+        let advice = "It can no longer renew it. Join the host again with a new token.";
+        return Some(
+            Cause::new("NodeCertificateExpired", node, summary)
+                .inspect(advice, format!("ssh {} corten status", quote(&node.name))),
+        );
+    }
+    let cause = Cause::new(
+        "NodeCertificateNotIssued",
+        node,
+        format!("{} has not been given a new certificate", node.name),
+    );
+    Some(match status.conditions.iter().flatten().next_back() {
+        Some(condition) => cause
+            .evidence(format!(
+                "Its request {name} is {}. {}",
+                condition.type_,
+                or_empty(&condition.message)
+            ))
+            .describe(&ObjectRef::of(&**request)),
+        None => cause
+            .evidence(format!("Its request {name} waits for approval."))
+            .fix(
+                "If the host is yours, approve it.",
+                format!("{KUBECTL} certificate approve {}", quote(name)),
+            ),
+    })
+}
+
+/// When the first certificate of a PEM chain expires.
+pub(crate) fn expiry(chain: &[u8]) -> Option<jiff::Timestamp> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(chain).ok()?;
+    let seconds = pem.parse_x509().ok()?.validity().not_after.timestamp();
+    jiff::Timestamp::from_second(seconds).ok()
+}

@@ -1,0 +1,352 @@
+//! Workloads in one shape, and the commands that change their pods. Invariant: a fix goes to the topmost workload,
+//! because its controller would undo a change further down.
+
+use std::sync::Arc;
+
+use corten_api::rules::pod::is_ready;
+use corten_api::rules::selector;
+use corten_api::selector::LabelSelector;
+use corten_client::Object;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodTemplateSpec, ReplicationController};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
+
+use crate::finding::ObjectRef;
+use crate::snapshot::Snapshot;
+use crate::text::quote;
+
+/// An object that makes pods.
+#[derive(Clone)]
+pub(crate) enum Workload {
+    Deployment(Arc<Deployment>),
+    StatefulSet(Arc<StatefulSet>),
+    DaemonSet(Arc<DaemonSet>),
+    ReplicaSet(Arc<ReplicaSet>),
+    ReplicationController(Arc<ReplicationController>),
+    Job(Arc<Job>),
+    CronJob(Arc<CronJob>),
+}
+
+/// Evaluates the expression for whichever kind the workload has.
+macro_rules! any_kind {
+    ($workload:expr, $it:ident => $then:expr) => {
+        match $workload {
+            Workload::Deployment($it) => $then,
+            Workload::StatefulSet($it) => $then,
+            Workload::DaemonSet($it) => $then,
+            Workload::ReplicaSet($it) => $then,
+            Workload::ReplicationController($it) => $then,
+            Workload::Job($it) => $then,
+            Workload::CronJob($it) => $then,
+        }
+    };
+}
+
+/// The counts of a workload that keeps pods running.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Replicas {
+    pub(crate) desired: i32,
+    pub(crate) existing: i32,
+    pub(crate) available: i32,
+}
+
+/// What must be changed to change a pod.
+pub(crate) struct Owner {
+    /// The topmost controller, or the pod itself.
+    pub(crate) object: ObjectRef,
+    /// `None` for other kinds, and if it could not be read.
+    pub(crate) workload: Option<Workload>,
+    /// What keeps the old template after a change, and so must be deleted.
+    stale: Option<ObjectRef>,
+}
+
+impl Workload {
+    /// `None` also for other kinds.
+    pub(crate) fn get(snapshot: &Snapshot, object: &ObjectRef) -> Option<Self> {
+        fn get<K: Object>(
+            snapshot: &Snapshot,
+            object: &ObjectRef,
+            wrap: fn(Arc<K>) -> Workload,
+        ) -> Option<Workload> {
+            object
+                .is::<K>()
+                .then(|| snapshot.get(&object.namespace, &object.name))?
+                .map(wrap)
+        }
+        get(snapshot, object, Self::Deployment)
+            .or_else(|| get(snapshot, object, Self::StatefulSet))
+            .or_else(|| get(snapshot, object, Self::DaemonSet))
+            .or_else(|| get(snapshot, object, Self::ReplicaSet))
+            .or_else(|| get(snapshot, object, Self::ReplicationController))
+            .or_else(|| get(snapshot, object, Self::Job))
+            .or_else(|| get(snapshot, object, Self::CronJob))
+    }
+
+    /// The workloads of a namespace that can be read, without those that another one controls.
+    pub(crate) fn topmost(snapshot: &Snapshot, namespace: &str) -> Vec<Self> {
+        fn list<K: Object>(
+            snapshot: &Snapshot,
+            namespace: &str,
+            wrap: fn(Arc<K>) -> Workload,
+        ) -> Vec<Workload> {
+            snapshot
+                .list(namespace)
+                .into_iter()
+                .flatten()
+                .map(wrap)
+                .collect()
+        }
+        let mut all = [
+            list(snapshot, namespace, Self::Deployment),
+            list(snapshot, namespace, Self::StatefulSet),
+            list(snapshot, namespace, Self::DaemonSet),
+            list(snapshot, namespace, Self::ReplicaSet),
+            list(snapshot, namespace, Self::ReplicationController),
+            list(snapshot, namespace, Self::Job),
+            list(snapshot, namespace, Self::CronJob),
+        ]
+        .concat();
+        all.retain(|it| it.parent().is_none());
+        all
+    }
+
+    /// The Deployment or CronJob that controls it.
+    fn parent(&self) -> Option<ObjectRef> {
+        ObjectRef::controller_of(self.meta()).filter(|parent| match self {
+            Self::ReplicaSet(_) => parent.is::<Deployment>(),
+            Self::Job(_) => parent.is::<CronJob>(),
+            _ => false,
+        })
+    }
+
+    pub(crate) fn object(&self) -> ObjectRef {
+        any_kind!(self, it => ObjectRef::of(&**it))
+    }
+
+    pub(crate) fn meta(&self) -> &ObjectMeta {
+        any_kind!(self, it => &it.metadata)
+    }
+
+    pub(crate) fn template(&self) -> Option<&PodTemplateSpec> {
+        Some(match self {
+            Self::Deployment(it) => &it.spec.as_ref()?.template,
+            Self::StatefulSet(it) => &it.spec.as_ref()?.template,
+            Self::DaemonSet(it) => &it.spec.as_ref()?.template,
+            Self::ReplicaSet(it) => it.spec.as_ref()?.template.as_ref()?,
+            Self::ReplicationController(it) => it.spec.as_ref()?.template.as_ref()?,
+            Self::Job(it) => &it.spec.as_ref()?.template,
+            Self::CronJob(it) => &it.spec.as_ref()?.job_template.spec.as_ref()?.template,
+        })
+    }
+
+    pub(crate) fn pod_spec(&self) -> Option<&PodSpec> {
+        self.template()?.spec.as_ref()
+    }
+
+    /// A CronJob has none.
+    pub(crate) fn selector(&self) -> Option<LabelSelector> {
+        Some(selector::compile(match self {
+            Self::Deployment(it) => Some(&it.spec.as_ref()?.selector),
+            Self::StatefulSet(it) => Some(&it.spec.as_ref()?.selector),
+            Self::DaemonSet(it) => Some(&it.spec.as_ref()?.selector),
+            Self::ReplicaSet(it) => Some(&it.spec.as_ref()?.selector),
+            Self::ReplicationController(it) => {
+                return Some(selector::requiring(it.spec.as_ref()?.selector.as_ref()?));
+            }
+            Self::Job(it) => it.spec.as_ref()?.selector.as_ref(),
+            Self::CronJob(_) => return None,
+        }))
+    }
+
+    /// `None` for Jobs and CronJobs.
+    pub(crate) fn replicas(&self) -> Option<Replicas> {
+        macro_rules! counts {
+            ($it:ident) => {{
+                let status = $it.status.clone().unwrap_or_default();
+                (
+                    $it.spec.as_ref()?.replicas.unwrap_or(1),
+                    status.replicas.into(),
+                    status.available_replicas,
+                )
+            }};
+        }
+        let (desired, existing, available): (i32, Option<i32>, Option<i32>) = match self {
+            Self::Deployment(it) => counts!(it),
+            Self::StatefulSet(it) => counts!(it),
+            Self::ReplicaSet(it) => counts!(it),
+            Self::ReplicationController(it) => counts!(it),
+            Self::DaemonSet(it) => {
+                let status = it.status.as_ref()?;
+                (
+                    status.desired_number_scheduled,
+                    Some(status.current_number_scheduled),
+                    status.number_available,
+                )
+            }
+            Self::Job(_) | Self::CronJob(_) => return None,
+        };
+        Some(Replicas {
+            desired,
+            existing: existing.unwrap_or(0),
+            available: available.unwrap_or(0),
+        })
+    }
+}
+
+impl Owner {
+    pub(crate) fn of_pod(snapshot: &Snapshot, pod: &Pod) -> Self {
+        let itself = ObjectRef::of(pod);
+        let Some(controller) = ObjectRef::controller_of(&pod.metadata) else {
+            return Self {
+                object: itself,
+                workload: None,
+                stale: None,
+            };
+        };
+        let mut owner = match Workload::get(snapshot, &controller) {
+            Some(workload) => Self::of_workload(snapshot, &workload),
+            None => Self {
+                object: controller,
+                workload: None,
+                stale: None,
+            },
+        };
+        let object = &owner.object;
+        // These do not replace a pod that is broken. Deleting one that is ready could cost a quorum.
+        let keeps_it = object.is::<StatefulSet>()
+            || object.is::<ReplicaSet>()
+            || object.is::<ReplicationController>();
+        if keeps_it && !is_ready(pod) {
+            owner.stale = Some(itself);
+        }
+        owner
+    }
+
+    pub(crate) fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Self {
+        match workload.parent() {
+            Some(parent) => Self {
+                workload: Workload::get(snapshot, &parent),
+                stale: parent.is::<CronJob>().then(|| workload.object()),
+                object: parent,
+            },
+            None => Self {
+                object: workload.object(),
+                workload: Some(workload.clone()),
+                stale: None,
+            },
+        }
+    }
+
+    /// A command that applies a strategic merge patch to the spec of the pods.
+    pub(crate) fn patch(&self, spec: Value) -> String {
+        let (object, template) = (&self.object, json!({"spec": {"template": {"spec": spec}}}));
+        if object.is::<Pod>() {
+            let mut patch = json!({"spec": spec});
+            // A new pod goes through the scheduler again.
+            patch["spec"]["nodeName"] = Value::Null;
+            object.recreate(&patch)
+        } else if object.is::<Job>() {
+            // The API server generates these for each new Job.
+            let labels = json!({"labels": {"controller-uid": null, "batch.kubernetes.io/controller-uid": null}});
+            let template = json!({"metadata": labels, "spec": spec});
+            object.recreate(
+                &json!({"metadata": labels, "spec": {"selector": null, "template": template}}),
+            )
+        } else if object.is::<CronJob>() {
+            self.then_delete(object.patch(&json!({"spec": {"jobTemplate": template}})))
+        } else if self.has_template() {
+            self.then_delete(object.patch(&template))
+        } else {
+            object.kubectl("edit", "")
+        }
+    }
+
+    /// A command that changes these fields of one container.
+    pub(crate) fn patch_container(
+        &self,
+        spec: &PodSpec,
+        container: &Container,
+        fields: Value,
+    ) -> String {
+        let is_init = spec
+            .init_containers
+            .iter()
+            .flatten()
+            .any(|it| it.name == container.name);
+        let mut entry = serde_json::Map::from_iter([("name".to_owned(), json!(container.name))]);
+        entry.extend(fields.as_object().cloned().unwrap_or_default());
+        self.patch(json!({(if is_init { "initContainers" } else { "containers" }): [entry]}))
+    }
+
+    /// `kubectl set WHAT`, which is easier to read than a patch, if it works for this kind.
+    pub(crate) fn set(&self, what: &str, arguments: &str) -> Option<String> {
+        let works = self.has_template() || (what == "image" && self.object.is::<Pod>());
+        works.then(|| self.then_delete(self.object.kubectl(&format!("set {what}"), arguments)))
+    }
+
+    /// A command that sets one of a container's `requests` or `limits` to an amount that the user fills in.
+    pub(crate) fn set_resource(
+        &self,
+        spec: &PodSpec,
+        container: &Container,
+        field: &str,
+        resource: &str,
+    ) -> String {
+        let arguments = format!(
+            "-c {} --{field}={}=<AMOUNT>",
+            quote(&container.name),
+            quote(resource)
+        );
+        let patch = json!({"resources": {field: {resource: "<AMOUNT>"}}});
+        self.set("resources", &arguments)
+            .unwrap_or_else(|| self.patch_container(spec, container, patch))
+    }
+
+    /// A command that scales down to the replicas that run, if some do.
+    pub(crate) fn scale_to_available(&self) -> Option<String> {
+        let replicas = self.workload.as_ref()?.replicas()?;
+        let helps =
+            (1..replicas.desired).contains(&replicas.available) && !self.object.is::<DaemonSet>();
+        helps.then(|| {
+            self.object
+                .kubectl("scale", &format!("--replicas={}", replicas.available))
+        })
+    }
+
+    fn has_template(&self) -> bool {
+        let object = &self.object;
+        object.is::<Deployment>()
+            || object.is::<StatefulSet>()
+            || object.is::<DaemonSet>()
+// One that cannot be read may have a Deployment.
+|| (object.is::<ReplicaSet>() && self.workload.is_some())
+            || object.is::<ReplicationController>()
+            || object.is::<CronJob>()
+    }
+
+    fn then_delete(&self, command: String) -> String {
+        match &self.stale {
+            Some(stale) => format!("{command} && {}", stale.kubectl("delete", "")),
+            None => command,
+        }
+    }
+}
+
+/// A pod that is not well, with what its rules have in common.
+pub(crate) struct Case<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) pod: &'a Pod,
+    pub(crate) spec: &'a PodSpec,
+    pub(crate) object: ObjectRef,
+    pub(crate) owner: Owner,
+}
+
+/// Init containers in their order, then the others.
+pub(crate) fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    spec.init_containers
+        .iter()
+        .flatten()
+        .chain(&spec.containers)
+}

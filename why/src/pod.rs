@@ -1,0 +1,252 @@
+//! The stage at which a pod is stuck: without a node, being set up, in a container, or ended.
+
+use corten_api::rules::pod::{self, EVICTED};
+use corten_api::rules::quantity;
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Node, Pod};
+use serde_json::{Value, json};
+
+use crate::finding::{Cause, Finding, ObjectRef, Severity, under};
+use crate::owner::{Case, Owner, containers};
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{between, or_empty};
+use crate::{container, deletion, node, scheduling};
+
+/// The events of a pod whose containers have not been created. The agent pulls only after the rest is set up.
+const SETUP_EVENTS: [&str; 5] = [
+    "FailedMount",
+    "FailedAttachVolume",
+    "FailedCreatePodSandBox",
+    "FailedPrepareDynamicResources",
+    "Pulling",
+];
+/// A large image may take this many seconds.
+const PULL_SECONDS: i64 = 900;
+/// For this many seconds an eviction counts as present, although the pod has been replaced.
+const EVICTED_SECONDS: i64 = 600;
+
+pub(crate) fn findings(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
+    let object = ObjectRef::of(pod);
+    if pod.metadata.deletion_timestamp.is_some() {
+        return deletion::findings(snapshot, &object, &pod.metadata);
+    }
+    let Some(spec) = pod.spec.as_ref().filter(|_| !is_well(pod)) else {
+        return Vec::new();
+    };
+    let case = &Case {
+        snapshot,
+        pod,
+        spec,
+        object,
+        owner: Owner::of_pod(snapshot, pod),
+    };
+    if let Some(cause) = ended_by_node(case) {
+        return under(&case.object, "Failed", [cause]);
+    }
+    let Some(node) = &spec.node_name else {
+        return under(&case.object, "Pending", scheduling::findings(case));
+    };
+    let mut found = container::findings(case);
+    if !pod::is_ready(pod)
+        && !is_finishing(pod)
+        && found.iter().all(|it| it.cause.severity == Severity::Past)
+    {
+        let symptom = match pod::phase(pod) {
+            "Pending" => "does not start",
+            "Failed" => "Failed",
+            _ => "is not ready",
+        };
+        found.splice(
+            ..0,
+            under(&case.object, symptom, outside_containers(case, node)),
+        );
+    }
+    found
+}
+
+fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|it| [&it.init_container_statuses, &it.container_statuses]);
+    lists.flatten().flatten()
+}
+
+fn is_well(pod: &Pod) -> bool {
+    pod::phase(pod) == "Succeeded"
+        || (pod::is_ready(pod) && statuses(pod).all(|it| it.restart_count == 0))
+}
+
+/// Whether the pod is not ready only because some of its app containers have done their work.
+fn is_finishing(pod: &Pod) -> bool {
+    let is_done = |it: &ContainerStatus| {
+        it.state
+            .as_ref()
+            .and_then(|it| it.terminated.as_ref())
+            .is_some_and(|it| it.exit_code == 0)
+    };
+    let apps = || {
+        pod.status
+            .iter()
+            .flat_map(|it| it.container_statuses.iter().flatten())
+    };
+    pod::phase(pod) == "Running" && apps().any(is_done) && apps().all(|it| it.ready || is_done(it))
+}
+
+/// For a pod that is not ready although none of its containers is at fault.
+fn outside_containers(case: &Case<'_>, node: &str) -> Vec<Finding> {
+    let Case {
+        snapshot,
+        pod,
+        spec,
+        object,
+        owner,
+    } = case;
+    let is_creating = pod::phase(pod) == "Pending" || statuses(pod).any(container::is_creating);
+    let (cause, has_events) = snapshot.checked(|| is_creating.then(|| setup(case)).flatten());
+    if let Some(cause) = cause {
+        return vec![cause.into()];
+    }
+    let mut gates = spec
+        .readiness_gates
+        .iter()
+        .flatten()
+        .map(|it| &it.condition_type);
+    let closed = gates.find(|gate| pod::condition(pod, gate).is_none_or(|it| it.status != "True"));
+    let cause = match (snapshot.lookup::<Node>("", node), closed) {
+        (Some(Lookup::Found(node)), _) if !corten_api::rules::node::is_ready(&node) => {
+            return node::findings(snapshot, &node);
+        }
+        (Some(Lookup::Absent), _) => {
+            let cause = Cause::new(
+                "MissingNode",
+                &owner.object,
+                format!("its node {node} does not exist"),
+            );
+            return vec![
+                cause
+                    .fix(
+                        "Let the scheduler choose a node.",
+                        owner.patch(json!({"nodeName": null})),
+                    )
+                    .into(),
+            ];
+        }
+        _ if pod::phase(pod) == "Failed" || !has_events => {
+            return vec![Cause::unknown(object).into()];
+        }
+        (_, Some(gate)) if pod::phase(pod) == "Running" => Cause::new(
+            "ReadinessGate",
+            &owner.object,
+            format!("nothing has set its readiness gate {gate}"),
+        )
+        .fix(
+            "Start the controller that sets it, or drop the gate.",
+            owner.patch(json!({"readinessGates": null})),
+        ),
+        _ => Cause::new("Starting", &owner.object, "it is still starting").describe(object),
+    };
+    let seconds = containers(spec)
+        .map(container::start_seconds)
+        .max()
+        .unwrap_or(0);
+    vec![
+        cause
+            .expected_if(snapshot.is_within(pod.metadata.creation_timestamp.as_ref(), seconds))
+            .into(),
+    ]
+}
+
+/// The cause if volumes, devices or the sandbox cannot be set up, or an image is being pulled.
+fn setup(case: &Case<'_>) -> Option<Cause> {
+    let events = case.snapshot.events(&case.pod.metadata);
+    let event = events
+        .iter()
+        .find(|it| SETUP_EVENTS.contains(&or_empty(&it.reason)))?;
+    let (owner, message) = (&case.owner, or_empty(&event.message));
+    let cause = |reason, summary: String| {
+        Cause::new(reason, &owner.object, summary)
+            .evidence(message)
+            .describe(&case.object)
+    };
+    Some(match or_empty(&event.reason) {
+        "Pulling" => {
+ let is_slow = !case.snapshot.is_within(event.last_timestamp.as_ref(), PULL_SECONDS);
+ cause("Starting", "it is still starting".to_owned()).expected_if(!is_slow) }
+        "FailedAttachVolume" => cause("AttachFailed", "a volume cannot be attached to its node".to_owned()),
+        "FailedCreatePodSandBox" => cause("SandboxFailed", "its node cannot set up its sandbox and network".to_owned()),
+        "FailedPrepareDynamicResources" => cause("DevicesNotPrepared", "a driver cannot prepare its devices".to_owned()),
+        _ => container::missing_object(case, message).unwrap_or_else(|| {
+            let name = between(message, "volume \"", "\"").unwrap_or_default();
+            let cause = cause("MountFailed", format!("the volume {name} cannot be mounted"));
+            let volume = case.spec.volumes.iter().flatten().find(|it| it.name == name);
+            match volume.and_then(|it| it.host_path.as_ref()?.type_.as_deref()) {
+                Some(type_ @ ("Directory" | "File")) => cause.fix(
+                    "Check the path on the node, or have it created.",
+                    owner.patch(json!({"volumes": [{"name": name, "hostPath": {"type": format!("{type_}OrCreate")}}]})),
+                ),
+                _ => cause,
+            }
+        }),
+    })
+}
+
+/// The cause if the node has evicted, refused or stopped the pod as a whole.
+fn ended_by_node(case: &Case<'_>) -> Option<Cause> {
+    let Case {
+        snapshot,
+        pod,
+        object,
+        owner,
+        ..
+    } = case;
+    let status = pod
+        .status
+        .as_ref()
+        .filter(|_| pod::phase(pod) == "Failed")?;
+    let (reason, message) = (status.reason.as_deref()?, or_empty(&status.message));
+    let cause = match reason {
+        EVICTED => {
+            let cause =
+                Cause::new("Evicted", &owner.object, "its node evicts it").evidence(message);
+            match larger_storage(case, message) {
+                Some(patch) => cause.fix("Write less, or allow more.", owner.patch(patch)),
+                None => cause.inspect(
+                    "Pods that use more than they request go first. Compare the two.",
+                    object.kubectl("describe", ""),
+                ),
+            }
+        }
+        _ => Cause::new(
+            "EndedByNode",
+            &owner.object,
+            format!("its node has ended it: {reason}"),
+        )
+        .evidence(message)
+        .describe(object),
+    };
+    let ended = pod::condition(pod, "Ready")
+        .and_then(|it| it.last_transition_time.as_ref())
+        .or(pod.metadata.creation_timestamp.as_ref());
+    Some(cause.past_if(owner.object != *object && !snapshot.is_within(ended, EVICTED_SECONDS)))
+}
+
+/// A patch of the limit on local storage that the pod has exceeded.
+fn larger_storage(case: &Case<'_>, message: &str) -> Option<Value> {
+    if let Some(name) = between(message, "EmptyDir volume \"", "\"") {
+        return Some(json!({"volumes": [{"name": name, "emptyDir": {"sizeLimit": "<SIZE>"}}]}));
+    }
+    let is_limited = |it: &&Container| {
+        quantity::of(
+            it.resources.as_ref().and_then(|it| it.limits.as_ref()),
+            "ephemeral-storage",
+        )
+        .is_some()
+    };
+    let limited = containers(case.spec)
+        .filter(is_limited)
+        .last()
+        .filter(|_| message.contains("ephemeral") && message.contains("limit"))?;
+    Some(
+        json!({"containers": [{"name": limited.name, "resources": {"limits": {"ephemeral-storage": "<SIZE>"}}}]}),
+    )
+}

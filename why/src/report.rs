@@ -1,0 +1,287 @@
+//! Findings grouped by root cause, as data and as text. Invariant: the text has no control character but its own
+//! newlines, and no value of a Secret that the rules could read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write};
+
+use k8s_openapi::api::core::v1::Secret;
+use serde::Serialize;
+
+use crate::finding::{Cause, Finding, ObjectRef, Output, Severity};
+use crate::request::Call;
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{list, printable, quote};
+
+/// Shorter values, such as `1` or `yes`, would hide every other word of a log.
+const SECRET_BYTES_MIN: usize = 4;
+const LINE_CHARS_MAX: usize = 400;
+
+/// The answer to a question.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// What was asked about, such as `deployment/shop` or `namespace default`.
+    pub subject: String,
+    /// One for each root cause, the most urgent first.
+    pub findings: Vec<Group>,
+    /// The reads that failed, each with its reason.
+    pub unchecked: Vec<String>,
+    /// Objects in this namespace are printed without it.
+    #[serde(skip)]
+    namespace: String,
+}
+
+/// A root cause and all that it explains.
+#[derive(Debug, Serialize)]
+pub struct Group {
+    /// The symptoms that lead to the cause, from the outermost.
+    pub chain: Vec<Step>,
+    /// The cause.
+    pub cause: Cause,
+    /// The other objects that have a symptom with this cause.
+    pub affects: Vec<ObjectRef>,
+}
+
+/// One symptom of a chain.
+#[derive(Debug, Serialize)]
+pub struct Step {
+    /// The objects of one kind that have it; at least one.
+    pub objects: Vec<ObjectRef>,
+    /// The end of a sentence about them.
+    pub symptom: String,
+}
+
+impl Report {
+    pub(crate) fn new(
+        snapshot: &Snapshot,
+        subject: String,
+        namespace: &str,
+        findings: Vec<Finding>,
+    ) -> Self {
+        let (mut positions, mut same_cause) = (BTreeMap::new(), Vec::<Vec<Finding>>::new());
+        for finding in findings {
+            let key = (
+                finding.cause.reason,
+                finding.cause.object.clone(),
+                finding.cause.summary.clone(),
+            );
+            let at = *positions.entry(key).or_insert(same_cause.len());
+            same_cause.resize_with(same_cause.len().max(at + 1), Vec::new);
+            same_cause[at].push(finding);
+        }
+        let mut findings = Vec::from_iter(same_cause.iter().filter_map(|it| Group::new(it)));
+        findings.sort_by_key(|it| it.cause.severity);
+        for Group { cause, .. } in &mut findings {
+            if let Some(output) = cause.output.take() {
+                cause.evidence.extend(redacted(snapshot, &output));
+            }
+        }
+        Self {
+            subject,
+            findings,
+            unchecked: snapshot.take_unchecked(),
+            namespace: namespace.to_owned(),
+        }
+    }
+
+    /// Gives each kubectl of the commands these arguments, so that they reach the cluster that was asked.
+    pub(crate) fn with_kubectl_flags(mut self, flags: &[String]) -> Self {
+        let flags = String::from_iter(flags.iter().map(|it| format!(" {}", quote(it))));
+        for next in self
+            .findings
+            .iter_mut()
+            .filter_map(|it| it.cause.next.as_mut())
+        {
+            next.command = next.command.replace('\0', &flags);
+        }
+        self
+    }
+
+    /// Whether nothing is wrong now, as far as could be checked.
+    pub fn is_healthy(&self) -> bool {
+        self.findings
+            .iter()
+            .all(|it| it.cause.severity == Severity::Past)
+    }
+
+    fn name(&self, object: &ObjectRef) -> String {
+        match object.namespace.is_empty() || object.namespace == self.namespace {
+            true => object.to_string(),
+            false => format!("{object} in {}", object.namespace),
+        }
+    }
+
+    fn lines(&self, group: &Group) -> Vec<String> {
+        let (mut lines, mut indent) = (Vec::new(), String::new());
+        let mut branch = |text: String| {
+            let line = if lines.is_empty() {
+                text
+            } else {
+                format!("{indent}└─ {text}")
+            };
+            indent.push_str(if lines.is_empty() { "" } else { "   " });
+            lines.push(line);
+        };
+        for Step { objects, symptom } in &group.chain {
+            let mut names = objects.first().map(|it| self.name(it)).unwrap_or_default();
+            if objects.len() > 1 {
+                let _ = write!(names, " and {} more", objects.len() - 1);
+            }
+            branch(format!("{names}: {symptom}"));
+        }
+        let cause = &group.cause;
+        branch(format!(
+            "{}{}",
+            if cause.severity == Severity::Past {
+                "earlier: "
+            } else {
+                ""
+            },
+            cause.summary
+        ));
+        let mut details = cause.evidence.clone();
+        if !group.affects.is_empty() {
+            details.push(format!(
+                "It also affects {}.",
+                list(group.affects.iter().map(|it| self.name(it)))
+            ));
+        }
+        let details = details
+            .iter()
+            .map(|line| match line.char_indices().nth(LINE_CHARS_MAX) {
+                Some((end, _)) => format!("{}…", &line[..end]),
+                None => line.to_owned(),
+            });
+        let next = cause
+            .next
+            .iter()
+            .flat_map(|it| [format!("→ {}", it.advice), format!("  {}", it.command)]);
+        lines.extend(details.chain(next).map(|line| format!("{indent}{line}")));
+        lines
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut blocks = Vec::from_iter(self.findings.iter().map(|it| self.lines(it)));
+        if self.is_healthy() {
+            let limit = if self.unchecked.is_empty() {
+                ""
+            } else {
+                " in what could be checked"
+            };
+            blocks.insert(
+                0,
+                vec![format!("{}: no problem was found{limit}", self.subject)],
+            );
+        }
+        if !self.unchecked.is_empty() {
+            blocks.push(
+                self.unchecked
+                    .iter()
+                    .map(|it| format!("could not check: {it}"))
+                    .collect(),
+            );
+        }
+        for (position, block) in blocks.iter().enumerate() {
+            f.write_str(if position == 0 { "" } else { "\n" })?;
+            block
+                .iter()
+                .try_for_each(|line| writeln!(f, "{}", printable(&line.replace('\t', " "))))?;
+        }
+        Ok(())
+    }
+}
+
+impl Group {
+    /// Shows the first of the longest chains among the most urgent findings.
+    fn new(findings: &[Finding]) -> Option<Self> {
+        let shown = findings
+            .iter()
+            .min_by_key(|it| (it.cause.severity, std::cmp::Reverse(it.symptoms.len())))?;
+        let mut left = BTreeSet::from_iter(
+            findings
+                .iter()
+                .flat_map(|it| &it.symptoms)
+                .map(|(object, _)| object),
+        );
+        let mut chain = Vec::new();
+        for (above_cause, (object, symptom)) in shown.symptoms.iter().rev().enumerate() {
+            let level = findings
+                .iter()
+                .filter_map(|it| it.symptoms.iter().rev().nth(above_cause));
+            let alike = level.filter(|(other, text)| {
+                other != object && other.kind == object.kind && text == symptom
+            });
+            let others = BTreeSet::from_iter(alike.map(|(other, _)| other));
+            left.retain(|it| *it != object && !others.contains(it));
+            let objects = std::iter::once(object).chain(others).cloned().collect();
+            chain.insert(
+                0,
+                Step {
+                    objects,
+                    symptom: symptom.clone(),
+                },
+            );
+        }
+        let mut affects = Vec::from_iter(left.into_iter().cloned());
+        affects.sort_by_key(|it| it.kind == "Pod");
+        Some(Self {
+            chain,
+            cause: shown.cause.clone(),
+            affects,
+        })
+    }
+}
+
+/// The lines of the output, without the values of the pod's Secrets. They are left out if one of those cannot be read,
+/// because it then cannot be hidden.
+fn redacted(snapshot: &Snapshot, output: &Output) -> Vec<String> {
+    let ObjectRef {
+        namespace, name, ..
+    } = &output.pod;
+    let log = output
+        .log
+        .clone()
+        .and_then(|call| snapshot.call(Call::Pod(namespace.clone(), name.clone(), call)));
+    let secrets = Vec::from_iter(
+        output
+            .secrets
+            .iter()
+            .map(|name| snapshot.lookup::<Secret>(namespace, name)),
+    );
+    let Some(secrets) = secrets.into_iter().collect::<Option<Vec<_>>>() else {
+        return vec!["Its output is left out, because it may hold values of Secrets.".to_owned()];
+    };
+    let mut values = Vec::new();
+    for secret in secrets {
+        let Lookup::Found(secret) = secret else {
+            continue;
+        };
+        for value in secret.data.iter().flat_map(|it| it.values()) {
+            // Only the last lines of a value may be left in the end of a log.
+            values.extend(
+                String::from_utf8_lossy(&value.0)
+                    .lines()
+                    .map(|it| it.trim().to_owned()),
+            );
+        }
+    }
+    values.retain(|it| it.len() >= SECRET_BYTES_MIN);
+    values.sort_by_key(|it| std::cmp::Reverse(it.len()));
+    let tail = log.filter(|it| it.is_success()).map_or("", |it| &it.body);
+    let message = if tail.contains(output.message.trim()) {
+        ""
+    } else {
+        &output.message
+    };
+    let hide = |line: &str| {
+        values.iter().fold(line.to_owned(), |line, value| {
+            line.replace(value, "[secret]")
+        })
+    };
+    let lines = message
+        .lines()
+        .chain(tail.lines())
+        .filter(|it| !it.trim().is_empty());
+    lines.map(|line| format!("| {}", hide(line))).collect()
+}

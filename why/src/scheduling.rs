@@ -1,0 +1,262 @@
+//! Why a pod has no node. The verdict is the scheduler's: its message names the nodes that come closest, and any reader
+//! of the pod may see it.
+
+mod claims;
+mod constraints;
+mod resources;
+
+use corten_api::rules::keys::TAINT_UNSCHEDULABLE;
+use corten_api::rules::pod;
+use corten_scheduler::core::explain::{Reason, parse_details};
+use corten_scheduler::core::resources::Shortage;
+use corten_scheduler::core::volumes::filter::Conflict;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::json;
+
+use self::claims::{device_claim, unusable_claims, volumes};
+use self::constraints::{pod_affinity, spread, taint};
+use self::resources::{fewer, host_ports, insufficient};
+use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, kubectl};
+use crate::node;
+use crate::owner::Case;
+use crate::text::{is_name, list, or_empty, quote};
+
+pub(crate) use constraints::no_node_matches;
+
+/// The reasons that pass once another pod of the same workload has gone.
+pub(crate) const LACKS_ROOM: [&str; 5] = [
+    "InsufficientResources",
+    "TooManyPods",
+    "HostPortTaken",
+    "PodAntiAffinity",
+    "ClaimInUse",
+];
+const DEFAULT_SCHEDULER: &str = "default-scheduler";
+
+type Details<'a> = [(&'a str, Vec<Reason>)];
+
+pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
+    let (snapshot, pod, spec) = (case.snapshot, case.pod, case.spec);
+    let (object, owner) = (&case.object, &case.owner);
+    let gates = Vec::from_iter(spec.scheduling_gates.iter().flatten().map(|it| &it.name));
+    let is_new = snapshot.is_recent(pod.metadata.creation_timestamp.as_ref());
+    if !gates.is_empty() {
+        let cause = Cause::new(
+            "SchedulingGated",
+            &owner.object,
+            format!("it waits behind the scheduling gate {}", list(gates)),
+        )
+        .fix(
+            "The controller that owns the gate should remove it. If there is none, do it by hand.",
+            object.patch(&json!({"spec": {"schedulingGates": null}})),
+        );
+        return vec![cause.expected_if(is_new).into()];
+    }
+    let found = unusable_claims(case);
+    if !found.is_empty() {
+        return found;
+    }
+    let Some(condition) = pod::condition(pod, "PodScheduled").filter(|it| it.status == "False")
+    else {
+        return vec![
+            unseen(case)
+                .expected_if(snapshot.is_within(pod.metadata.creation_timestamp.as_ref(), 10))
+                .into(),
+        ];
+    };
+    if let Some(node) = pod
+        .status
+        .as_ref()
+        .and_then(|it| it.nominated_node_name.as_ref())
+    {
+        return vec![
+            Cause::new(
+                "Preempting",
+                &owner.object,
+                format!("it waits for pods of lower priority to leave {node}"),
+            )
+            .expected()
+            .into(),
+        ];
+    }
+    let message = or_empty(&condition.message);
+    let details = parse_details(message);
+    let Some((node, reasons)) = details.first().filter(|(node, _)| is_name(node)) else {
+        return vec![
+            device_claim(case)
+                .unwrap_or_else(|| unschedulable(case, message))
+                .into(),
+        ];
+    };
+    let summary = message
+        .split(" preemption: ")
+        .next()
+        .and_then(|it| it.split(" Node by node:").next())
+        .unwrap_or_default();
+    let mut found = Vec::from_iter(
+        reasons
+            .iter()
+            .flat_map(|reason| explain(case, node, reason, &details)),
+    );
+    for finding in found.iter_mut().filter(|it| it.symptoms.is_empty()) {
+        finding
+            .cause
+            .evidence
+            .push(format!("The scheduler: {summary}"));
+    }
+    found
+}
+
+/// For a pod that no scheduler has looked at.
+fn unseen(Case { spec, owner, .. }: &Case<'_>) -> Cause {
+    match spec
+        .scheduler_name
+        .as_deref()
+        .filter(|it| *it != DEFAULT_SCHEDULER)
+    {
+        Some(name) => Cause::new(
+            "UnknownScheduler",
+            &owner.object,
+            format!("the scheduler {name} has not looked at it"),
+        )
+        .fix(
+            "Start that scheduler, or use the built-in one.",
+            owner.patch(json!({"schedulerName": DEFAULT_SCHEDULER})),
+        ),
+        None => Cause::new(
+            "SchedulerSilent",
+            &owner.object,
+            "the scheduler has not looked at it yet",
+        )
+        .inspect(
+            "See whether a scheduler renews its Lease.",
+            format!(
+                "{} get lease kube-scheduler -o yaml",
+                kubectl("kube-system")
+            ),
+        ),
+    }
+}
+
+fn unschedulable(case: &Case<'_>, message: &str) -> Cause {
+    Cause::new("Unschedulable", &case.owner.object, "no node fits")
+        .evidence(message)
+        .describe(&case.object)
+}
+
+/// What keeps the pod off `node`, which comes closest.
+fn explain(case: &Case<'_>, node: &str, reason: &Reason, details: &Details<'_>) -> Vec<Finding> {
+    let (owner, spec) = (&case.owner, case.spec);
+    let cause = |reason, summary: String| Cause::new(reason, &owner.object, summary);
+    let cause = match reason {
+        Reason::Insufficient {
+            resource,
+            wanted,
+            free,
+            total,
+        } => {
+            let short = Shortage {
+                name: resource,
+                wanted: *wanted,
+                total: *total,
+                used: total.saturating_sub(*free),
+            };
+            insufficient(case, node, short, details)
+        }
+        Reason::TooManyPods => fewer(
+            owner,
+            cause(
+                "TooManyPods",
+                "the nodes have as many pods as they allow".into(),
+            ),
+            None,
+        ),
+        Reason::Ports => host_ports(case),
+        Reason::NodeAffinity => no_node_matches(case.snapshot, owner, spec),
+        Reason::Unschedulable => return unavailable(case, node, TAINT_UNSCHEDULABLE, details),
+        Reason::Taint { key, .. } if key.starts_with("node.kubernetes.io/") => {
+            return unavailable(case, node, key, details);
+        }
+        Reason::Taint { key, value } => taint(case, node, key, value),
+        Reason::Affinity => pod_affinity(case),
+        Reason::AntiAffinity | Reason::ExistingAntiAffinity => {
+            let drop = (*reason == Reason::AntiAffinity)
+                .then(|| owner.patch(json!({"affinity": {"podAntiAffinity": null}})));
+            fewer(
+                owner,
+                cause(
+                    "PodAntiAffinity",
+                    "every node has a pod that it must not be with".into(),
+                ),
+                drop,
+            )
+        }
+        Reason::Spread | Reason::SpreadLabel => spread(case, *reason == Reason::SpreadLabel),
+        Reason::Volumes(conflict) => volumes(case, node, conflict),
+        Reason::Devices(conflict) => device_claim(case).unwrap_or_else(|| {
+            cause(
+                "DevicesUnavailable",
+                "no node has the devices that it claims".into(),
+            )
+            .evidence(format!("{node}: {}", conflict.text()))
+            .inspect(
+                "Compare the claims with the devices that drivers offer.",
+                format!("{KUBECTL} describe resourceslices"),
+            )
+        }),
+    };
+    vec![cause.into()]
+}
+
+/// For a node that is cordoned, not ready or under pressure.
+fn unavailable(case: &Case<'_>, name: &str, taint: &str, details: &Details<'_>) -> Vec<Finding> {
+    let object = ObjectRef::named::<Node>("", name);
+    let is_pinned = details
+        .iter()
+        .any(|(_, reasons)| reasons.contains(&Reason::Volumes(Conflict::Affinity)));
+    if taint == TAINT_UNSCHEDULABLE {
+        let cause = Cause::new(
+            "NodeCordoned",
+            &object,
+            format!("{name}, where it could run, is cordoned"),
+        )
+        .lines(is_pinned.then(|| "Its volume is on that node.".to_owned()));
+        return vec![
+            cause
+                .fix(
+                    "Once the work on the node is done, let it take pods.",
+                    format!("{KUBECTL} uncordon {}", quote(name)),
+                )
+                .into(),
+        ];
+    }
+    let found = node::named(case.snapshot, name);
+    if is_pinned {
+        let cause = Cause::new(
+            "VolumeOnLostNode",
+            &object,
+            format!("its volume is on {name}, which has the taint {taint}"),
+        )
+        .lines(found.into_iter().flat_map(|it| it.cause.evidence));
+        return vec![
+            cause
+                .inspect(
+                    "The data is only there. Bring the node back.",
+                    format!("ssh {} corten status", quote(name)),
+                )
+                .into(),
+        ];
+    }
+    match found.is_empty() {
+        true => vec![
+            Cause::new(
+                "NodeUnavailable",
+                &object,
+                format!("{name}, where it could run, has the taint {taint}"),
+            )
+            .describe(&object)
+            .into(),
+        ],
+        false => found,
+    }
+}

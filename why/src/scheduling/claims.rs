@@ -1,0 +1,138 @@
+//! Volumes and devices that no node can give to a pod.
+
+use corten_api::rules::{MetaExt, devices, storage};
+use corten_scheduler::core::volumes::filter::Conflict;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
+use serde_json::json;
+
+use super::resources::amount;
+use crate::claim;
+use crate::finding::{Cause, Finding, kubectl};
+use crate::owner::Case;
+use crate::snapshot::Lookup;
+use crate::text::{list, or_empty};
+
+/// What is wrong with the pod's PersistentVolumeClaims, whatever the node.
+pub(super) fn unusable_claims(Case { snapshot, pod, .. }: &Case<'_>) -> Vec<Finding> {
+    let namespace = pod.metadata.namespace();
+    // The claim of an ephemeral volume is made by a controller, a moment after its pod.
+    let is_made = |name: &str| {
+        snapshot
+            .get::<PersistentVolumeClaim>(namespace, name)
+            .is_some()
+    };
+    let claims = storage::pod_claims(pod)
+        .filter(|(volume, name)| volume.ephemeral.is_none() || is_made(name));
+    let found = claims.flat_map(|(_, name)| claim::named(snapshot, namespace, &name));
+    found
+        .filter(|it| it.cause.reason != claim::WAITS_FOR_POD)
+        .collect()
+}
+
+pub(super) fn volumes(case: &Case<'_>, node: &str, conflict: &Conflict) -> Cause {
+    let (object, names) = (
+        &case.owner.object,
+        Vec::from_iter(storage::pod_claims(case.pod).map(|(_, name)| name)),
+    );
+    let claims = names.iter().filter_map(|name| {
+        case.snapshot
+            .get::<PersistentVolumeClaim>(&object.namespace, name)
+    });
+    let unbound = claims
+        .filter(|it| storage::claim::phase(it) != "Bound")
+        .max_by_key(|it| storage::claim::requested(it));
+    let names = list(&names);
+    let cause = match (conflict, unbound) {
+        (Conflict::NoSpace(room), Some(claim)) => {
+            let free = room.map(|(_, free)| format!("{node} has {} free.", amount("memory", free)));
+            return claim::too_large(&claim, free.unwrap_or_default());
+        }
+        (Conflict::Affinity, _) => Cause::new(
+            "VolumeOnLostNode",
+            object,
+            format!("no node of the cluster can reach the volume of {names}"),
+        )
+        .evidence("Its node may have been deleted, or the volumes are on different nodes."),
+        (Conflict::InUse, _) => Cause::new(
+            "ClaimInUse",
+            object,
+            format!("another pod uses {names}, which is ReadWriteOncePod"),
+        ),
+        _ => Cause::new(
+            "VolumeUnavailable",
+            object,
+            format!("no node can serve {names}"),
+        )
+        .evidence(format!("{node}: {}", conflict.text())),
+    };
+    match case
+        .owner
+        .scale_to_available()
+        .filter(|_| *conflict == Conflict::InUse)
+    {
+        Some(command) => cause.fix("Only one replica can have it.", command),
+        None => cause.inspect(
+            "Look at the claims and their volumes.",
+            format!(
+                "{} describe persistentvolumeclaims",
+                kubectl(&object.namespace)
+            ),
+        ),
+    }
+}
+
+/// The cause if a ResourceClaim, its template or its class does not exist.
+pub(super) fn device_claim(
+    Case {
+        snapshot,
+        pod,
+        owner,
+        spec,
+        ..
+    }: &Case<'_>,
+) -> Option<Cause> {
+    devices::PodClaim::all_of(pod).into_iter().find_map(|used| {
+        let summary = match &used.claim {
+            None => format!(
+                "no claim has been made from the ResourceClaimTemplate {}",
+                or_empty(&used.template)
+            ),
+            Some(name) => match snapshot.lookup::<ResourceClaim>(pod.metadata.namespace(), name)? {
+                Lookup::Absent => format!("the ResourceClaim {name} does not exist"),
+                Lookup::Found(claim) => {
+                    let requests = claim
+                        .spec
+                        .devices
+                        .iter()
+                        .flat_map(|it| it.requests.iter().flatten());
+                    let mut classes =
+                        requests.filter_map(|it| Some(&it.exactly.as_ref()?.device_class_name));
+                    let class = classes.find(|it| {
+                        matches!(snapshot.lookup::<DeviceClass>("", it), Some(Lookup::Absent))
+                    })?;
+                    format!("the DeviceClass {class} does not exist")
+                }
+            },
+        };
+        let delete = json!([{"name": used.entry, "$patch": "delete"}]);
+        let users = spec.containers.iter().filter(|it| {
+            it.resources
+                .as_ref()
+                .is_some_and(|it| it.claims.iter().flatten().any(|it| it.name == used.entry))
+        });
+        let users = Vec::from_iter(users.map(|it| {
+            let others = it
+                .resources
+                .iter()
+                .flat_map(|it| it.claims.iter().flatten())
+                .filter(|it| it.name != used.entry);
+            json!({"name": it.name, "resources": {"claims": Vec::from_iter(others)}})
+        }));
+        let cause = Cause::new("DeviceClaim", &owner.object, summary);
+        Some(cause.fix(
+            "Create it or install its driver, or do without the device.",
+            owner.patch(json!({"resourceClaims": delete, "containers": users})),
+        ))
+    })
+}

@@ -1,0 +1,145 @@
+//! Taints, selectors, affinity and spreading that rule out every node.
+
+use std::collections::BTreeSet;
+
+use corten_api::rules::selector::compile;
+use k8s_openapi::api::core::v1::{Node, PodSpec, Toleration};
+use serde_json::{Map, Value, json};
+
+use crate::finding::Cause;
+use crate::owner::{Case, Owner};
+use crate::snapshot::Snapshot;
+use crate::text::{list, nearest};
+
+pub(super) fn taint(case: &Case<'_>, node: &str, key: &str, value: &str) -> Cause {
+    // The list has no merge key, and a pod's own has those that the API server adds.
+    let template = case.owner.workload.as_ref().and_then(|it| it.pod_spec());
+    let mut tolerations = template
+        .unwrap_or(case.spec)
+        .tolerations
+        .clone()
+        .unwrap_or_default();
+    tolerations.push(Toleration {
+        key: Some(key.to_owned()),
+        value: Some(value.to_owned()),
+        ..Toleration::default()
+    });
+    let summary = format!("it does not tolerate the taint {key}={value}");
+    Cause::new(
+        "UntoleratedTaint",
+        &case.owner.object,
+        summary.trim_end_matches('='),
+    )
+    .evidence(format!("{node} comes closest, and has this taint."))
+    .fix(
+        "If the pods belong there, tolerate it.",
+        case.owner.patch(json!({"tolerations": tolerations})),
+    )
+}
+
+pub(super) fn pod_affinity(Case { spec, owner, .. }: &Case<'_>) -> Cause {
+    let affinity = spec.affinity.iter().flat_map(|it| &it.pod_affinity);
+    let terms = affinity.flat_map(|it| &it.required_during_scheduling_ignored_during_execution);
+    let terms = terms.flatten().map(|term| {
+        let selector = compile(term.label_selector.as_ref());
+        format!("{selector} in the same {}", term.topology_key)
+    });
+    let summary = format!("it needs a pod with {}, and none runs", list(terms));
+    let command = owner.patch(json!({"affinity": {"podAffinity": null}}));
+    Cause::new("PodAffinity", &owner.object, summary)
+        .fix("Start such a pod, or drop the rule.", command)
+}
+
+/// The cause if the selector or node affinity of `spec` matches no node.
+pub(crate) fn no_node_matches(snapshot: &Snapshot, owner: &Owner, spec: &PodSpec) -> Cause {
+    let nodes = snapshot.list::<Node>("").unwrap_or_default();
+    let labels = || {
+        nodes
+            .iter()
+            .flat_map(|it| it.metadata.labels.iter().flatten())
+    };
+    let selector = Vec::from_iter(spec.node_selector.iter().flatten());
+    let unmet = selector
+        .iter()
+        .find(|pair| !nodes.is_empty() && !labels().any(|it| it == **pair));
+    let Some(&(key, value)) = unmet else {
+        let has_affinity = spec
+            .affinity
+            .as_ref()
+            .is_some_and(|it| it.node_affinity.is_some());
+        let (what, patch) = match (has_affinity, selector.is_empty()) {
+            (true, true) => ("node affinity", json!({"affinity": {"nodeAffinity": null}})),
+            (true, false) => (
+                "nodeSelector and node affinity",
+                json!({"nodeSelector": null, "affinity": {"nodeAffinity": null}}),
+            ),
+            (false, _) => ("nodeSelector", json!({"nodeSelector": null})),
+        };
+        return Cause::new(
+            "NoNodeMatches",
+            &owner.object,
+            format!("no node matches its {what}"),
+        )
+        .fix(
+            "Label a node to match, or drop the constraint.",
+            owner.patch(patch),
+        );
+    };
+    let pairs = BTreeSet::from_iter(labels().map(|(key, value)| format!("{key}={value}")));
+    let (wanted, prefix) = (format!("{key}={value}"), format!("{key}="));
+    let values = Vec::from_iter(
+        pairs
+            .iter()
+            .map(String::as_str)
+            .filter(|it| it.starts_with(&prefix)),
+    );
+    let similar = if values.is_empty() {
+        nearest(&wanted, pairs.iter().map(String::as_str))
+    } else {
+        values
+    };
+    Cause::new(
+        "NoNodeMatches",
+        &owner.object,
+        format!("no node has the label {wanted}"),
+    )
+    .lines((!similar.is_empty()).then(|| format!("Nodes have {}.", list(&similar))))
+    .fix(
+        "Label a node, correct the selector, or drop it.",
+        owner.patch(json!({"nodeSelector": {key: null}})),
+    )
+}
+
+pub(super) fn spread(Case { spec, owner, .. }: &Case<'_>, lacks_label: bool) -> Cause {
+    let hard = || {
+        spec.topology_spread_constraints
+            .iter()
+            .flatten()
+            .filter(|it| it.when_unsatisfiable == "DoNotSchedule")
+    };
+    let keys = list(hard().map(|it| &it.topology_key));
+    let cause = match lacks_label {
+        true => Cause::new(
+            "MissingTopologyLabel",
+            &owner.object,
+            format!("it must spread over {keys}, and the nodes lack that label"),
+        ),
+        false => Cause::new(
+            "TopologySpread",
+            &owner.object,
+            format!("any further pod would spread too unevenly over {keys}"),
+        ),
+    };
+    let soft = hard().map(|it| {
+        json!({"topologyKey": it.topology_key,
+            "whenUnsatisfiable": "ScheduleAnyway", "minDomains": null})
+    });
+    let patch = Value::Object(Map::from_iter([(
+        "topologySpreadConstraints".to_owned(),
+        soft.collect(),
+    )]));
+    cause.fix(
+        "Add or label nodes, or make the spreading a preference.",
+        owner.patch(patch),
+    )
+}

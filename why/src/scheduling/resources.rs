@@ -1,0 +1,146 @@
+//! Nodes without room for a pod's requests or host ports.
+
+use corten_api::rules::storage::format_size;
+use corten_api::rules::{host_port, pod, quantity};
+use corten_scheduler::core::explain::Reason;
+use corten_scheduler::core::resources::Shortage;
+use k8s_openapi::api::core::v1::Container;
+use serde_json::json;
+
+use super::Details;
+use crate::finding::{Cause, KUBECTL};
+use crate::owner::{Case, Owner, containers};
+use crate::text::list;
+
+/// `short` is what `node`, which comes closest, lacks.
+pub(super) fn insufficient(
+    case: &Case<'_>,
+    node: &str,
+    short: Shortage<'_>,
+    details: &Details<'_>,
+) -> Cause {
+    let Shortage {
+        name,
+        wanted,
+        total,
+        used,
+    } = short;
+    if total == 0 {
+        return not_offered(case, name);
+    }
+    let (owner, free) = (&case.owner, total.saturating_sub(used));
+    let show = |value: i64| amount(name, value.max(0));
+    let reasons = details.iter().flat_map(|(_, reasons)| reasons);
+    let sum = reasons.fold(0_i64, |sum, reason| match reason {
+        Reason::Insufficient { resource, free, .. } if resource == name => {
+            sum.saturating_add(*free.max(&0))
+        }
+        _ => sum,
+    });
+    let summary = match name {
+        "cpu" => format!("no node has {} CPUs free", show(wanted)),
+        _ => format!("no node has {} of {name} free", show(wanted)),
+    };
+    let (has, of) = (show(free), show(total));
+    let fragmented = format!(
+        "Several nodes have {} free together, but a pod runs on one.",
+        show(sum)
+    );
+    let cause = Cause::new("InsufficientResources", &owner.object, summary)
+        .evidence(format!(
+            "{node} comes closest: {has} of {of} are free. Requests count, not usage."
+        ))
+        .lines((sum >= wanted).then_some(fragmented));
+    let is_divisible = ["cpu", "memory", "ephemeral-storage"].contains(&name);
+    let lacking = wanted.saturating_sub(free);
+    let largest = largest(case, name).filter(|(_, request)| is_divisible && *request > lacking);
+    let Some((container, request)) = largest else {
+        return fewer(owner, cause, None);
+    };
+    let advice = format!(
+        "Add a node, or request less. There is room for {} in the container {}.",
+        show(request.saturating_sub(lacking)),
+        container.name
+    );
+    cause.fix(
+        advice,
+        owner.set_resource(case.spec, container, "requests", name),
+    )
+}
+
+/// The container with the largest request of a resource, and that request.
+fn largest<'a>(case: &Case<'a>, resource: &str) -> Option<(&'a Container, i64)> {
+    let requests = containers(case.spec).filter_map(|container| {
+        let requests = container.resources.as_ref()?.requests.as_ref();
+        Some((container, quantity::of(requests, resource)?))
+    });
+    requests.max_by_key(|(_, request)| *request)
+}
+
+fn not_offered(case: &Case<'_>, resource: &str) -> Cause {
+    let summary = format!("no node that it may run on offers {resource}");
+    let cause = Cause::new("ResourceNotOffered", &case.owner.object, summary);
+    let patch = json!({"resources": {"requests": {resource: null}, "limits": {resource: null}}});
+    match largest(case, resource) {
+        Some((container, _)) => cause.fix(
+            "Add such a node and what reports the resource, or do without it.",
+            case.owner.patch_container(case.spec, container, patch),
+        ),
+        None => cause.describe(&case.object),
+    }
+}
+
+pub(super) fn host_ports(
+    Case {
+        pod, spec, owner, ..
+    }: &Case<'_>,
+) -> Cause {
+    let ports = list(host_port::of_pod(pod).iter().map(|it| it.port));
+    let first = pod::long_running_containers(spec).find(|it| {
+        it.ports
+            .iter()
+            .flatten()
+            .any(|port| port.host_port.is_some())
+    });
+    let drop = first
+        .filter(|_| spec.host_network != Some(true))
+        .map(|container| {
+            let ports = container
+                .ports
+                .iter()
+                .flatten()
+                .map(|it| json!({"containerPort": it.container_port, "hostPort": null}));
+            owner.patch_container(spec, container, json!({"ports": Vec::from_iter(ports)}))
+        });
+    fewer(
+        owner,
+        Cause::new(
+            "HostPortTaken",
+            &owner.object,
+            format!("the host port {ports} is taken on every node"),
+        ),
+        drop,
+    )
+}
+
+/// Suggests fewer replicas, or else a command that drops the constraint.
+pub(super) fn fewer(owner: &Owner, cause: Cause, drop: Option<String>) -> Cause {
+    match (owner.scale_to_available(), drop) {
+        (Some(command), _) => cause.fix("Add nodes, or keep to the replicas that fit.", command),
+        (None, Some(command)) => cause.fix("Add a node, or do without this constraint.", command),
+        (None, None) => cause.inspect(
+            "Add a node, or remove other pods.",
+            format!("{KUBECTL} get pods -A -o wide"),
+        ),
+    }
+}
+
+/// CPUs as a decimal, and bytes rounded down to mebibytes or gibibytes.
+pub(super) fn amount(resource: &str, value: i64) -> String {
+    match resource {
+        "cpu" => (value as f64 / 1_000.0).to_string(),
+        "memory" | "ephemeral-storage" if value > 10 << 30 => format_size(value >> 30 << 30),
+        "memory" | "ephemeral-storage" if value >= 1 << 20 => format_size(value >> 20 << 20),
+        _ => value.to_string(),
+    }
+}

@@ -1,0 +1,377 @@
+//! Why a Service does not answer.
+
+mod policy;
+mod port;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use corten_api::rules::keys::LABEL_SERVICE_NAME;
+use corten_api::rules::pod::{is_active, is_ready};
+use corten_api::rules::selector::{LabelMap, requiring, selects_map};
+use corten_api::rules::{MetaExt, node};
+use corten_api::selector::LabelSelector;
+use k8s_openapi::api::core::v1::{Node, Pod, Service, ServiceSpec};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+use serde_json::json;
+
+use crate::finding::{Cause, Finding, ObjectRef, Severity, under};
+use crate::owner::Workload;
+use crate::request::Resource;
+use crate::snapshot::Snapshot;
+use crate::text::{self, list, or_empty};
+use crate::{deletion, workload};
+
+pub(crate) use policy::Client;
+
+/// What is asked about a Service.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Access<'a> {
+    /// Whose connections NetworkPolicies must admit; `None` for those of anybody.
+    pub(crate) client: Option<&'a Client>,
+    /// Only this `port` of the Service.
+    pub(crate) port: Option<i32>,
+    /// Whether to connect to a pod even if nothing is suspicious.
+    pub(crate) is_thorough: bool,
+}
+
+struct Subject<'a> {
+    snapshot: &'a Snapshot,
+    object: ObjectRef,
+    spec: &'a ServiceSpec,
+    access: Access<'a>,
+}
+
+pub(crate) fn findings(snapshot: &Snapshot, service: &Service, access: Access<'_>) -> Vec<Finding> {
+    let object = ObjectRef::of(service);
+    if service.metadata.deletion_timestamp.is_some() {
+        return deletion::findings(snapshot, &object, &service.metadata);
+    }
+    let Some(spec) = service
+        .spec
+        .as_ref()
+        .filter(|it| or_empty(&it.type_) != "ExternalName")
+    else {
+        return Vec::new();
+    };
+    let subject = Subject {
+        snapshot,
+        object,
+        spec,
+        access,
+    };
+    let mut found = match spec.selector.as_ref().filter(|it| !it.is_empty()) {
+        Some(selector) => subject.with_selector(selector),
+        None => subject.without_selector(),
+    }
+    .unwrap_or_default();
+    // Operators keep Services for roles that no pod has at present, and headless ones only as a place for annotations.
+    let is_reserve = ObjectRef::controller_of(&service.metadata).is_some()
+        || (spec.selector.is_none() && or_empty(&spec.cluster_ip) == "None");
+    for finding in found.iter_mut().filter(|it| {
+        is_reserve && matches!(it.cause.reason, "SelectorMatchesNothing" | "NoSelector")
+    }) {
+        finding.cause.severity = Severity::Expected;
+    }
+    // A client in the cluster does not use the external address.
+    found.extend(under(
+        &subject.object,
+        "has no external address",
+        subject.address(service).filter(|_| access.client.is_none()),
+    ));
+    found
+}
+
+impl Subject<'_> {
+    fn cause(&self, reason: &'static str, summary: impl Into<String>) -> Cause {
+        Cause::new(reason, &self.object, summary)
+    }
+
+    fn without_selector(&self) -> Option<Vec<Finding>> {
+        // The proxy of each node answers at its address.
+        if self.object == ObjectRef::named::<Service>("kube-system", "kube-dns") {
+            return None;
+        }
+        let of_service = LabelSelector::exactly([(LABEL_SERVICE_NAME, self.object.name.as_str())]);
+        let slices = self
+            .snapshot
+            .select::<EndpointSlice>(&self.object.namespace, &of_service)?;
+        let cause = self.cause(
+            "NoSelector",
+            "it has no selector, and nobody has written endpoints for it",
+        );
+        let cause = cause.fix(
+            "Select its pods.",
+            self.object.kubectl("set selector", "<LABEL>=<VALUE>"),
+        );
+        Some(under(
+            &self.object,
+            "has no endpoints",
+            slices
+                .iter()
+                .all(|it| it.endpoints.is_empty())
+                .then_some(cause),
+        ))
+    }
+
+    fn with_selector(&self, selector: &LabelMap) -> Option<Vec<Finding>> {
+        let mut pods = self
+            .snapshot
+            .select::<Pod>(&self.object.namespace, &requiring(selector))?;
+        pods.retain(|it| is_active(it));
+        if pods.is_empty() {
+            return Some(under(&self.object, "has no pods", self.no_pods(selector)?));
+        }
+        let serves =
+            |it: &&Arc<Pod>| is_ready(it) || self.spec.publish_not_ready_addresses == Some(true);
+        let ready = Vec::from_iter(pods.iter().filter(serves).cloned());
+        if ready.is_empty() {
+            return Some(under(
+                &self.object,
+                "has no pod that is ready",
+                workload::of_owners(self.snapshot, &pods),
+            ));
+        }
+        let mut found = Vec::new();
+        for port in self
+            .spec
+            .ports
+            .iter()
+            .flatten()
+            .filter(|it| self.access.port.is_none_or(|number| number == it.port))
+        {
+            let cause = port::cause(self, port, &ready);
+            found.extend(under(
+                &self.object,
+                format!("does not answer on port {}", port.port),
+                cause,
+            ));
+        }
+        found.extend(under(
+            &self.object,
+            "does not answer on every node",
+            self.local_policy(&ready),
+        ));
+        Some(found)
+    }
+
+    fn no_pods(&self, selector: &LabelMap) -> Option<Vec<Finding>> {
+        let (snapshot, namespace) = (self.snapshot, &self.object.namespace);
+        let workloads = Workload::topmost(snapshot, namespace);
+        let labels = |it: &Workload| it.template()?.metadata.as_ref()?.labels.clone();
+        let own = Vec::from_iter(
+            workloads
+                .iter()
+                .filter(|it| selects_map(selector, labels(it).as_ref())),
+        );
+        if !own.is_empty() {
+            return Some(
+                own.into_iter()
+                    .flat_map(|it| workload::findings(snapshot, it))
+                    .collect(),
+            );
+        }
+        // Templates lack the labels that controllers add, so a selector that is made from one outlasts a rollout.
+        let mut candidates = Vec::from_iter(
+            workloads
+                .iter()
+                .filter_map(|it| Some((it.object(), labels(it)?))),
+        );
+        let pods = snapshot.metadata(&Resource::of::<Pod>(), namespace)?;
+        let bare = pods.iter().filter(|it| it.owner_references.is_none());
+        candidates.extend(bare.filter_map(|it| {
+            Some((
+                ObjectRef::named::<Pod>(namespace, it.name()),
+                it.labels.clone()?,
+            ))
+        }));
+        let cause = self.cause(
+            "SelectorMatchesNothing",
+            format!(
+                "no pod in its namespace has the labels {}",
+                text::labels(selector)
+            ),
+        );
+        let scored = candidates
+            .iter()
+            .map(|(object, labels)| (object, closest_labels(selector, labels)));
+        let best = scored
+            .filter(|(_, (score, _))| *score > 0.5)
+            .max_by(|a, b| a.1.0.total_cmp(&b.1.0));
+        let cause = match best {
+            Some((object, (_, labels))) => cause
+                .evidence(format!(
+                    "The pods of {object} come closest, with {}.",
+                    text::labels(&labels)
+                ))
+                .fix(
+                    "Select those.",
+                    self.object.json_patch(
+                        &json!([{"op": "replace", "path": "/spec/selector", "value": labels}]),
+                    ),
+                ),
+            None => cause.inspect(
+                "A Service selects only in its own namespace.",
+                format!(
+                    "{} get pods --show-labels",
+                    crate::finding::kubectl(namespace)
+                ),
+            ),
+        };
+        Some(vec![cause.into()])
+    }
+
+    fn local_policy(&self, pods: &[Arc<Pod>]) -> Option<Cause> {
+        let policies = [
+            ("internalTrafficPolicy", &self.spec.internal_traffic_policy),
+            ("externalTrafficPolicy", &self.spec.external_traffic_policy),
+        ];
+        let (field, _) = policies
+            .into_iter()
+            .find(|(_, policy)| or_empty(policy) == "Local")
+            .filter(|_| self.access.is_thorough)?;
+        let served = BTreeSet::from_iter(
+            pods.iter()
+                .filter_map(|it| it.spec.as_ref()?.node_name.as_deref()),
+        );
+        let nodes = self.snapshot.list::<Node>("")?;
+        let others = Vec::from_iter(
+            nodes
+                .iter()
+                .filter(|it| node::is_ready(it))
+                .map(|it| it.metadata.name())
+                .filter(|it| !served.contains(it)),
+        );
+        let is_in_the_way = match self.access.client {
+            Some(client) => {
+                field.starts_with("internal")
+                    && client.node().is_some_and(|it| others.contains(&it))
+            }
+            // A load balancer avoids the other nodes.
+            None => {
+                !others.is_empty()
+                    && (field.starts_with("internal")
+                        || or_empty(&self.spec.type_) != "LoadBalancer")
+            }
+        };
+        let cause = self.cause(
+            "LocalTrafficPolicy",
+            format!(
+                "its {field} is Local, and {} has none of its pods",
+                list(others)
+            ),
+        );
+        let cause = cause.fix(
+            "Run a pod on each node, or let traffic cross nodes.",
+            self.object.patch(&json!({"spec": {field: "Cluster"}})),
+        );
+        is_in_the_way.then(|| cause.expected_if(self.access.client.is_none()))
+    }
+
+    fn address(&self, service: &Service) -> Option<Cause> {
+        let status = service.status.clone().unwrap_or_default();
+        let has_address = status
+            .load_balancer
+            .is_some_and(|it| it.ingress.is_some_and(|it| !it.is_empty()));
+        if or_empty(&self.spec.type_) != "LoadBalancer" || has_address {
+            return None;
+        }
+        let refused = status
+            .conditions
+            .iter()
+            .flatten()
+            .find(|it| it.type_.ends_with("LoadBalancerReady") && it.status == "False");
+        let Some(message) = refused.map(|it| it.message.as_str()) else {
+            let class = self
+                .spec
+                .load_balancer_class
+                .as_deref()
+                .map(|it| format!("Is a controller for the class {it} running?"));
+            let cause = self
+                .cause(
+                    "LoadBalancerSilent",
+                    "no controller has given it an address",
+                )
+                .lines(class)
+                .describe(&self.object);
+            return Some(
+                cause.expected_if(
+                    self.snapshot
+                        .is_recent(service.metadata.creation_timestamp.as_ref()),
+                ),
+            );
+        };
+        let cause = self.cause("NoLoadBalancerAddress", message);
+        let taken = text::between(message, "port ", "/").and_then(|it| it.parse::<i32>().ok());
+        Some(
+            if let Some(position) = self
+                .spec
+                .ports
+                .iter()
+                .flatten()
+                .position(|it| Some(it.port) == taken)
+            {
+                let patch = json!([{"op": "replace", "path": format!("/spec/ports/{position}/port"), "value": "<PORT>"}]);
+                cause.fix(
+                    "Choose another port.",
+                    self.object
+                        .json_patch(&patch)
+                        .replace("\"<PORT>\"", "<PORT>"),
+                )
+            } else if message.starts_with("loadBalancerIP") {
+                cause.fix(
+                    "Let the controller choose the address.",
+                    self.object
+                        .patch(&json!({"spec": {"loadBalancerIP": null}})),
+                )
+            } else if let Some(pool) =
+                text::between(message, "pool ", " ").map(|it| it.trim_end_matches(':'))
+            {
+                let pools = ObjectRef::new("", "ConfigMap", "kube-system", "load-balancer-pools");
+                cause.fix(
+                    format!("Give the pool {pool} enough addresses."),
+                    pools.kubectl("edit", ""),
+                )
+            } else {
+                cause.describe(&self.object)
+            },
+        )
+    }
+}
+
+/// For each pair of the selector the most similar of `labels`, and their mean similarity from 0 to 1. It is 0 unless every
+/// pair has a match, because fewer labels could select the pods of other workloads too.
+fn closest_labels(selector: &LabelMap, labels: &LabelMap) -> (f64, LabelMap) {
+    let (mut sum, mut chosen) = (0.0, BTreeMap::new());
+    for (key, value) in selector {
+        // Most workloads have the same keys, so the value counts more.
+        let scored = labels.iter().map(|pair| {
+            (
+                0.3 * text::similarity(key, pair.0) + 0.7 * text::similarity(value, pair.1),
+                pair,
+            )
+        });
+        if let Some((score, (key, value))) = scored
+            .max_by(|a, b| a.0.total_cmp(&b.0))
+            .filter(|it| it.0 > 0.5)
+        {
+            sum += score;
+            chosen.insert(key.clone(), value.clone());
+        }
+    }
+    (
+        if chosen.len() == selector.len() {
+            sum / selector.len() as f64
+        } else {
+            0.0
+        },
+        chosen,
+    )
+}
+
+/// Only what is wrong now, for the objects in front of a Service.
+pub(crate) fn without_past(mut found: Vec<Finding>) -> Vec<Finding> {
+    found.retain(|it| it.cause.severity != Severity::Past);
+    found
+}

@@ -1,0 +1,274 @@
+//! Whether NetworkPolicies keep clients from a Service's pods. The verdict is that of the proxy's own code.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::selector::LabelMap;
+use corten_proxy::policy::{Connection, Direction, Party, PodInfo, Verdict, evaluate, explain};
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use serde_json::{Value, json};
+
+use crate::finding::{Cause, ObjectRef, kubectl};
+use crate::snapshot::Snapshot;
+use crate::text::{labels, list, quote};
+
+const NAMESPACE_LABEL: &str = "kubernetes.io/metadata.name";
+/// Labels that differ between the pods or revisions of one workload.
+const UNSTABLE_LABELS: [&str; 5] = [
+    "hash",
+    "controller-uid",
+    "pod-name",
+    "-index",
+    "pod-template-generation",
+];
+
+/// A client of a Service.
+pub(crate) enum Client {
+    Pod(Arc<Pod>),
+    /// The built-in ingress.
+    Ingress,
+}
+
+impl Client {
+    pub(super) fn node(&self) -> Option<&str> {
+        match self {
+            Self::Pod(pod) => pod.spec.as_ref()?.node_name.as_deref(),
+            Self::Ingress => None,
+        }
+    }
+}
+
+/// The cause if the policies refuse the client at all `servers`, each a pod and its port. Without a client, if they
+/// open the port to nobody.
+pub(super) fn refusal(
+    snapshot: &Snapshot,
+    servers: &[(&Pod, i32)],
+    protocol: &str,
+    client: Option<&Client>,
+) -> Option<Cause> {
+    let namespace = servers.first()?.0.metadata.namespace();
+    let mut policies = snapshot.list::<NetworkPolicy>(namespace)?;
+    let client = match client {
+        Some(Client::Pod(pod)) => Some(PodInfo::from(Pod::clone(pod))),
+        Some(Client::Ingress) => Some(PodInfo::ingress(Vec::new())),
+        None => None,
+    };
+    if let Some(from) = client
+        .as_ref()
+        .filter(|it| it.namespace() != namespace && !it.node.is_empty())
+    {
+        policies.extend(snapshot.list::<NetworkPolicy>(from.namespace())?);
+    }
+    if policies.is_empty() {
+        return None;
+    }
+    let mut causes = servers.iter().map(|(pod, port)| {
+        let server = PodInfo::from(Pod::clone(pod));
+        let check = Check {
+            snapshot,
+            policies: &policies,
+            server: &server,
+            protocol: &protocol.to_lowercase(),
+            port: u16::try_from(*port).ok()?,
+        };
+        match &client {
+            Some(client) => check.client(client),
+            None => check.anybody(),
+        }
+    });
+    causes.next()?.filter(|_| causes.all(|it| it.is_some()))
+}
+
+struct Check<'a> {
+    snapshot: &'a Snapshot,
+    policies: &'a [Arc<NetworkPolicy>],
+    server: &'a PodInfo,
+    protocol: &'a str,
+    port: u16,
+}
+
+impl Check<'_> {
+    fn connection<'a>(
+        &'a self,
+        from: Party<'a>,
+        labels: Option<&'a LabelMap>,
+    ) -> Option<Connection<'a>> {
+        let to = Party {
+            ip: *self.server.ips.first()?,
+            pod: Some(self.server),
+            namespace_labels: labels,
+        };
+        Some(Connection {
+            from,
+            to,
+            protocol: self.protocol,
+            port: self.port,
+        })
+    }
+
+    /// The labels of a namespace. They are read only if a policy selects by more than the name.
+    fn labels(&self, namespace: &str) -> Option<LabelMap> {
+        let text = json!(Vec::from_iter(self.policies.iter().map(|it| &it.spec)));
+        if !needs_labels(&text, false) {
+            return Some([(NAMESPACE_LABEL.to_owned(), namespace.to_owned())].into());
+        }
+        self.snapshot
+            .get::<Namespace>("", namespace)?
+            .metadata
+            .labels
+            .clone()
+    }
+
+    fn client(&self, client: &PodInfo) -> Option<Cause> {
+        let (own, other) = (
+            self.labels(self.server.namespace())?,
+            self.labels(client.namespace())?,
+        );
+        let family = self.server.ips.first()?.is_ipv4();
+        let ip = client.ips.iter().copied().find(|ip| ip.is_ipv4() == family);
+        // Without the client's address, a rule with a block of addresses cannot be judged.
+        let has_blocks = || {
+            self.policies
+                .iter()
+                .any(|it| json!(it.spec).to_string().contains("\"ipBlock\""))
+        };
+        let is_ingress = client.node.is_empty();
+        let ip = ip.or((is_ingress && !has_blocks()).then_some(IpAddr::from([0; 4])))?;
+        let connection = self.connection(
+            Party {
+                ip,
+                pod: Some(client),
+                namespace_labels: Some(&other),
+            },
+            Some(&own),
+        )?;
+        let (direction, refusing) = [Direction::Egress, Direction::Ingress]
+            .into_iter()
+            .find_map(
+                |direction| match evaluate(self.policies, &connection, direction) {
+                    Verdict::Refused(by) => Some((direction, by)),
+                    _ => None,
+                },
+            )?;
+        let who = if is_ingress {
+            "the ingress".to_owned()
+        } else {
+            format!("pod/{}", client.metadata.name())
+        };
+        let (subject, peer) = if direction == Direction::Ingress {
+            (self.server, client)
+        } else {
+            (client, self.server)
+        };
+        let peer = json!([{"namespaceSelector": {"matchLabels": {NAMESPACE_LABEL: peer.namespace()}},
+            "podSelector": {"matchLabels": stable_labels(peer)}}]);
+        let names = list(refusing.iter().map(|it| it.metadata.name()));
+        let cause = Cause::new(
+            "NetworkPolicy",
+            &ObjectRef::of(*refusing.first()?),
+            format!(
+                "the NetworkPolicy {names} keeps {who} from port {}",
+                self.port
+            ),
+        );
+        Some(cause.lines(explain(self.policies, &connection).1).fix(
+            "If this traffic is wanted, allow it.",
+            self.allow(subject, direction, peer),
+        ))
+    }
+
+    fn anybody(&self) -> Option<Cause> {
+        let for_all = |policy: &Arc<NetworkPolicy>| {
+            let mut policy = NetworkPolicy::clone(policy);
+            policy
+                .spec
+                .iter_mut()
+                .flat_map(|it| it.ingress.iter_mut().flatten())
+                .for_each(|rule| rule.from = None);
+            Arc::new(policy)
+        };
+        let policies = Vec::from_iter(self.policies.iter().map(for_all));
+        let connection = self.connection(
+            Party {
+                ip: IpAddr::from([0; 4]),
+                pod: None,
+                namespace_labels: None,
+            },
+            None,
+        )?;
+        let Verdict::Refused(refusing) = evaluate(&policies, &connection, Direction::Ingress)
+        else {
+            return None;
+        };
+        let names = list(refusing.iter().map(|it| it.metadata.name()));
+        let cause = Cause::new(
+            "NetworkPolicy",
+            &ObjectRef::of(*refusing.first()?),
+            format!(
+                "the NetworkPolicy {names} admits nobody to port {}",
+                self.port
+            ),
+        )
+        .evidence(format!(
+            "It isolates the pods with {}. Rules name the pod's port, not the Service's.",
+            labels(&stable_labels(self.server))
+        ));
+        Some(cause.fix(
+            "Allow the clients. This admits the pods of the namespace.",
+            self.allow(
+                self.server,
+                Direction::Ingress,
+                json!([{"podSelector": {}}]),
+            ),
+        ))
+    }
+
+    /// A command that creates a policy for `subject` with one rule.
+    fn allow(&self, subject: &PodInfo, direction: Direction, peers: Value) -> String {
+        let (type_, rules, side) = if direction == Direction::Ingress {
+            ("Ingress", "ingress", "from")
+        } else {
+            ("Egress", "egress", "to")
+        };
+        let rule = json!({side: peers, "ports": [{"port": self.port, "protocol": self.protocol.to_uppercase()}]});
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"generateName": format!("allow-{}-", self.port)},
+            "spec": {"podSelector": {"matchLabels": stable_labels(subject)}, "policyTypes": [type_], rules: [rule]}});
+        format!(
+            "echo {} | {} create -f -",
+            quote(&policy.to_string()),
+            kubectl(subject.namespace())
+        )
+    }
+}
+
+fn stable_labels(pod: &PodInfo) -> LabelMap {
+    let mut labels = pod.metadata.labels.clone().unwrap_or_default();
+    labels.retain(|key, _| !UNSTABLE_LABELS.iter().any(|suffix| key.ends_with(suffix)));
+    labels
+}
+
+/// Whether a `namespaceSelector` in this JSON reads another label than the namespace's name.
+fn needs_labels(value: &Value, is_selector: bool) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(|it| needs_labels(it, false)),
+        Value::Object(_) if is_selector => {
+            let labels = value["matchLabels"]
+                .as_object()
+                .into_iter()
+                .flat_map(|it| it.keys().map(String::as_str));
+            let expressions = value["matchExpressions"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|it| it["key"].as_str());
+            labels.chain(expressions).any(|key| key != NAMESPACE_LABEL)
+        }
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(key, it)| needs_labels(it, key == "namespaceSelector")),
+        _ => false,
+    }
+}

@@ -1,0 +1,440 @@
+//! What has been read of the cluster. A read that it cannot answer gives `None`, and is noted as missing or as
+//! unchecked. Invariant: `None` never means that an object does not exist.
+
+use std::any::Any;
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::selector::LabelMap;
+use corten_api::selector::{FieldSelector, LabelSelector};
+use corten_client::{Object, Revision};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::request::{Call, PodCall, Query, Request, Resource, Response};
+use crate::text;
+
+/// Up to this age in seconds, something that is not ready counts as still starting.
+pub(crate) const STARTING_SECONDS: i64 = 120;
+/// With more missing selections of one kind than this, one list of their namespace is cheaper.
+const SELECTIONS_MAX: usize = 16;
+
+/// The objects and responses that the rules have asked for so far.
+pub struct Snapshot {
+    now: Timestamp,
+    /// Responses with objects are kept without their body.
+    responses: BTreeMap<Request, Response>,
+    /// By kind and whether they are only metadata, then by namespace and name.
+    tables: BTreeMap<(Resource, bool), BTreeMap<(String, String), Item>>,
+    missing: RefCell<BTreeSet<Request>>,
+    unchecked: RefCell<BTreeSet<String>>,
+    /// How many reads have given `None`.
+    failures: Cell<usize>,
+    /// All events by the UID of their object, newest first. It is built again after each response.
+    events: OnceLock<BTreeMap<String, Vec<Arc<Event>>>>,
+    /// The results of [`Self::similar`], which thousands of pods may ask for.
+    similar: RefCell<BTreeMap<(Query, String), Option<String>>>,
+}
+
+/// Whether an object exists.
+pub(crate) enum Lookup<T> {
+    Found(T),
+    Absent,
+}
+
+/// An object of any kind.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Untyped {
+    pub(crate) metadata: ObjectMeta,
+    pub(crate) status: Value,
+}
+
+struct Item {
+    labels: LabelMap,
+    json: Box<RawValue>,
+    typed: OnceLock<Option<Arc<dyn Any + Send + Sync>>>,
+    untyped: OnceLock<Untyped>,
+}
+
+impl Snapshot {
+    /// An empty snapshot. Ages are counted up to `now`.
+    pub fn new(now: Timestamp) -> Self {
+        Self {
+            now,
+            responses: BTreeMap::new(),
+            tables: BTreeMap::new(),
+            missing: RefCell::default(),
+            unchecked: RefCell::default(),
+            failures: Cell::new(0),
+            events: OnceLock::new(),
+            similar: RefCell::default(),
+        }
+    }
+
+    /// What the rules have missed since the last call. Their answer holds only once this is empty.
+    pub fn take_missing(&mut self) -> Vec<Request> {
+        let mut by_list: BTreeMap<Request, Vec<Request>> = BTreeMap::new();
+        for request in self.missing.take() {
+            let list = match &request.0 {
+                Call::Objects(query) if query.name.is_empty() => {
+                    Request(Call::Objects(query.whole(&query.namespace)))
+                }
+                _ => request.clone(),
+            };
+            by_list.entry(list).or_default().push(request);
+        }
+        let cheapest = |(list, selections): (Request, Vec<Request>)| match selections.len()
+            > SELECTIONS_MAX
+            && !self.responses.contains_key(&list)
+        {
+            true => vec![list],
+            false => selections,
+        };
+        by_list.into_iter().flat_map(cheapest).collect()
+    }
+
+    /// Adds the response to a request of [`Self::take_missing`].
+    pub fn insert(&mut self, request: Request, mut response: Response) {
+        if let (Call::Objects(query), true) = (&request.0, response.is_success()) {
+            let body = std::mem::take(&mut response.body);
+            if let Err(error) = self.add_objects(query, &body) {
+                // The parser's message could quote a Secret's value.
+                let body = format!("the response cannot be read at column {}", error.column());
+                response = Response { code: 0, body };
+            }
+        }
+        self.responses.insert(request, response);
+        self.events.take();
+    }
+
+    fn add_objects(&mut self, query: &Query, body: &str) -> serde_json::Result<()> {
+        #[derive(Deserialize)]
+        struct List {
+            items: Option<Vec<Box<RawValue>>>,
+        }
+        #[derive(Deserialize)]
+        struct Head {
+            metadata: Names,
+        }
+        #[derive(Deserialize)]
+        struct Names {
+            name: String,
+            namespace: Option<String>,
+            labels: Option<LabelMap>,
+        }
+        let objects = match query.name.is_empty() {
+            true => serde_json::from_str::<List>(body)?
+                .items
+                .unwrap_or_default(),
+            false => vec![serde_json::from_str(body)?],
+        };
+        let table = self
+            .tables
+            .entry((query.resource.clone(), query.metadata_only))
+            .or_default();
+        for json in objects {
+            let names = serde_json::from_str::<Head>(json.get())?.metadata;
+            let labels = names.labels.unwrap_or_default();
+            // The first version stays, so that the rules come to rest while the cluster changes.
+            let key = (names.namespace.unwrap_or_default(), names.name);
+            table.entry(key).or_insert(Item {
+                labels,
+                json,
+                typed: OnceLock::new(),
+                untyped: OnceLock::new(),
+            });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// Whether `time` is at most this many seconds ago.
+    pub(crate) fn is_within(&self, time: Option<&Time>, seconds: i64) -> bool {
+        time.is_some_and(|time| self.now.as_second() - time.0.as_second() <= seconds)
+    }
+
+    /// Whether something that began at `time` may still be starting.
+    pub(crate) fn is_recent(&self, time: Option<&Time>) -> bool {
+        self.is_within(time, STARTING_SECONDS)
+    }
+
+    pub(crate) fn age(&self, time: Option<&Time>) -> String {
+        time.map_or_else(
+            || "an unknown time".to_owned(),
+            |time| text::age(time.0, self.now),
+        )
+    }
+
+    /// Whether a read has been noted that is yet to be answered.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        !self.missing.borrow().is_empty()
+    }
+
+    /// The result of `rule`, and whether all that it asked for could be read.
+    pub(crate) fn checked<T>(&self, rule: impl FnOnce() -> T) -> (T, bool) {
+        let before = self.failures.get();
+        (rule(), self.failures.get() == before)
+    }
+
+    /// What could not be read since the last call, each with the reason.
+    pub(crate) fn take_unchecked(&self) -> Vec<String> {
+        self.unchecked.take().into_iter().collect()
+    }
+
+    /// The response, unless it is missing, forbidden or did not come.
+    pub(crate) fn call(&self, call: Call) -> Option<&Response> {
+        let request = Request(call);
+        let Some(response) = self.responses.get(&request) else {
+            self.missing.borrow_mut().insert(request);
+            self.failures.update(|count| count + 1);
+            return None;
+        };
+        // A pod may answer with any code of its own.
+        let is_from_pod = matches!(request.0, Call::Pod(.., PodCall::Connect(_)))
+            && !response.body.contains("pods/proxy");
+        let is_known = match (response.code, &request.0) {
+            (0, _) => false,
+            (401 | 403, _) => is_from_pod,
+            (_, Call::Pod(..)) | (404, Call::Objects(_)) => true,
+            _ => response.is_success(),
+        };
+        if !is_known {
+            self.failures.update(|count| count + 1);
+            let why = match response.code {
+                403 => "forbidden".to_owned(),
+                _ => response.message(),
+            };
+            self.unchecked
+                .borrow_mut()
+                .insert(format!("{}: {why}", request.right()));
+        }
+        is_known.then_some(response)
+    }
+
+    /// The objects in the query's namespace and with its name. Those of other selections may be among them.
+    fn items(&self, query: &Query) -> Option<impl Iterator<Item = (&str, &Item)> + use<'_>> {
+        let has = |namespace: &str| {
+            let response = self
+                .responses
+                .get(&Request(Call::Objects(query.whole(namespace))));
+            response.is_some_and(Response::is_success)
+        };
+        if !has("") && !has(&query.namespace) {
+            self.call(Call::Objects(query.clone()))?;
+        }
+        let table = self
+            .tables
+            .get(&(query.resource.clone(), query.metadata_only));
+        let (namespace, name) = (query.namespace.clone(), query.name.clone());
+        let from = table.map(|table| table.range((namespace.clone(), name.clone())..));
+        let selected = from.into_iter().flatten().take_while(move |(key, _)| {
+            (namespace.is_empty() || key.0 == namespace) && (name.is_empty() || key.1 == name)
+        });
+        Some(selected.map(|(key, item)| (key.1.as_str(), item)))
+    }
+
+    fn typed<K: Object>(&self, query: &Query, labels: &LabelSelector) -> Option<Vec<Arc<K>>> {
+        let selected = self
+            .items(query)?
+            .filter(|(_, item)| labels.matches(&item.labels));
+        let objects: Option<_> = selected.map(|(_, item)| item.decode()).collect();
+        if objects.is_none() {
+            let what = format!(
+                "{}: an object cannot be decoded",
+                query.resource.qualified()
+            );
+            self.unchecked.borrow_mut().insert(what);
+        }
+        objects
+    }
+
+    pub(crate) fn lookup<K: Object>(&self, namespace: &str, name: &str) -> Option<Lookup<Arc<K>>> {
+        if name.is_empty() {
+            return Some(Lookup::Absent);
+        }
+        let query = Query {
+            name: name.to_owned(),
+            ..Resource::of::<K>().query(namespace)
+        };
+        Some(
+            self.typed(&query, &LabelSelector::everything())?
+                .pop()
+                .map_or(Lookup::Absent, Lookup::Found),
+        )
+    }
+
+    /// The object, for rules that have nothing to say if it is absent.
+    pub(crate) fn get<K: Object>(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+        match self.lookup(namespace, name)? {
+            Lookup::Found(object) => Some(object),
+            Lookup::Absent => None,
+        }
+    }
+
+    /// The objects of a namespace, or of the cluster if it is empty. A kind that is not served has none.
+    pub(crate) fn list<K: Object>(&self, namespace: &str) -> Option<Vec<Arc<K>>> {
+        self.select(namespace, &LabelSelector::everything())
+    }
+
+    pub(crate) fn select<K: Object>(
+        &self,
+        namespace: &str,
+        labels: &LabelSelector,
+    ) -> Option<Vec<Arc<K>>> {
+        if labels.is_nothing() {
+            return Some(Vec::new());
+        }
+        self.typed(
+            &Query {
+                labels: labels.to_string(),
+                ..Resource::of::<K>().query(namespace)
+            },
+            labels,
+        )
+    }
+
+    /// The objects whose `field` has this value. `read` gets the same field from an object.
+    pub(crate) fn by_field<K: Object>(
+        &self,
+        namespace: &str,
+        (field, value): (&str, &str),
+        read: fn(&K) -> Option<&String>,
+    ) -> Option<Vec<Arc<K>>> {
+        let fields = FieldSelector::equals(field, value).to_string();
+        let query = Query {
+            fields,
+            ..Resource::of::<K>().query(namespace)
+        };
+        let mut objects = self.typed(&query, &LabelSelector::everything())?;
+        objects.retain(|object| read(object).is_some_and(|it| it == value));
+        Some(objects)
+    }
+
+    /// The events of an object, newest first. A rule that concludes from their absence must use [`Self::checked`].
+    pub(crate) fn events(&self, meta: &ObjectMeta) -> &[Arc<Event>] {
+        let fields = FieldSelector::equals("involvedObject.uid", meta.uid()).to_string();
+        let query = Query {
+            fields,
+            ..Resource::of::<Event>().query(meta.namespace())
+        };
+        if self.items(&query).is_none() {
+            return &[];
+        }
+        let index = self.events.get_or_init(|| {
+            let items = self
+                .tables
+                .get(&(query.resource, false))
+                .into_iter()
+                .flat_map(BTreeMap::values);
+            let mut events = Vec::from_iter(items.filter_map(Item::decode::<Event>));
+            // Times are whole seconds, so the revision breaks ties.
+            events.sort_by_cached_key(|it| Reverse((last_seen(it), Revision::of(&it.metadata))));
+            let mut index = BTreeMap::<_, Vec<_>>::new();
+            for event in events {
+                index
+                    .entry(event.involved_object.uid.clone().unwrap_or_default())
+                    .or_default()
+                    .push(event);
+            }
+            index
+        });
+        index.get(meta.uid()).map_or(&[], Vec::as_slice)
+    }
+
+    /// Metadata and status of an object of any kind.
+    pub(crate) fn untyped(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Lookup<&Untyped>> {
+        let query = Query {
+            name: name.to_owned(),
+            ..resource.query(namespace)
+        };
+        let found = self.items(&query)?.next().map(|(_, item)| item.untyped());
+        Some(found.map_or(Lookup::Absent, Lookup::Found))
+    }
+
+    /// The metadata of the objects of a kind. Their other fields are not fetched.
+    pub(crate) fn metadata(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+    ) -> Option<Vec<&ObjectMeta>> {
+        let query = Query {
+            metadata_only: true,
+            ..resource.query(namespace)
+        };
+        Some(
+            self.items(&query)?
+                .map(|(_, item)| &item.untyped().metadata)
+                .collect(),
+        )
+    }
+
+    /// A sentence that offers similar names of the kind, for an object that is absent.
+    pub(crate) fn similar(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        name: &str,
+    ) -> Option<String> {
+        let query = Query {
+            metadata_only: true,
+            ..resource.query(namespace)
+        };
+        let names = self.items(&query)?.map(|(name, _)| name);
+        let mut known = self.similar.borrow_mut();
+        known
+            .entry((query, name.to_owned()))
+            .or_insert_with(|| text::similar(name, names))
+            .clone()
+    }
+}
+
+impl Query {
+    /// The list of a namespace without selectors.
+    fn whole(&self, namespace: &str) -> Self {
+        Self {
+            metadata_only: self.metadata_only,
+            ..self.resource.query(namespace)
+        }
+    }
+}
+
+impl Item {
+    fn decode<K: Object>(&self) -> Option<Arc<K>> {
+        let decode = || {
+            Some(Arc::new(K::from_json(self.json.get().as_bytes()).ok()?)
+                as Arc<dyn Any + Send + Sync>)
+        };
+        self.typed.get_or_init(decode).clone()?.downcast().ok()
+    }
+
+    fn untyped(&self) -> &Untyped {
+        self.untyped
+            .get_or_init(|| serde_json::from_str(self.json.get()).unwrap_or_default())
+    }
+}
+
+/// When an event last occurred, in either of the API's two forms.
+pub(crate) fn last_seen(event: &Event) -> Option<Timestamp> {
+    let in_series = event
+        .series
+        .as_ref()
+        .and_then(|it| it.last_observed_time.as_ref());
+    let precise = in_series.or(event.event_time.as_ref()).map(|time| time.0);
+    precise.max(event.last_timestamp.as_ref().map(|time| time.0))
+}

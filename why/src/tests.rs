@@ -1,0 +1,209 @@
+//! Tables of cases that a small cluster cannot show. `examples/broken` has those that it can.
+//!
+//! Each file of `tests/` has cases that begin with a line `# ask: QUESTION`. Lines `# says:`, `# never says:` and
+//! `# forbidden:` follow, and then the objects as a YAML list. The time is 2026-01-01T12:00:00Z.
+
+use serde_json::{Value, json};
+
+use crate::request::{Call, PodCall};
+use crate::{Question, Request, Response, Snapshot, diagnose};
+
+/// Group, version, kind, and whether it is namespaced.
+const KINDS: [(&str, &str, &str, bool); 11] = [
+    ("", "v1", "Pod", true),
+    ("", "v1", "Service", true),
+    ("", "v1", "ConfigMap", true),
+    ("", "v1", "Node", false),
+    ("apps", "v1", "Deployment", true),
+    ("apps", "v1", "StatefulSet", true),
+    ("batch", "v1", "Job", true),
+    ("batch", "v1", "CronJob", true),
+    ("autoscaling", "v2", "HorizontalPodAutoscaler", true),
+    ("gateway.networking.k8s.io", "v1", "HTTPRoute", true),
+    ("example.com", "v1", "Widget", true),
+];
+
+/// What an API server with these objects would answer. Selectors are left to the snapshot, which applies them again.
+fn respond(objects: &[Value], request: &Request) -> (u16, Value) {
+    match &request.0 {
+        Call::Discovery(root) => {
+            let kinds = KINDS
+                .iter()
+                .filter(|it| it.0.is_empty() == (*root == "api"));
+            let groups = kinds.map(|(group, version, kind, is_namespaced)| {
+                let scope = if *is_namespaced { "Namespaced" } else { "Cluster" };
+                let resource = json!({"resource": kind.to_lowercase() + "s", "responseKind": {"kind": kind},
+                    "scope": scope, "verbs": ["list"]});
+                json!({"metadata": {"name": group}, "versions": [{"version": version, "resources": [resource]}]})
+            });
+            (200, json!({"items": Vec::from_iter(groups)}))
+        }
+        Call::Objects(query) => {
+            let has = |it: &Value, field: &str, value: &str| {
+                value.is_empty() || it["metadata"][field] == value
+            };
+            let mut found = objects.iter().filter(|it| {
+                it["kind"] == query.resource.kind
+                    && has(it, "namespace", &query.namespace)
+                    && has(it, "name", &query.name)
+            });
+            match query.name.is_empty() {
+                true => (200, json!({"items": Vec::from_iter(found)})),
+                false => found
+                    .next()
+                    .map_or((404, json!({})), |it| (200, it.clone())),
+            }
+        }
+        Call::Pod(_, name, PodCall::Evict) => {
+            let pod = objects
+                .iter()
+                .find(|it| it["metadata"]["name"] == *name)
+                .expect("the pod");
+            (
+                serde_json::from_value(pod["eviction"].clone()).expect("the code of its eviction"),
+                json!({}),
+            )
+        }
+        Call::Pod(..) => (404, json!({})),
+    }
+}
+
+/// The text of the answer, and how many calls it took.
+fn ask(question: &str, objects: &[Value], forbidden: &[&str]) -> (String, usize) {
+    let question = Question {
+        object: question
+            .split_once('/')
+            .map(|(kind, name)| (kind.to_owned(), name.to_owned())),
+        namespace: if question == "-A" { "" } else { "shop" }.to_owned(),
+        ..Question::default()
+    };
+    let (mut snapshot, mut calls) = (
+        Snapshot::new("2026-01-01T12:00:00Z".parse().expect("a time")),
+        0,
+    );
+    loop {
+        let answer = diagnose(&snapshot, &question);
+        let missing = snapshot.take_missing();
+        if missing.is_empty() {
+            return (
+                answer.map_or_else(|error| error.to_string(), |it| it.to_string()),
+                calls,
+            );
+        }
+        for request in missing {
+            let (code, body) = match forbidden.iter().any(|it| request.right().contains(it)) {
+                true => (403, json!({})),
+                false => respond(objects, &request),
+            };
+            snapshot.insert(
+                request,
+                Response {
+                    code,
+                    body: body.to_string(),
+                },
+            );
+            calls += 1;
+        }
+    }
+}
+
+/// Gives each object the namespace `shop` unless its kind has none, its name as UID, and an age of an hour.
+fn complete(mut object: Value) -> Value {
+    let is_namespaced = !["Node", "CertificateSigningRequest"]
+        .iter()
+        .any(|it| object["kind"] == *it);
+    let defaults = json!({"namespace": is_namespaced.then_some("shop"), "uid": object["metadata"]["name"],
+        "creationTimestamp": "2026-01-01T11:00:00Z"});
+    for (field, value) in defaults.as_object().expect("an object") {
+        if object["metadata"][field].is_null() {
+            object["metadata"][field] = value.clone();
+        }
+    }
+    object
+}
+
+fn check(table: &str) {
+    let mut failures = Vec::new();
+    for case in table.split("# ask: ").skip(1) {
+        let (question, yaml) = case.split_once('\n').expect("objects");
+        let header = |key| Vec::from_iter(yaml.lines().filter_map(|it| it.strip_prefix(key)));
+        let objects: Vec<Value> =
+            serde_saphyr::from_str(yaml).unwrap_or_else(|error| panic!("{case}: {error}"));
+        let objects = Vec::from_iter(objects.into_iter().map(complete));
+        let (text, _) = ask(question, &objects, &header("# forbidden: "));
+        let (says, never) = (header("# says: "), header("# never says: "));
+        if !says.iter().all(|it| text.contains(it)) || never.iter().any(|it| text.contains(it)) {
+            failures.push(format!(
+                "{question} should say {says:?} and not {never:?}:\n{text}"
+            ));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn causes_are_told_apart() {
+    check(include_str!("tests/causes.yaml"));
+}
+
+#[test]
+fn what_is_healthy_has_no_findings() {
+    check(include_str!("tests/healthy.yaml"));
+}
+
+#[test]
+fn nothing_is_guessed_leaked_or_forged() {
+    check(include_str!("tests/safety.yaml"));
+}
+
+#[test]
+fn many_pods_with_one_cause_are_one_finding_and_take_no_more_calls() {
+    let run = |count: usize| {
+        let pod = |number| {
+            let name = format!("web-{number}");
+            let about = json!({"kind": "Pod", "uid": name});
+            let message = "MountVolume.SetUp failed for volume \"v\" : secret \"login\" not found";
+            [
+                json!({"kind": "Pod", "metadata": {"name": name}, "spec": {"nodeName": "h1", "containers": []}}),
+                json!({"kind": "Event", "metadata": {"name": name}, "involvedObject": about,
+                    "reason": "FailedMount", "message": message}),
+            ]
+        };
+        ask(
+            "-A",
+            &Vec::from_iter((0..count).flat_map(pod).map(complete)),
+            &[],
+        )
+    };
+    let ((text, calls), (_, more_calls)) = (run(40), run(400));
+    assert!(
+        text.starts_with("pod/web-0 in shop and 39 more: does not start\n└─ the Secret login"),
+        "{text}"
+    );
+    assert_eq!((text.matches("└─").count(), calls), (1, more_calls));
+}
+
+#[test]
+fn shared_dependents_are_visited_once() {
+    let layer = |depth: usize| {
+        ["a", "b"].map(|side| {
+            let owners = ["a", "b"].map(|it| {
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "name": it,
+                    "uid": format!("{it}{}", depth.wrapping_sub(1)), "blockOwnerDeletion": true})
+            });
+            let finalizer = if depth == 14 { "example.com/hold" } else { "foregroundDeletion" };
+            let metadata = json!({"name": format!("{side}{depth}"), "ownerReferences": owners, "finalizers": [finalizer],
+                "deletionTimestamp": "2026-01-01T11:00:00Z"});
+            complete(json!({"kind": "ConfigMap", "metadata": metadata}))
+        })
+    };
+    let (text, _) = ask(
+        "configmap/a0",
+        &Vec::from_iter((0..15).flat_map(layer)),
+        &[],
+    );
+    assert!(
+        text.matches("→").count() == 2 && !text.contains(" more"),
+        "{text}"
+    );
+}

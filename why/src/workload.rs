@@ -1,0 +1,179 @@
+//! Why a workload lacks replicas, does not finish a rollout, or has failed.
+
+mod deployment;
+mod job;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use corten_api::rules::{MetaExt, conditions};
+use corten_client::object::controller_of;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use self::deployment::deployment;
+use self::job::{cron_job, job};
+use crate::creation::Refusal;
+use crate::finding::{Cause, Finding, ObjectRef, Severity, under};
+use crate::owner::{Owner, Workload};
+use crate::snapshot::Snapshot;
+use crate::text::or_empty;
+use crate::{deletion, pod, scheduling};
+
+pub(crate) fn findings(snapshot: &Snapshot, workload: &Workload) -> Vec<Finding> {
+    let (object, meta) = (workload.object(), workload.meta());
+    if meta.deletion_timestamp.is_some() {
+        return deletion::findings(snapshot, &object, meta);
+    }
+    let replicas = match workload {
+        Workload::Job(it) => return job(snapshot, workload, it),
+        Workload::CronJob(it) => return cron_job(snapshot, it),
+        _ => workload.replicas().unwrap_or_default(),
+    };
+    let mut symptom = format!(
+        "{} of {} replicas are available",
+        replicas.available, replicas.desired
+    );
+    if replicas.desired == 0 {
+        return under(&object, "has no pods", nothing_desired(snapshot, workload));
+    }
+    let (mut found, is_checked) = snapshot.checked(|| match workload {
+        Workload::Deployment(it) => deployment(snapshot, workload, it, &mut symptom),
+        _ => of_controller(snapshot, workload, replicas.desired - replicas.existing),
+    });
+    if replicas.available < replicas.desired && !is_explained(&found) {
+        let cause = Cause::new(
+            "Progressing",
+            &object,
+            "its controller is still at work, or waits for minReadySeconds",
+        )
+        .describe(&object);
+        found.insert(
+            0,
+            if is_checked {
+                cause.expected()
+            } else {
+                Cause::unknown(&object)
+            }
+            .into(),
+        );
+    }
+    under(&object, symptom, found)
+}
+
+fn is_explained(found: &[Finding]) -> bool {
+    found.iter().any(|it| it.cause.severity != Severity::Past)
+}
+
+fn is_controlled_by(meta: &ObjectMeta, owner: &ObjectMeta) -> bool {
+    controller_of(meta).is_some_and(|it| it.uid == owner.uid())
+}
+
+/// The pods that match the selector. Those of other controllers may be among them.
+fn pods(snapshot: &Snapshot, workload: &Workload) -> Option<Vec<Arc<Pod>>> {
+    snapshot.select(workload.meta().namespace(), &workload.selector()?)
+}
+
+/// The findings of the pods of `owner`. Pods that are stopping in time are no news.
+fn of_pods(snapshot: &Snapshot, pods: &[Arc<Pod>], owner: &ObjectMeta) -> Vec<Finding> {
+    let own = pods
+        .iter()
+        .filter(|it| is_controlled_by(&it.metadata, owner));
+    let mut found = Vec::from_iter(own.flat_map(|it| pod::findings(snapshot, it)));
+    found.retain(|it| {
+        it.cause.severity == Severity::Problem
+            || !matches!(it.cause.reason, "Stopping" | "Deleting")
+    });
+    found
+}
+
+/// For a workload that creates pods itself, and lacks this many.
+fn of_controller(snapshot: &Snapshot, workload: &Workload, missing: i32) -> Vec<Finding> {
+    let mut found = of_pods(
+        snapshot,
+        &pods(snapshot, workload).unwrap_or_default(),
+        workload.meta(),
+    );
+    found.extend(refusal(snapshot, workload, missing).map(Finding::from));
+    found
+}
+
+/// The cause if the latest attempt to create a pod was refused.
+fn refusal(snapshot: &Snapshot, workload: &Workload, missing: i32) -> Option<Cause> {
+    let spec = workload.pod_spec().filter(|_| missing > 0)?;
+    let message = match workload {
+        Workload::ReplicaSet(set) => conditions::find_true(
+            set.status.as_ref()?.conditions.iter().flatten(),
+            "ReplicaFailure",
+        )?
+        .message
+        .clone()?,
+        _ => {
+            let events = snapshot.events(workload.meta());
+            let latest = events
+                .iter()
+                .find(|it| matches!(or_empty(&it.reason), "FailedCreate" | "SuccessfulCreate"))?;
+            latest
+                .message
+                .clone()
+                .filter(|_| or_empty(&latest.reason) == "FailedCreate")?
+        }
+    };
+    let owner = &Owner::of_workload(snapshot, workload);
+    Some(
+        Refusal {
+            snapshot,
+            owner,
+            spec,
+            message: &message,
+            missing,
+        }
+        .cause(),
+    )
+}
+
+fn nothing_desired(snapshot: &Snapshot, workload: &Workload) -> Option<Cause> {
+    let (object, spec) = (workload.object(), workload.pod_spec()?);
+    let Workload::DaemonSet(_) = workload else {
+        return Some(scaled_to_zero(&object));
+    };
+    // A DaemonSet for hardware or a system that the cluster lacks is common.
+    Some(
+        match spec.node_selector.is_some() || spec.affinity.is_some() {
+            true => {
+                scheduling::no_node_matches(snapshot, &Owner::of_workload(snapshot, workload), spec)
+                    .expected()
+            }
+            false => Cause::new(
+                "UntoleratedTaint",
+                &object,
+                "it tolerates the taints of no node",
+            )
+            .describe(&object)
+            .expected(),
+        },
+    )
+}
+
+/// The findings of these pods, through their workloads where those can be read.
+pub(crate) fn of_owners(snapshot: &Snapshot, pods: &[Arc<Pod>]) -> Vec<Finding> {
+    let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+    for it in pods {
+        let owner = Owner::of_pod(snapshot, it);
+        match &owner.workload {
+            Some(workload) if seen.insert(owner.object.clone()) => {
+                found.extend(findings(snapshot, workload))
+            }
+            Some(_) => {}
+            None => found.extend(pod::findings(snapshot, it)),
+        }
+    }
+    found
+}
+
+pub(crate) fn scaled_to_zero(object: &ObjectRef) -> Cause {
+    let cause = Cause::new("ScaledToZero", object, "it is scaled to 0 replicas");
+    cause
+        .fix("Scale it up.", object.kubectl("scale", "--replicas=1"))
+        .expected()
+}

@@ -1,0 +1,188 @@
+//! A Deployment's pods by revision, and its rollout.
+
+use std::sync::Arc;
+
+use corten_api::rules::pod::is_active;
+use corten_api::rules::resources::{Field, desired};
+use corten_api::rules::{MetaExt, conditions};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use serde_json::json;
+
+use super::{is_controlled_by, is_explained, of_pods, pods, refusal};
+use crate::creation::QUOTA_EXCEEDED;
+use crate::finding::{Cause, Finding, ObjectRef, Severity};
+use crate::owner::{Replicas, Workload};
+use crate::scheduling;
+use crate::snapshot::Snapshot;
+use crate::text::or_empty;
+
+const REVISION: &str = "deployment.kubernetes.io/revision";
+
+/// `symptom` is extended with the state of the rollout.
+pub(super) fn deployment(
+    snapshot: &Snapshot,
+    workload: &Workload,
+    deployment: &Deployment,
+    symptom: &mut String,
+) -> Vec<Finding> {
+    let meta = &deployment.metadata;
+    let pods = pods(snapshot, workload).unwrap_or_default();
+    let sets = workload
+        .selector()
+        .and_then(|it| snapshot.select::<ReplicaSet>(meta.namespace(), &it));
+    let sets = sets
+        .into_iter()
+        .flatten()
+        .filter(|it| is_controlled_by(&it.metadata, meta));
+    let (new, old): (Vec<_>, Vec<_>) =
+        sets.partition(|it| it.metadata.annotation(REVISION) == meta.annotation(REVISION));
+    let counts = |set: &Arc<ReplicaSet>| {
+        Workload::ReplicaSet(Arc::clone(set))
+            .replicas()
+            .unwrap_or_default()
+    };
+    let (mut found, all) = (Vec::new(), workload.replicas().unwrap_or_default());
+    for set in &new {
+        found = of_pods(snapshot, &pods, &set.metadata);
+        let Replicas {
+            desired, existing, ..
+        } = counts(set);
+        // In a rollout, the set is scaled up only step by step.
+        let missing = if desired > existing {
+            all.desired.max(desired) - existing
+        } else {
+            0
+        };
+        found.extend(
+            refusal(snapshot, &Workload::ReplicaSet(Arc::clone(set)), missing).map(Finding::from),
+        );
+    }
+    let serving = old.iter().find(|it| counts(it).available > 0);
+    if let Some(serving) = serving {
+        symptom.push_str(", and its rollout has not finished");
+        found
+            .iter_mut()
+            .for_each(|it| in_rollout(it, deployment, serving));
+    }
+    for set in &old {
+        let mut earlier = of_pods(snapshot, &pods, &set.metadata);
+        // The new template may have cured what ended them.
+        if !pods.iter().any(|it| {
+            is_controlled_by(&it.metadata, &set.metadata)
+                && (is_active(it) || it.metadata.deletion_timestamp.is_some())
+        }) {
+            earlier
+                .iter_mut()
+                .for_each(|it| it.cause.severity = Severity::Past);
+        }
+        found.extend(earlier);
+    }
+    with_progress(snapshot, deployment, found, symptom, serving.is_some())
+}
+
+/// Adds what the Deployment itself says about its rollout. `is_rolling` tells whether old pods still serve.
+fn with_progress(
+    snapshot: &Snapshot,
+    deployment: &Deployment,
+    mut found: Vec<Finding>,
+    symptom: &mut String,
+    is_rolling: bool,
+) -> Vec<Finding> {
+    let (object, status) = (
+        ObjectRef::of(deployment),
+        deployment.status.clone().unwrap_or_default(),
+    );
+    let desired = deployment.spec.as_ref().and_then(|it| it.replicas);
+    let is_behind = status.updated_replicas.unwrap_or(0) < desired.unwrap_or(1);
+    let progress = conditions::find(status.conditions.iter().flatten(), "Progressing");
+    if deployment
+        .spec
+        .as_ref()
+        .is_some_and(|it| it.paused == Some(true))
+        && is_behind
+    {
+        let cause = Cause::new("Paused", &object, "its rollout is paused")
+            .fix("Resume it.", object.kubectl("rollout resume", ""));
+        found.insert(0, cause.expected().into());
+    } else if let Some(progress) =
+        progress.filter(|it| or_empty(&it.reason) == "ProgressDeadlineExceeded")
+    {
+        symptom.push_str(&format!(
+            "; its progress deadline passed {} ago",
+            snapshot.age(progress.last_transition_time.as_ref())
+        ));
+        if !is_explained(&found) {
+            found.push(
+                Cause::new(
+                    "ProgressDeadlineExceeded",
+                    &object,
+                    "its rollout has made no progress in time",
+                )
+                .describe(&object)
+                .into(),
+            );
+        }
+        found
+            .iter_mut()
+            .filter(|it| it.cause.severity == Severity::Expected)
+            .for_each(|it| it.cause.severity = Severity::Problem);
+    } else if is_rolling && !is_explained(&found) {
+        found.push(
+            Cause::new("Progressing", &object, "its rollout is in progress")
+                .inspect("Wait for it.", object.kubectl("rollout status", ""))
+                .expected()
+                .into(),
+        );
+    }
+    found
+}
+
+/// Adapts a finding of the new pods to a rollout in which the pods of `old` still serve.
+fn in_rollout(finding: &mut Finding, deployment: &Deployment, old: &ReplicaSet) {
+    let (object, cause) = (ObjectRef::of(deployment), finding.cause.clone());
+    let requests = |template: Option<&PodTemplateSpec>| {
+        template.and_then(|it| it.spec.as_ref()).map(|it| {
+            Vec::from_iter(
+                desired(it, Field::Requests)
+                    .into_iter()
+                    .map(|(name, it)| (name.to_owned(), it)),
+            )
+        })
+    };
+    let Some(spec) = &deployment.spec else { return };
+    let is_same_size = requests(Some(&spec.template))
+        == requests(old.spec.as_ref().and_then(|it| it.template.as_ref()));
+    let is_whole = deployment
+        .status
+        .as_ref()
+        .and_then(|it| it.available_replicas)
+        >= spec.replicas;
+    let lacks_room =
+        scheduling::LACKS_ROOM.contains(&cause.reason) || cause.reason == QUOTA_EXCEEDED;
+    let revision = old
+        .metadata
+        .annotation(REVISION)
+        .and_then(|it| it.parse::<u64>().ok())
+        .unwrap_or(0);
+    let undo = object.kubectl("rollout undo", &format!("--to-revision={revision}"));
+    finding.cause = if lacks_room && is_same_size && is_whole {
+        let patch =
+            json!({"spec": {"strategy": {"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}}});
+        Cause::new(
+            "NoRoomForSurge",
+            &object,
+            "there is no room for a new pod while all the old ones run",
+        )
+        .evidence(format!("For the new pod, {}.", cause.summary))
+        .fix("Let an old pod go first.", object.patch(&patch))
+    } else if cause.next.as_ref().is_some_and(|it| it.is_fix) || cause.severity != Severity::Problem
+    {
+        cause
+    } else {
+        cause.fix(
+            format!("The pods of revision {revision} work. Go back to it."),
+            undo,
+        )
+    };
+}
