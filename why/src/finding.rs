@@ -66,7 +66,7 @@ pub struct Cause {
 pub struct Next {
     /// A sentence.
     pub advice: String,
-    /// One line for a POSIX shell. The user fills in words such as `<IMAGE>`.
+    /// One line for a POSIX shell. The user replaces placeholders such as `<IMAGE>`.
     pub command: String,
     /// Whether the command changes the cluster. Otherwise it only shows more.
     pub is_fix: bool,

@@ -19,7 +19,8 @@
 //! deletion                  why an object does not go away
 //! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
 //! snapshot                  what has been read, and what is missing
-//! finding, request          symptoms, causes and commands; the reads of the API
+//! finding                   symptoms, causes and commands
+//! request                   the reads of the API
 //! text                      quoting, ages and the nearest names
 //! ```
 
