@@ -282,6 +282,12 @@ fn field_of(pod: &Pod, container: &str) -> &'static str {
 
 #[async_trait]
 impl ObjectSource for ClusterApi {
+    fn pod_added(&self) {
+        self.config_maps.pod_added();
+        self.secrets.pod_added();
+        self.runtime_classes.pod_added();
+    }
+
     fn keep_for(&self, pod: &Pod) {
         let Some(pod_spec) = &pod.spec else { return };
         let pull_secrets = pod_spec.image_pull_secrets.iter().flatten();

@@ -299,6 +299,8 @@ pub enum SourceError {
 pub trait ObjectSource: Send + Sync + 'static {
     /// Keeps at hand what a restart of the pod's containers needs, in case the API is away then. Call it regularly.
     fn keep_for(&self, _pod: &Pod) {}
+    /// Call it before a new pod reads anything, so that it sees all changes from before its creation.
+    fn pod_added(&self) {}
     async fn config_map(&self, namespace: &str, name: &str) -> Result<Arc<ConfigMap>, SourceError>;
     async fn secret(&self, namespace: &str, name: &str) -> Result<Arc<Secret>, SourceError>;
     /// For a periodic refresh, which may miss a change of the last moment.

@@ -142,6 +142,7 @@ pub fn start(
     let runs_unguarded =
         || layout::runs_unguarded(&context.paths.pod_dir(&pod_ref.uid), &pod_ref.uid);
     context.fence.guard(&pod, runs_unguarded);
+    context.objects.pod_added();
     let handle = WorkerHandle {
         pod_ref: pod_ref.clone(),
         first: pod.clone(),

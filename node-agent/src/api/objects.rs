@@ -36,6 +36,8 @@ pub(super) struct Objects<K> {
 struct State<K> {
     entries: BTreeMap<Key, Entry<K>>,
     unanswered_at: Option<Instant>,
+    /// What was read before the newest pod arrived may be older than the change that the pod was made for.
+    pod_added_at: Instant,
 }
 
 struct Entry<K> {
@@ -53,8 +55,14 @@ impl<K: Send + Sync + 'static> Objects<K> {
         let state = Mutex::new(State {
             entries: BTreeMap::new(),
             unanswered_at: None,
+            pod_added_at: Instant::now(),
         });
         Arc::new(Self { kind, state })
+    }
+
+    /// Has each object read once more before it is used again.
+    pub(super) fn pod_added(&self) {
+        self.state.lock().pod_added_at = Instant::now();
     }
 
     /// The object as `read` finds it in the API, or else its last value.
@@ -117,9 +125,12 @@ impl<K: Send + Sync + 'static> Objects<K> {
         let last = {
             let mut state = self.state.lock();
             let is_away = state.unanswered_at.is_some_and(|at| at.elapsed() < FRESH);
+            let pod_added_at = state.pod_added_at;
             state.entries.get_mut(&key).map(|entry| {
                 entry.asked_at = Instant::now();
-                let is_fresh = entry.is_reusable && entry.read_at.elapsed() < FRESH;
+                let is_fresh = entry.is_reusable
+                    && entry.read_at >= pod_added_at
+                    && entry.read_at.elapsed() < FRESH;
                 (entry.object.clone(), is_fresh || is_away)
             })
         };
@@ -224,6 +235,16 @@ mod tests {
             assert_eq!((value.as_str(), seconds), wanted, "{what}");
             sleep(Duration::from_secs(60)).await;
         }
+    }
+
+    // A rollout right after a change of a Secret gave the new pods the old value.
+    #[tokio::test(start_paused = true)]
+    async fn a_new_pod_gets_no_value_from_before_its_arrival() {
+        let objects = Objects::new("secret");
+        get(&objects, "a", 1, Ok(Some(1))).await;
+        assert_eq!(get(&objects, "a", 0, Ok(Some(2))).await.0, "1");
+        objects.pod_added();
+        assert_eq!(get(&objects, "a", 0, Ok(Some(2))).await.0, "2");
     }
 
     #[tokio::test(start_paused = true)]
