@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! openapi               the OpenAPI documents
+//! history               the record of a change, and which writes have one
 //! handle                a kind as a value, built in or custom
 //! managed               managedFields and server-side apply
 //! custom                what a CustomResourceDefinition means for its objects
@@ -34,6 +35,7 @@ pub mod field;
 #[cfg(test)]
 mod fuzz;
 pub mod handle;
+pub mod history;
 pub mod json;
 pub mod kinds;
 pub mod managed;

@@ -32,6 +32,7 @@ use crate::access::user::User;
 use crate::bootstrap::endpoints::Advertised;
 use crate::config::{Checked, Config};
 use crate::handlers::custom::Publisher;
+use crate::handlers::history;
 use crate::handlers::resource_metrics::{self, ResourceMetrics};
 use crate::handlers::rest::{self, Api};
 use crate::handlers::streaming::{Agents, Streaming};
@@ -128,6 +129,7 @@ impl Server {
             Arc::clone(&authorizer),
             Admission::default(),
             allocators,
+            checked.history,
         );
         let registry = Arc::new(registry);
         let objects: Arc<dyn Objects> = Arc::clone(&registry) as Arc<dyn Objects>;
@@ -227,6 +229,9 @@ fn rest_handler(registry: &Arc<Registry>, agents: Option<Agents>) -> Handler {
     Arc::new(move |caller, request| {
         if caller.info.api_group == resource_metrics::GROUP {
             return Box::pin(Arc::clone(&metrics).serve(caller, request));
+        }
+        if caller.info.api_group == corten_api::history::GROUP {
+            return Box::pin(history::serve(Arc::clone(&api.registry), caller, request));
         }
         let api = api.clone();
         Box::pin(async move { rest::handle(&api, &caller, request).await })

@@ -20,7 +20,7 @@ pub use security::Security;
 
 use crate::fairness::max_in_flight::InFlight;
 use crate::registry::allocators::PortRange;
-use crate::storage::cache;
+use crate::storage::{cache, history};
 
 const PORT: u16 = 6443;
 const SERVICE_CIDR: &str = "10.96.0.0/16";
@@ -118,6 +118,12 @@ pub struct Config {
     /// MiB that the watch cache may use for event history and the queues of slow watchers. Default 256.
     #[arg(long)]
     pub watch_cache_budget: Option<usize>,
+    /// How long changes are kept for `corten history` and `corten undo`, as in 24h or 90m; 0 keeps none. Default 24h.
+    #[arg(long)]
+    pub history_window: Option<String>,
+    /// MiB that these changes may take in the store; the oldest go first. Default 128.
+    #[arg(long)]
+    pub history_budget: Option<u32>,
     /// Identity providers, the authorization webhook, audit and KMS.
     #[command(flatten)]
     pub security: Security,
@@ -154,6 +160,7 @@ pub struct Checked {
     /// Seats that the priority levels share; `None` without priority and fairness.
     pub seats: Option<u32>,
     pub cache: cache::Limits,
+    pub history: history::Limits,
 }
 
 impl Config {
@@ -205,7 +212,7 @@ impl Config {
             PortRange::default()
         });
         let cache = self.cache_limits(&mut errors);
-        let seats = self.seats(&mut errors);
+        let (seats, history) = (self.seats(&mut errors), self.history(&mut errors));
         match serving {
             Some(serving) if errors.is_empty() => Ok(Checked {
                 listen: SocketAddr::new(bind, self.secure_port.unwrap_or(PORT)),
@@ -223,6 +230,7 @@ impl Config {
                 inflight: self.inflight(),
                 seats,
                 cache,
+                history,
             }),
             _ => Err(ConfigError::Invalid(errors)),
         }
@@ -240,6 +248,25 @@ impl Config {
                 cache::Limits::of_budget(mebibytes.saturating_mul(1 << 20))
             }
         }
+    }
+
+    fn history(&self, errors: &mut Vec<String>) -> history::Limits {
+        let mut limits = history::Limits::default();
+        if let Some(text) = &self.history_window {
+            match corten_syntax::duration::parse(text)
+                .ok()
+                .and_then(|it| it.try_into().ok())
+            {
+                Some(window) => limits.window = window,
+                None => errors.push(format!(
+                    "history_window must be a time as in 24h or 90m, not {text:?}"
+                )),
+            }
+        }
+        limits.budget = self
+            .history_budget
+            .map_or(limits.budget, |it| u64::from(it) << 20);
+        limits
     }
 
     fn inflight(&self) -> InFlight {

@@ -7,10 +7,12 @@ pub mod custom;
 pub mod discovery;
 pub mod encryption;
 pub mod grpc;
+pub mod history;
 pub mod openapi;
 pub mod resource_metrics;
 pub mod rest;
 pub mod streaming;
+mod unstored;
 pub(crate) mod version;
 
 /// A list as the audit log shows it, whatever encoding the client asked for.

@@ -16,6 +16,7 @@ mod create;
 mod custom;
 mod delete;
 mod errors;
+mod history;
 mod identity;
 mod managed_fields;
 mod names;
@@ -55,6 +56,7 @@ use crate::registry::admission::Admission;
 use crate::registry::allocators::Allocators;
 use crate::storage::Store;
 use crate::storage::cache::{Caches, ResourceCache};
+use crate::storage::history::{History, Limits};
 
 /// Handles creates of a resource that is not stored, such as the reviews and `serviceaccounts/token`.
 #[async_trait]
@@ -83,6 +85,7 @@ type ResourceKey = (&'static str, &'static str, &'static str);
 pub struct Registry {
     pub(crate) store: Store,
     pub(crate) caches: Arc<Caches>,
+    pub(crate) history: History,
     pub(crate) admission: Admission,
     pub(crate) dynamic: admission::dynamic::DynamicAdmission,
     pub(crate) allocators: Allocators,
@@ -103,6 +106,7 @@ impl Registry {
         authorizer: Arc<ClusterAuthorizer>,
         admission: Admission,
         allocators: Allocators,
+        history: Limits,
     ) -> Self {
         let pods = caches.named("", "pods").expect("pods are a stored kind");
         authorizer.read_pods_from(Arc::<ResourceCache>::clone(pods));
@@ -111,6 +115,7 @@ impl Registry {
             converter: custom::Converter::new(&caches),
             name_locks: custom::NameLocks::default(),
             batches: batch::Batches::default(),
+            history: History::new(store.clone(), history),
             store,
             caches,
             admission,

@@ -7,6 +7,7 @@ pub mod cache;
 mod compact;
 pub mod crypt;
 mod endpoints;
+pub mod history;
 mod leases;
 mod presence;
 mod read_index;
@@ -138,6 +139,8 @@ pub struct RangeQuery {
     pub revision: Option<Revision>,
     /// 0: no limit.
     pub limit: i64,
+    /// Whether the values are left out.
+    pub keys_only: bool,
 }
 
 impl RangeQuery {
@@ -215,6 +218,7 @@ impl Store {
             range_end: query.end.clone().into(),
             revision: number_of(revision),
             limit: query.limit,
+            keys_only: query.keys_only,
             ..Default::default()
         };
         self.inner
@@ -288,7 +292,30 @@ impl Store {
 
     /// Applies a transaction at most once. After [`Error::UnknownOutcome`] it may have been applied, or may still be.
     pub async fn commit(&self, txn: &Txn) -> Result<Committed, Error> {
-        txn::commit(self, txn).await
+        let result = txn::commit(self, txn, txn.record.as_ref()).await;
+        match (&result, &txn.record) {
+            // The history must not fail a write. A full store still takes a deletion, but none with a record; and the
+            // store may have a quota or permissions by prefix.
+            (
+                Err(
+                    Error::TooLarge
+                    | Error::NoSpace
+                    | Error::Refused { .. }
+                    | Error::Unencryptable { .. },
+                ),
+                Some(record),
+            ) => {
+                let result = Box::pin(txn::commit(self, txn, None)).await;
+                if let Ok(Committed::Applied(_)) = result {
+                    tracing::warn!(
+                        key = record.key,
+                        "the store has taken a change only without its history"
+                    );
+                }
+                result
+            }
+            _ => result,
+        }
     }
 
     /// Follows all changes below a prefix, from a revision on (inclusive).

@@ -76,6 +76,7 @@ impl TestApi {
             ClusterAuthorizer::new(),
             Admission::default(),
             allocators,
+            Default::default(),
         ));
         Self {
             registry,

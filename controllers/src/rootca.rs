@@ -17,7 +17,7 @@ use crate::serviceaccount::{active, of_namespace, of_namespaced};
 use crate::starter::Starter;
 
 /// The ConfigMap.
-pub const NAME: &str = "kube-root-ca.crt";
+pub const NAME: &str = corten_api::rules::keys::ROOT_CA_CONFIG_MAP;
 const KEY: &str = "ca.crt";
 const DESCRIPTION: &str = "kubernetes.io/description";
 

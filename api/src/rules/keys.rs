@@ -42,6 +42,18 @@ pub const MIRROR_POD: &str = "kubernetes.io/config.mirror";
 pub const POD_DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// The annotation with the manifest of the last client-side apply.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The annotation of Deployments and their ReplicaSets that numbers the rollouts.
+pub const DEPLOYMENT_REVISION: &str = "deployment.kubernetes.io/revision";
+/// The annotation that keeps a namespace, claim or CustomResourceDefinition from being deleted.
+pub const DELETION_PROTECTION: &str = "corten.dev/deletion-protection";
+/// The annotation by which a workload asks to roll when a ConfigMap or Secret that it uses changes.
+pub const RESTART_ON_CHANGE: &str = "corten.dev/restart-on-change";
+/// The annotation in which the controller of [`RESTART_ON_CHANGE`] notes what it has seen.
+pub const CONFIG_DIGESTS: &str = "corten.dev/config-digests";
+/// The annotation of a Node with what its host daemon reports, as JSON.
+pub const HOST_REPORT: &str = "corten.dev/host-report";
+/// The ConfigMap of each namespace with the cluster's CA.
+pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 /// The annotation that turns on zone hints for a Service.
 pub const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated form of [`TOPOLOGY_MODE`].

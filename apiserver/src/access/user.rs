@@ -15,6 +15,8 @@ pub const GROUP_MASTERS: &str = "system:masters";
 pub const GROUP_NODES: &str = "system:nodes";
 /// The user of requests without credentials.
 pub const USER_ANONYMOUS: &str = "system:anonymous";
+/// The API server's own user.
+pub const USER_APISERVER: &str = "system:apiserver";
 /// Prefix of a node agent's user name.
 pub const NODE_USER_PREFIX: &str = "system:node:";
 
@@ -60,7 +62,7 @@ impl User {
 
     /// The API server's own identity.
     pub fn apiserver() -> Self {
-        Self::authenticated("system:apiserver", [GROUP_MASTERS])
+        Self::authenticated(USER_APISERVER, [GROUP_MASTERS])
     }
 
     /// Whether the user belongs to a group.

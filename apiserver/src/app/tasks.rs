@@ -69,16 +69,7 @@ pub(super) fn start(
     bootstrap::aggregate::start(&objects, shutdown);
     let definitions = maintain_definitions(Arc::clone(&server.registry), shutdown.clone());
     spawn("definitions", TaskKind::Background, definitions);
-    spawn(
-        "compaction",
-        TaskKind::Background,
-        storage::compact_regularly(server.registry.store.clone(), shutdown.clone()),
-    );
-    spawn(
-        "allocations",
-        TaskKind::Background,
-        allocators::repair(server.registry.store.clone(), shutdown.clone()),
-    );
+    maintain_store(&server.registry, shutdown);
     let (registry, admin, stop) = (
         Arc::clone(&server.registry),
         server.admin.clone(),
@@ -105,6 +96,17 @@ pub(super) fn start(
         admin.readiness().set(BOOTSTRAP, Ok(()));
         drop(advertising.await);
     })
+}
+
+fn maintain_store(registry: &Arc<Registry>, shutdown: &Shutdown) {
+    let compaction = storage::compact_regularly(registry.store.clone(), shutdown.clone());
+    spawn("compaction", TaskKind::Background, compaction);
+    let repair = allocators::repair(registry.store.clone(), shutdown.clone());
+    spawn("allocations", TaskKind::Background, repair);
+    let (registry, shutdown) = (Arc::clone(registry), shutdown.clone());
+    spawn("history", TaskKind::Background, async move {
+        registry.history.trim_regularly(shutdown).await
+    });
 }
 
 fn unready_when(stopping: Shutdown, admin: &AdminServer) {

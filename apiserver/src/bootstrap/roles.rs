@@ -175,6 +175,8 @@ const ROLES: &[Role] = &[
          watch create update patch | core,events.k8s.io | events",
     ),
     Role { name: "corten:metrics-reader", aggregates_to: Some("view"), collects: false, rules: "get list watch | metrics.k8s.io | nodes pods" },
+    Role { name: "corten:history-reader", aggregates_to: Some("view"), collects: false, rules: "get list | history.corten.dev | changes clusterchanges" },
+    Role { name: "corten:secret-history-reader", aggregates_to: Some("admin"), collects: false, rules: "get | history.corten.dev | changes/secrets" },
     role("corten:ingress", INGRESS),
     role("corten:controllers", CONTROLLERS),
     role("corten:proxy", PROXY),

@@ -18,6 +18,7 @@ use http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use sha2::{Digest, Sha256};
 
+use super::unstored;
 use crate::http::accept::{Accept, Range};
 use crate::http::request::Body;
 use crate::http::respond::{self, not_modified};
@@ -75,7 +76,7 @@ static DOCUMENTS: LazyLock<Documents> = LazyLock::new(|| {
             );
         }
     }
-    for (path, document) in super::resource_metrics::discovery::documents() {
+    for (path, document) in unstored::GROUPS.iter().flat_map(unstored::Group::documents) {
         add(path, &document);
     }
     let aggregated = |core| Encoded::of(&documents::aggregated(kinds, AGGREGATED, core));

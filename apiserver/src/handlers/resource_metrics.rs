@@ -3,7 +3,6 @@
 //!
 //! Invariant: a node that does not answer is left out and fails no list, and a node reports only on its own pods.
 
-pub(crate) mod discovery;
 mod objects;
 mod scrape;
 
@@ -13,21 +12,20 @@ use std::sync::Arc;
 use corten_api::meta::GroupResource;
 use corten_api::status::Status;
 use corten_json::{Value, json};
-use http::header::ACCEPT;
 use http::{HeaderMap, Request, Response};
 
 use self::scrape::Scraper;
 use super::streaming::Agents;
+use super::unstored::{METRICS, wants_table};
 use crate::access::user::Caller;
-use crate::http::accept::Accept;
 use crate::http::request::{Body, RequestInfo};
 use crate::http::respond;
 use crate::registry::{ListOptions, Registry, Target};
 use crate::storage::cache::Item;
 
 /// The API group.
-pub const GROUP: &str = "metrics.k8s.io";
-const VERSION: &str = "v1beta1";
+pub const GROUP: &str = METRICS.name;
+const VERSION: &str = METRICS.version;
 const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
 /// The handler of the group's resources.
@@ -147,18 +145,4 @@ fn metadata(item: &Item, created: &Value) -> Value {
         metadata["labels"][&**key] = json!(value);
     }
     metadata
-}
-
-fn wants_table(headers: &HeaderMap) -> Result<bool, Status> {
-    let Some(accept) = Accept::read(headers, &ACCEPT) else {
-        return Ok(false);
-    };
-    let found = accept.choose(&[("application/json", ())], |range, ()| {
-        match range.parameter("as") {
-            "" => Some(false),
-            "Table" if range.parameter("v") == "v1" => Some(true),
-            _ => None,
-        }
-    });
-    found.ok_or_else(|| Status::not_acceptable(["application/json"]))
 }

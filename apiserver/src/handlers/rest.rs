@@ -120,10 +120,10 @@ async fn respond_to(
         .lock()
         .extend(call.context.admission.take_warnings());
     for word in call.warnings.lock().iter() {
-        encode::add_warning(&mut response, word);
+        respond::add_warning(&mut response, word);
     }
     if let Some(word) = call.target.descriptor.deprecation() {
-        encode::add_warning(&mut response, &word);
+        respond::add_warning(&mut response, &word);
     }
     Ok(response)
 }

@@ -137,3 +137,19 @@ pub(crate) fn not_modified(etag: &HeaderValue) -> Response<Body> {
         .insert(http::header::ETAG, etag.clone());
     response
 }
+
+/// RFC 7234 with code 299: kubectl prints the text to the user.
+pub(crate) fn add_warning(response: &mut Response<Body>, text: &str) {
+    let mut quoted = String::with_capacity(text.len() + 2);
+    for character in text.chars().filter(|character| !character.is_control()) {
+        if matches!(character, '"' | '\\') {
+            quoted.push('\\');
+        }
+        quoted.push(character);
+    }
+    if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
+        response
+            .headers_mut()
+            .append(HeaderName::from_static("warning"), value);
+    }
+}

@@ -14,6 +14,7 @@ mod nodes;
 mod pod_security;
 mod pods;
 mod progress;
+pub(super) mod protection;
 mod quota;
 mod runtime_class;
 mod secrets;
@@ -194,6 +195,7 @@ impl Admission {
     ) -> Vec<String> {
         let mut warnings = pod_security::warnings(registry, review, object, old);
         warnings.extend(secrets::warnings(review, object));
+        warnings.extend(protection::warning(review, object, old));
         warnings
     }
 }

@@ -9,7 +9,7 @@ use corten_api::strategy::Request;
 use jiff::Timestamp;
 
 use super::admission::Progress;
-use crate::access::user::User;
+use crate::access::user::{USER_APISERVER, User};
 
 /// The user, write options and time of one request.
 #[derive(Debug, Clone)]
@@ -53,6 +53,11 @@ impl Context {
             groups: &self.user.groups,
             extra: &self.user.extra,
         }
+    }
+
+    /// Whether the server itself writes.
+    pub(super) fn is_internal(&self) -> bool {
+        self.user.name == USER_APISERVER
     }
 
     /// A context with the server's own identity.

@@ -95,7 +95,7 @@ impl Registry {
             };
             let prepared = write.prepare(object.clone()).await?;
             self.require_live_definition(&target)?;
-            match write.commit(prepared).await? {
+            match write.commit(prepared, None).await? {
                 Outcome::Written(reply) => return self.presented(&target, reply.created()).await,
                 Outcome::Conflict(None) => allocation_collisions += 1,
                 Outcome::Conflict(Some(_)) if target.name.is_empty() => name_collisions += 1,

@@ -20,7 +20,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::write::{encode, time_to_live};
 use super::{Context, List, ListOptions, Registry, Reply, Target};
 use crate::registry::admission::dynamic::Attributes;
-use crate::registry::admission::{Operation, Review};
+use crate::registry::admission::{Operation, Review, protection};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Txn};
 
@@ -185,9 +185,11 @@ impl Registry {
                     )
                 }
             };
+            let marked_bytes = marked.as_ref().map(|_| current.json_length());
+            let txn = txn.recording(self.recorder(context, target).delete(&old, marked_bytes));
             match (self.store.commit(&txn).await?, marked) {
                 (Committed::Applied(_), None) => {
-                    self.delete_endpoints_of(target).await;
+                    self.delete_endpoints_of(context, target).await;
                     return Ok(removed(target, &current, old, context.now));
                 }
                 (Committed::Applied(revision), Some(own)) => {
@@ -208,7 +210,7 @@ impl Registry {
 
     /// Deletes the Endpoints of a Service that was just removed, also hand-written ones, which no controller owns. As
     /// upstream, a failure is only logged.
-    pub(super) async fn delete_endpoints_of(&self, removed: &Target) {
+    pub(super) async fn delete_endpoints_of(&self, context: &Context, removed: &Target) {
         if (removed.descriptor.group(), removed.descriptor.resource()) != ("", "services") {
             return;
         }
@@ -219,7 +221,7 @@ impl Registry {
                 self.decode_stored(&target, stored)?,
                 Target::of("", "endpoints", "", "")?,
             );
-            if let Some(txn) = unadmitted(&all, &item) {
+            if let Some(txn) = self.unadmitted(context, &all, &item) {
                 self.store.commit(&txn).await?;
             }
             Ok::<(), Status>(())
@@ -308,25 +310,45 @@ impl Registry {
         };
         self.mutate_dynamic(attributes, &Value::Null).await?;
         self.admission.validate(self, &review, None, Some(old))?;
+        Box::pin(protection::check(self, &review, old)).await?;
         self.validate_dynamic(attributes, &Value::Null).await
     }
 }
 
-/// The transaction that deletes an item without admission; `None` if it waits for finalizers already.
-pub(super) fn unadmitted(collection: &Target, item: &Item) -> Option<Txn> {
-    let key = format!("{}{}", collection.store_key(), item.key);
-    match plan_deletion(
-        &collection.descriptor,
-        &item.value(),
-        &DeleteOptions::default(),
-        Timestamp::now(),
-    ) {
-        Deletion::Pending => None,
-        Deletion::Remove => Some(Txn::delete(&key, item.revision)),
-        Deletion::Mark(mut new) => {
-            meta::set_revision(&mut new, None);
-            Some(Txn::update(&key, encode(&new), item.revision, None))
-        }
+impl Registry {
+    /// The transaction that deletes an item without admission; `None` if it waits for finalizers already.
+    pub(super) fn unadmitted(
+        &self,
+        context: &Context,
+        collection: &Target,
+        item: &Item,
+    ) -> Option<Txn> {
+        let (key, old) = (
+            format!("{}{}", collection.store_key(), item.key),
+            item.value(),
+        );
+        let (txn, marked_bytes) = match plan_deletion(
+            &collection.descriptor,
+            &old,
+            &DeleteOptions::default(),
+            context.now,
+        ) {
+            Deletion::Pending => return None,
+            Deletion::Remove => (Txn::delete(&key, item.revision), None),
+            Deletion::Mark(mut new) => {
+                meta::set_revision(&mut new, None);
+                (
+                    Txn::update(&key, encode(&new), item.revision, None),
+                    Some(item.json_length()),
+                )
+            }
+        };
+        Some(
+            txn.recording(
+                self.recorder(context, collection)
+                    .delete(&old, marked_bytes),
+            ),
+        )
     }
 }
 

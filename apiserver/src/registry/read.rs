@@ -318,6 +318,7 @@ impl Page<'_> {
             .map(|start| format!("{prefix}{start}"))
             .unwrap_or_default();
         let mut query = RangeQuery {
+            keys_only: false,
             end: prefix_end(&low),
             start: start.max(low),
             revision: Some(self.revision),

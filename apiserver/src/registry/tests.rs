@@ -415,6 +415,7 @@ async fn pages_survive_a_change_of_server_until_compaction() {
         ClusterAuthorizer::new(),
         Admission::default(),
         allocators,
+        Default::default(),
     );
     options.continue_token = first.continue_token.clone().unwrap();
     let second = second_server.list(&maps(""), &options).await.unwrap();

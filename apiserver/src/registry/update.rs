@@ -251,7 +251,7 @@ impl Registry {
                 newer => return Ok(Attempt::Conflict(newer)),
             }
         }
-        Ok(match write.commit(prepared).await? {
+        Ok(match write.commit(prepared, Some(&stored)).await? {
             Outcome::Written(reply) => Attempt::Done(reply),
             Outcome::Conflict(stored) => Attempt::Conflict(stored),
         })
@@ -268,10 +268,14 @@ impl Registry {
         if !context.dry_run {
             let plan = self.plan_allocations(target, Some(&last), None)?;
             let txn = Txn::delete(&target.store_key(), current.revision).and(plan.txn);
+            let txn = txn.recording(
+                self.recorder(context, target)
+                    .delete(&current.value(), None),
+            );
             if let Committed::Refused(mut states) = self.store.commit(&txn).await? {
                 return Ok(Attempt::Conflict(states.swap_remove(0)));
             }
-            self.delete_endpoints_of(target).await;
+            self.delete_endpoints_of(context, target).await;
         }
         let descriptor = &self.cache(target)?.descriptor;
         let item = Item::from_value(descriptor, &target.key(), last, current.revision)?;

@@ -23,6 +23,7 @@ use super::allocators::{AddressPool, Plan};
 use super::custom::is_definition;
 use super::{Context, Registry, Reply, Target, identity, managed_fields, names};
 use crate::storage::cache::{Item, read_built_in};
+use crate::storage::history::Record;
 use crate::storage::{Committed, Revision, Stored, Txn};
 
 /// One attempt to write an object.
@@ -162,10 +163,14 @@ impl Write<'_> {
         self.finish(object, warnings)
     }
 
-    /// Stores the object and its allocations in one transaction.
+    /// Stores the object, its allocations and its history in one transaction. `stored` is the old object in its stored version.
     ///
     /// Fails with 422 if the client asked for a cluster IP or node port that is taken, as a retry cannot help then.
-    pub(super) async fn commit(&self, prepared: Prepared) -> Result<Outcome, Status> {
+    pub(super) async fn commit(
+        &self,
+        prepared: Prepared,
+        stored: Option<&Value>,
+    ) -> Result<Outcome, Status> {
         if self.context.dry_run {
             return self.dry_run(prepared).await;
         }
@@ -176,10 +181,13 @@ impl Write<'_> {
         } = prepared;
         let (registry, target, old) = (self.registry, &*self.target, self.old_revision());
         let (cache, mut own) = (registry.cache(target)?, None);
+        let value = Document::of(&object);
+        let record = self.record(stored, &object, value.as_ref().len());
         let committed = if is_definition(&target.descriptor) {
-            Box::pin(registry.commit_definition(target, &mut object, old, self.context.now)).await?
+            Box::pin(registry.commit_definition(target, &mut object, old, self.context.now, record))
+                .await?
         } else {
-            let value = Document::of(&object.take());
+            drop(object.take());
             own = Some(cache.begin_write(target.key(), value.clone()));
             let txn = Txn::put(
                 &target.store_key(),
@@ -187,7 +195,7 @@ impl Write<'_> {
                 old,
                 time_to_live(target),
             );
-            let txn = txn.and(allocations.txn.clone());
+            let txn = txn.and(allocations.txn.clone()).recording(record);
             match old {
                 Some(_) => registry.store.commit(&txn).await?,
                 None => commit_while_active(registry, target, txn).await?,
@@ -217,6 +225,15 @@ impl Write<'_> {
                 }
                 Ok(Outcome::Conflict(current))
             }
+        }
+    }
+
+    fn record(&self, stored: Option<&Value>, new: &Value, new_bytes: usize) -> Option<Record> {
+        let recorder = self.registry.recorder(self.context, &self.target);
+        match (self.part, stored.zip(self.old_revision())) {
+            (Part::Status | Part::Internal, _) => None,
+            (_, None) => recorder.create(new),
+            (_, Some(old)) => recorder.update(old, new, new_bytes),
         }
     }
 

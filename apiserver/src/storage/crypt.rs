@@ -24,6 +24,8 @@ pub use root_keys::{KeyChange, RootKeys};
 const PREFIX: &str = "k8s:enc:corten:";
 /// Where values are encrypted.
 const SECRETS: &str = "/registry/secrets/";
+/// Where the history of Secrets is, which is encrypted alike.
+pub(super) const OLD_SECRETS: &str = "/history/secrets/";
 
 /// A root key, a seed or a salt.
 type KeyBytes = [u8; 32];
@@ -71,9 +73,10 @@ impl Crypt {
 
     /// Encrypts the value if `key` is a Secret's.
     pub(super) fn seal(&self, key: &str, value: &Bytes) -> Result<Bytes, CryptError> {
+        let is_secret = key.starts_with(SECRETS) || key.starts_with(OLD_SECRETS);
         let (provider, (name, secret)) = match (&self.kms, &self.root_keys) {
-            (Some(kms), _) if key.starts_with(SECRETS) => ("kms", kms.current()?),
-            (None, Some(keys)) if key.starts_with(SECRETS) => ("v2", keys.primary()),
+            (Some(kms), _) if is_secret => ("kms", kms.current()?),
+            (None, Some(keys)) if is_secret => ("v2", keys.primary()),
             _ => return Ok(value.clone()),
         };
         let (salt, mut data) = (rand::random::<KeyBytes>(), value.to_vec());

@@ -43,8 +43,8 @@ impl Store {
     /// Nobody else writes a server's own key: no guard is needed.
     async fn presence(&self, op: Op) -> Result<(), Error> {
         let txn = Txn {
-            guards: Vec::new(),
             ops: vec![op],
+            ..Txn::default()
         };
         self.commit(&txn).await.map(drop)
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use corten_proto::etcd::etcdserverpb::{self as pb, compare, request_op, response_op};
 
 use super::endpoints::{is_not_proposed, is_transient};
+use super::history::Record;
 use super::{Error, Revision, Store, Stored, number_of, revision_of};
 
 /// For reading a create that is in doubt: long enough to get past one member that hangs.
@@ -53,6 +54,8 @@ pub enum Op {
 pub struct Txn {
     pub guards: Vec<Guard>,
     pub ops: Vec<Op>,
+    /// Stored with the operations, unless the store refuses it.
+    pub record: Option<Record>,
 }
 
 impl Txn {
@@ -65,6 +68,7 @@ impl Txn {
                 value,
                 ttl,
             }],
+            record: None,
         }
     }
 
@@ -77,6 +81,7 @@ impl Txn {
                 value,
                 ttl,
             }],
+            record: None,
         }
     }
 
@@ -95,6 +100,7 @@ impl Txn {
             ops: vec![Op::Delete {
                 key: key.to_owned(),
             }],
+            record: None,
         }
     }
 
@@ -107,7 +113,13 @@ impl Txn {
     pub fn and(mut self, other: Self) -> Self {
         self.guards.extend(other.guards);
         self.ops.extend(other.ops);
+        self.record = self.record.or(other.record);
         self
+    }
+
+    /// Adds the history's record of this change.
+    pub fn recording(self, record: Option<Record>) -> Self {
+        Self { record, ..self }
     }
 }
 
@@ -120,15 +132,19 @@ pub enum Committed {
     Refused(Vec<Option<Stored>>),
 }
 
-pub(super) async fn commit(store: &Store, txn: &Txn) -> Result<Committed, Error> {
-    let mut request = encode(store, txn).await?;
+pub(super) async fn commit(
+    store: &Store,
+    txn: &Txn,
+    record: Option<&Record>,
+) -> Result<Committed, Error> {
+    let mut request = encode(store, txn, record).await?;
     // The failure of the latest attempt that is in doubt.
     let mut doubt = None;
     let mut outcome = send(store, txn, &request, &mut doubt).await;
     let expired = |status: &tonic::Status| status.message().contains("requested lease not found");
     if doubt.is_none() && outcome.as_ref().is_err_and(expired) {
         forget_leases(store, &request);
-        request = encode(store, txn).await?;
+        request = encode(store, txn, record).await?;
         outcome = send(store, txn, &request, &mut doubt).await;
     }
     let response = match (outcome, doubt) {
@@ -190,9 +206,18 @@ async fn created_at(store: &Store, txn: &Txn) -> Option<Revision> {
     (stored.value == value).then_some(stored.create_revision)
 }
 
-async fn encode(store: &Store, txn: &Txn) -> Result<pb::TxnRequest, Error> {
-    let mut success = Vec::with_capacity(txn.ops.len());
-    for op in &txn.ops {
+async fn encode(
+    store: &Store,
+    txn: &Txn,
+    record: Option<&Record>,
+) -> Result<pb::TxnRequest, Error> {
+    let mut success = Vec::with_capacity(txn.ops.len() + 1);
+    let record = record.cloned().map(|Record { key, value }| Op::Put {
+        key,
+        value,
+        ttl: None,
+    });
+    for op in txn.ops.iter().chain(&record) {
         let request = match op {
             Op::Put { key, value, ttl } => {
                 let lease = match ttl {

@@ -3,6 +3,7 @@
 //! Each test has its own server, certificates and directory.
 
 mod admission;
+mod changes;
 mod custom;
 mod etcd;
 mod grpc;

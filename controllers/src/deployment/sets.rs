@@ -15,7 +15,7 @@ use serde_json::json;
 use super::{create, template};
 use crate::replicaset::Replicated;
 
-pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
+pub(super) const REVISION: &str = corten_api::rules::keys::DEPLOYMENT_REVISION;
 pub(super) const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";

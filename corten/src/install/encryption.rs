@@ -33,6 +33,9 @@ pub async fn status(installation: &Installation, progress: Progress<'_>) -> Resu
     for (key, count) in last.secrets {
         progress("secrets", &format!("{count} with {key}"));
     }
+    for (key, count) in last.history {
+        progress("history", &format!("{count} records of Secrets with {key}"));
+    }
     Ok(())
 }
 

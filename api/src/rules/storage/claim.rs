@@ -88,6 +88,15 @@ pub fn resize_status(claim: &PersistentVolumeClaim) -> Option<&str> {
     statuses.get("storage").map(String::as_str)
 }
 
+/// Whether a claim of this name, with a controller of this kind and name, is a pod's ephemeral volume. A StatefulSet also gives
+/// a claim to a pod when it scales down, but its claims have the pod's name at their end.
+pub fn is_ephemeral(name: &str, owner_kind: &str, owner_name: &str) -> bool {
+    owner_kind == "Pod"
+        && name
+            .strip_prefix(owner_name)
+            .is_some_and(|it| it.starts_with('-'))
+}
+
 /// Checks that the claim of a generic ephemeral volume belongs to this pod. The error is upstream's text.
 pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, pod_uid: &str) -> Result<(), String> {
     let mut owners = claim.metadata.owner_references.iter().flatten();

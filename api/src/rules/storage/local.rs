@@ -3,6 +3,7 @@
 //! A node publishes the size of its volume pool, which does not change as volumes come and go. Free space is that size
 //! minus the volumes in the API, so it is never stale.
 
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
 
@@ -23,7 +24,11 @@ pub const POOL_SIZE: &str = "local.corten.dev/pool-size";
 pub const FINALIZER: &str = "local.corten.dev/delete-data";
 /// The class parameter and volume attribute that, set to `true`, turns the reservation of disk space off.
 pub const THIN: &str = "thin";
+/// The class parameter and volume attribute with the time for which data outlives its claim, as in `24h` or `0`.
+pub const KEEP_DELETED: &str = "keepDeleted";
 
+/// As long as the history's default window.
+const KEEP_DELETED_DEFAULT: SignedDuration = SignedDuration::from_hours(24);
 const MIB: i64 = 1 << 20;
 /// Leaves room for data beside ext4's smallest journal, which takes 4 MiB.
 const SIZE_MIN: i64 = 16 * MIB;
@@ -75,7 +80,34 @@ pub fn reservation(volume: &PersistentVolume) -> Option<(&str, i64)> {
     Some((attributes.get(POOL)?, bytes))
 }
 
-/// Whether the volume's data is to be deleted: its claim is gone, and its reclaim policy says so.
+/// Until when a volume that [`is_reclaimed`] stays in the trash, unless its space is needed.
+pub fn kept_until(volume: &PersistentVolume) -> Timestamp {
+    let attribute =
+        volume::csi(volume).and_then(|it| it.volume_attributes.as_ref()?.get(KEEP_DELETED));
+    let time = attribute
+        .and_then(|it| parse_keep_deleted(it))
+        .unwrap_or(KEEP_DELETED_DEFAULT);
+    released_at(volume)
+        .checked_add(time)
+        .unwrap_or(Timestamp::MAX)
+}
+
+/// When a volume that [`is_reclaimed`] lost its claim.
+pub fn released_at(volume: &PersistentVolume) -> Timestamp {
+    let time = volume
+        .status
+        .as_ref()
+        .and_then(|it| it.last_phase_transition_time.as_ref());
+    time.map_or(Timestamp::MIN, |it| it.0)
+}
+
+fn parse_keep_deleted(text: &str) -> Option<SignedDuration> {
+    corten_syntax::duration::parse(text)
+        .ok()
+        .filter(|it| !it.is_negative())
+}
+
+/// Whether the volume's data is to be deleted, now or from the trash: its claim is gone, and its reclaim policy says so.
 pub fn is_reclaimed(volume: &PersistentVolume) -> bool {
     volume::phase(volume) == "Released"
         && volume::reclaim_policy(volume) == "Delete"
@@ -103,8 +135,14 @@ pub fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Optio
         .is_some_and(|name| !name.is_empty())
     {
         Some("local volumes do not support a VolumeAttributesClass")
-    } else if parameters.any(|(key, value)| key != THIN || value.parse::<bool>().is_err()) {
-        Some("the only parameter of a local StorageClass is thin, which is true or false")
+    } else if !parameters.all(|(key, value)| match key.as_str() {
+        THIN => value.parse::<bool>().is_ok(),
+        KEEP_DELETED => parse_keep_deleted(value).is_some(),
+        _ => false,
+    }) {
+        Some(
+            "the parameters of a local StorageClass are thin, which is true or false, and keepDeleted, a time as in 24h",
+        )
     } else {
         None
     }

@@ -11,7 +11,7 @@ use corten_api::strategy::Subresource;
 use corten_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::handlers::resource_metrics::discovery as metrics;
+use crate::handlers::unstored;
 
 /// Bytes of a hash that are shown.
 const HASH_BYTES: usize = 8;
@@ -36,7 +36,7 @@ pub(super) fn group_list(kinds: &Kinds) -> Value {
         .into_iter()
         .filter(|group| !group.name.is_empty());
     let mut groups: Vec<Value> = groups.map(|group| group_fields(&group)).collect();
-    groups.push(metrics::group());
+    groups.extend(unstored::GROUPS.iter().map(unstored::Group::entry));
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
@@ -162,7 +162,7 @@ pub(super) fn aggregated(kinds: &Kinds, document_version: &str, core: bool) -> V
             };
             json!({"metadata": metadata, "versions": group.versions.iter().map(version).collect::<Vec<_>>()})
         })
-        .chain((!core).then(metrics::aggregated_group))
+        .chain(unstored::GROUPS.iter().filter(|_| !core).map(unstored::Group::aggregated_entry))
         .collect();
     json!({
         "kind": "APIGroupDiscoveryList",

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use corten_api::status::Status;
 use corten_json::{Value, json};
 use http::header::CONTENT_TYPE;
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode};
 
 use super::negotiate::{Format, View};
 use super::{Call, binary, pretty, table};
@@ -34,7 +34,7 @@ pub(super) fn reply(call: &Call<'_>, reply: Reply) -> Result<Response<Body>, Sta
     *response.status_mut() = StatusCode::from_u16(reply.code).unwrap_or(StatusCode::OK);
     set_headers(call, &mut response);
     for warning in &reply.warnings {
-        add_warning(&mut response, warning);
+        crate::http::respond::add_warning(&mut response, warning);
     }
     Ok(response)
 }
@@ -83,20 +83,4 @@ pub(super) fn set_headers(call: &Call<'_>, response: &mut Response<Body>) {
         CONTENT_TYPE,
         HeaderValue::from_static(call.accepted.content_type()),
     );
-}
-
-/// RFC 7234 with code 299: kubectl prints the text to the user.
-pub(super) fn add_warning(response: &mut Response<Body>, text: &str) {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    for character in text.chars().filter(|character| !character.is_control()) {
-        if matches!(character, '"' | '\\') {
-            quoted.push('\\');
-        }
-        quoted.push(character);
-    }
-    if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{quoted}\"")) {
-        response
-            .headers_mut()
-            .append(HeaderName::from_static("warning"), value);
-    }
 }

@@ -208,7 +208,7 @@ fn token_volume(name: &str) -> Value {
             "sources": [
                 {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
                 {"configMap": {
-                    "name": "kube-root-ca.crt",
+                    "name": corten_api::rules::keys::ROOT_CA_CONFIG_MAP,
                     "items": [{"key": "ca.crt", "path": "ca.crt"}],
                 }},
                 {"downwardAPI": {"items": [{

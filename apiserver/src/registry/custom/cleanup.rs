@@ -16,7 +16,7 @@ use corten_json::Value;
 use futures::future::try_join_all;
 use jiff::Timestamp;
 
-use crate::registry::{ListOptions, Registry, Target};
+use crate::registry::{Context, ListOptions, Registry, Target};
 use crate::storage::cache::Item;
 use crate::storage::{Guard, Txn};
 
@@ -73,7 +73,7 @@ impl Registry {
             if new["status"] != old["status"] {
                 let mut unchanged = old;
                 meta::set_revision(&mut unchanged, None);
-                self.commit_definition(&target, &mut unchanged, Some(item.revision), now)
+                self.commit_definition(&target, &mut unchanged, Some(item.revision), now, None)
                     .await?;
             }
             return Ok(());
@@ -84,7 +84,7 @@ impl Registry {
         // A slow server must not delete the objects of a definition that was created again meanwhile.
         let guard = Txn {
             guards: vec![Guard::Unchanged(target.store_key(), item.revision)],
-            ops: Vec::new(),
+            ..Txn::default()
         };
         let cleanup = self
             .delete_objects(definition, &guard)
@@ -138,7 +138,7 @@ impl Registry {
 
     /// Deletes one object, respecting its finalizers. An object that has changed is left for the next round.
     async fn purge(&self, collection: &Target, item: &Item, guard: &Txn) -> Result<(), Status> {
-        if let Some(txn) = crate::registry::delete::unadmitted(collection, item) {
+        if let Some(txn) = self.unadmitted(&Context::internal(), collection, item) {
             self.store.commit(&txn.and(guard.clone())).await?;
         }
         Ok(())

@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 
 use crate::registry::write::encode;
 use crate::registry::{Registry, Target};
+use crate::storage::history::Record;
 use crate::storage::{Committed, ROOT, Revision, Txn};
 
 /// Groups share this many guard keys, which therefore need no cleanup. All servers must agree on the number.
@@ -39,19 +40,15 @@ impl Registry {
         definition: &mut Value,
         old: Option<Revision>,
         now: Timestamp,
+        record: Option<Record>,
     ) -> Result<Committed, Status> {
         let committed = if status::claims_names(definition) {
-            self.commit_names(target, definition, old, now).await?
+            self.commit_names(target, definition, old, now, record)
+                .await?
         } else {
             status::accept_names(definition, &[], now);
-            self.store
-                .commit(&Txn::put(
-                    &target.store_key(),
-                    encode(definition),
-                    old,
-                    None,
-                ))
-                .await?
+            let txn = Txn::put(&target.store_key(), encode(definition), old, None);
+            self.store.commit(&txn.recording(record)).await?
         };
         if let Committed::Applied(revision) = committed {
             // The client's next request must see the new schema. The write stands even if the cache lags.
@@ -66,6 +63,7 @@ impl Registry {
         definition: &mut Value,
         old: Option<Revision>,
         now: Timestamp,
+        record: Option<Record>,
     ) -> Result<Committed, Status> {
         let slot = usize::from(Sha256::digest(group_of(definition))[0]) % GUARD_KEYS;
         let guard_key = format!("{ROOT}customresourcenames/{slot}");
@@ -85,7 +83,7 @@ impl Registry {
                 guard_revision,
                 None,
             ));
-            match self.store.commit(&txn).await? {
+            match self.store.commit(&txn.recording(record.clone())).await? {
                 Committed::Refused(mut states)
                     if states[0].as_ref().map(|stored| stored.mod_revision) == old =>
                 {

@@ -156,6 +156,7 @@ async fn a_watch_resumes_or_reports_an_expired_revision() {
         ClusterAuthorizer::new(),
         Admission::default(),
         allocators,
+        Default::default(),
     );
     let since = old["metadata"]["resourceVersion"]
         .as_str()

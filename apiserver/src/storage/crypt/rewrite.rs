@@ -9,7 +9,7 @@ use corten_proto::etcd::mvccpb::KeyValue;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::{SECRETS, split};
+use super::{OLD_SECRETS, SECRETS, split};
 use crate::storage::{Error, RangeQuery, Store, Txn};
 
 /// Values per read, which are then written concurrently.
@@ -24,7 +24,10 @@ pub struct Census {
     pub primary: String,
     /// Numbers of Secrets by key, before the rewrite.
     pub secrets: BTreeMap<String, usize>,
-    /// Secrets that this call wrote again. Repeat it until this is 0.
+    /// The same for the records of their history.
+    #[serde(default)]
+    pub history: BTreeMap<String, usize>,
+    /// Secrets and records that this call wrote again. Repeat it until this is 0.
     pub rewritten: usize,
 }
 
@@ -36,9 +39,21 @@ impl Store {
             primary,
             ..Census::default()
         };
+        census.secrets = self.count(SECRETS, rewrite, &mut census).await?;
+        census.history = self.count(OLD_SECRETS, rewrite, &mut census).await?;
+        Ok(census)
+    }
+
+    async fn count(
+        &self,
+        prefix: &str,
+        rewrite: bool,
+        census: &mut Census,
+    ) -> Result<BTreeMap<String, usize>, Error> {
+        let mut counts = BTreeMap::new();
         let mut query = RangeQuery {
             limit: PAGE,
-            ..RangeQuery::prefix(SECRETS)
+            ..RangeQuery::prefix(prefix)
         };
         loop {
             let page = self.raw_range(&query).await?;
@@ -49,7 +64,7 @@ impl Store {
                 if rewrite && key != census.primary && census.rewritten < REWRITES_MAX {
                     writes.push(self.rewrite(kv));
                 }
-                *census.secrets.entry(key).or_default() += 1;
+                *counts.entry(key).or_default() += 1;
             }
             census.rewritten += try_join_all(writes)
                 .await?
@@ -57,14 +72,21 @@ impl Store {
                 .filter(|written| *written)
                 .count();
             if !page.more {
-                return Ok(census);
+                return Ok(counts);
             }
         }
     }
 
     /// Returns false for a value that cannot be decrypted.
     async fn rewrite(&self, kv: KeyValue) -> Result<bool, Error> {
-        self.prepare(&kv).await?;
+        match self.prepare(&kv).await {
+            // A record that was missed by an older release's rotation expires by itself.
+            Err(Error::Undecryptable {
+                key,
+                source: super::CryptError::NoKey,
+            }) if key.starts_with(OLD_SECRETS) => return Ok(false),
+            prepared => prepared?,
+        }
         let Ok(stored) = self.open(kv) else {
             return Ok(false);
         };

@@ -20,6 +20,7 @@ enum Fault {
     /// It is lost before it is applied, and these are applied instead.
     RequestLost(Vec<Txn>),
     NoLeader,
+    NoSpace,
 }
 
 struct Relay {
@@ -41,6 +42,11 @@ impl Kv for Relay {
             None => return self.kv().txn(request.into_inner()).await,
             Some(Fault::NoLeader) => {
                 return Err(tonic::Status::unavailable("etcdserver: no leader"));
+            }
+            Some(Fault::NoSpace) => {
+                return Err(tonic::Status::resource_exhausted(
+                    "etcdserver: mvcc: database space exceeded",
+                ));
             }
             Some(Fault::RequestLost(others)) => others,
             Some(Fault::ResponseLost(others)) => {
@@ -161,4 +167,21 @@ async fn a_write_that_cannot_apply_twice_is_repeated() {
         assert!(matches!(outcome, Ok(Committed::Applied(_))), "{outcome:?}");
         assert_eq!(value, Some(bytes("1")));
     }
+}
+
+#[tokio::test]
+async fn a_full_store_still_takes_a_deletion() {
+    let record = Record {
+        key: "/history/old".to_owned(),
+        value: bytes("0"),
+    };
+    let (outcome, value) = commit_under(
+        Fault::NoSpace,
+        Txn::delete("old", FIRST).recording(Some(record)),
+    )
+    .await;
+    assert!(
+        matches!(outcome, Ok(Committed::Applied(_))) && value.is_none(),
+        "{outcome:?}"
+    );
 }

@@ -78,6 +78,9 @@ async fn after_a_rotation_the_new_key_alone_reads_all_secrets() {
     for number in 0..70 {
         create_secret(&api, &format!("s{number}")).await;
     }
+    create_secret(&api, "deleted").await;
+    api.rest("admin", "DELETE", &format!("{SECRETS}/deleted"), None)
+        .await;
     assert_eq!(post(&api, "jane", "keys", &new).await, 403);
     assert_eq!(post(&api, "admin", "keys", "short").await, 400);
     assert_eq!(post(&api, "admin", "primary", &new).await, 400);
@@ -91,6 +94,24 @@ async fn after_a_rotation_the_new_key_alone_reads_all_secrets() {
     std::fs::write(&file, &new).unwrap();
     let restarted = server(&store, |config| config.encryption_key_file = Some(file)).await;
     assert_readable_and_encrypted(&restarted, &store, 71).await;
+    let path = "/apis/history.corten.dev/v1/changes?limit=1";
+    let changes = restarted.rest("admin", "GET", path, None).await.json();
+    assert_eq!(
+        changes["items"][0]["before"]["data"]["password"], "aHVudGVyMg==",
+        "{changes}"
+    );
+    let range = RangeRequest {
+        key: "/history/".into(),
+        range_end: "/history0".into(),
+        ..Default::default()
+    };
+    let records = KvClient::new(store)
+        .range(range)
+        .await
+        .expect("a range")
+        .into_inner()
+        .kvs;
+    assert!(records.len() > 71 && !format!("{records:?}").contains("aHVudGVyMg"));
 }
 
 #[tokio::test]

@@ -1,0 +1,296 @@
+//! `history.corten.dev/v1`: get and list of Changes, newest first, as JSON or as a Table.
+//!
+//! There is no watch, so that tools that cache every watchable resource do not load the history. Invariant: a Change is
+//! sent only if `access` lets the user see it, and never reaches the audit log.
+
+mod access;
+
+use std::sync::Arc;
+
+use corten_api::history::{self, CHANGES, CLUSTER_CHANGES, Change, GROUP, Operation, VERSION};
+use corten_api::json::Get;
+use corten_api::meta::GroupResource;
+use corten_api::rules::selector::LabelMap;
+use corten_api::selector::{FieldSelector, LabelSelector};
+use corten_api::status::Status;
+use corten_api::strategy::duration::human;
+use corten_json::{Value, json};
+use futures::{StreamExt, stream};
+use http::{Request, Response};
+use jiff::Timestamp;
+
+use self::access::Access;
+use super::unstored::wants_table;
+use crate::access::user::Caller;
+use crate::http::request::{Body, RequestInfo, query_pairs};
+use crate::http::respond;
+use crate::registry::Registry;
+use crate::storage::history::{Entry, Scope};
+use crate::storage::{Error, Revision};
+
+/// A page ends at this size even if its limit is not reached.
+const PAGE_BYTES_MAX: u64 = 16 << 20;
+/// Records that are read at the same time.
+const READS_MAX: usize = 32;
+/// A list adds levels to an object, and a client that cannot parse one item loses all.
+const CONTENT_DEPTH_MAX: usize = 96;
+const SELECTABLE: [&str; 5] = [
+    "metadata.name",
+    "metadata.namespace",
+    history::FIELD_RESOURCE,
+    history::FIELD_NAME,
+    history::FIELD_OPERATION,
+];
+
+/// What a request selects.
+struct Query {
+    kind: &'static str,
+    fields: FieldSelector,
+    /// Changes have no labels, so a selector takes all or none.
+    matches_labels: bool,
+    limit: Option<usize>,
+    /// From a continue token: only older changes are wanted.
+    before: Option<Revision>,
+}
+
+/// Serves a request that was authorized for its resource.
+pub async fn serve(
+    registry: Arc<Registry>,
+    caller: Caller,
+    request: Request<Body>,
+) -> Response<Body> {
+    let (head, _) = request.into_parts();
+    let answer = async {
+        let (info, now) = (&*caller.info, Timestamp::now());
+        let query = Query::parse(info, head.uri.query().unwrap_or_default())?;
+        let as_table = wants_table(&head.headers)?;
+        let mut access = Access::new(
+            &registry,
+            &caller,
+            query.fields.required_value(history::FIELD_NAME).is_some(),
+        );
+        let warning = access
+            .check(&query.scope(info))
+            .await?
+            .filter(|_| info.verb == "list" && query.before.is_none());
+        let (entries, metadata) = select(&registry, &query, info, &mut access, now).await?;
+        let mut items = Vec::new();
+        let reads = Vec::from_iter(entries.iter().map(|it| read(&registry, it)));
+        let mut reads = stream::iter(reads).buffered(READS_MAX);
+        while let Some(change) = reads.next().await {
+            let encode = |it| {
+                if as_table {
+                    row(&it, now)
+                } else {
+                    object(&it, query.kind)
+                }
+                .to_string()
+            };
+            items.extend(change?.map(encode));
+        }
+        if info.verb == "get" && items.is_empty() {
+            return Err(Status::not_found(
+                &GroupResource::new(GROUP, info.resource.clone()),
+                &info.name,
+            ));
+        }
+        let (kind, items) = (query.kind, items.join(","));
+        let mut response = respond::json_bytes(match (as_table, info.verb.as_str()) {
+            (true, _) => format!(r#"{{"kind":"Table","apiVersion":"meta.k8s.io/v1","metadata":{metadata},"columnDefinitions":{},"rows":[{items}]}}"#, columns()),
+            (_, "get") => items,
+            _ => format!(r#"{{"kind":"{kind}List","apiVersion":"{GROUP}/{VERSION}","metadata":{metadata},"items":[{items}]}}"#),
+        }.into());
+        warning
+            .iter()
+            .for_each(|it| respond::add_warning(&mut response, it));
+        Ok(response)
+    };
+    answer
+        .await
+        .unwrap_or_else(|status| respond::status(&status))
+}
+
+impl Query {
+    fn parse(info: &RequestInfo, text: &str) -> Result<Self, Status> {
+        let kind = match info.resource.as_str() {
+            _ if info.api_version != VERSION || !info.subresource.is_empty() => None,
+            CHANGES if info.verb != "get" || !info.namespace.is_empty() => Some("Change"),
+            CLUSTER_CHANGES if info.namespace.is_empty() => Some("ClusterChange"),
+            _ => None,
+        };
+        let kind = kind.ok_or_else(Status::no_such_path)?;
+        let bad =
+            |error: corten_api::selector::SelectorError| Status::bad_request(error.to_string());
+        let fields = match info.verb.as_str() {
+            "get" => FieldSelector::equals("metadata.name", &info.name),
+            "list" => FieldSelector::parse(info.field_selector.as_deref().unwrap_or_default())
+                .map_err(bad)?,
+            verb => {
+                return Err(Status::method_not_allowed(
+                    &GroupResource::new(GROUP, info.resource.clone()),
+                    verb,
+                ));
+            }
+        };
+        if let Some(field) = fields.fields().find(|it| !SELECTABLE.contains(it)) {
+            return Err(Status::bad_request(format!(
+                "field label not supported: {field}; use {}",
+                SELECTABLE.join(", ")
+            )));
+        }
+        let labels = LabelSelector::parse(info.label_selector.as_deref().unwrap_or_default())
+            .map_err(bad)?;
+        let number = |wanted: &str| match query_pairs(text).find(|(name, _)| name == wanted) {
+            Some((_, value)) if !value.is_empty() => match value.parse::<u64>() {
+                Ok(number) => Ok(Some(number).filter(|it| *it > 0)),
+                Err(_) => Err(Status::bad_request(format!(
+                    "{wanted} is not valid: {value:?}"
+                ))),
+            },
+            _ => Ok(None),
+        };
+        Ok(Self {
+            kind,
+            fields,
+            matches_labels: labels.matches(&LabelMap::new()),
+            limit: number("limit")?.map(|it| usize::try_from(it).unwrap_or(usize::MAX)),
+            before: number("continue")?.map(Revision::new),
+        })
+    }
+
+    fn scope<'a>(&'a self, info: &'a RequestInfo) -> Scope<'a> {
+        let is_all = info.resource == CHANGES && info.namespace.is_empty();
+        Scope {
+            namespace: (!is_all).then_some(&info.namespace),
+            resource: self.fields.required_value(history::FIELD_RESOURCE),
+            name: self.fields.required_value(history::FIELD_NAME),
+        }
+    }
+
+    fn matches(&self, entry: &Entry) -> bool {
+        let ((namespace, resource, name), revision) = (entry.object(), entry.revision.to_string());
+        let values = [
+            &revision,
+            namespace,
+            resource,
+            name,
+            entry.operation.as_str(),
+        ];
+        self.matches_labels
+            && namespace.is_empty() == (self.kind != "Change")
+            && self.before.is_none_or(|it| entry.revision < it)
+            && self
+                .fields
+                .matches(|field| Some(values[SELECTABLE.iter().position(|it| *it == field)?]))
+    }
+}
+
+/// One page of what the user may see, and the metadata of its list.
+async fn select(
+    registry: &Registry,
+    query: &Query,
+    info: &RequestInfo,
+    access: &mut Access<'_>,
+    now: Timestamp,
+) -> Result<(Vec<Entry>, Value), Status> {
+    let (entries, revision) = registry.history.entries(query.scope(info), now).await?;
+    let (mut page, mut bytes) = (Vec::<Entry>::new(), 0);
+    let mut metadata = json!({"resourceVersion": revision.to_string()});
+    for entry in entries {
+        if !query.matches(&entry) || !access.allows(&entry).await? {
+            continue;
+        }
+        let is_full = query
+            .limit
+            .is_some_and(|limit| page.len() == limit || bytes > PAGE_BYTES_MAX);
+        if let Some(last) = page.last().filter(|_| is_full) {
+            metadata["continue"] = last.revision.to_string().into();
+            break;
+        }
+        if bytes > PAGE_BYTES_MAX {
+            return Err(Status::bad_request(
+                "there are too many changes for one response: set a limit, and continue",
+            ));
+        }
+        bytes += entry.bytes;
+        page.push(entry);
+    }
+    Ok((page, metadata))
+}
+
+/// `None` if the record was dropped meanwhile.
+async fn read(registry: &Registry, entry: &Entry) -> Result<Option<Change>, Status> {
+    let (head, content, why) = match registry.history.read(entry).await {
+        Ok(Some((head, content))) => (head, content, "the object was too large to keep"),
+        Ok(None) => return Ok(None),
+        Err(Error::Undecryptable { .. }) => (
+            Default::default(),
+            Default::default(),
+            "the record cannot be decrypted",
+        ),
+        Err(error) => return Err(error.into()),
+    };
+    let head = Value::parse(&head).unwrap_or_default();
+    let content = Value::parse(&content)
+        .ok()
+        .filter(|it| !it.is_deeper_than(CONTENT_DEPTH_MAX));
+    let before = content.as_ref().map(|it| it["before"].clone());
+    let fields = content
+        .as_ref()
+        .and_then(|it| serde_json::from_slice(&it["fields"].to_vec()).ok());
+    let mut fields: Vec<history::Field> = fields.unwrap_or_default();
+    for field in &mut fields {
+        field.old = before
+            .as_ref()
+            .map(|it| field.of(it).clone())
+            .unwrap_or_default();
+    }
+    let ((namespace, resource, name), text) = (entry.object(), |key| head.text(key).to_owned());
+    Ok(Some(Change {
+        metadata: history::Metadata {
+            name: entry.revision.to_string(),
+            namespace: namespace.to_owned(),
+            creation_timestamp: entry.time,
+        },
+        object: history::Object {
+            api_version: text("apiVersion"),
+            kind: text("kind"),
+            resource: resource.to_owned(),
+            name: name.to_owned(),
+            uid: text("uid"),
+        },
+        operation: entry.operation,
+        user: text("user"),
+        manager: text("manager"),
+        omitted: (before.is_none() && entry.operation != Operation::Create).then(|| why.to_owned()),
+        fields,
+        before,
+    }))
+}
+
+fn object(change: &Change, kind: &str) -> Value {
+    let mut object = Value::of(change);
+    object["apiVersion"] = format!("{GROUP}/{VERSION}").into();
+    object["kind"] = kind.into();
+    object
+}
+
+fn columns() -> Value {
+    let column = |name: &str| json!({"name": name, "type": "string", "format": if name == "Name" { "name" } else { "" }});
+    ["Name", "Age", "User", "Object", "Change"]
+        .into_iter()
+        .map(column)
+        .collect()
+}
+
+fn row(change: &Change, now: Timestamp) -> Value {
+    let age = human(
+        now.duration_since(change.metadata.creation_timestamp)
+            .as_secs(),
+    );
+    let object = format!("{}/{}", change.object.resource, change.object.name);
+    json!({
+        "cells": [change.metadata.name, age, change.user, object, change.summary()],
+        "object": {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": Value::of(&change.metadata)},
+    })
+}

@@ -1,0 +1,148 @@
+//! Who may see a Change. It takes the right to read its object, and for a Secret also `get changes/secrets`.
+//!
+//! Invariant: rights within a namespace do not reach the changes of an earlier namespace of that name. What a user is told
+//! about missing rights does not depend on what is stored.
+
+use std::collections::BTreeMap;
+
+use corten_api::history::{self, CHANGES, GROUP, SECRETS};
+use corten_api::kinds;
+use corten_api::status::Status;
+
+use crate::access::authz::Attributes;
+use crate::access::user::Caller;
+use crate::registry::{Registry, Target};
+use crate::storage::Revision;
+use crate::storage::history::{Entry, Scope};
+
+/// Resources that a warning names.
+const NAMED_MAX: usize = 12;
+
+/// The decisions for one request.
+pub(super) struct Access<'a> {
+    registry: &'a Registry,
+    caller: &'a Caller,
+    /// If the request names its object, `get` is enough. Otherwise it learns names, which takes `list`.
+    is_named: bool,
+    /// By namespace and resource.
+    decided: BTreeMap<(String, String), bool>,
+    /// The revision that created each namespace; `None` if it does not exist.
+    created: BTreeMap<String, Option<Revision>>,
+}
+
+impl<'a> Access<'a> {
+    pub(super) fn new(registry: &'a Registry, caller: &'a Caller, is_named: bool) -> Self {
+        Self {
+            registry,
+            caller,
+            is_named,
+            decided: BTreeMap::new(),
+            created: BTreeMap::new(),
+        }
+    }
+
+    /// Fails with 403 if the request names a resource that is hidden. Otherwise returns a warning about the hidden ones.
+    pub(super) async fn check(&mut self, scope: &Scope<'_>) -> Result<Option<String>, Status> {
+        let (namespace, name) = (
+            scope.namespace.unwrap_or_default(),
+            scope.name.unwrap_or_default(),
+        );
+        if let Some(resource) = scope.resource {
+            let mut decision = Err(Status::no_such_path());
+            for attributes in self.needed(namespace, resource, name) {
+                decision = self.registry.authorizer().require(&attributes).await;
+                if decision.is_err() {
+                    break;
+                }
+            }
+            return decision.map(|()| None);
+        }
+        let is_namespaced = self.caller.info.resource == CHANGES;
+        let catalog = self.registry.caches().catalog();
+        let built_in = kinds::registry()
+            .stored()
+            .map(|it| (it.group, it.resource, it.namespaced));
+        let custom = catalog
+            .definitions()
+            .map(|it| (it.group.as_str(), it.plural.as_str(), it.namespaced));
+        let all = built_in
+            .chain(custom)
+            .filter(|it| it.2 == is_namespaced && history::has_history(it.0, it.1));
+        let mut hidden = Vec::new();
+        for resource in Vec::from_iter(all.map(|it| history::qualified(it.0, it.1))) {
+            if !self.decide(namespace, &resource, name).await {
+                hidden.push(resource);
+            }
+        }
+        hidden.sort_by_key(|it| it != SECRETS);
+        if hidden.len() > NAMED_MAX {
+            let more = hidden.split_off(NAMED_MAX).len();
+            hidden.push(format!("and {more} more"));
+        }
+        Ok((!hidden.is_empty())
+            .then(|| format!("you may not read the history of {}", hidden.join(", "))))
+    }
+
+    pub(super) async fn allows(&mut self, entry: &Entry) -> Result<bool, Status> {
+        let (namespace, resource, name) = entry.object();
+        if self.decide("", resource, name).await {
+            return Ok(true);
+        }
+        if namespace.is_empty() || !self.decide(namespace, resource, name).await {
+            return Ok(false);
+        }
+        if !self.created.contains_key(namespace) {
+            let key = Target::of("", "namespaces", "", namespace)?.store_key();
+            let stored = self.registry.store.get(&key).await?;
+            self.created
+                .insert(namespace.to_owned(), stored.map(|it| it.create_revision));
+        }
+        Ok(self.created[namespace].is_some_and(|it| it < entry.revision))
+    }
+
+    /// `name` is the same in all calls in which it counts.
+    async fn decide(&mut self, namespace: &str, resource: &str, name: &str) -> bool {
+        let key = (namespace.to_owned(), resource.to_owned());
+        if let Some(known) = self.decided.get(&key) {
+            return *known;
+        }
+        let mut is_allowed = true;
+        for attributes in self.needed(namespace, resource, name) {
+            is_allowed = is_allowed
+                && self
+                    .registry
+                    .authorizer()
+                    .decide(&attributes)
+                    .await
+                    .is_allowed();
+        }
+        self.decided.insert(key, is_allowed);
+        is_allowed
+    }
+
+    fn needed<'b>(
+        &self,
+        namespace: &'b str,
+        resource: &'b str,
+        name: &'b str,
+    ) -> Vec<Attributes<'b>>
+    where
+        'a: 'b,
+    {
+        let (user, info) = (&*self.caller.user, &*self.caller.info);
+        let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+        let mut needed = vec![Attributes::of_request(user, info)];
+        needed.push(match self.is_named {
+            true => Attributes::resource(user, "get", group, plural).named(name),
+            false => Attributes::resource(user, "list", group, plural),
+        });
+        if resource == SECRETS {
+            needed
+                .push(Attributes::resource(user, "get", GROUP, CHANGES).with_subresource(SECRETS));
+        }
+        needed
+            .into_iter()
+            .map(|it| it.in_namespace(namespace))
+            .collect()
+    }
+}

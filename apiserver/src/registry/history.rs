@@ -1,0 +1,128 @@
+//! Makes the history's record of a write. `corten_api::history` decides which objects and fields count.
+//!
+//! Invariant: nothing here can fail, and a write of the status does not get here.
+
+use corten_api::history::{self, Operation};
+use corten_api::json::Get;
+use corten_api::meta;
+use corten_json::{Value, json};
+use jiff::SignedDuration;
+
+use super::{Context, Registry, Target};
+use crate::storage::Revision;
+use crate::storage::history::{Record, Scope};
+
+/// A deletion is recorded when it is requested. If finalizers hold the object for longer than this, its removal is recorded
+/// too, so that it can be undone for the whole window.
+const TERMINATING_LONG: SignedDuration = SignedDuration::from_hours(1);
+
+/// One write, for the history.
+pub(super) struct Recorder<'a> {
+    registry: &'a Registry,
+    context: &'a Context,
+    target: &'a Target,
+}
+
+impl Registry {
+    /// `target` may be a collection: names are taken from the objects.
+    pub(super) fn recorder<'a>(&'a self, context: &'a Context, target: &'a Target) -> Recorder<'a> {
+        Recorder {
+            registry: self,
+            context,
+            target,
+        }
+    }
+}
+
+impl Recorder<'_> {
+    /// The server's own hundreds of default objects are left out, and so are its updates of them.
+    pub(super) fn create(&self, new: &Value) -> Option<Record> {
+        (self.keeps(new) && !self.context.is_internal())
+            .then(|| self.record(Operation::Create, new, meta::uid(new), &[], 0))
+    }
+
+    /// Both objects are in the stored version. `new_bytes` is the size of the new one.
+    pub(super) fn update(
+        &self,
+        (old, revision): (&Value, Revision),
+        new: &Value,
+        new_bytes: usize,
+    ) -> Option<Record> {
+        if meta::is_deleting(old)
+            || self.context.is_internal()
+            || !(self.keeps(old) || self.keeps(new))
+        {
+            return None;
+        }
+        let mut fields = history::diff(old, new);
+        if fields.is_empty() {
+            return None;
+        }
+        // A reader takes the old values from the object.
+        fields.iter_mut().for_each(|it| it.old = Value::Null);
+        let mut before = old.clone();
+        before.as_object_mut()?.remove("status");
+        meta::metadata_mut(&mut before).remove("managedFields");
+        meta::set_revision(&mut before, Some(revision));
+        let content = json!({"before": before, "fields": Value::of(&fields)}).to_vec();
+        Some(self.record(
+            Operation::Update,
+            new,
+            &revision.to_string(),
+            &content,
+            new_bytes,
+        ))
+    }
+
+    /// `marked_bytes` is the size of the terminating object, or `None` if the object is removed.
+    pub(super) fn delete(&self, old: &Value, marked_bytes: Option<usize>) -> Option<Record> {
+        let is_due = match meta::parse_time(meta::deletion_timestamp(old)) {
+            None => true,
+            Some(since) => {
+                marked_bytes.is_none() && self.context.now.duration_since(since) > TERMINATING_LONG
+            }
+        };
+        (is_due && self.keeps(old)).then(|| {
+            let content = json!({"before": old}).to_vec();
+            self.record(
+                Operation::Delete,
+                old,
+                meta::uid(old),
+                &content,
+                marked_bytes.unwrap_or(0),
+            )
+        })
+    }
+
+    fn keeps(&self, object: &Value) -> bool {
+        let kind = &self.target.descriptor;
+        self.registry.history.is_on() && history::is_kept(kind.group(), kind.resource(), object)
+    }
+
+    fn record(
+        &self,
+        operation: Operation,
+        object: &Value,
+        unique: &str,
+        content: &[u8],
+        other_bytes: usize,
+    ) -> Record {
+        let (context, kind) = (self.context, &self.target.descriptor);
+        let resource = history::qualified(kind.group(), kind.resource());
+        let scope = Scope {
+            namespace: Some(meta::namespace(object)),
+            resource: Some(&resource),
+            name: Some(meta::name(object)),
+        };
+        let head = json!({
+            "apiVersion": object.text("apiVersion"), "kind": kind.kind(), "uid": meta::uid(object),
+            "user": context.user.name, "manager": context.field_manager,
+        });
+        self.registry.history.record(
+            scope,
+            (context.now, operation, unique),
+            (head.to_vec(), content),
+            other_bytes,
+        )
+    }
+}
