@@ -88,6 +88,8 @@ pub(super) async fn run(args: &Args, report: &mut Report) -> Result<()> {
         }
         let outcome = Outcome::new(times, 0, started.elapsed());
         node.lab.run(&["kubectl", "delete", "pods,pvc", "--all"])?;
+        node.lab
+            .run(&["kubectl", "delete", "pv", "-l", "local.corten.dev/node"])?;
         while !node
             .lab
             .run(&["kubectl", "get", "pv", "-o", "name"])?

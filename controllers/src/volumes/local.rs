@@ -1,4 +1,4 @@
-//! The binder's plans for local volumes: provisioning and expansion. They write only API objects; the node agent
+//! The binder's plans for local volumes: provisioning, expansion and the trash. They write only API objects; the node agent
 //! creates and grows the file when a pod mounts the volume.
 
 use std::sync::Arc;
@@ -9,7 +9,8 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::keys::LABEL_HOSTNAME;
 use corten_api::rules::storage::{self, PROVISIONED_BY, claim, format_size, local, volume};
 use corten_client::events::EventKind::{Normal, Warning};
-use corten_client::object::reference;
+use corten_client::object::{controller_of, reference};
+use corten_client::options::DeleteOptions;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -18,16 +19,21 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 
 use super::binder::{View, reschedule};
-use super::{BY_NODE, Storage, if_unchanged};
+use super::{BY_NODE, Storage, claim_key, claim_of, if_unchanged};
 
 /// How often a claim that lacks space looks again.
 const RETRY: Duration = Duration::from_secs(10);
+/// How often a claim looks whether the node has deleted the volumes that were purged for it.
+const PURGE_POLL: Duration = Duration::from_millis(500);
 
 /// The volume pool of one node.
 pub(super) struct Pool {
     node: Arc<Node>,
     id: String,
+    /// Negative if the disk has filled up since the volumes were made.
     free_bytes: i64,
+    /// The volumes that have lost their claim and still have their data, oldest first.
+    trash: Vec<Arc<PersistentVolume>>,
 }
 
 impl Pool {
@@ -41,14 +47,71 @@ impl Pool {
             .iter()
             .filter_map(|it| local::reservation(it))
             .filter(|(pool, _)| *pool == id);
-        let free_bytes = reserved
-            .fold(size, |free, (_, bytes)| free.saturating_sub(bytes))
-            .max(0);
+        let free_bytes = reserved.fold(size, |free, (_, bytes)| free.saturating_sub(bytes));
+        let is_trash = |it: &&Arc<PersistentVolume>| {
+            local::is_reclaimed(it) && local::reservation(it).is_some_and(|(pool, _)| pool == id)
+        };
+        let mut trash = Vec::from_iter(volumes.iter().filter(is_trash).cloned());
+        trash.sort_by_key(|it| {
+            (
+                it.metadata.deletion_timestamp.is_none(),
+                local::released_at(it),
+            )
+        });
         Some(Self {
             node,
             id: id.to_owned(),
             free_bytes,
+            trash,
         })
+    }
+
+    /// The free bytes once the trash is empty.
+    fn available_bytes(&self) -> i64 {
+        self.trash
+            .iter()
+            .fold(self.free_bytes, |free, it| {
+                free.saturating_add(reserved(it))
+            })
+            .max(0)
+    }
+
+    /// Whether the disk is about to cause evictions.
+    pub(super) fn is_full(&self) -> bool {
+        self.free_bytes <= 0
+    }
+
+    /// Whether the pool is full, and this volume is the next to leave the trash.
+    pub(super) fn must_purge(&self, volume: &PersistentVolume) -> bool {
+        self.is_full()
+            && self
+                .trash
+                .first()
+                .is_some_and(|it| it.metadata.name == volume.metadata.name)
+    }
+
+    /// Purges the oldest volumes until `needed` bytes will be free for the claim. `None` if they are free already.
+    fn make_room(&self, claim: &PersistentVolumeClaim, needed: i64) -> Option<Plan> {
+        if needed <= self.free_bytes.max(0) {
+            return None;
+        }
+        let (mut plan, mut free) = (Plan::nothing(), self.free_bytes);
+        for volume in self.trash.iter().filter(|it| reserved(it) > 0) {
+            if free < needed && volume.metadata.deletion_timestamp.is_none() {
+                let why = format!(
+                    "claim {}/{} needs the space",
+                    claim.metadata.namespace(),
+                    claim.metadata.name()
+                );
+                purge(volume, Some(&why))
+                    .actions
+                    .into_iter()
+                    .for_each(|it| plan.push(it));
+            }
+            free = free.saturating_add(reserved(volume));
+        }
+        plan.requeue(PURGE_POLL);
+        Some(plan)
     }
 
     fn shortage(pool: Option<&Self>, needed: i64) -> String {
@@ -60,7 +123,7 @@ impl Pool {
         format!(
             "{} are needed, but node {node} has {} free for volumes",
             format_size(needed),
-            format_size(pool.free_bytes)
+            format_size(pool.available_bytes())
         )
     }
 
@@ -74,7 +137,28 @@ impl Pool {
     }
 }
 
-/// Creates the claim's volume in the pool with the most free space.
+pub(super) fn reserved(volume: &PersistentVolume) -> i64 {
+    local::reservation(volume).map_or(0, |(_, bytes)| bytes)
+}
+
+/// Deletes a volume of the trash, unless an undo has claimed it meanwhile. With a cause for doing so early, says so in an event.
+pub(super) fn purge(volume: &PersistentVolume, early: Option<&str>) -> Plan {
+    let unchanged = DeleteOptions {
+        resource_version: volume.metadata.resource_version.clone(),
+        ..DeleteOptions::default()
+    };
+    let mut plan = Plan::of([Action::delete_with(volume, unchanged)]);
+    if let Some((why, claim)) = early.zip(claim_of(volume)) {
+        let message = format!(
+            "The data of the deleted claim {} is purged early: {why}",
+            claim_key(&claim)
+        );
+        plan.push(Action::event(volume, Warning, "PurgedFromTrash", message));
+    }
+    plan
+}
+
+/// Creates the claim's volume in the pool with the most free space. One that must not purge its trash comes first.
 pub(super) fn provision(view: &View, class: &StorageClass) -> Plan {
     let claim = &*view.claim;
     let needed = local::needed(claim, class);
@@ -85,8 +169,17 @@ pub(super) fn provision(view: &View, class: &StorageClass) -> Plan {
             .as_ref()
             .is_some_and(|labels| storage::allows_topology(class, labels))
     });
-    let best = allowed.max_by_key(|pool| (pool.is_schedulable(), pool.free_bytes));
-    if let Some(pool) = best.filter(|pool| pool.free_bytes >= needed) {
+    let best = allowed.max_by_key(|pool| {
+        (
+            pool.is_schedulable(),
+            pool.free_bytes >= needed,
+            pool.available_bytes(),
+        )
+    });
+    if let Some(pool) = best.filter(|pool| pool.available_bytes() >= needed) {
+        if let Some(plan) = pool.make_room(claim, needed) {
+            return plan;
+        }
         let message = format!(
             "Successfully provisioned volume {}",
             claim::provisioned_name(claim)
@@ -129,6 +222,12 @@ fn new_volume(
         .and_then(|spec| spec.volume_mode.as_deref());
     let mut attributes = class.parameters.clone().unwrap_or_default();
     attributes.insert(local::POOL.to_owned(), pool.id.clone());
+    if controller_of(&claim.metadata)
+        .is_some_and(|it| claim::is_ephemeral(claim.metadata.name(), &it.kind, &it.name))
+    {
+        // An ephemeral volume has no history, so no undo could ask for its data.
+        attributes.insert(local::KEEP_DELETED.to_owned(), "0".to_owned());
+    }
     let on_node = json!({"matchExpressions": [{"key": LABEL_HOSTNAME, "operator": "In", "values": [hostname]}]});
     let volume = json!({
         "metadata": {
@@ -173,10 +272,16 @@ pub(super) fn expand(view: &View, volume: &PersistentVolume, now: Timestamp) -> 
     if requested > capacity {
         let size = local::size_for(requested);
         let (pool, needed) = (view.pools.first(), size - capacity);
-        if reserved > 0 && pool.is_none_or(|pool| pool.free_bytes < needed) {
+        if reserved > 0 && pool.is_none_or(|pool| pool.available_bytes() < needed) {
             let message = format!("cannot grow the volume: {}", Pool::shortage(pool, needed));
             let mut plan = Plan::of([Action::event(claim, Warning, "VolumeResizeFailed", message)]);
             plan.requeue(RETRY);
+            return plan;
+        }
+        if let Some(plan) = pool
+            .filter(|_| reserved > 0)
+            .and_then(|it| it.make_room(claim, needed))
+        {
             return plan;
         }
         let patch = json!({"spec": {"capacity": {"storage": format_size(size)}}});

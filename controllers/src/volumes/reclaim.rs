@@ -13,9 +13,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
+use super::local::{Pool, purge, reserved};
 use super::{BY_CLAIM, BY_NODE, Storage, claim_key, claim_of, if_unchanged, name_of};
 use crate::finalizer;
 use crate::starter::Starter;
+
+/// How often the trash of a full disk is looked at. It is longer than a node takes to report what a purge has freed.
+const FULL_POLL: std::time::Duration = std::time::Duration::from_secs(30);
 
 pub(super) struct Reclaimer(pub(super) Storage);
 
@@ -26,12 +30,24 @@ pub(super) struct View {
     claim: Option<Arc<PersistentVolumeClaim>>,
     /// Whether the node of a local volume exists.
     has_node: bool,
+    /// The pool of a local volume in the trash.
+    pool: Option<Pool>,
 }
 
 pub(super) fn start(storage: &Storage, starter: &mut Starter) {
     let runner = starter
         .runner(Reclaimer(storage.clone()))
-        .watch(&storage.volumes, |_, change| vec![name_of(change)])
+        .watch(&storage.volumes, |it, change| {
+            // What a thin volume has freed shows only when the node reports its pool again.
+            let node = local::node_of(change.object())
+                .filter(|_| change.is_removed() && reserved(change.object()) > 0);
+            let mut keys = node.map(|node| it.oldest_trash(node)).unwrap_or_default();
+            keys.push(name_of(change));
+            keys
+        })
+        .watch(&storage.csi_nodes, |it, change| {
+            it.oldest_trash(&name_of(change))
+        })
         .watch(&storage.claims, |it, change| {
             it.volumes(BY_CLAIM, &claim_key(&ObjectName::of(&**change.object())))
         })
@@ -46,6 +62,19 @@ pub(super) fn start(storage: &Storage, starter: &mut Starter) {
 }
 
 impl Reclaimer {
+    fn pool(&self, node: &str) -> Option<Pool> {
+        Pool::of(&self.0, self.0.nodes.get("", node)?)
+    }
+
+    /// The volume that a full disk would purge next.
+    fn oldest_trash(&self, node: &str) -> Vec<String> {
+        let volumes = self.0.volumes.by_index(BY_NODE, node);
+        let due = self
+            .pool(node)
+            .and_then(|pool| volumes.iter().find(|it| pool.must_purge(it)));
+        Vec::from_iter(due.map(|it| volume::name(it).to_owned()))
+    }
+
     fn volumes(&self, index: &'static str, key: &str) -> Vec<String> {
         self.0
             .volumes
@@ -71,11 +100,14 @@ impl Controller for Reclaimer {
             claim: claim.filter(|claim| volume::refers_to(&volume, claim)),
             has_node: local::node_of(&volume)
                 .is_some_and(|node| self.0.nodes.get("", node).is_some()),
+            pool: local::node_of(&volume)
+                .filter(|_| local::is_reclaimed(&volume))
+                .and_then(|node| self.pool(node)),
             volume,
         })
     }
 
-    fn plan(&self, view: &Option<View>, _now: Timestamp) -> Plan {
+    fn plan(&self, view: &Option<View>, now: Timestamp) -> Plan {
         let Some(view) = view else {
             return Plan::nothing();
         };
@@ -89,7 +121,7 @@ impl Controller for Reclaimer {
         };
         let released = matches!(phase, "Released" | "Failed");
         match view.claim.as_deref().map(claim::volume_name) {
-            None if released => reclaim(view),
+            None if released => reclaim(view, now),
             None => Plan::of([
                 Action::expect_gone_or_replaced::<PersistentVolumeClaim>(
                     &name.namespace,
@@ -98,7 +130,7 @@ impl Controller for Reclaimer {
                 ),
                 set_phase(volume, "Released", None),
             ]),
-            Some(Some(other)) if other != volume::name(volume) && released => reclaim(view),
+            Some(Some(other)) if other != volume::name(volume) && released => reclaim(view, now),
             Some(Some(other)) if other != volume::name(volume) => Plan::of([unbind(volume)]),
             Some(_) => Plan::nothing(),
         }
@@ -135,7 +167,29 @@ fn keep_data(volume: &PersistentVolume) -> Plan {
     Plan::of(held.then(|| finalizer::remove(volume, local::FINALIZER)))
 }
 
-fn reclaim(view: &View) -> Plan {
+/// Keeps the data of a local volume for `corten undo`, until its time is over or its disk is full.
+fn trash(view: &View, now: Timestamp) -> Plan {
+    let volume = &*view.volume;
+    match std::time::Duration::try_from(local::kept_until(volume).duration_since(now)) {
+        Ok(left) if !left.is_zero() => {
+            match view.pool.as_ref().is_some_and(|it| it.must_purge(volume)) {
+                true => purge(volume, Some("the node's disk is nearly full")),
+                false => {
+                    let mut plan = Plan::nothing();
+                    plan.requeue(if view.pool.as_ref().is_some_and(Pool::is_full) {
+                        left.min(FULL_POLL)
+                    } else {
+                        left
+                    });
+                    plan
+                }
+            }
+        }
+        _ => purge(volume, None),
+    }
+}
+
+fn reclaim(view: &View, now: Timestamp) -> Plan {
     let volume = &*view.volume;
     let deleted = volume.metadata.deletion_timestamp.is_some();
     let fail = |reason, message| {
@@ -146,7 +200,7 @@ fn reclaim(view: &View) -> Plan {
     };
     if let Some(node) = local::node_of(volume).filter(|_| local::is_reclaimed(volume)) {
         return match (deleted, view.has_node) {
-            (false, _) => Plan::of([Action::delete(volume)]),
+            (false, _) => trash(view, now),
             (true, true) => Plan::nothing(),
             (true, false) => Plan::of(
                 [Action::expect_gone::<Node>("", node)]

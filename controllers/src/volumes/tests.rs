@@ -210,6 +210,51 @@ fn a_failed_expansion_can_be_retried_with_a_smaller_request() {
     }
 }
 
+/// A local volume of 2 GiB whose claim was deleted in this minute after the epoch.
+fn trashed(name: &str, minute: u8) -> Value {
+    let (_, mut volume) = pair(DRIVER, 4);
+    volume["metadata"]["name"] = json!(name);
+    volume["spec"]["claimRef"]["name"] = json!("deleted");
+    volume["spec"]["persistentVolumeReclaimPolicy"] = json!("Delete");
+    volume["status"] = json!({"phase": "Released", "lastPhaseTransitionTime": format!("1970-01-01T00:0{minute}:00Z")});
+    volume
+}
+
+#[test]
+fn the_trash_keeps_data_until_its_time_is_over_or_the_disk_is_full() {
+    const PURGE: &str = "delete persistentvolumes v";
+    let (mut volume, older) = (trashed("v", 5), trashed("older", 1));
+    assert_eq!(reclaim(&[&volume, &node(), &pool("3Gi")]), NOTHING);
+    assert_eq!(
+        reclaim(&[&volume, &node(), &pool("1Gi")]),
+        [PURGE, "event PurgedFromTrash"]
+    );
+    assert_eq!(reclaim(&[&volume, &older, &node(), &pool("3Gi")]), NOTHING);
+    for (time, expected) in [("6m", &NOTHING[..]), ("4m", &[PURGE]), ("0", &[PURGE])] {
+        volume["spec"]["csi"]["volumeAttributes"]["keepDeleted"] = json!(time);
+        assert_eq!(
+            reclaim(&[&volume, &node(), &pool("3Gi")]),
+            expected,
+            "{time}"
+        );
+    }
+}
+
+#[test]
+fn a_new_volume_purges_the_oldest_trash_and_no_more_than_it_needs() {
+    let (mut claim, mut older, newer) = (claim(), trashed("z", 1), trashed("a", 5));
+    claim["metadata"]["annotations"] = json!({SELECTED_NODE: "h"});
+    let with = |older: &Value, size| bind(&[&claim, &class(), &node(), &pool(size), older, &newer]);
+    assert_eq!(with(&older, "6Gi")[1], "event ProvisioningSucceeded");
+    assert_eq!(
+        with(&older, "5Gi"),
+        ["delete persistentvolumes z", "event PurgedFromTrash"]
+    );
+    assert_eq!(with(&older, "1Gi")[0], "event ProvisioningFailed");
+    older["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:09:00Z");
+    assert_eq!(with(&older, "5Gi"), NOTHING, "it waits for the node");
+}
+
 #[test]
 fn a_deleted_node_does_not_hold_back_its_released_volumes() {
     let (_, mut volume) = pair(DRIVER, 4);

@@ -87,6 +87,7 @@ def clean_up(output):
         # kubectl does not print an object's namespace.
         for namespace in ["default", "kube-system"]:
             bash(f"kubectl -n {namespace} delete --ignore-not-found {objects}")
+        bash("kubectl delete persistentvolumes -l local.corten.dev/node")
         expect("kubectl get pods,persistentvolumes -A", "No resources found")
     for line in bash("corten image list").splitlines()[1:]:
         expect(f"corten image remove {line.split()[-1]}", "removed ...")

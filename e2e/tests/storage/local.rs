@@ -8,6 +8,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     sizes_are_real(cluster)?;
     a_replaced_disk_gives_no_empty_volume(cluster)?;
     the_last_space_goes_to_one_pod(cluster)?;
+    the_trash_counts_as_free_space(cluster)?;
     other_types(cluster)
 }
 
@@ -100,7 +101,9 @@ fn a_replaced_disk_gives_no_empty_volume(cluster: &Cluster) -> Result<()> {
         "file\nblock",
     )?;
 
-    step("Delete removes the data, Retain keeps it for a volume that is written by hand");
+    step(
+        "Delete keeps the data until it is purged, Retain keeps it for a volume that is written by hand",
+    );
     let [deleted, kept] = ["files", "raw"].map(|it| cluster.field("pvc", it, "/spec/volumeName"));
     let (deleted, kept) = (deleted?, kept?);
     kubectl(
@@ -111,7 +114,16 @@ fn a_replaced_disk_gives_no_empty_volume(cluster: &Cluster) -> Result<()> {
         ),
     )?;
     delete(cluster, &format!("pod/writer pvc/files pvc/raw pv/{kept}"))?;
-    wait_for(cluster, "delete", &format!("pv/{deleted}"))?;
+    wait_for(
+        cluster,
+        "jsonpath={.status.phase}=Released",
+        &format!("pv/{deleted}"),
+    )?;
+    ensure!(
+        sh(&format!("ls {pool}"))?.contains(&deleted),
+        "the trash has no file"
+    );
+    delete(cluster, &format!("pv/{deleted}"))?;
     ensure!(sh(&format!("ls {pool}"))?.trim() == format!("{kept}.img"));
     let [mut volume, mut raw] = static_pair(
         "raw",
@@ -153,6 +165,28 @@ fn the_last_space_goes_to_one_pod(cluster: &Cluster) -> Result<()> {
     eventually("their claims and volumes are gone", || {
         Ok(!kubectl(cluster, "get pv,pvc")?.contains("rival"))
     })
+}
+
+fn the_trash_counts_as_free_space(cluster: &Cluster) -> Result<()> {
+    step("a new volume takes the space of the oldest one in the trash");
+    let mut volumes = Vec::new();
+    for (name, size) in [("older", "40Mi"), ("newer", "20Mi"), ("next", "45Mi")] {
+        create(cluster, &[&claim(name, size), &pod(name, &[uses(name)])])?;
+        cluster.ready(&[name], TIMEOUT)?;
+        volumes.push(cluster.field("pvc", name, "/spec/volumeName")?);
+        delete(cluster, &format!("pod/{name} pvc/{name}"))?;
+    }
+    event(
+        cluster,
+        &volumes[0],
+        "claim default/older is purged early: claim default/next needs the space",
+    )?;
+    let left = kubectl(cluster, "get pv")?;
+    ensure!(
+        !left.contains(&volumes[0]) && left.contains(&volumes[1]),
+        "{left}"
+    );
+    Ok(())
 }
 
 fn other_types(cluster: &Cluster) -> Result<()> {

@@ -181,6 +181,8 @@ impl Storage {
         let old = put(&mut self.volumes, change);
         let new = Some(change.object()).filter(|_| !change.is_removed());
         for (volume, sign) in [(old.as_ref(), -1), (new, 1)] {
+            // The binder empties the trash as far as a new volume needs it.
+            let volume = volume.filter(|it| !local::is_reclaimed(it));
             if let Some((pool, bytes)) = volume.and_then(|it| local::reservation(it)) {
                 let reserved = self.reserved.entry(pool.to_owned()).or_default();
                 *reserved += sign * i128::from(bytes);
