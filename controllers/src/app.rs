@@ -58,6 +58,7 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::quota::start,
     crate::replicaset::start,
     crate::resourceclaim::start,
+    crate::restart::start,
     crate::rootca::start,
     crate::serviceaccount::start,
     crate::servicecidr::start,

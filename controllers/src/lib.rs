@@ -18,7 +18,7 @@
 //! volumes, protection
 //! resourceclaim, serviceaccount
 //! accounttoken, bootstraptoken
-//! signing
+//! signing, restart
 //! starter                      what a controller is started with
 //! history                      ControllerRevisions
 //! ownership                    adoption and release of dependents
@@ -62,6 +62,7 @@ pub mod protection;
 pub mod quota;
 pub mod replicaset;
 mod resourceclaim;
+mod restart;
 pub mod root_certificates;
 pub mod rootca;
 pub mod selection;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::keys::LAST_APPLIED;
+use corten_api::rules::keys::{CONFIG_DIGESTS, LAST_APPLIED};
 use corten_client::events::EventKind;
 use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Plan};
@@ -18,7 +18,13 @@ use super::template::{HASH_LABEL, hash};
 pub(super) fn is_copied(key: &str) -> bool {
     !matches!(
         key,
-        LAST_APPLIED | REVISION | HISTORY | DESIRED | MAX | "deprecated.deployment.rollback.to"
+        LAST_APPLIED
+            | CONFIG_DIGESTS
+            | REVISION
+            | HISTORY
+            | DESIRED
+            | MAX
+            | "deprecated.deployment.rollback.to"
     )
 }
 
