@@ -4,6 +4,7 @@ mod access;
 mod backup;
 mod debug;
 mod help;
+mod history;
 mod hosts;
 mod image;
 mod kubectl;
@@ -11,6 +12,7 @@ mod lab;
 mod policy;
 mod recover;
 mod release;
+mod remote;
 mod restore;
 mod upgrade;
 mod why;
@@ -72,6 +74,10 @@ enum Subcommands {
     },
     /// Say why an object does not work, or what is wrong in a namespace or the cluster.
     Why(Box<why::Why>),
+    /// Show who changed or deleted what, and when.
+    History(Box<history::History>),
+    /// Take back a change, or bring back a deleted object or namespace.
+    Undo(Box<history::Undo>),
     /// Print the path of the administrator's kubeconfig, or create one for a user.
     Kubeconfig {
         #[command(flatten)]
@@ -156,11 +162,14 @@ pub(crate) fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
-    if let Subcommands::Why(why) = cli.command {
-        return why.run();
-    }
+    let command = match cli.command {
+        Subcommands::Why(it) => return remote::run(it.run()),
+        Subcommands::History(it) => return remote::run(it.run()),
+        Subcommands::Undo(it) => return remote::run(it.run()),
+        other => other,
+    };
     let run = || -> Result<()> {
-        match cli.command {
+        match command {
             // These only start and signal processes, so they need no async runtime.
             Subcommands::Up {
                 paths,
@@ -262,6 +271,8 @@ async fn run_async(
         | Subcommands::Lab(_)
         | Subcommands::Version
         | Subcommands::Why(_)
+        | Subcommands::History(_)
+        | Subcommands::Undo(_)
         | Subcommands::Completion { .. } => {
             bail!("handled before")
         }

@@ -6,7 +6,6 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! remote   any cluster, with the user's kubeconfig
 //! install  `init`, `join`, `reset`, and the operator's commands on a host
 //! daemon   `corten host`: certificates, membership, virtual IP, backups
 //! dev      `up` and `lab`: clusters on one machine
@@ -22,5 +21,4 @@ pub mod dev;
 pub mod host;
 pub mod hosted;
 pub mod install;
-pub mod remote;
 pub mod upgrade;

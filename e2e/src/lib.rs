@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! conformance          upstream's suite against a lab
+//! shell                a user's shell on a lab
 //! background, machine  background commands; a machine for `corten up`
 //! cluster              one lab, driven through kubectl
 //! registry, vm         an OCI registry beside a lab; a virtual machine
@@ -19,6 +20,7 @@ pub mod image;
 pub mod load;
 pub mod machine;
 pub mod registry;
+pub mod shell;
 pub mod vm;
 pub mod wait;
 

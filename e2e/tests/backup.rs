@@ -85,6 +85,14 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
         "kept",
         "--from-literal=key=value",
     ])?;
+    cluster.kubectl(&[
+        "create",
+        "secret",
+        "generic",
+        "deleted",
+        "--from-literal=key=old",
+    ])?;
+    cluster.kubectl(&["delete", "secret", "deleted"])?;
     let to = cluster.dir().join("backups");
     std::fs::create_dir(&to)?;
     let to = to.to_string_lossy().into_owned();
@@ -118,6 +126,10 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
         value == "dmFsdWU=",
         "a backup from before the rotation gave {value}"
     );
+    step("the history has outlasted the backup and the compaction");
+    let kubeconfig = format!("--kubeconfig={}", cluster.lab().kubeconfig().display());
+    corten(cluster, &["undo", "secret/deleted", "--yes", &kubeconfig])?;
+    ensure!(cluster.field("secret", "deleted", "/data/key")? == "b2xk");
     Ok(())
 }
 
@@ -139,7 +151,7 @@ fn rotate_the_encryption_key(cluster: &Cluster) -> Result<()> {
     let status = cluster.corten("h3", &["encryption", "status"])?;
     let key = status.split_whitespace().last().context("a key")?;
     ensure!(
-        status.lines().count() == 4 && status.lines().all(|line| line.ends_with(key)),
+        status.lines().count() == 5 && status.lines().all(|line| line.ends_with(key)),
         "{status}"
     );
     Ok(())

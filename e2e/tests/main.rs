@@ -31,6 +31,7 @@ mod segments;
 mod services;
 mod storage;
 mod trace;
+mod undo;
 mod up;
 mod upgrade;
 mod vm;

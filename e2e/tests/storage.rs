@@ -2,7 +2,7 @@
 //! `h1`, whose pool is a small file system of its own. `sidecars` has the tests that need Go programs.
 
 mod csi;
-mod database;
+pub(crate) mod database;
 mod local;
 mod mock;
 mod sidecars;

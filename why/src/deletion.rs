@@ -249,7 +249,7 @@ impl Search<'_> {
 
     fn dependents(&mut self, owner: &ObjectMeta) -> Option<Vec<Finding>> {
         let namespace = owner.namespace();
-        let kinds = discovery::served(self.snapshot)?;
+        let kinds = discovery::Kinds::of(self.snapshot)?;
         let kinds = kinds
             .iter()
             .filter(|it| it.resource.kind != "Event" && (it.is_namespaced || namespace.is_empty()));
@@ -300,7 +300,7 @@ impl Search<'_> {
                     .split(", ")
                     .filter_map(|it| Some(it.split(' ').next()?.trim_end_matches('.'))),
             );
-            let kinds = discovery::served(self.snapshot)?;
+            let kinds = discovery::Kinds::of(self.snapshot)?;
             let kinds = kinds
                 .iter()
                 .filter(|it| names.contains(&it.resource.qualified().as_str()));
@@ -317,7 +317,7 @@ impl Search<'_> {
         counts: &dyn Fn(&ObjectMeta) -> bool,
     ) -> Vec<Finding> {
         let mut found = Vec::new();
-        for Served { resource, .. } in kinds.filter(|it| it.can_list) {
+        for Served { resource, .. } in kinds.filter(|it| it.is_stored) {
             for meta in self
                 .snapshot
                 .metadata(resource, namespace)

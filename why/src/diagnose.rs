@@ -17,7 +17,7 @@ use crate::report::Report;
 use crate::request::Resource;
 use crate::service::{Access, Client};
 use crate::snapshot::{Lookup, Snapshot};
-use crate::text::{list, similar};
+use crate::text::list;
 use crate::{autoscaler, claim, deletion, discovery, ingress, pod, service, workload};
 
 /// The conditions by which kinds without rules of their own say that they work.
@@ -47,13 +47,8 @@ pub struct Question {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The cluster serves no such kind.
-    #[error("the cluster has no kind {word:?}.{hint}")]
-    UnknownKind {
-        /// What the user wrote.
-        word: String,
-        /// Empty, or a space and a sentence with the nearest names.
-        hint: String,
-    },
+    #[error(transparent)]
+    UnknownKind(#[from] discovery::UnknownKind),
     /// The object does not exist.
     #[error("{what}.{hint}")]
     NotFound {
@@ -156,19 +151,8 @@ fn one(
     word: &str,
     name: &str,
 ) -> Result<(ObjectRef, Vec<Finding>), Error> {
-    let kinds = discovery::served(snapshot).ok_or_else(|| unreadable(snapshot))?;
-    let Some(kind) = kinds.iter().find(|it| it.is_called(word)) else {
-        let hint = similar(
-            &word.to_lowercase(),
-            kinds
-                .iter()
-                .filter_map(|it| it.names.first().map(String::as_str)),
-        );
-        return Err(Error::UnknownKind {
-            word: word.to_owned(),
-            hint: hint.map(|it| format!(" {it}")).unwrap_or_default(),
-        });
-    };
+    let kinds = discovery::Kinds::of(snapshot).ok_or_else(|| unreadable(snapshot))?;
+    let kind = kinds.find(word)?;
     let (resource, namespace) = (
         &kind.resource,
         if kind.is_namespaced {

@@ -1,17 +1,36 @@
 //! The kinds that the cluster serves, from aggregated discovery, and the names that users call them by.
 
+use corten_api::json::{Get, Value};
 use serde::Deserialize;
 
 use crate::request::{Call, Resource};
 use crate::snapshot::Snapshot;
+use crate::text::similar;
+
+/// All kinds in the server's order of preference, which begins with the core group.
+#[derive(Debug)]
+pub struct Kinds(Vec<Served>);
 
 /// A kind in its preferred version.
-pub(crate) struct Served {
-    pub(crate) resource: Resource,
-    pub(crate) is_namespaced: bool,
-    pub(crate) can_list: bool,
-    /// Plural, singular and short names, in lower case.
-    pub(crate) names: Vec<String>,
+#[derive(Debug)]
+pub struct Served {
+    /// Its names in the API.
+    pub resource: Resource,
+    /// Whether its objects are in namespaces.
+    pub is_namespaced: bool,
+    /// Whether it has objects that can be listed and deleted, unlike metrics or reviews.
+    pub is_stored: bool,
+    /// Singular, plural and short names, in lower case.
+    names: Vec<String>,
+}
+
+/// The cluster serves no such kind.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster has no kind {word:?}.{hint}")]
+pub struct UnknownKind {
+    word: String,
+    /// Empty, or a space and a sentence with the nearest names.
+    hint: String,
 }
 
 #[derive(Deserialize)]
@@ -55,29 +74,74 @@ struct Kind {
     kind: String,
 }
 
-/// All kinds in the server's order of preference, which begins with the core group.
-pub(crate) fn served(snapshot: &Snapshot) -> Option<Vec<Served>> {
-    let responses = ["api", "apis"].map(|root| snapshot.call(Call::Discovery(root)));
-    let mut all: Vec<Served> = Vec::new();
-    for response in responses {
-        for group in serde_json::from_str::<Groups>(&response?.body).ok()?.items {
-            let first = all.len();
-            for version in group.versions {
-                for entry in version.resources {
-                    if all[first..]
-                        .iter()
-                        .all(|it| it.resource.plural != entry.resource)
-                    {
-                        all.push(Served::new(&group.metadata.name, &version.version, entry));
+impl Kinds {
+    /// Reads the aggregated discovery documents of `/api` and `/apis`.
+    pub fn parse(documents: [&str; 2]) -> Option<Self> {
+        let mut all: Vec<Served> = Vec::new();
+        for document in documents {
+            for group in serde_json::from_str::<Groups>(document).ok()?.items {
+                let first = all.len();
+                for version in group.versions {
+                    for entry in version.resources {
+                        if all[first..]
+                            .iter()
+                            .all(|it| it.resource.plural != entry.resource)
+                        {
+                            all.push(Served::new(&group.metadata.name, &version.version, entry));
+                        }
                     }
                 }
             }
         }
+        Some(Self(all))
     }
-    Some(all)
+
+    pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
+        let [core, others] = ["api", "apis"].map(|root| snapshot.call(Call::Discovery(root)));
+        Self::parse([&core?.body, &others?.body])
+    }
+
+    /// All of them.
+    pub fn iter(&self) -> std::slice::Iter<'_, Served> {
+        self.0.iter()
+    }
+
+    /// The kind that kubectl would take `word` for.
+    ///
+    /// # Errors
+    /// There is none; the error has the nearest names.
+    pub fn find(&self, word: &str) -> Result<&Served, UnknownKind> {
+        self.iter().find(|it| it.is_called(word)).ok_or_else(|| {
+            let hint = similar(
+                &word.to_lowercase(),
+                self.iter()
+                    .filter_map(|it| it.names.first().map(String::as_str)),
+            );
+            UnknownKind {
+                word: word.to_owned(),
+                hint: hint.map(|it| format!(" {it}")).unwrap_or_default(),
+            }
+        })
+    }
 }
 
 impl Served {
+    /// The kind of a CustomResourceDefinition, in its storage version.
+    pub fn of_definition(definition: &Value) -> Option<Self> {
+        let (spec, names) = (definition.at("spec"), definition.at("spec").at("names"));
+        let version = spec.list("versions").iter().find(|it| it.flag("storage"))?;
+        let entry = Entry {
+            resource: names.text("plural").to_owned(),
+            response_kind: Kind {
+                kind: names.text("kind").to_owned(),
+            },
+            scope: spec.text("scope").to_owned(),
+            short_names: names.strings("shortNames"),
+            verbs: Vec::new(),
+        };
+        Some(Self::new(spec.text("group"), version.text("name"), entry))
+    }
+
     fn new(group: &str, version: &str, entry: Entry) -> Self {
         let mut names = vec![
             entry.response_kind.kind.to_lowercase(),
@@ -92,13 +156,15 @@ impl Served {
                 kind: entry.response_kind.kind,
             },
             is_namespaced: entry.scope == "Namespaced",
-            can_list: entry.verbs.iter().any(|verb| verb == "list"),
+            is_stored: ["list", "delete"]
+                .iter()
+                .all(|verb| entry.verbs.iter().any(|it| it == verb)),
             names,
         }
     }
 
     /// Whether kubectl would take `word` for this kind: `deploy`, `Deployment`, `deployments.apps`, `deployment.v1.apps`.
-    pub(crate) fn is_called(&self, word: &str) -> bool {
+    pub fn is_called(&self, word: &str) -> bool {
         let word = word.to_lowercase();
         let (name, rest) = word.split_once('.').unwrap_or((&word, ""));
         let Resource { group, version, .. } = &self.resource;

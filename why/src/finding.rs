@@ -115,7 +115,8 @@ pub(crate) fn kubectl(namespace: &str) -> String {
 }
 
 impl ObjectRef {
-    pub(crate) fn new(group: &str, kind: &str, namespace: &str, name: &str) -> Self {
+    /// The group and the namespace may be empty.
+    pub fn new(group: &str, kind: &str, namespace: &str, name: &str) -> Self {
         Self {
             namespace: namespace.to_owned(),
             group: group.to_owned(),

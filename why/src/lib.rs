@@ -10,6 +10,7 @@
 //! ```text
 //! diagnose                  answers a question: about one object, a namespace or the cluster
 //! report                    findings grouped by cause, as text and data
+//! change                    who last changed an object of a chain
 //! ingress, drain            Ingresses and routes; what keeps a node from draining
 //! service, autoscaler       why a Service does not answer; why an autoscaler does not scale
 //! workload                  missing replicas and stuck rollouts
@@ -27,6 +28,7 @@
 #![warn(missing_docs)]
 
 mod autoscaler;
+mod change;
 mod claim;
 mod container;
 mod creation;
@@ -49,9 +51,11 @@ mod tests;
 mod text;
 mod workload;
 
+pub use change::LastChange;
 pub use diagnose::{Error, Question, diagnose};
+pub use discovery::{Kinds, Served, UnknownKind};
 pub use finding::{Cause, Next, ObjectRef, Severity};
 pub use report::{Group, Report, Step};
-pub use request::{Request, Response};
+pub use request::{Request, Resource, Response};
 pub use snapshot::Snapshot;
-pub use text::printable;
+pub use text::{age, printable, quote, similar};

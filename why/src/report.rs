@@ -7,6 +7,7 @@ use std::fmt::{self, Write};
 use k8s_openapi::api::core::v1::Secret;
 use serde::Serialize;
 
+use crate::change::LastChange;
 use crate::finding::{Cause, Finding, ObjectRef, Output, Severity};
 use crate::request::Call;
 use crate::snapshot::{Lookup, Snapshot};
@@ -14,6 +15,8 @@ use crate::text::{list, printable, quote};
 
 /// Shorter values, such as `1` or `yes`, would hide every other word of a log.
 const SECRET_BYTES_MIN: usize = 4;
+/// Findings for which the history is read. Each takes a call or two.
+const WITH_CHANGE_MAX: usize = 20;
 const LINE_CHARS_MAX: usize = 400;
 
 /// The answer to a question.
@@ -39,6 +42,8 @@ pub struct Group {
     pub cause: Cause,
     /// The other objects that have a symptom with this cause.
     pub affects: Vec<ObjectRef>,
+    /// The last change that a user made to an object of the chain.
+    pub change: Option<LastChange>,
 }
 
 /// One symptom of a chain.
@@ -75,6 +80,14 @@ impl Report {
                 cause.evidence.extend(redacted(snapshot, &output));
             }
         }
+        for group in findings
+            .iter_mut()
+            .filter(|it| it.cause.severity == Severity::Problem)
+            .take(WITH_CHANGE_MAX)
+        {
+            let chain = group.chain.iter().filter_map(|it| it.objects.first());
+            group.change = crate::change::latest(snapshot, chain.chain([&group.cause.object]));
+        }
         Self {
             subject,
             findings,
@@ -86,6 +99,9 @@ impl Report {
     /// Gives each kubectl of the commands these arguments, so that they reach the cluster that was asked.
     pub(crate) fn with_kubectl_flags(mut self, flags: &[String]) -> Self {
         let flags = String::from_iter(flags.iter().map(|it| format!(" {}", quote(it))));
+        for change in self.findings.iter_mut().filter_map(|it| it.change.as_mut()) {
+            change.command.push_str(&flags);
+        }
         for next in self
             .findings
             .iter_mut()
@@ -155,7 +171,17 @@ impl Report {
             .next
             .iter()
             .flat_map(|it| [format!("→ {}", it.advice), format!("  {}", it.command)]);
-        lines.extend(details.chain(next).map(|line| format!("{indent}{line}")));
+        lines.extend(
+            details
+                .chain(
+                    group
+                        .change
+                        .iter()
+                        .map(|it| format!("{} ({})", it.summary, it.command)),
+                )
+                .chain(next)
+                .map(|line| format!("{indent}{line}")),
+        );
         lines
     }
 }
@@ -229,6 +255,7 @@ impl Group {
             chain,
             cause: shown.cause.clone(),
             affects,
+            change: None,
         })
     }
 }

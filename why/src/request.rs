@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use corten_api::history;
+use corten_api::selector::FieldSelector;
 use corten_client::Object;
 use corten_client::rest::escape;
 use serde_json::json;
@@ -9,13 +11,20 @@ use serde_json::json;
 /// Lines and bytes that are read from the end of a log.
 const LOG_TAIL: (usize, usize) = (8, 64 << 10);
 
+/// Changes that are read of an object: enough to get past those of an autoscaler.
+const CHANGES_MAX: usize = 20;
+
 /// A kind, as the API serves it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Resource {
-    pub(crate) group: String,
-    pub(crate) version: String,
-    pub(crate) plural: String,
-    pub(crate) kind: String,
+pub struct Resource {
+    /// Empty for the core group.
+    pub group: String,
+    /// Such as `v1`.
+    pub version: String,
+    /// Such as `deployments`.
+    pub plural: String,
+    /// Such as `Deployment`.
+    pub kind: String,
 }
 
 /// One call of the API server.
@@ -29,6 +38,12 @@ pub(crate) enum Call {
     Discovery(&'static str),
     /// Namespace, pod, and what is asked of it.
     Pod(String, String, PodCall),
+    /// The newest changes of one object.
+    Changes {
+        namespace: String,
+        resource: String,
+        name: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,6 +114,33 @@ impl Request {
         match &self.0 {
             Call::Objects(query) => query.path(),
             Call::Discovery(root) => format!("/{root}"),
+            Call::Changes {
+                namespace,
+                resource,
+                name,
+            } => {
+                let fields = FieldSelector::equals(history::FIELD_RESOURCE, resource)
+                    .and_equals(history::FIELD_NAME, name);
+                let changes = Resource {
+                    group: history::GROUP.to_owned(),
+                    version: history::VERSION.to_owned(),
+                    plural: if namespace.is_empty() {
+                        history::CLUSTER_CHANGES
+                    } else {
+                        history::CHANGES
+                    }
+                    .to_owned(),
+                    kind: String::new(),
+                };
+                format!(
+                    "{}&limit={CHANGES_MAX}",
+                    Query {
+                        fields: fields.to_string(),
+                        ..changes.query(namespace)
+                    }
+                    .path()
+                )
+            }
             Call::Pod(namespace, name, call) => {
                 let pod = format!(
                     "/api/v1/namespaces/{}/pods/{}",
@@ -131,7 +173,7 @@ impl Request {
             Call::Discovery(_) => {
                 "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
             }
-            Call::Objects(_) | Call::Pod(..) => "application/json, */*",
+            Call::Objects(_) | Call::Pod(..) | Call::Changes { .. } => "application/json, */*",
         }
     }
 
@@ -164,6 +206,11 @@ impl Request {
                 )
             }
             Call::Discovery(root) => return format!("get /{root}"),
+            Call::Changes {
+                namespace,
+                resource,
+                ..
+            } => (format!("read the history of {resource}"), namespace),
             Call::Pod(namespace, _, PodCall::Log { .. }) => ("get pods/log".to_owned(), namespace),
             Call::Pod(namespace, _, PodCall::Connect(_)) => {
                 ("get pods/proxy".to_owned(), namespace)

@@ -206,7 +206,7 @@ impl Snapshot {
         let is_known = match (response.code, &request.0) {
             (0, _) => false,
             (401 | 403, _) => is_from_pod,
-            (_, Call::Pod(..)) | (404, Call::Objects(_)) => true,
+            (_, Call::Pod(..)) | (404, Call::Objects(_) | Call::Changes { .. }) => true,
             _ => response.is_success(),
         };
         if !is_known {

@@ -33,7 +33,7 @@ fn respond(objects: &[Value], request: &Request) -> (u16, Value) {
             let groups = kinds.map(|(group, version, kind, is_namespaced)| {
                 let scope = if *is_namespaced { "Namespaced" } else { "Cluster" };
                 let resource = json!({"resource": kind.to_lowercase() + "s", "responseKind": {"kind": kind},
-                    "scope": scope, "verbs": ["list"]});
+                    "scope": scope, "verbs": ["list", "delete"]});
                 json!({"metadata": {"name": group}, "versions": [{"version": version, "resources": [resource]}]})
             });
             (200, json!({"items": Vec::from_iter(groups)}))
@@ -64,7 +64,7 @@ fn respond(objects: &[Value], request: &Request) -> (u16, Value) {
                 json!({}),
             )
         }
-        Call::Pod(..) => (404, json!({})),
+        Call::Pod(..) | Call::Changes { .. } => (404, json!({})),
     }
 }
 

@@ -12,7 +12,7 @@ const NEAREST_MAX: usize = 3;
 const LISTED_MAX: usize = 5;
 
 /// One word of a POSIX shell. A control character, which no terminal would show, is written as its escape.
-pub(crate) fn quote(word: &str) -> String {
+pub fn quote(word: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:=@,".contains(it);
     match !word.is_empty() && word.chars().all(is_plain) {
         true => word.to_owned(),
@@ -33,7 +33,7 @@ pub fn printable(text: &str) -> String {
 }
 
 /// The time since `then`, as kubectl prints ages.
-pub(crate) fn age(then: Timestamp, now: Timestamp) -> String {
+pub fn age(then: Timestamp, now: Timestamp) -> String {
     human(now.as_second().saturating_sub(then.as_second()).max(0))
 }
 
@@ -65,11 +65,8 @@ pub(crate) fn nearest<'a>(wanted: &str, names: impl IntoIterator<Item = &'a str>
         .collect()
 }
 
-/// A sentence that offers the [`nearest`] names, if there are any.
-pub(crate) fn similar<'a>(
-    wanted: &str,
-    names: impl IntoIterator<Item = &'a str>,
-) -> Option<String> {
+/// A sentence that offers the nearest names, if there are any.
+pub fn similar<'a>(wanted: &str, names: impl IntoIterator<Item = &'a str>) -> Option<String> {
     let names = nearest(wanted, names);
     (!names.is_empty()).then(|| format!("Did you mean {}?", names.join(" or ")))
 }

@@ -178,6 +178,12 @@ pub(crate) const TABLE: &[Edges] = &[
         ],
         dev: &[],
     },
+    // The commands that work with the user's kubeconfig: docs/decisions/0041.
+    Edges {
+        name: "corten-remote",
+        normal: &["corten-base", "corten-api", "corten-client", "corten-why"],
+        dev: &[],
+    },
     Edges {
         name: "corten",
         normal: &[
@@ -193,6 +199,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-node-agent",
             "corten-proxy",
             "corten-why",
+            "corten-remote",
         ],
         dev: &[],
     },

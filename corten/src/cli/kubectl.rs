@@ -33,7 +33,7 @@ pub(super) fn exec(kubeconfig: &Path, arguments: &[OsString]) -> Result<()> {
     } else {
         "kubectl".into()
     });
-    if corten::remote::falls_back_to(kubeconfig) {
+    if corten_remote::falls_back_to(kubeconfig) {
         command.env("KUBECONFIG", kubeconfig);
     }
     Err(command.args(arguments).exec()).context(missing)

@@ -20,7 +20,7 @@ pub const NAMESPACE: &str = "kube-system";
 /// The ConfigMap's name.
 pub const NAME: &str = crate::host::seed::UPGRADE;
 /// A node may write only its own Node, and so only its own report.
-const REPORT: &str = "corten.dev/host-report";
+const REPORT: &str = corten_api::rules::keys::HOST_REPORT;
 /// Keeps sums of timeouts far from overflow.
 const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 

@@ -11,11 +11,12 @@ use super::*;
 const START: &str = "#!/bin/sh -e
 [ -e /data/pg/PG_VERSION ] || $BIN/initdb --no-sync --no-locale --wal-segsize=1 /data/pg
 chmod 700 /data/pg
+echo 'host all all all scram-sha-256' >> /data/pg/pg_hba.conf
 rm -f /data/pg/postmaster.pid
-exec $BIN/postgres -D /data/pg -k /tmp -c shared_buffers=8MB -c jit=off -c recovery_init_sync_method=syncfs
+exec $BIN/postgres -D /data/pg -k /tmp -h 0.0.0.0 -c shared_buffers=8MB -c jit=off -c recovery_init_sync_method=syncfs
 ";
 
-const MANIFEST: &str = "apiVersion: apps/v1
+pub(crate) const MANIFEST: &str = "apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: db}
 spec:
@@ -108,7 +109,7 @@ fn add_row(cluster: &Cluster, number: usize) -> Result<()> {
     Ok(())
 }
 
-fn image() -> Result<Recipe> {
+pub(crate) fn image() -> Result<Recipe> {
     let version = sh("ls /usr/lib/postgresql | tail -n 1")?.trim().to_owned();
     let home = format!("/usr/lib/postgresql/{version}");
     let programs = [

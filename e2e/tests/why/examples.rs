@@ -10,7 +10,7 @@ use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::{Recipe, web};
 use corten_e2e::registry::Registry;
 
-use super::{ROOT, Shell, start};
+use super::{ROOT, Shell, start, until_cause};
 
 /// Examples at once. Most of each is waiting for a back-off.
 const CONCURRENT: usize = 12;
@@ -131,8 +131,11 @@ impl Example {
             shell.run(script)?;
         }
         let question = self.header("ask").next().context("no ask")?;
-        let finding =
-            shell.until_cause(question, self.header("cause").next().context("no cause")?)?;
+        let finding = until_cause(
+            shell,
+            question,
+            self.header("cause").next().context("no cause")?,
+        )?;
         let says = |_, text: &str| self.header("says").all(|part| text.contains(part));
         step(&format!(
             "{}\n{}",

@@ -5,7 +5,7 @@ use corten::cluster::roles::Role;
 use corten_e2e::cluster::step;
 use corten_e2e::wait::has;
 
-use super::{ROOT, Shell, start};
+use super::{ROOT, Shell, start, until_cause};
 
 const DATABASE: &str = "apiVersion: apps/v1
 kind: StatefulSet
@@ -61,20 +61,20 @@ fn why_keeps_to_the_users_rights_and_follows_a_lost_node() -> Result<()> {
 fn lost_node(shell: &Shell<'_>) -> Result<()> {
     step("a lost node is the cause for its pods, their deletion, and their replacements");
     has(
-        &shell.until_cause("node/h2", "NodeSilent")?.to_string(),
+        &until_cause(shell, "node/h2", "NodeSilent")?.to_string(),
         &["last renewed its Lease"],
     )?;
-    shell.until_cause("statefulset/db", "NodeSilent")?;
-    let all = shell.until_cause("-A", "NodeSilent")?;
+    until_cause(shell, "statefulset/db", "NodeSilent")?;
+    let all = until_cause(shell, "-A", "NodeSilent")?;
     has(&all.to_string(), &["\"db-0\"", "StatefulSet"])?;
     shell.run("kubectl delete pod db-0 --wait=false")?;
-    let stuck = shell.until_cause("pod/db-0", "NodeLost")?;
+    let stuck = until_cause(shell, "pod/db-0", "NodeLost")?;
     shell.run(
         stuck["cause"]["next"]["command"]
             .as_str()
             .unwrap_or("false"),
     )?;
-    let pinned = shell.until_cause("statefulset/db", "VolumeOnLostNode")?;
+    let pinned = until_cause(shell, "statefulset/db", "VolumeOnLostNode")?;
     ensure!(pinned["cause"]["object"]["name"] == "h2", "{pinned}");
     Ok(())
 }
@@ -85,7 +85,7 @@ fn rights(shell: &Shell<'_>) -> Result<()> {
     shell.run(&format!(
         "kubectl apply -f loud.yaml -f {ROOT}/examples/broken/pending-cpu.yaml"
     ))?;
-    shell.until_cause("pod/loud", "ExitCode")?;
+    until_cause(shell, "pod/loud", "ExitCode")?;
     has(
         &shell.output("corten why pod/loud")?.1,
         &[r"| \u001b[2Jlogin with [secret] failed"],

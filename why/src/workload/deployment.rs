@@ -17,7 +17,7 @@ use crate::scheduling;
 use crate::snapshot::Snapshot;
 use crate::text::or_empty;
 
-const REVISION: &str = "deployment.kubernetes.io/revision";
+const REVISION: &str = corten_api::rules::keys::DEPLOYMENT_REVISION;
 
 /// `symptom` is extended with the state of the rollout.
 pub(super) fn deployment(

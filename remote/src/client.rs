@@ -6,20 +6,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use corten_api::json::Value;
 use corten_why::{Question, Report, Request, Response, Snapshot};
 use futures::{StreamExt, stream};
-use http::header::{ACCEPT, CONTENT_TYPE};
+use http::Method;
+use http::header::{ACCEPT, CONTENT_TYPE, WARNING};
 use http_body_util::{BodyExt, Limited};
 use hyper_util::client::proxy::matcher::Matcher;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 /// Calls in flight. Each has a connection of its own.
-const CALLS_MAX: usize = 16;
+pub(crate) const CALLS_MAX: usize = 16;
 /// Time and bytes for a response of the API server.
 const API_LIMITS: (Duration, usize) = (Duration::from_secs(60), 2 << 30);
 /// The same for a response that comes from a node or a pod.
 const NODE_LIMITS: (Duration, usize) = (Duration::from_secs(3), 1 << 20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const AGGREGATED: &str =
+    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 /// Each round follows one more reference, and the longest chains have about ten.
 const ROUNDS_MAX: usize = 64;
 
@@ -42,6 +47,44 @@ pub struct Remote {
     client: kube::Client,
     server: String,
     kubectl_flags: Vec<String>,
+}
+
+/// A whole response of the API server.
+#[derive(Debug)]
+pub struct Reply {
+    /// The HTTP status code.
+    pub code: u16,
+    /// The body.
+    pub body: String,
+    /// The texts of its `Warning` headers.
+    pub warnings: Vec<String>,
+}
+
+impl Reply {
+    /// The message of a `Status`, or else the body.
+    pub fn message(&self) -> String {
+        let status = Value::parse(self.body.as_bytes()).unwrap_or_default();
+        status["message"]
+            .as_str()
+            .unwrap_or(self.body.trim())
+            .to_owned()
+    }
+
+    /// # Errors
+    /// The code is not 2xx; the error is the server's message.
+    pub fn success(self) -> Result<Self> {
+        ensure!((200..300).contains(&self.code), "{}", self.message());
+        Ok(self)
+    }
+
+    /// # Errors
+    /// As [`Reply::success`]; or the body is not JSON.
+    pub fn json(self) -> Result<Value> {
+        // The parser's message could quote a Secret's value.
+        Value::parse(self.success()?.body.as_bytes())
+            .ok()
+            .context("the server's response is not JSON")
+    }
 }
 
 /// Whether the user has no kubeconfig of their own, and can read this one.
@@ -95,6 +138,19 @@ impl Remote {
         self.client.default_namespace()
     }
 
+    /// The URL of the API server.
+    pub fn server(&self) -> &str {
+        &self.server
+    }
+
+    /// The flags that make kubectl or `corten` reach this cluster as this user, each after a space. They are safe in a shell.
+    pub fn flags(&self) -> String {
+        self.kubectl_flags
+            .iter()
+            .map(|it| format!(" {}", corten_why::quote(it)))
+            .collect()
+    }
+
     /// Reads what the rules of `corten why` ask for, until they have an answer.
     ///
     /// # Errors
@@ -135,31 +191,108 @@ impl Remote {
     }
 
     async fn call(&self, request: &Request) -> Result<Response> {
-        let (time, bytes) = if request.reaches_a_node() {
+        let limits = if request.reaches_a_node() {
             NODE_LIMITS
         } else {
             API_LIMITS
         };
-        let head = match request.body() {
-            Some(_) => http::Request::post(request.path()).header(CONTENT_TYPE, "application/json"),
-            None => http::Request::get(request.path()),
+        let method = if request.body().is_some() {
+            Method::POST
+        } else {
+            Method::GET
         };
-        let sent = head
-            .header(ACCEPT, request.accept())
-            .body(request.body().unwrap_or_default().into_bytes().into())?;
+        let Reply { code, body, .. } = self
+            .exchange(
+                method,
+                &request.path(),
+                request.accept(),
+                request.body(),
+                limits,
+            )
+            .await?;
+        Ok(Response { code, body })
+    }
+
+    /// One request. The body of a PATCH is a merge patch.
+    ///
+    /// # Errors
+    /// The server does not answer, or does not accept the credentials. Other refusals are replies.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<&Value>,
+    ) -> Result<Reply> {
+        let reply = self
+            .exchange(method, path, accept, body.map(Value::to_string), API_LIMITS)
+            .await;
+        let reply = reply.with_context(|| format!("no answer from {}", self.server))?;
+        ensure!(
+            reply.code != 401,
+            "{} does not accept the kubeconfig's credentials",
+            self.server
+        );
+        Ok(reply)
+    }
+
+    /// Sends a request, and returns once the head of the response is there.
+    ///
+    /// # Errors
+    /// The server cannot be reached.
+    pub async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<String>,
+    ) -> Result<http::Response<kube::client::Body>> {
+        let media_type = if method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            JSON
+        };
+        let mut head = http::Request::builder()
+            .method(method)
+            .uri(path)
+            .header(ACCEPT, accept);
+        if body.is_some() {
+            head = head.header(CONTENT_TYPE, media_type);
+        }
+        let sent = head.body(body.unwrap_or_default().into_bytes().into())?;
+        // Each layer of the client's error repeats the one below.
+        let failed =
+            |error: kube::Error| anyhow::anyhow!("{}", anyhow::Error::from(error).root_cause());
+        Box::pin(self.client.send(sent)).await.map_err(failed)
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<String>,
+        (time, bytes): (Duration, usize),
+    ) -> Result<Reply> {
         let exchange = async {
-            // Each layer of the client's error repeats the one below.
-            let failed =
-                |error: kube::Error| anyhow::anyhow!("{}", anyhow::Error::from(error).root_cause());
-            let (head, body) = self.client.send(sent).await.map_err(failed)?.into_parts();
+            let (head, body) = self.open(method, path, accept, body).await?.into_parts();
             let body = Limited::new(body, bytes)
                 .collect()
                 .await
                 .map_err(|error| anyhow::anyhow!(error))?
                 .to_bytes();
-            Ok(Response {
+            let warning = |it: &http::HeaderValue| {
+                serde_json::from_str(it.to_str().ok()?.strip_prefix("299 - ")?).ok()
+            };
+            Ok(Reply {
                 code: head.status.as_u16(),
                 body: String::from_utf8_lossy(&body).into_owned(),
+                warnings: head
+                    .headers
+                    .get_all(WARNING)
+                    .iter()
+                    .filter_map(warning)
+                    .collect(),
             })
         };
         tokio::time::timeout(time, exchange)

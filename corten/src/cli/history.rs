@@ -1,0 +1,180 @@
+//! `corten history` and `corten undo`: flags, printing and the question. The rest is in the crate `corten-remote`.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use corten::cluster::backup::parse_period;
+use corten_api::history::{Change, SECRETS};
+use corten_remote::history::{Filter, table, versions};
+use corten_remote::undo::Options;
+use corten_why::printable;
+use jiff::Timestamp;
+
+use super::remote::{self, Cluster, Output};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct History {
+    /// KIND/NAME or KIND NAME: its versions, with diffs. Without it: the timeline of the namespace.
+    #[arg(value_name = "OBJECT", num_args = 0..=2)]
+    object: Vec<String>,
+    /// All namespaces, and the cluster-scoped objects.
+    #[arg(short = 'A', long, conflicts_with_all = ["namespace", "object"])]
+    all_namespaces: bool,
+    /// List what was deleted and can be brought back.
+    #[arg(long, conflicts_with = "object")]
+    deleted: bool,
+    /// Only changes within this time, as in 30m or 1h.
+    #[arg(long, value_name = "TIME", value_parser = parse_period)]
+    since: Option<Duration>,
+    /// At most this many changes, the newest.
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Format of the answer.
+    #[arg(short, long, value_enum, default_value_t = Output::Text)]
+    output: Output,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit code: 0 if all is back, 1 if something is missing or you declined, 2 after an error."
+)]
+pub(super) struct Undo {
+    /// KIND/NAME or KIND NAME. Its last change is taken back, or it is brought back with all that its deletion took.
+    #[arg(value_name = "OBJECT", num_args = 1..=2, required = true)]
+    object: Vec<String>,
+    /// Go back to this revision, as `corten history` lists it.
+    #[arg(long, value_name = "REVISION")]
+    to: Option<u64>,
+    /// Only show the plan.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask.
+    #[arg(short, long)]
+    yes: bool,
+    /// Overwrite what was created or changed again since.
+    #[arg(long)]
+    force: bool,
+    /// Also bring back finished Jobs and pods, which then run again.
+    #[arg(long)]
+    rerun_jobs: bool,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+impl History {
+    pub(super) async fn run(self) -> Result<bool> {
+        let (object, now, limit) = (
+            remote::object(&self.object)?,
+            Timestamp::now(),
+            self.limit as usize,
+        );
+        let (cluster, namespace) = self.cluster.connect().await?;
+        let namespace = if self.all_namespaces { "" } else { &namespace };
+        let since = self
+            .since
+            .map(|it| now.checked_sub(it).unwrap_or(Timestamp::MIN));
+        let (mut address, mut notes) = (None, Vec::new());
+        let (mut changes, mut warnings) = if let Some((kind, name)) = object {
+            let (found, mut changes) = cluster
+                .resolve(&cluster.kinds().await?, &kind, namespace, &name)
+                .await?;
+            changes.retain(|it| since.is_none_or(|since| it.metadata.creation_timestamp >= since));
+            address = Some(found);
+            (changes, Vec::new())
+        } else if self.deleted {
+            let (deleted, warnings) = cluster.deleted(namespace, since).await?;
+            notes = Vec::from_iter(deleted.iter().map(|it| it.note.clone()));
+            (deleted.into_iter().map(|it| it.change).collect(), warnings)
+        } else {
+            let found = cluster
+                .timeline(
+                    namespace,
+                    &Filter {
+                        since,
+                        limit: Some(limit + 1),
+                        ..Filter::default()
+                    },
+                )
+                .await?;
+            (found.items, found.warnings)
+        };
+        if changes.len() > limit {
+            changes.truncate(limit);
+            warnings.push(format!(
+                "only the newest {limit} are shown; --limit shows more"
+            ));
+        }
+        remote::print(&match (self.output, address) {
+            (Output::Json, _) => remote::json(&Vec::from_iter(
+                changes.into_iter().rev().map(without_secrets),
+            ))?,
+            _ if changes.is_empty() && self.deleted => "No deletion is kept.\n".to_owned(),
+            _ if changes.is_empty() => "No change is kept.\n".to_owned(),
+            (_, Some(address)) => versions(&address, &changes, now),
+            _ if self.deleted => table("NOTE", changes.iter().zip(notes), self.all_namespaces, now),
+            _ => table(
+                "CHANGE",
+                changes.iter().map(|it| (it, it.summary())),
+                self.all_namespaces,
+                now,
+            ),
+        })?;
+        warnings
+            .iter()
+            .for_each(|it| eprintln!("warning: {}", printable(it)));
+        Ok(true)
+    }
+}
+
+/// Output ends up in tickets and CI logs. `kubectl get change REVISION -o yaml` has the values.
+fn without_secrets(mut change: Change) -> Change {
+    if change.object.resource == SECRETS {
+        change.before = None;
+        change
+            .fields
+            .iter_mut()
+            .for_each(|it| (it.old, it.new) = Default::default());
+    }
+    change
+}
+
+impl Undo {
+    /// Returns whether all is as it was.
+    pub(super) async fn run(self) -> Result<bool> {
+        let (kind, name) = remote::object(&self.object)?.context("name an object")?;
+        let (cluster, namespace) = self.cluster.connect().await?;
+        let (address, changes) = cluster
+            .resolve(&cluster.kinds().await?, &kind, &namespace, &name)
+            .await?;
+        let options = Options {
+            to: self.to,
+            force: self.force,
+            rerun_jobs: self.rerun_jobs,
+        };
+        let plan = Box::pin(cluster.plan_undo(&address, &changes, options)).await?;
+        remote::print(&plan.to_string())?;
+        if self.dry_run || plan.steps.is_empty() {
+            return Ok(plan.missing.is_empty());
+        }
+        if !self.yes && !confirm()? {
+            eprintln!("Nothing was changed. With --yes it does not ask.");
+            return Ok(false);
+        }
+        let mut count = 0;
+        let problems = Box::pin(plan.execute(&cluster, |_| count += 1)).await;
+        problems
+            .iter()
+            .for_each(|it| eprintln!("corten: {}", printable(it)));
+        remote::print(&format!("Done: {count} of {} steps.\n", plan.steps.len()))?;
+        Ok(problems.is_empty() && plan.missing.is_empty())
+    }
+}
+
+fn confirm() -> Result<bool> {
+    eprint!("Go ahead? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}

@@ -1,0 +1,87 @@
+//! What the commands share that work with the user's kubeconfig: flags, the name of an object, output and exit codes.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use corten_remote::{Flags, Remote};
+use corten_why::printable;
+
+/// The exit code of an error, which is also clap's.
+const ERROR: u8 = 2;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Cluster {
+    /// Namespace; by default that of the kubeconfig's context.
+    #[arg(short, long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    namespace: Option<String>,
+    #[command(flatten)]
+    flags: Flags,
+    #[command(flatten, next_help_heading = "Where the administrator's kubeconfig is")]
+    place: super::Place,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(super) enum Output {
+    Text,
+    Json,
+}
+
+impl Cluster {
+    /// The client, and the namespace that the user means.
+    pub(super) async fn connect(&self) -> Result<(Remote, String)> {
+        let remote = Box::pin(Remote::new(&self.flags, &self.place.paths().kubeconfig())).await?;
+        let namespace = self
+            .namespace
+            .as_deref()
+            .unwrap_or(remote.namespace())
+            .to_owned();
+        Ok((remote, namespace))
+    }
+}
+
+/// Runs a command. Its exit code is 0 for `true`, 1 for `false` and 2 for an error.
+pub(super) fn run(command: impl Future<Output = Result<bool>>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    match runtime
+        .map_err(Into::into)
+        .and_then(|it| it.block_on(command))
+    {
+        Ok(is_good) => ExitCode::from(u8::from(!is_good)),
+        Err(error) => {
+            eprintln!("corten: {}", printable(format!("{error:#}").trim_end()));
+            ExitCode::from(ERROR)
+        }
+    }
+}
+
+/// Kind and name from `KIND/NAME` or `KIND NAME`.
+pub(super) fn object(words: &[String]) -> Result<Option<(String, String)>> {
+    let text = words.join("/");
+    match text.split('/').collect::<Vec<_>>()[..] {
+        [""] if words.is_empty() => Ok(None),
+        [kind, name] if !kind.is_empty() && !name.is_empty() => {
+            Ok(Some((kind.to_owned(), name.to_owned())))
+        }
+        _ => bail!("{text:?} names no object: write KIND/NAME, as in pod/web or deployment/shop"),
+    }
+}
+
+/// Indented JSON that is safe on a terminal.
+pub(super) fn json(data: &impl serde::Serialize) -> Result<String> {
+    Ok(serde_json::to_string_pretty(data)?
+        .lines()
+        .map(|line| printable(line) + "\n")
+        .collect())
+}
+
+/// A reader that has gone, such as `head`, is no error.
+pub(super) fn print(text: &str) -> Result<()> {
+    let mut out = std::io::stdout();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,417 @@
+//! Reads the changes of an object, a namespace or the cluster. Invariant: lists are ordered newest first.
+
+mod text;
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, bail};
+use corten_api::history::{self, CHANGES, CLUSTER_CHANGES, Change, GROUP, Operation, VERSION};
+use corten_api::json::Value;
+use corten_api::rules::storage::{local, volume};
+use corten_api::selector::FieldSelector;
+use corten_client::rest::escape;
+use corten_why::{Kinds, similar};
+use http::Method;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde::Deserialize;
+
+pub use text::{diff, table, versions, yaml};
+
+use crate::client::{JSON, Remote};
+use crate::object::Address;
+
+/// Changes per request.
+const PAGE: usize = 1000;
+/// Changes whose names are compared with a name that has no history.
+const NEAREST_AMONG: usize = 2000;
+pub(crate) const NAMESPACES: &str = "namespaces";
+pub(crate) const VOLUMES: &str = "persistentvolumes";
+pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
+pub(crate) const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
+
+/// Whose changes are wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope<'a> {
+    /// The objects of one namespace, or of all if it is empty.
+    Namespace(&'a str),
+    /// The cluster-scoped objects.
+    Cluster,
+}
+
+/// Which changes are wanted. The default takes all.
+#[derive(Clone, Debug, Default)]
+pub struct Filter {
+    /// As in `deployments.apps`.
+    pub resource: Option<String>,
+    /// The object's name.
+    pub name: Option<String>,
+    /// Only creations and deletions.
+    pub without_updates: bool,
+    /// None before this time.
+    pub since: Option<Timestamp>,
+    /// None before this revision.
+    pub from_revision: u64,
+    /// Only this many of the newest.
+    pub limit: Option<usize>,
+}
+
+/// Changes, newest first.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// What the user may see.
+    pub items: Vec<Change>,
+    /// What is not shown, and why.
+    pub warnings: Vec<String>,
+}
+
+/// A deleted object that can be brought back.
+#[derive(Debug)]
+pub struct Deleted {
+    /// Its deletion.
+    pub change: Change,
+    /// For a claim, what has become of its data; for a namespace, how many objects it took.
+    pub note: String,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    metadata: PageMetadata,
+    items: Vec<Change>,
+}
+
+#[derive(Deserialize)]
+struct PageMetadata {
+    r#continue: Option<String>,
+}
+
+impl Filter {
+    fn selector(&self) -> String {
+        let fields = [
+            (history::FIELD_RESOURCE, &self.resource),
+            (history::FIELD_NAME, &self.name),
+        ];
+        let mut terms = Vec::from_iter(fields.iter().filter_map(|(field, value)| {
+            Some(FieldSelector::equals(*field, value.as_ref()?).to_string())
+        }));
+        terms.extend(
+            self.without_updates
+                .then(|| format!("{}!=Update", history::FIELD_OPERATION)),
+        );
+        terms.join(",")
+    }
+
+    fn is_too_old(&self, change: &Change) -> bool {
+        change.revision() < self.from_revision
+            || self
+                .since
+                .is_some_and(|it| change.metadata.creation_timestamp < it)
+    }
+}
+
+impl<'a> Scope<'a> {
+    /// That of one object.
+    pub fn of(address: &'a Address) -> Self {
+        match address.namespace.as_str() {
+            "" => Self::Cluster,
+            namespace => Self::Namespace(namespace),
+        }
+    }
+
+    fn path(self) -> String {
+        match self {
+            Self::Cluster => format!("/apis/{GROUP}/{VERSION}/{CLUSTER_CHANGES}"),
+            Self::Namespace("") => format!("/apis/{GROUP}/{VERSION}/{CHANGES}"),
+            Self::Namespace(name) => format!(
+                "/apis/{GROUP}/{VERSION}/namespaces/{}/{CHANGES}",
+                escape(name)
+            ),
+        }
+    }
+}
+
+impl Changes {
+    /// Adds changes that are not essential: a failure to read them becomes a warning.
+    pub(crate) fn add(&mut self, more: Result<Self>) {
+        let more = more.unwrap_or_else(|error| Self {
+            items: Vec::new(),
+            warnings: vec![format!("{error:#}")],
+        });
+        self.items.extend(more.items);
+        self.items
+            .sort_by_key(|it| std::cmp::Reverse(it.revision()));
+        self.warnings.extend(more.warnings);
+    }
+}
+
+impl Remote {
+    /// # Errors
+    /// The server cannot be reached, has no history, or forbids the scope or the filter's resource.
+    pub async fn changes(&self, scope: Scope<'_>, filter: &Filter) -> Result<Changes> {
+        let (mut changes, mut token) = (Changes::default(), String::new());
+        let limit = filter.limit.unwrap_or(usize::MAX);
+        loop {
+            let page = PAGE.min(limit - changes.items.len());
+            let path = format!(
+                "{}?fieldSelector={}&limit={page}&continue={}",
+                scope.path(),
+                escape(&filter.selector()),
+                escape(&token)
+            );
+            let reply = self.send(Method::GET, &path, JSON, None).await?;
+            if reply.code == 404 {
+                bail!("this cluster keeps no history: it does not serve {GROUP}");
+            }
+            let reply = reply.success()?;
+            let page: Page = serde_json::from_str(&reply.body)
+                .ok()
+                .context("the server's history cannot be read")?;
+            let is_past = page.items.last().is_some_and(|it| filter.is_too_old(it));
+            changes.warnings.extend(reply.warnings);
+            changes
+                .items
+                .extend(page.items.into_iter().filter(|it| !filter.is_too_old(it)));
+            match page.metadata.r#continue {
+                Some(next) if !is_past && changes.items.len() < limit => token = next,
+                _ => return Ok(changes),
+            }
+        }
+    }
+
+    /// The changes of one object, and of earlier ones of its name.
+    ///
+    /// # Errors
+    /// As [`Remote::changes`].
+    pub async fn changes_of(&self, address: &Address) -> Result<Vec<Change>> {
+        let filter = Filter {
+            resource: Some(address.resource.clone()),
+            name: Some(address.name.clone()),
+            ..Filter::default()
+        };
+        Ok(self.changes(Scope::of(address), &filter).await?.items)
+    }
+
+    /// The changes in a namespace and of the Namespace itself, or all if it is empty.
+    ///
+    /// # Errors
+    /// As [`Remote::changes`].
+    pub async fn timeline(&self, namespace: &str, filter: &Filter) -> Result<Changes> {
+        let mut changes = self.changes(Scope::Namespace(namespace), filter).await?;
+        if namespace.is_empty() {
+            changes.add(self.changes(Scope::Cluster, filter).await);
+        } else {
+            let own = Filter {
+                resource: Some(NAMESPACES.to_owned()),
+                name: Some(namespace.to_owned()),
+                ..filter.clone()
+            };
+            // Most users of a namespace have no rights outside of it, and miss little here.
+            changes.add(Ok(self
+                .changes(Scope::Cluster, &own)
+                .await
+                .unwrap_or_default()));
+        }
+        changes.items.truncate(filter.limit.unwrap_or(usize::MAX));
+        Ok(changes)
+    }
+
+    /// What was deleted and does not exist again, and warnings. In all namespaces, a deleted one stands for its objects.
+    ///
+    /// # Errors
+    /// As [`Remote::changes`].
+    pub async fn deleted(
+        &self,
+        namespace: &str,
+        since: Option<Timestamp>,
+    ) -> Result<(Vec<Deleted>, Vec<String>)> {
+        let filter = Filter {
+            without_updates: true,
+            since,
+            ..Filter::default()
+        };
+        let Changes {
+            items: all,
+            warnings,
+        } = self.timeline(namespace, &filter).await?;
+        let mut seen = BTreeSet::new();
+        let last = all
+            .iter()
+            .filter(|it| seen.insert(Address::changed_by(it)) && it.operation == Operation::Delete);
+        let items = Vec::from_iter(
+            last.filter(|it| !is_purged_volume(it))
+                .map(|it| requested(it, &all).clone()),
+        );
+        let namespaces = Vec::from_iter(
+            items
+                .iter()
+                .filter(|it| it.object.resource == NAMESPACES)
+                .cloned(),
+        );
+        let took = |root: &Change, it: &Change| {
+            it.metadata.namespace == root.object.name && it.revision() > root.revision()
+        };
+        let mut deleted = Vec::new();
+        for change in &items {
+            let note = match change.object.resource.as_str() {
+                _ if namespace.is_empty() && namespaces.iter().any(|root| took(root, change)) => {
+                    continue;
+                }
+                NAMESPACES => format!(
+                    "with {} objects",
+                    items.iter().filter(|it| took(change, it)).count()
+                ),
+                CLAIMS => self.data_of(change).await,
+                _ => change.omitted.clone().unwrap_or_default(),
+            };
+            deleted.push(Deleted {
+                change: change.clone(),
+                note,
+            });
+        }
+        Ok((deleted, warnings))
+    }
+
+    async fn data_of(&self, deletion: &Change) -> String {
+        let Some((claim, name)) = deletion
+            .before
+            .as_ref()
+            .and_then(|it| Some((it, it["spec"]["volumeName"].as_str()?)))
+        else {
+            return String::new();
+        };
+        match self.volume_of(claim).await {
+            Ok(Some(it)) if local::node_of(&it).is_some() && local::is_reclaimed(&it) => {
+                let left = corten_why::age(Timestamp::now(), local::kept_until(&it));
+                format!(
+                    "data kept for {left}; to purge it: kubectl delete {}",
+                    corten_why::quote(&format!("pv/{name}"))
+                )
+            }
+            Ok(Some(_)) => format!("data kept in pv/{name}"),
+            Ok(None) => "its data is gone".to_owned(),
+            Err(_) => format!("could not check pv/{name}"),
+        }
+    }
+
+    /// The volume of a deleted claim, if it can be bound to that claim again.
+    pub(crate) async fn volume_of(&self, claim: &Value) -> Result<Option<PersistentVolume>> {
+        let Some(name) = claim["spec"]["volumeName"]
+            .as_str()
+            .filter(|it| !it.is_empty())
+        else {
+            return Ok(None);
+        };
+        let found = self.get(&Address::of::<PersistentVolume>("", name)).await?;
+        let found: Option<PersistentVolume> = found.map(|it| typed(&it)).transpose()?;
+        let claim = typed(claim)?;
+        Ok(found.filter(|it| {
+            // Another provisioner deletes the data as soon as the volume is Released.
+            let is_going = it.metadata.deletion_timestamp.is_some()
+                || (local::is_reclaimed(it) && local::node_of(it).is_none());
+            !is_going && (volume::claim_ref(it).is_none() || volume::refers_to(it, &claim))
+        }))
+    }
+
+    /// The object that the user calls `word/name`, with its changes. It need not exist any more, and neither need its kind.
+    ///
+    /// # Errors
+    /// As [`Remote::changes`]; or neither the cluster nor the history knows it, and these are the nearest names.
+    pub async fn resolve(
+        &self,
+        kinds: &Kinds,
+        word: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(Address, Vec<Change>)> {
+        let address = match kinds.find(word) {
+            Ok(kind) => Address::new(kind, namespace, name),
+            Err(unknown) => self
+                .of_deleted_kind(word, namespace, name)
+                .await
+                .ok_or(unknown)?,
+        };
+        let changes = self.changes_of(&address).await?;
+        if !changes.is_empty() || self.get(&address).await?.is_some() {
+            return Ok((address, changes));
+        }
+        let filter = Filter {
+            resource: Some(address.resource.clone()),
+            limit: Some(NEAREST_AMONG),
+            ..Filter::default()
+        };
+        let known = self
+            .changes(Scope::of(&address), &filter)
+            .await
+            .unwrap_or_default()
+            .items;
+        let live = self
+            .get(&address.collection())
+            .await
+            .unwrap_or_default()
+            .unwrap_or_default();
+        let live = live["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(corten_api::meta::name);
+        let hint = similar(
+            name,
+            known.iter().map(|it| it.object.name.as_str()).chain(live),
+        );
+        let place = if address.namespace.is_empty() {
+            String::new()
+        } else {
+            format!(" in namespace {namespace}")
+        };
+        bail!(
+            "{address} does not exist{place}, and has no history. {}",
+            hint.unwrap_or_default()
+        )
+    }
+
+    async fn of_deleted_kind(&self, word: &str, namespace: &str, name: &str) -> Option<Address> {
+        let filter = Filter {
+            resource: Some(DEFINITIONS.to_owned()),
+            without_updates: true,
+            ..Filter::default()
+        };
+        let definitions = self.changes(Scope::Cluster, &filter).await.ok()?.items;
+        let mut kinds = definitions
+            .iter()
+            .filter_map(|it| corten_why::Served::of_definition(it.before.as_ref()?));
+        kinds
+            .find(|it| it.is_called(word))
+            .map(|it| Address::new(&it, namespace, name))
+    }
+}
+
+/// Reads an object as a built-in kind.
+pub(crate) fn typed<K: corten_client::Object>(object: &Value) -> Result<K> {
+    Ok(K::from_json(&object.to_vec())?)
+}
+
+/// Whether it is the deletion of a volume whose data went with it.
+pub(crate) fn is_purged_volume(change: &Change) -> bool {
+    let volume = change
+        .before
+        .as_ref()
+        .filter(|_| change.object.resource == VOLUMES);
+    let is_purged = |it: PersistentVolume| {
+        volume::reclaim_policy(&it) == "Delete" && volume::claim_uid(&it).is_some()
+    };
+    volume.and_then(|it| typed(it).ok()).is_some_and(is_purged)
+}
+
+/// The request of a deletion. After a long termination the removal has a record too, but what the deletion took is older than that.
+pub(crate) fn requested<'a>(deletion: &'a Change, changes: &'a [Change]) -> &'a Change {
+    let is_same =
+        |it: &&Change| it.operation == Operation::Delete && it.object.uid == deletion.object.uid;
+    match deletion
+        .before
+        .as_ref()
+        .is_some_and(corten_api::meta::is_deleting)
+    {
+        true => changes.iter().rfind(is_same).unwrap_or(deletion),
+        false => deletion,
+    }
+}

@@ -1,0 +1,22 @@
+//! What `corten why`, `history`, `undo` and `console` do with a cluster, from any machine.
+//!
+//! Invariant: every call is an ordinary REST request with the user's own kubeconfig, so RBAC and admission decide.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! undo     plans and carries out the way back
+//! history  reads changes, and prints them
+//! object   the address of an object of any kind; reads and writes
+//! client   the kubeconfig, requests, and the loop of `corten why`
+//! ```
+
+#![warn(missing_docs)]
+
+mod client;
+pub mod history;
+mod object;
+pub mod undo;
+
+pub use client::{Flags, Remote, Reply, falls_back_to};
+pub use object::Address;

@@ -1,0 +1,98 @@
+//! `corten undo`: takes back a change, or brings back what a deletion took. See docs/decisions/0041.
+//!
+//! ```text
+//! history ─▶ choose ─┬▶ revert ───────────────┬▶ Plan ─▶ execute
+//!                    └▶ restore ◀─ taken, fresh┘
+//! ```
+//!
+//! Invariants: planning writes nothing. An undo keeps no state of its own: the history shows what an earlier run has done.
+
+mod choose;
+mod execute;
+mod fresh;
+mod plan;
+mod restore;
+mod revert;
+mod taken;
+#[cfg(test)]
+mod tests;
+
+use anyhow::Result;
+use corten_api::history::{Change, Operation};
+
+pub use plan::{Options, Plan, Step};
+
+use self::choose::Choice;
+use crate::client::Remote;
+use crate::object::Address;
+
+impl Remote {
+    /// What an undo of this object would do. `changes` are its own, newest first.
+    ///
+    /// # Errors
+    /// The history has no such version, the object is still being deleted, or the server refuses a read or the change.
+    pub async fn plan_undo(
+        &self,
+        address: &Address,
+        changes: &[Change],
+        options: Options,
+    ) -> Result<Plan> {
+        let mut plan = match choose::choose(address, changes, options.to)? {
+            Choice::Nothing(title) => Plan {
+                title,
+                ..Plan::default()
+            },
+            Choice::Revert(change, None) => revert::change(self, change, options).await?,
+            Choice::Revert(change, Some(deletion)) => {
+                match restore::plan(self, deletion, options).await {
+                    Ok(rest) if !rest.steps.is_empty() => rest,
+                    _ => revert::change(self, change, options).await?,
+                }
+            }
+            Choice::Restore(deletion) => restore::plan(self, deletion, options).await?,
+            Choice::Version(version) => {
+                Box::pin(self.plan_version(&version, changes, options)).await?
+            }
+        };
+        plan.warn_of_managers();
+        Ok(plan)
+    }
+
+    /// A version of a deleted object comes back as its deletion does, with its volume, its status and its dependents.
+    async fn plan_version(
+        &self,
+        version: &Change,
+        changes: &[Change],
+        options: Options,
+    ) -> Result<Plan> {
+        let (address, is_restored) = (Address::changed_by(version), choose::is_restored(changes));
+        if let Some(live) = self.get(&address).await? {
+            let plan = revert::version(
+                self,
+                version,
+                live,
+                Options {
+                    force: options.force || is_restored,
+                    ..options
+                },
+            )
+            .await?;
+            if !plan.steps.is_empty() || !is_restored {
+                return Ok(plan);
+            }
+        }
+        let deletion = changes
+            .iter()
+            .rfind(|it| it.operation == Operation::Delete && it.object.uid == version.object.uid);
+        let mut root = deletion
+            .filter(|it| it.before.is_some())
+            .unwrap_or(version)
+            .clone();
+        if let Some((last, wanted)) = root.before.as_mut().zip(version.before.as_ref()) {
+            fresh::overwriting(&address.resource, last, wanted)
+                .iter()
+                .for_each(|it| it.apply(last));
+        }
+        restore::plan(self, &root, options).await
+    }
+}

@@ -1,0 +1,130 @@
+//! Which change of an object an undo is about. Invariant: repeating an undo never takes back more, nor the undo itself.
+
+use anyhow::{Context, Result, bail};
+use corten_api::account_token::USER_PREFIX;
+use corten_api::history::{Change, Field, Operation, Segment};
+use corten_api::meta;
+
+use crate::history::requested;
+use crate::object::Address;
+
+#[derive(Debug)]
+pub(super) enum Choice<'a> {
+    /// With the reason.
+    Nothing(String),
+    /// Give the fields of this update their old values.
+    /// If an undo has brought the object back, that comes first: with this deletion, it may not have finished.
+    Revert(&'a Change, Option<&'a Change>),
+    /// Bring back what this deletion took.
+    Restore(&'a Change),
+    /// Make the object what `before` is.
+    Version(Box<Change>),
+}
+
+/// `changes` are ordered newest first.
+pub(super) fn choose<'a>(
+    address: &Address,
+    changes: &'a [Change],
+    to: Option<u64>,
+) -> Result<Choice<'a>> {
+    let others = format!(
+        "`corten history {}` lists the revisions for --to",
+        address.arguments()
+    );
+    let choice = match to {
+        Some(revision) => by_revision(changes, revision).with_context(|| {
+            format!("the history of {address} has no revision {revision}; {others}")
+        })?,
+        None => latest(address, changes, &others)?,
+    };
+    let change = match &choice {
+        Choice::Nothing(_) => return Ok(choice),
+        Choice::Revert(change, _) | Choice::Restore(change) => *change,
+        Choice::Version(change) => change,
+    };
+    match &change.omitted {
+        Some(why) => bail!(
+            "revision {} of {address} cannot be undone: {why}",
+            change.revision()
+        ),
+        None => Ok(choice),
+    }
+}
+
+fn latest<'a>(address: &Address, changes: &'a [Change], others: &str) -> Result<Choice<'a>> {
+    let position = changes
+        .iter()
+        .position(|it| !is_passed_over(it))
+        .unwrap_or(changes.len());
+    let is_undone = changes[..position].iter().any(Change::is_by_undo);
+    let deletion = changes
+        .iter()
+        .find(|it| it.operation == Operation::Delete)
+        .map(|it| requested(it, changes));
+    Ok(match (changes.get(position), deletion) {
+        (Some(last), Some(deletion)) if last.operation != Operation::Update => {
+            Choice::Restore(deletion)
+        }
+        _ if is_undone => Choice::Nothing(format!(
+            "The last change of {address} is undone already; {others}"
+        )),
+        (Some(last), _) if last.operation == Operation::Update => {
+            Choice::Revert(last, deletion.filter(|_| is_restored(changes)))
+        }
+        _ if position > 0 => bail!("only controllers have changed {address}; {others}"),
+        (Some(_), _) => {
+            bail!("{address} has not changed since it was created, and undo deletes nothing")
+        }
+        (None, _) => bail!("no change of {address} is kept"),
+    })
+}
+
+/// What controllers have changed is passed over, because they would change it again. So is an operator's finalizer.
+fn is_passed_over(change: &Change) -> bool {
+    let is_claim = |it: &Field| matches!(&it.path[..], [_, Segment::Key(key), ..] if key == "finalizers" || key == "ownerReferences");
+    let is_adoption = change.user.starts_with(USER_PREFIX)
+        && change.omitted.is_none()
+        && change.fields.iter().all(is_claim);
+    change.operation == Operation::Update
+        && (change.is_by_system() || change.is_by_undo() || is_adoption)
+}
+
+/// Whether an undo has created the object that now has the name.
+pub(super) fn is_restored(changes: &[Change]) -> bool {
+    changes
+        .iter()
+        .find(|it| it.operation != Operation::Update)
+        .is_some_and(|it| it.operation == Operation::Create && it.is_by_undo())
+}
+
+fn by_revision(changes: &[Change], revision: u64) -> Option<Choice<'_>> {
+    let version = |change: &Change, object| {
+        Choice::Version(Box::new(Change {
+            before: object,
+            ..change.clone()
+        }))
+    };
+    let Some(position) = changes.iter().position(|it| it.revision() == revision) else {
+        let has_it = |it: &&Change| {
+            it.before
+                .as_ref()
+                .is_some_and(|it| meta::resource_version(it) == revision.to_string())
+        };
+        return changes
+            .iter()
+            .find(has_it)
+            .map(|it| version(it, it.before.clone()));
+    };
+    let change = &changes[position];
+    Some(match (change.operation, changes[..position].last()) {
+        (Operation::Delete, _) => Choice::Restore(requested(change, changes)),
+        (Operation::Update, _) => version(change, change.after()),
+        // A creation has no content of its own.
+        (Operation::Create, Some(next)) => {
+            version(next, Some(next.before.clone().unwrap_or_default()))
+        }
+        (Operation::Create, None) => {
+            Choice::Nothing(format!("It has not changed since revision {revision}"))
+        }
+    })
+}

@@ -1,0 +1,365 @@
+//! Carries out a plan, stage by stage. Invariant: wherever it is killed, a new plan continues from there.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use corten_api::history::{Field, UNDO_MANAGER};
+use corten_api::json::{Get, Value, json};
+use corten_api::meta;
+use corten_base::backoff::Backoff;
+use corten_why::Kinds;
+use futures::{StreamExt, stream};
+use http::Method;
+use k8s_openapi::api::core::v1::PersistentVolume;
+
+use super::fresh;
+use super::plan::{Action, Plan, Step};
+use super::taken::{Stage, stage};
+use crate::client::{CALLS_MAX, JSON, Remote, Reply};
+use crate::history::CLAIMS;
+use crate::object::Address;
+
+/// Together about 15 s: time for a new quota's status, a new account, or a role to reach every server.
+const ATTEMPTS_MAX: usize = 12;
+const DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// What admission says while a controller has yet to act on an object of an earlier stage.
+const NOT_YET: [&str; 2] = [
+    "status unknown for quota",
+    "error looking up service account",
+];
+
+impl Plan {
+    /// Makes the writes, and reports each finished step. Returns what has turned out other than planned.
+    ///
+    /// It stops before the workloads if something that they need has failed. Otherwise it does all that it can.
+    pub async fn execute(&self, remote: &Remote, mut done: impl FnMut(&Step)) -> Vec<String> {
+        let (mut problems, mut failed) = (Vec::new(), BTreeSet::new());
+        for steps in self
+            .steps
+            .chunk_by(|a, b| stage(&a.address) == stage(&b.address))
+        {
+            let writes = Vec::from_iter(
+                steps
+                    .iter()
+                    .map(|step| async move { (step, write(remote, step).await) }),
+            );
+            let mut results = stream::iter(writes).buffered(CALLS_MAX);
+            while let Some((step, result)) = results.next().await {
+                match result {
+                    Ok(notes) => {
+                        problems.extend(notes);
+                        done(step);
+                    }
+                    Err(error) => {
+                        problems.push(format!("cannot {}: {error:#}", step.title()));
+                        failed.insert(meta::uid(&step.object));
+                    }
+                }
+            }
+            if !failed.is_empty() && stage(&steps[0].address) <= Stage::Claims {
+                problems.extend((self.steps.len() > 1).then(|| "stopped before any workload could start without it; remove the cause, and run the undo again".to_owned()));
+                return problems;
+            }
+        }
+        // An object whose owner has failed is left for the next run.
+        let is_due = |it: &&Step| {
+            let owners = it
+                .object
+                .at("metadata")
+                .list("ownerReferences")
+                .iter()
+                .map(|it| it.text("uid"));
+            owners
+                .chain([meta::uid(&it.object)])
+                .all(|it| !failed.contains(it))
+        };
+        if let Err(error) = finish_all(
+            remote,
+            Vec::from_iter(self.steps.iter().filter(is_due)),
+            &mut problems,
+        )
+        .await
+        {
+            problems.push(format!("cannot set owners and field managers: {error:#}"));
+        }
+        problems
+    }
+}
+
+/// Returns what the user must be told about a write that has succeeded.
+async fn write(remote: &Remote, step: &Step) -> Result<Vec<String>> {
+    let notes = match &step.action {
+        Action::Finish => Vec::new(),
+        Action::Create(object) => create(remote, &step.address, object.clone()).await?,
+        Action::Update(fields) => {
+            return update(
+                remote,
+                &step.address,
+                meta::uid(&step.object),
+                fields,
+                false,
+            )
+            .await
+            .map(|()| Vec::new());
+        }
+    };
+    if step.address.resource == CLAIMS {
+        rebind(remote, step).await?;
+    }
+    Ok(notes)
+}
+
+/// Sends a write, again while its failure may pass by itself. Each of them has a precondition, so none is applied twice.
+async fn send(
+    remote: &Remote,
+    method: Method,
+    address: &Address,
+    body: &Value,
+    is_dry: bool,
+) -> Result<Reply> {
+    let path = format!(
+        "{}?fieldManager={UNDO_MANAGER}{}",
+        address.path(),
+        if is_dry { "&dryRun=All" } else { "" }
+    );
+    let (mut backoff, mut attempts) = (Backoff::new(DELAYS.0, DELAYS.1), 1..ATTEMPTS_MAX);
+    loop {
+        let reply = remote.send(method.clone(), &path, JSON, Some(body)).await?;
+        let may_pass = match reply.code {
+            429 | 500 | 503 | 504 => true,
+            404 => method == Method::POST,
+            403 => NOT_YET.iter().any(|it| reply.body.contains(it)),
+            _ => false,
+        };
+        if !may_pass || attempts.next().is_none() {
+            return Ok(reply);
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Sets the fields. Fails if one of them has changed since the plan was made; other changes are kept.
+pub(super) async fn update(
+    remote: &Remote,
+    address: &Address,
+    uid: &str,
+    fields: &[Field],
+    is_dry: bool,
+) -> Result<()> {
+    for _ in 0..ATTEMPTS_MAX {
+        let mut object = remote
+            .get(address)
+            .await?
+            .filter(|it| meta::uid(it) == uid)
+            .context("it was deleted meanwhile")?;
+        if let Some(field) = fields
+            .iter()
+            .find(|it| ![&it.old, &it.new].contains(&it.of(&object)))
+        {
+            bail!("{} has changed meanwhile", field.name());
+        }
+        fields.iter().for_each(|it| it.apply(&mut object));
+        match send(remote, Method::PUT, address, &object, is_dry).await? {
+            reply if reply.code == 409 => {}
+            reply => return reply.success().map(drop),
+        }
+    }
+    bail!("others keep changing it")
+}
+
+/// Points a volume to the claim that has come back. Until then it stays in the trash, so no failure leaves it without an end.
+async fn rebind(remote: &Remote, step: &Step) -> Result<()> {
+    let claim = remote
+        .get(&step.address)
+        .await?
+        .context("it was deleted meanwhile")?;
+    let name = claim.at("spec").text("volumeName");
+    if name.is_empty() || name != step.object.at("spec").text("volumeName") {
+        return Ok(());
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        if remote.volume_of(&claim).await?.is_some() {
+            return Ok(());
+        }
+        let found = remote
+            .volume_of(&step.object)
+            .await?
+            .context("its volume has been purged meanwhile")?;
+        let reference =
+            json!({"uid": meta::uid(&claim), "resourceVersion": meta::resource_version(&claim)});
+        let patch = json!({"metadata": {"resourceVersion": found.metadata.resource_version}, "spec": {"claimRef": reference}});
+        match send(
+            remote,
+            Method::PATCH,
+            &Address::of::<PersistentVolume>("", name),
+            &patch,
+            false,
+        )
+        .await?
+        {
+            reply if reply.code == 409 => {}
+            reply => return reply.success().map(drop),
+        }
+    }
+    bail!("others keep changing its volume")
+}
+
+async fn create(remote: &Remote, address: &Address, mut object: Value) -> Result<Vec<String>> {
+    let mut notes = Vec::new();
+    loop {
+        let reply = send(remote, Method::POST, &address.collection(), &object, false).await?;
+        if reply.code == 409 {
+            let live = remote
+                .get(address)
+                .await?
+                .context("it exists and is gone in turns")?;
+            let fields = fresh::overwriting(&address.resource, &live, &object);
+            if fresh::is_blank_default(address, &live) {
+                update(remote, address, meta::uid(&live), &fields, false).await?;
+            } else {
+                // An attempt without a response may have created it.
+                ensure!(
+                    is_unfinished(&live) || fields.is_empty(),
+                    "it has been created again meanwhile; --force overwrites it"
+                );
+            }
+            return Ok(notes);
+        }
+        let candidates = if reply.code == 422 && address.resource == fresh::SERVICES {
+            fresh::allocations(&object)
+        } else {
+            Vec::new()
+        };
+        let message = reply.message();
+        let is_named = |it: &String| {
+            message
+                .split([' ', '"', ',', '[', ']'])
+                .any(|word| Some(word.trim_end_matches(':')) == it.rsplit(' ').next())
+        };
+        let Some(refused) = candidates.into_iter().find(is_named) else {
+            return reply.success().map(|_| notes);
+        };
+        notes.push(format!(
+            "{refused} of {address} is not free, so the Service has got another"
+        ));
+        fresh::release(&mut object, &refused);
+    }
+}
+
+pub(super) fn is_unfinished(live: &Value) -> bool {
+    live.at("metadata")
+        .list("managedFields")
+        .iter()
+        .any(|it| it["manager"] == UNDO_MANAGER)
+}
+
+async fn finish_all(remote: &Remote, steps: Vec<&Step>, problems: &mut Vec<String>) -> Result<()> {
+    if steps.is_empty() {
+        return Ok(());
+    }
+    let kinds = &remote.kinds().await?;
+    let writes = Vec::from_iter(
+        steps
+            .into_iter()
+            .map(|step| async move { (step, finish(remote, kinds, step).await) }),
+    );
+    let mut results = stream::iter(writes).buffered(CALLS_MAX);
+    while let Some((step, result)) = results.next().await {
+        problems.extend(result.err().map(|error| {
+            format!(
+                "cannot set the owners and field managers of {}: {error:#}",
+                step.address
+            )
+        }));
+    }
+    Ok(())
+}
+
+/// Gives an object its owners, and then its fields back to their managers. Otherwise Helm's next apply would conflict.
+async fn finish(remote: &Remote, kinds: &Kinds, step: &Step) -> Result<()> {
+    let (address, old) = (&step.address, step.object.at("metadata"));
+    let mut owners = Vec::new();
+    // A claim that a StatefulSet had given to a pod would go with the next pod of that name.
+    let is_wanted = |it: &&Value| {
+        !matches!(step.action, Action::Update(_))
+            && (address.resource != CLAIMS || it["kind"] != "Pod")
+    };
+    for owner in old.list("ownerReferences").iter().filter(is_wanted) {
+        if let Some(uid) = owner_uid(remote, kinds, address, owner).await? {
+            let mut owner = owner.clone();
+            owner["uid"] = uid.into();
+            owners.push(owner);
+        }
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(live) = remote.get(address).await? else {
+            return Ok(());
+        };
+        let mut patch = json!({"metadata": {"resourceVersion": meta::resource_version(&live)}});
+        // Its operator may have adopted it already.
+        if !owners.is_empty() && live.at("metadata").is_empty_at("ownerReferences") {
+            patch["metadata"]["ownerReferences"] = Value::Array(owners.clone());
+        } else if !is_unfinished(&live) {
+            return Ok(());
+        } else {
+            patch["metadata"]["managedFields"] = managers(
+                old.list("managedFields"),
+                live.at("metadata").list("managedFields"),
+            );
+        }
+        let reply = send(remote, Method::PATCH, address, &patch, false).await?;
+        if reply.code != 409 {
+            reply.success()?;
+        }
+    }
+    bail!("others keep changing it")
+}
+
+/// The old managers, and those that have come since. One empty entry is how a client asks for none.
+fn managers(old: &[Value], live: &[Value]) -> Value {
+    let key = |it: &Value| ["manager", "operation", "subresource"].map(|field| it[field].clone());
+    let mut all = Vec::from_iter(old.iter().filter(|it| !it.has("subresource")).cloned());
+    let others = Vec::from_iter(
+        live.iter()
+            .filter(|it| !all.iter().any(|known| key(known) == key(it)))
+            .cloned(),
+    );
+    all.extend(others);
+    all.retain(|it| it["manager"] != UNDO_MANAGER);
+    if all.is_empty() {
+        json!([{}])
+    } else {
+        Value::Array(all)
+    }
+}
+
+/// The UID of the object that now has the name of an owner; `None` if there is none that will stay.
+pub(super) async fn owner_uid(
+    remote: &Remote,
+    kinds: &Kinds,
+    dependent: &Address,
+    owner: &Value,
+) -> Result<Option<String>> {
+    let group = owner
+        .text("apiVersion")
+        .split_once('/')
+        .unwrap_or_default()
+        .0;
+    let Some(kind) = kinds
+        .iter()
+        .find(|it| it.resource.group == group && it.resource.kind == owner.text("kind"))
+    else {
+        return Ok(None);
+    };
+    let found = remote
+        .get(&Address::new(
+            kind,
+            &dependent.namespace,
+            owner.text("name"),
+        ))
+        .await?;
+    Ok(found
+        .filter(|it| !meta::is_deleting(it))
+        .map(|it| meta::uid(&it).to_owned()))
+}

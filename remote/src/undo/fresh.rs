@@ -1,0 +1,170 @@
+//! Turns a deleted object into one that can be created: without what belonged to its old UID, node or binding.
+
+use corten_api::account_token;
+use corten_api::history::{Field, Segment, diff};
+use corten_api::json::{Get, Value, json};
+use corten_api::meta;
+use corten_api::rules::keys::DEPLOYMENT_REVISION;
+use corten_api::rules::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
+
+use crate::history::{CLAIMS, VOLUMES};
+use crate::object::Address;
+
+pub(super) const SERVICES: &str = "services";
+const JOBS: &str = "jobs.batch";
+const JOB_UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
+
+/// The object to create. It has no owners yet: they come later and get new UIDs, and meanwhile it would be collected.
+pub(super) fn object(resource: &str, deleted: &Value) -> Value {
+    let mut object = deleted.clone();
+    meta::metadata_mut(&mut object).retain(|key, _| {
+        matches!(
+            key.as_str(),
+            "name" | "namespace" | "labels" | "annotations" | "finalizers"
+        )
+    });
+    meta::remove_finalizer(&mut object, meta::FINALIZER_ORPHAN);
+    meta::remove_finalizer(&mut object, meta::FINALIZER_FOREGROUND);
+    remove(&mut object, "/metadata/annotations", &[DEPLOYMENT_REVISION]);
+    // A custom kind without the subresource keeps its status, and that may be data.
+    if corten_api::kinds::registry()
+        .type_meta(deleted.text("apiVersion"), deleted.text("kind"))
+        .is_some()
+    {
+        remove(&mut object, "", &["status"]);
+    }
+    match resource {
+        CLAIMS => remove(
+            &mut object,
+            "/metadata/annotations",
+            &[BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE],
+        ),
+        VOLUMES => remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]),
+        "pods" => {
+            // Admission computes these, and refuses other values. A binding has no field manager.
+            remove(
+                &mut object,
+                "/spec",
+                &[
+                    "ephemeralContainers",
+                    "priority",
+                    "overhead",
+                    "preemptionPolicy",
+                ],
+            );
+            let mut managers = deleted.at("metadata").list("managedFields").iter();
+            if !managers.any(|it| it["fieldsV1"]["f:spec"].has("f:nodeName")) {
+                remove(&mut object, "/spec", &["nodeName"]);
+            }
+        }
+        JOBS if !deleted.at("spec").flag("manualSelector") => {
+            remove(&mut object, "/spec", &["selector"]);
+            remove(&mut object, "/metadata/labels", &JOB_UID_LABELS);
+            remove(
+                &mut object,
+                "/spec/template/metadata/labels",
+                &JOB_UID_LABELS,
+            );
+        }
+        _ if is_token(deleted) => {
+            remove(&mut object, "/data", &["token", "ca.crt", "namespace"]);
+            remove(
+                &mut object,
+                "/metadata/annotations",
+                &[account_token::ACCOUNT_UID],
+            );
+        }
+        _ => {}
+    }
+    object
+}
+
+pub(super) fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
+    if let Some(map) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        map.retain(|key, _| !keys.contains(&key.as_str()));
+    }
+}
+
+/// The fields that make a live object like another version, without those that the cluster has assigned to it.
+pub(super) fn overwriting(resource: &str, live: &Value, wanted: &Value) -> Vec<Field> {
+    let is_assigned = |field: &Field| match &field.path[..] {
+        [Segment::Key(part), Segment::Key(key), rest @ ..] => {
+            match (resource, part.as_str(), key.as_str(), rest) {
+                (_, "metadata", "ownerReferences" | "finalizers", _)
+                | (SERVICES, "spec", "clusterIP" | "clusterIPs", _)
+                | ("pods", "spec", "nodeName", _)
+                | (VOLUMES, "spec", "claimRef", _)
+                | (CLAIMS, "spec", "volumeName" | "storageClassName", _) => true,
+                (CLAIMS, "metadata", "annotations", [Segment::Key(name)]) => {
+                    name.contains("kubernetes.io/")
+                }
+                _ => false,
+            }
+        }
+        _ => false,
+    };
+    let mut fields = diff(live, wanted);
+    fields.retain(|it| !is_assigned(it));
+    fields
+}
+
+pub(super) fn is_token(object: &Value) -> bool {
+    object["kind"] == "Secret" && object["type"] == account_token::SECRET_TYPE
+}
+
+/// Whether it is the account that every namespace gets, as the controller has made it.
+pub(super) fn is_blank_default(address: &Address, object: &Value) -> bool {
+    (address.resource.as_str(), address.name.as_str()) == ("serviceaccounts", "default")
+        && diff(&json!({"metadata": {}}), object).is_empty()
+}
+
+/// Whether it has run to its end, and would run again if it were created.
+pub(super) fn is_finished(resource: &str, object: &Value) -> bool {
+    let status = object.at("status");
+    let is_final =
+        |it: &Value| matches!(it.text("type"), "Complete" | "Failed") && it["status"] == "True";
+    match resource {
+        JOBS => status.list("conditions").iter().any(is_final),
+        "pods" => matches!(status.text("phase"), "Succeeded" | "Failed"),
+        _ => false,
+    }
+}
+
+/// A Service's cluster IPs and node ports, as in `cluster IP 10.96.0.7`.
+pub(super) fn allocations(service: &Value) -> Vec<String> {
+    let spec = service.at("spec");
+    let addresses = spec
+        .strings("clusterIPs")
+        .into_iter()
+        .filter(|it| it != "None")
+        .map(|it| format!("cluster IP {it}"));
+    let ports = spec
+        .list("ports")
+        .iter()
+        .map(|it| it.int("nodePort"))
+        .chain([spec.int("healthCheckNodePort")]);
+    addresses
+        .chain(ports.flatten().map(|it| format!("node port {it}")))
+        .collect()
+}
+
+/// Leaves it to the server to pick another one in place of this one of the [`allocations`].
+pub(super) fn release(service: &mut Value, allocation: &str) {
+    let Some(port) = allocation
+        .strip_prefix("node port ")
+        .and_then(|it| it.parse::<i64>().ok())
+    else {
+        return remove(service, "/spec", &["clusterIP", "clusterIPs"]);
+    };
+    if service.at("spec").int("healthCheckNodePort") == Some(port) {
+        remove(service, "/spec", &["healthCheckNodePort"]);
+    }
+    let ports = service
+        .pointer_mut("/spec/ports")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
+    ports
+        .filter(|it| it.int("nodePort") == Some(port))
+        .for_each(|it| remove(it, "", &["nodePort"]));
+}

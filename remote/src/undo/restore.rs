@@ -1,0 +1,481 @@
+//! Plans for deleted objects. Invariant: a claim is never created empty while its data may still exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, bail, ensure};
+use corten_api::history::{Change, Operation, SECRETS};
+use corten_api::json::{Get, Value};
+use corten_api::meta;
+use corten_api::rules::storage::BIND_COMPLETED;
+use futures::{StreamExt, stream};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, Service};
+
+use super::fresh;
+use super::plan::{Action, Options, Plan, Step};
+use super::taken::{Since, Stage, stage, taken};
+use crate::client::{CALLS_MAX, Remote};
+use crate::history::{CLAIMS, Changes, DEFINITIONS, Filter, NAMESPACES, Scope, is_purged_volume};
+use crate::object::Address;
+
+struct Planner<'a> {
+    remote: &'a Remote,
+    options: Options,
+    plan: Plan,
+    /// Whether objects can be created in each collection.
+    creatable: BTreeMap<Address, Result<(), String>>,
+    /// The namespaces and definitions that the plan creates, or that exist.
+    present: BTreeSet<String>,
+    /// The addresses and ports of all Services, once they are needed.
+    allocated: Option<BTreeSet<String>>,
+}
+
+/// Brings back `root.before` and all that went with it.
+pub(super) async fn plan(remote: &Remote, root: &Change, options: Options) -> Result<Plan> {
+    ensure!(
+        !is_purged_volume(root),
+        "the data of {} went with it",
+        Address::changed_by(root)
+    );
+    let later = later(remote, root).await?;
+    let mut deletions = taken(root, &later.items);
+    // The user has asked for this one, whatever was done with it since.
+    deletions[0].1 = if deletions[0].1 == Since::Restored {
+        Since::Restored
+    } else {
+        Since::Nothing
+    };
+    let mut needed = definitions(remote, &deletions).await?;
+    needed.extend(deleted_claims(remote, &Address::changed_by(root), root.before.as_ref()).await?);
+    needed.retain(|it| {
+        !deletions
+            .iter()
+            .any(|(known, _)| Address::changed_by(known) == Address::changed_by(it))
+    });
+    deletions.extend(needed.iter().map(|it| (it, Since::Nothing)));
+    deletions
+        .sort_by_cached_key(|(it, _)| (stage(&Address::changed_by(it)), Address::changed_by(it)));
+
+    let (address, plan) = (
+        Address::changed_by(root),
+        heading(remote, root, later.warnings.clone(), options).await,
+    );
+    let mut planner = Planner {
+        remote,
+        options,
+        plan,
+        creatable: BTreeMap::new(),
+        present: BTreeSet::new(),
+        allocated: None,
+    };
+    let reads = Vec::from_iter(
+        deletions
+            .iter()
+            .map(|(it, _)| async { remote.get(&Address::changed_by(it)).await }),
+    );
+    let live: Vec<_> = stream::iter(reads).buffered(CALLS_MAX).collect().await;
+    for ((deletion, since), live) in deletions.iter().zip(live) {
+        planner.add(deletion, *since, live?).await?;
+    }
+    planner.check_owners().await;
+    let mut plan = planner.plan;
+    if plan.steps.is_empty() {
+        plan.title = format!(
+            "There is nothing{} to bring back of {address}",
+            if plan.missing.is_empty() {
+                " left"
+            } else {
+                " that can be done"
+            }
+        );
+    }
+    Ok(plan)
+}
+
+/// A plan without steps, which says what cannot be known about the root's content and dependents.
+async fn heading(remote: &Remote, root: &Change, hidden: Vec<String>, options: Options) -> Plan {
+    let (address, age) = (
+        Address::changed_by(root),
+        corten_why::age(root.metadata.creation_timestamp, Timestamp::now()),
+    );
+    let version = options
+        .to
+        .filter(|it| *it != root.revision())
+        .map(|it| format!(", as of revision {it}"))
+        .unwrap_or_default();
+    let mut plan = Plan {
+        title: format!(
+            "Bring back {address}, which {} deleted {age} ago{version}:",
+            root.user
+        ),
+        ..Plan::default()
+    };
+    if !matches!(
+        stage(&address),
+        Stage::Definitions | Stage::Namespaces | Stage::Custom
+    ) {
+        return plan;
+    }
+    plan.warnings = hidden;
+    if root.before.as_ref().is_some_and(meta::is_deleting) {
+        plan.missing.push(format!(
+            "what went with {address}: its deletion began before the oldest change that is kept"
+        ));
+    }
+    let secrets = Filter {
+        resource: Some(SECRETS.to_owned()),
+        limit: Some(1),
+        ..Filter::default()
+    };
+    if remote
+        .changes(Scope::Namespace(content_namespace(root)), &secrets)
+        .await
+        .is_err()
+    {
+        plan.missing.push(format!(
+            "any Secret that went with {address}: you may not read their history"
+        ));
+    }
+    plan
+}
+
+/// Where the content and the dependents of an object can be; empty for all namespaces.
+fn content_namespace(root: &Change) -> &str {
+    match root.object.resource.as_str() {
+        NAMESPACES => &root.object.name,
+        _ => &root.metadata.namespace,
+    }
+}
+
+/// The deleted claims that a StatefulSet's replicas would replace with empty ones. None for other kinds.
+pub(super) async fn deleted_claims(
+    remote: &Remote,
+    address: &Address,
+    set: Option<&Value>,
+) -> Result<Vec<Change>> {
+    let Some(spec) = set.map(|it| it.at("spec")).filter(|it| {
+        address.resource == "statefulsets.apps" && !it.is_empty_at("volumeClaimTemplates")
+    }) else {
+        return Ok(Vec::new());
+    };
+    let start = spec.at("ordinals").int("start").unwrap_or(0);
+    let ordinals = start..start.saturating_add(spec.int("replicas").unwrap_or(1));
+    let is_used = |name: &str| {
+        let ordinal = |template| {
+            name.strip_prefix(&format!("{}-{}-", meta::name(template), address.name))?
+                .parse()
+                .ok()
+        };
+        spec.list("volumeClaimTemplates")
+            .iter()
+            .filter_map(ordinal)
+            .any(|it| ordinals.contains(&it))
+    };
+    let filter = Filter {
+        resource: Some(CLAIMS.to_owned()),
+        without_updates: true,
+        ..Filter::default()
+    };
+    let (mut changes, mut seen) = (
+        remote.changes(Scope::of(address), &filter).await?.items,
+        BTreeSet::new(),
+    );
+    changes.retain(|it| {
+        seen.insert(it.object.name.clone())
+            && it.operation == Operation::Delete
+            && is_used(&it.object.name)
+    });
+    Ok(changes)
+}
+
+/// The creations and deletions since the root's, wherever its content or its dependents can be.
+async fn later(remote: &Remote, root: &Change) -> Result<Changes> {
+    let filter = Filter {
+        without_updates: true,
+        from_revision: root.revision() + 1,
+        ..Filter::default()
+    };
+    let namespace = content_namespace(root);
+    if !root.metadata.namespace.is_empty() {
+        return remote.changes(Scope::Namespace(namespace), &filter).await;
+    }
+    let mut changes = remote.changes(Scope::Cluster, &filter).await?;
+    match remote.changes(Scope::Namespace(namespace), &filter).await {
+        Err(error) if matches!(root.object.resource.as_str(), NAMESPACES | DEFINITIONS) => {
+            return Err(error);
+        }
+        more => changes.add(more),
+    }
+    Ok(changes)
+}
+
+/// The deletions of the definitions that custom objects need and the cluster lacks.
+async fn definitions(remote: &Remote, deletions: &[(&Change, Since)]) -> Result<Vec<Change>> {
+    let addresses = deletions.iter().map(|(it, _)| Address::changed_by(it));
+    let mut needed = BTreeSet::from_iter(
+        addresses
+            .filter(|it| stage(it) == Stage::Custom)
+            .map(|it| it.resource),
+    );
+    needed.retain(|name| {
+        !deletions
+            .iter()
+            .any(|(it, _)| it.object.resource == DEFINITIONS && it.object.name == *name)
+    });
+    let mut found = Vec::new();
+    for name in needed {
+        let address = Address {
+            resource: DEFINITIONS.to_owned(),
+            name,
+            ..Address::default()
+        };
+        let last = remote
+            .changes_of(&address)
+            .await
+            .unwrap_or_default()
+            .into_iter()
+            .next();
+        found.extend(last.filter(|it| it.operation == Operation::Delete));
+    }
+    Ok(found)
+}
+
+impl Planner<'_> {
+    async fn add(&mut self, deletion: &Change, since: Since, live: Option<Value>) -> Result<()> {
+        let address = Address::changed_by(deletion);
+        let Some(old) = &deletion.before else {
+            self.plan.missing.push(format!(
+                "{address}: {}",
+                deletion.omitted.as_deref().unwrap_or_default()
+            ));
+            return Ok(());
+        };
+        let action = match (live, since) {
+            (Some(live), _) if meta::is_deleting(&live) => {
+                bail!(
+                    "{address} is still being deleted. Wait until it is gone; `corten why {}` says what it waits for",
+                    address.arguments()
+                )
+            }
+            (Some(live), Since::Restored) => {
+                // An object without fields has no manager that would show it.
+                let lacks_owners = !old.at("metadata").is_empty_at("ownerReferences")
+                    && ["managedFields", "ownerReferences"].iter().all(|it| live.at("metadata").is_empty_at(it));
+                (super::execute::is_unfinished(&live) || lacks_owners).then_some(Action::Finish)
+            }
+            (Some(live), _) => {
+                self.overwrite(address, old, live);
+                return Ok(());
+            }
+            (None, Since::DeletedAgain) => None,
+            (None, _) if fresh::is_blank_default(&address, old) => None,
+            (None, _) if fresh::is_finished(&address.resource, old) && !self.options.rerun_jobs => {
+                self.plan.warnings.push(format!(
+                    "{address} had finished, and is left out; --rerun-jobs runs it again"
+                ));
+                None
+            }
+            (None, _) => self.create(&address, old).await?.map(Action::Create),
+        };
+        if let Some(action) = action {
+            self.present
+                .extend((stage(&address) <= Stage::Namespaces).then(|| address.name.clone()));
+            self.plan.steps.push(Step {
+                address,
+                object: old.clone(),
+                action,
+            });
+        }
+        Ok(())
+    }
+
+    /// For a name that something else has taken since.
+    fn overwrite(&mut self, address: Address, old: &Value, live: Value) {
+        if address.resource == CLAIMS
+            && old["spec"]["volumeName"] != live["spec"]["volumeName"]
+            && old["spec"].has("volumeName")
+        {
+            let how = "stop its pods and delete it, then undo the earlier deletion with --to";
+            return self.plan.missing.push(format!(
+                "{address} exists again with another volume; to get the old data, {how}"
+            ));
+        }
+        let fields = fresh::overwriting(
+            &address.resource,
+            &live,
+            &fresh::object(&address.resource, old),
+        );
+        if fields.is_empty() {
+        } else if self.options.force || fresh::is_blank_default(&address, &live) {
+            self.plan.steps.push(Step {
+                address,
+                object: live,
+                action: Action::Update(fields),
+            });
+        } else {
+            self.plan.missing.push(format!(
+                "{address} exists again and differs; --force overwrites it"
+            ));
+        }
+    }
+
+    /// The object to create; `None` if it cannot be, which is noted.
+    async fn create(&mut self, address: &Address, old: &Value) -> Result<Option<Value>> {
+        let collection = address.collection();
+        if !self.creatable.contains_key(&collection) {
+            let verdict = self.check_collection(&collection).await?;
+            self.creatable.insert(collection.clone(), verdict);
+        }
+        if let Err(why) = &self.creatable[&collection] {
+            // Its StatefulSet would make an empty one, and nothing can come back without its namespace.
+            ensure!(
+                !matches!(address.resource.as_str(), CLAIMS | NAMESPACES),
+                "{address} cannot be brought back: {why}"
+            );
+            self.plan.missing.push(format!("{address}: {why}"));
+            return Ok(None);
+        }
+        let mut object = fresh::object(&address.resource, old);
+        match address.resource.as_str() {
+            CLAIMS => self.check_volume(address, old, &mut object).await?,
+            fresh::SERVICES => self.check_allocations(address, &mut object).await,
+            _ if fresh::is_token(old) => self
+                .plan
+                .warnings
+                .push(format!("{address} gets a new token")),
+            _ => {}
+        }
+        Ok(Some(object))
+    }
+
+    async fn check_collection(&mut self, collection: &Address) -> Result<Result<(), String>> {
+        let (namespace, resource) = (&collection.namespace, &collection.resource);
+        if !self.remote.may("create", collection).await? {
+            return Ok(Err(format!("you may not create {resource}")));
+        }
+        // A user who may not read the Namespace learns of its absence from the create.
+        if !namespace.is_empty()
+            && !self.present.contains(namespace)
+            && matches!(
+                self.remote
+                    .get(&Address::of::<Namespace>("", namespace))
+                    .await,
+                Ok(None)
+            )
+        {
+            return Ok(Err(format!(
+                "its namespace is gone; `corten undo namespace/{namespace}` may bring that back"
+            )));
+        }
+        let is_custom = stage(collection) == Stage::Custom && !self.present.contains(resource);
+        if is_custom && self.remote.kinds().await?.find(resource).is_err() {
+            return Ok(Err(format!("the cluster has no definition {resource}")));
+        }
+        Ok(Ok(()))
+    }
+
+    async fn check_volume(
+        &mut self,
+        address: &Address,
+        old: &Value,
+        object: &mut Value,
+    ) -> Result<()> {
+        let name = old.at("spec").text("volumeName");
+        if name.is_empty() {
+            return Ok(());
+        }
+        let needs = || format!("to give {address} its data, an undo must get and patch pv/{name}");
+        if self
+            .remote
+            .volume_of(old)
+            .await
+            .with_context(needs)?
+            .is_some()
+        {
+            ensure!(
+                self.remote
+                    .may("patch", &Address::of::<PersistentVolume>("", name))
+                    .await?,
+                "{}, and you may not patch it",
+                needs()
+            );
+        } else {
+            fresh::remove(object, "/spec", &["volumeName"]);
+            if meta::annotation(old, BIND_COMPLETED).is_some() {
+                self.plan.missing.push(format!("the data of {address}: pv/{name} is deleted or in other use, so the claim will be empty"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_allocations(&mut self, address: &Address, object: &mut Value) {
+        if self.allocated.is_none() {
+            // Without the right to list all Services, the create shows what is taken.
+            let services = self
+                .remote
+                .get(&Address::of::<Service>("", ""))
+                .await
+                .unwrap_or_default()
+                .unwrap_or_default();
+            self.allocated = Some(
+                services
+                    .list("items")
+                    .iter()
+                    .flat_map(fresh::allocations)
+                    .collect(),
+            );
+        }
+        for allocation in fresh::allocations(object) {
+            if self
+                .allocated
+                .as_ref()
+                .is_some_and(|it| it.contains(&allocation))
+            {
+                self.plan.missing.push(format!(
+                    "{allocation} of {address}: it is taken, so the Service gets another"
+                ));
+                fresh::release(object, &allocation);
+            }
+        }
+        if object["spec"]["type"] == "LoadBalancer" {
+            self.plan
+                .warnings
+                .push(format!("{address} may get another external address"));
+        }
+    }
+
+    async fn check_owners(&mut self) {
+        let planned = BTreeSet::from_iter(self.plan.steps.iter().map(|it| meta::uid(&it.object)));
+        let mut kinds = None;
+        for step in self
+            .plan
+            .steps
+            .iter()
+            .filter(|it| matches!(it.action, Action::Create(_)))
+        {
+            for owner in step
+                .object
+                .at("metadata")
+                .list("ownerReferences")
+                .iter()
+                .filter(|it| !planned.contains(it.text("uid")))
+            {
+                if kinds.is_none() {
+                    kinds = self.remote.kinds().await.ok();
+                }
+                if let Some(kinds) = &kinds
+                    && matches!(
+                        super::execute::owner_uid(self.remote, kinds, &step.address, owner).await,
+                        Ok(None)
+                    )
+                {
+                    let (kind, name) = (owner.text("kind"), owner.text("name"));
+                    self.plan.warnings.push(format!(
+                        "{} comes back without its owner, because {kind} {name} is gone",
+                        step.address
+                    ));
+                }
+            }
+        }
+    }
+}

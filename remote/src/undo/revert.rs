@@ -1,0 +1,104 @@
+//! Plans for an object that exists. Invariant: the server has accepted the update in a dry run.
+
+use anyhow::{Context, Result, ensure};
+use corten_api::history::{Change, Field};
+use corten_api::json::Value;
+use corten_api::meta;
+use jiff::Timestamp;
+
+use super::plan::{Action, Options, Plan, Step};
+use super::{execute, fresh};
+use crate::client::Remote;
+use crate::object::Address;
+
+/// Takes back one update, and leaves the other fields as they are now. So an autoscaler's later replicas stay.
+pub(super) async fn change(remote: &Remote, change: &Change, options: Options) -> Result<Plan> {
+    let address = Address::changed_by(change);
+    let live = remote
+        .get(&address)
+        .await?
+        .with_context(|| format!("{address} does not exist"))?;
+    let mut fields = Vec::from_iter(change.fields.iter().map(Field::inverse));
+    fields.retain(|it| *it.of(&live) != it.new);
+    for field in &mut fields {
+        ensure!(
+            options.force || *field.of(&live) == field.old,
+            "{} of {address} has changed again since revision {}; --force overwrites it",
+            field.name(),
+            change.revision()
+        );
+        field.old = field.of(&live).clone();
+    }
+    let age = corten_why::age(change.metadata.creation_timestamp, Timestamp::now());
+    let title = format!(
+        "Take back what {} changed {age} ago, in revision {}:",
+        change.user,
+        change.revision()
+    );
+    update(remote, title, address, live, fields).await
+}
+
+/// Makes the live object what `version.before` is.
+pub(super) async fn version(
+    remote: &Remote,
+    version: &Change,
+    live: Value,
+    options: Options,
+) -> Result<Plan> {
+    let (address, wanted) = (
+        Address::changed_by(version),
+        version.before.clone().unwrap_or_default(),
+    );
+    ensure!(
+        options.force || meta::uid(&live) == version.object.uid,
+        "that version belongs to an earlier {address}, which was deleted; --force overwrites the present one"
+    );
+    let title = format!("Go back to revision {}:", options.to.unwrap_or_default());
+    let fields = fresh::overwriting(&address.resource, &live, &wanted);
+    update(remote, title, address, live, fields).await
+}
+
+async fn update(
+    remote: &Remote,
+    title: String,
+    address: Address,
+    live: Value,
+    fields: Vec<Field>,
+) -> Result<Plan> {
+    if fields.is_empty() {
+        return Ok(Plan {
+            title: format!("{address} is like that already"),
+            ..Plan::default()
+        });
+    }
+    execute::update(remote, &address, meta::uid(&live), &fields, true)
+        .await
+        .with_context(|| format!("{address} cannot be changed back"))?;
+    let owner = meta::controller_of(&live).map(|it| {
+        format!(
+            "{} {} controls it, and may change it again",
+            it.kind, it.name
+        )
+    });
+    let mut after = live.clone();
+    fields.iter().for_each(|it| it.apply(&mut after));
+    let claims = super::restore::deleted_claims(remote, &address, Some(&after)).await?;
+    let lost = |it| {
+        format!(
+            "the data of a deleted claim, unless you first run `corten undo {}`",
+            Address::changed_by(it).arguments()
+        )
+    };
+    let missing = claims.iter().map(lost).collect();
+    let steps = vec![Step {
+        address,
+        object: live,
+        action: Action::Update(fields),
+    }];
+    Ok(Plan {
+        title,
+        steps,
+        missing,
+        warnings: Vec::from_iter(owner),
+    })
+}

@@ -1,0 +1,121 @@
+//! What a deletion took with it, and in which order it comes back.
+//!
+//! Invariant: what holds data comes before what runs, so that no controller puts an empty one in its place.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use corten_api::account_token::ACCOUNT_UID;
+use corten_api::history::{Change, Operation};
+use corten_api::json::Get;
+use corten_api::{kinds, meta};
+
+use crate::history::{CLAIMS, DEFINITIONS, NAMESPACES};
+use crate::object::Address;
+
+/// The stages of an undo. Objects of one stage do not need each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Definitions,
+    Namespaces,
+    Accounts,
+    Bindings,
+    Configuration,
+    Claims,
+    Services,
+    Workloads,
+    Custom,
+}
+
+/// What has happened to an object's name since its deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Since {
+    /// No undo has touched it.
+    Nothing,
+    /// An undo has created it.
+    Restored,
+    /// An undo has created it, and somebody has deleted that one.
+    DeletedAgain,
+}
+
+pub(super) fn stage(address: &Address) -> Stage {
+    let (plural, group) = address.plural_and_group();
+    match (address.resource.as_str(), plural) {
+        (DEFINITIONS, _) => Stage::Definitions,
+        (NAMESPACES, _) => Stage::Namespaces,
+        _ if kinds::registry().preferred(group, plural).is_none() => Stage::Custom,
+        (_, "serviceaccounts" | "roles" | "clusterroles") => Stage::Accounts,
+        (_, "rolebindings" | "clusterrolebindings") => Stage::Bindings,
+        (CLAIMS, _) => Stage::Claims,
+        (_, "services" | "ingresses") => Stage::Services,
+        (_, "pods" | "replicationcontrollers" | "horizontalpodautoscalers") => Stage::Workloads,
+        _ if matches!(group, "apps" | "batch") => Stage::Workloads,
+        _ => Stage::Configuration,
+    }
+}
+
+/// The deletions that followed from `root`, itself first. `later` has the creations and deletions since, newest first.
+pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Change, Since)> {
+    let mut by_name = BTreeMap::<_, Vec<&Change>>::new();
+    for change in later
+        .iter()
+        .rev()
+        .filter(|it| it.revision() > root.revision())
+    {
+        by_name.entry(key(change)).or_default().push(change);
+    }
+    // What was deleted in a later namespace of the same name is none of this deletion's doing.
+    let again = by_name
+        .get(&key(root))
+        .and_then(|it| it.iter().find(|it| it.operation == Operation::Create));
+    let end = again.map_or(u64::MAX, |it| it.revision());
+    let contains = |it: &Change| match root.object.resource.as_str() {
+        NAMESPACES => it.metadata.namespace == root.object.name,
+        DEFINITIONS => it.object.resource == root.object.name,
+        // These go with it, though they have no owner reference.
+        "services" => it.object.resource == "endpoints" && it.object.name == root.object.name,
+        "serviceaccounts" => it
+            .before
+            .as_ref()
+            .is_some_and(|it| meta::annotation(it, ACCOUNT_UID) == Some(&root.object.uid)),
+        _ => false,
+    };
+    let (mut found, mut uids) = (vec![root], BTreeSet::from([root.object.uid.as_str()]));
+    // A dependent is deleted after its owner, so one pass finds those of any depth.
+    for change in later
+        .iter()
+        .rev()
+        .filter(|it| it.operation == Operation::Delete && it.revision() > root.revision())
+    {
+        let owners = change
+            .before
+            .iter()
+            .flat_map(|it| it.at("metadata").list("ownerReferences"));
+        let is_dependent = owners.into_iter().any(|it| uids.contains(it.text("uid")));
+        if (is_dependent || (contains(change) && change.revision() < end))
+            && uids.insert(&change.object.uid)
+        {
+            found.push(change);
+        }
+    }
+    let since = |deletion: &Change| {
+        let after = by_name
+            .get(&key(deletion))
+            .into_iter()
+            .flatten()
+            .filter(|it| it.revision() > deletion.revision());
+        after.fold(Since::Nothing, |since, it| match (it.operation, since) {
+            (Operation::Create, _) if it.is_by_undo() => Since::Restored,
+            (Operation::Delete, Since::Restored) => Since::DeletedAgain,
+            _ => since,
+        })
+    };
+    found.into_iter().map(|it| (it, since(it))).collect()
+}
+
+fn key(change: &Change) -> (&str, &str, &str) {
+    (
+        &change.metadata.namespace,
+        &change.object.resource,
+        &change.object.name,
+    )
+}
