@@ -40,6 +40,15 @@ case "$suite" in
         [ $# -gt 1 ] || { compare "${args[@]}" --tls; compare --keys 1000000 --members 1; } ;;
     volume) $tools etcd-3.6; build corten-store; compare "${args[@]}" ;;
     api | crds) $tools etcd-3.6 kube-apiserver; build corten-{store,apiserver}; compare "${args[@]}" ;;
+    history)
+        build corten-{store,apiserver}
+        # The side "previous" is the same build without a history.
+        off="$BUILT/without-history"
+        mkdir -p "$off"
+        ln -sf "$BUILT/corten-store" "$off/"
+        printf '#!/bin/sh\nexec %q "$@" --history-window 0\n' "$BUILT/corten-apiserver" >"$off/corten-apiserver"
+        chmod +x "$off/corten-apiserver"
+        suite=api compare --previous "$off" --sides ours --sides previous --only 'create;update;patch;apply;delete' "${@:2}" ;;
     scheduler) $tools kube-scheduler; build corten-{store,apiserver,scheduler}; compare "${args[@]}" ;;
     cluster)
         $tools etcd-3.6 kubernetes-server
@@ -55,5 +64,5 @@ case "$suite" in
         "$BUILT/corten-bench" storage --ours "$BUILT" --image "$CORTEN_CACHE/demo.tar" \
             --binder "$bin/kube-controller-manager" --provisioner "$bin/local-path-provisioner" "${args[@]}" ;;
     plots) cargo run -q --locked -p corten-bench -- plot "${@:2}" docs/plots/*.tsv ;;
-    *) echo "SUITE is one of: machine why node kubelet store volume api crds scheduler cluster top network storage plots" >&2; exit 2 ;;
+    *) echo "SUITE is one of: machine why node kubelet store volume api crds history scheduler cluster top network storage plots" >&2; exit 2 ;;
 esac

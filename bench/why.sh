@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `make bench SUITE=why`: `corten why` beside `kubectl describe`, in turns, with 10,000 pods in the same namespace.
-# CLIENT names another binary for `corten why` than the cluster's.
+# Then the time for the console's pages. CLIENT names another binary for `corten why` than the cluster's.
 . "$(dirname "$0")/../xtask/setup/env.sh"
 . "$CORTEN_ROOT/bench/namespace.sh"
 client="${CLIENT:-$corten}" turns=11
@@ -40,3 +40,12 @@ for object in "$(pod web1)" deployment/web1 "$(pod demo)" deployment/demo servic
     printf '%-40s %8s %12s\n' "$object" "$(median "$work/why")" "$(median "$work/describe")"
 done
 printf '%-40s %8s\n' 'all namespaces' "$(milliseconds "$client" why -A)"
+
+step "the console's pages"
+inside timeout 120 "$client" console --port 8700 >"$work/console" &
+until grep -q token "$work/console"; do sleep 0.1; done
+fetch=(curl -fsS --noproxy '*' -b "$work/cookies" -c "$work/cookies")
+root="$(inside "${fetch[@]}" "$(awk 'NR == 1 {print $NF}' "$work/console")" | sed 's/.*url=\([^"]*\).*/\1/')"
+for page in list/pods "object/deployments.apps/default/web1" "search?q=web1" timeline namespace/default ""; do
+    printf '%-40s %8s\n' "/$page" "$(milliseconds "${fetch[@]}" "http://127.0.0.1:8700$root$page")"
+done

@@ -34,6 +34,8 @@ Try next:
 $get_kubectl  kubectl get all -o wide
   kubectl scale deployment demo --replicas=5
   kubectl set image deployment/demo web=corten/demo:2; sleep 5; corten why      # break it, and ask
+  corten undo deployment/demo           # take that back
+  corten console                        # prints a URL for your browser
   corten lab --members 3 --nodes 3      # a cluster of three hosts on this machine
   corten down                           # stop everything; state is kept
 TXT

@@ -2,6 +2,7 @@
 
 mod access;
 mod backup;
+mod console;
 mod debug;
 mod help;
 mod history;
@@ -78,6 +79,8 @@ enum Subcommands {
     History(Box<history::History>),
     /// Take back a change, or bring back a deleted object or namespace.
     Undo(Box<history::Undo>),
+    /// Serve web pages about the cluster to your browser, with your rights.
+    Console(Box<console::Console>),
     /// Print the path of the administrator's kubeconfig, or create one for a user.
     Kubeconfig {
         #[command(flatten)]
@@ -166,6 +169,7 @@ pub(crate) fn main() -> ExitCode {
         Subcommands::Why(it) => return remote::run(it.run()),
         Subcommands::History(it) => return remote::run(it.run()),
         Subcommands::Undo(it) => return remote::run(it.run()),
+        Subcommands::Console(it) => return remote::run(it.run()),
         other => other,
     };
     let run = || -> Result<()> {
@@ -273,6 +277,7 @@ async fn run_async(
         | Subcommands::Why(_)
         | Subcommands::History(_)
         | Subcommands::Undo(_)
+        | Subcommands::Console(_)
         | Subcommands::Completion { .. } => {
             bail!("handled before")
         }

@@ -1,9 +1,10 @@
 //! Reaches any cluster over REST, with the user's kubeconfig. Invariant: a user's own kubeconfig wins over the cluster's,
 //! and no other identity is tried.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use corten_api::json::Value;
@@ -14,6 +15,7 @@ use http::header::{ACCEPT, CONTENT_TYPE, WARNING};
 use http_body_util::{BodyExt, Limited};
 use hyper_util::client::proxy::matcher::Matcher;
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use parking_lot::Mutex;
 
 /// Calls in flight. Each has a connection of its own.
 pub(crate) const CALLS_MAX: usize = 16;
@@ -25,6 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const AGGREGATED: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const CONNECT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Each round follows one more reference, and the longest chains have about ten.
 const ROUNDS_MAX: usize = 64;
 
@@ -47,6 +50,8 @@ pub struct Remote {
     client: kube::Client,
     server: String,
     kubectl_flags: Vec<String>,
+    /// The ports that have taken a connection, with the time and the answer. The console asks again and again.
+    open_ports: Mutex<BTreeMap<Request, (Instant, Response)>>,
 }
 
 /// A whole response of the API server.
@@ -126,6 +131,7 @@ impl Remote {
         Ok(Self {
             server: config.cluster_url.to_string(),
             client: kube::Client::try_from(config)?,
+            open_ports: Mutex::default(),
             kubectl_flags: named
                 .into_iter()
                 .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)))
@@ -169,7 +175,7 @@ impl Remote {
             }
             let calls = missing
                 .into_iter()
-                .map(|request| async move { (self.call(&request).await, request) });
+                .map(|request| async move { (self.call_once(&request).await, request) });
             let mut responses = stream::iter(calls).buffer_unordered(CALLS_MAX);
             while let Some((response, request)) = responses.next().await {
                 let response = match response {
@@ -188,6 +194,29 @@ impl Remote {
             }
         }
         bail!("the objects refer to each other more than {ROUNDS_MAX} levels deep")
+    }
+
+    /// A database counts a stray HTTP request as an attack, so a port that is open gets one only now and then.
+    async fn call_once(&self, request: &Request) -> Result<Response> {
+        if !request.connects() {
+            return self.call(request).await;
+        }
+        self.open_ports
+            .lock()
+            .retain(|_, (at, _)| at.elapsed() < CONNECT_INTERVAL);
+        if let Some((_, known)) = self.open_ports.lock().get(request) {
+            return Ok(known.clone());
+        }
+        let response = self.call(request).await.unwrap_or_else(|error| Response {
+            code: 0,
+            body: error.to_string(),
+        });
+        if !response.body.to_lowercase().contains("connection refused") {
+            self.open_ports
+                .lock()
+                .insert(request.clone(), (Instant::now(), response.clone()));
+        }
+        Ok(response)
     }
 
     async fn call(&self, request: &Request) -> Result<Response> {

@@ -86,6 +86,16 @@ struct PageMetadata {
 }
 
 impl Filter {
+    /// At most this many changes of one object, and of earlier ones of its name.
+    pub fn newest(address: &Address, limit: usize) -> Self {
+        Self {
+            resource: Some(address.resource.clone()),
+            name: Some(address.name.clone()),
+            limit: Some(limit),
+            ..Self::default()
+        }
+    }
+
     fn selector(&self) -> String {
         let fields = [
             (history::FIELD_RESOURCE, &self.resource),
@@ -183,12 +193,10 @@ impl Remote {
     /// # Errors
     /// As [`Remote::changes`].
     pub async fn changes_of(&self, address: &Address) -> Result<Vec<Change>> {
-        let filter = Filter {
-            resource: Some(address.resource.clone()),
-            name: Some(address.name.clone()),
-            ..Filter::default()
-        };
-        Ok(self.changes(Scope::of(address), &filter).await?.items)
+        Ok(self
+            .changes(Scope::of(address), &Filter::newest(address, usize::MAX))
+            .await?
+            .items)
     }
 
     /// The changes in a namespace and of the Namespace itself, or all if it is empty.

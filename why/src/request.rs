@@ -195,6 +195,11 @@ impl Request {
         )
     }
 
+    /// Whether it opens a connection to a workload, which may log or count it.
+    pub fn connects(&self) -> bool {
+        matches!(self.0, Call::Pod(.., PodCall::Connect(_)))
+    }
+
     /// The right that it needs, as in `list pods in namespace shop`.
     pub(crate) fn right(&self) -> String {
         let (what, namespace) = match &self.0 {

@@ -184,6 +184,12 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &["corten-base", "corten-api", "corten-client", "corten-why"],
         dev: &[],
     },
+    // Web pages on top of that client: docs/decisions/0042.
+    Edges {
+        name: "corten-console",
+        normal: &["corten-api", "corten-client", "corten-remote", "corten-why"],
+        dev: &[],
+    },
     Edges {
         name: "corten",
         normal: &[
@@ -200,6 +206,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-proxy",
             "corten-why",
             "corten-remote",
+            "corten-console",
         ],
         dev: &[],
     },

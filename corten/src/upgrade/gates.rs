@@ -278,6 +278,7 @@ fn is_stable(container: &ContainerStatus) -> bool {
 pub(super) struct StoreFacts {
     pub(super) is_leader: bool,
     pub(super) level: u32,
+    pub(super) bytes: Option<u64>,
 }
 
 pub(super) async fn store_facts(installation: &Installation) -> Result<StoreFacts> {
@@ -291,6 +292,7 @@ pub(super) async fn store_facts(installation: &Installation) -> Result<StoreFact
     Ok(StoreFacts {
         is_leader: gauge("etcd_server_is_leader")? == 1,
         level: gauge("corten_store_cluster_level")?.try_into()?,
+        bytes: gauge("etcd_mvcc_db_total_size_in_bytes").ok(),
     })
 }
 
@@ -335,7 +337,7 @@ impl RequestCounts {
 }
 
 /// The labels and integer values of one metric in Prometheus' text format.
-fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
+pub(super) fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
     metrics.lines().filter_map(move |line| {
         let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
         (labels.is_empty() || labels.starts_with('{')).then_some((labels, value.parse().ok()?))

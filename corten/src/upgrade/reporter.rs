@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use corten_client::cache::Cache;
+use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::time::Instant;
@@ -16,7 +17,7 @@ use super::{executor, gates};
 use crate::cluster::roles::Role;
 use crate::host::context::Context;
 use crate::host::units::Unit;
-use crate::host::{probe, releases};
+use crate::host::{certificates, probe, releases};
 
 /// Between two looks at the local files while this host has a step, and otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,6 +38,7 @@ struct Reporter<'a> {
     upgrades: &'a Cache<ConfigMap>,
     report: Report,
     probe_at: Instant,
+    figures_at: Instant,
     published: Option<(Report, Instant)>,
     /// A step that could not even be journaled, as on a full disk.
     rejected: Option<Outcome>,
@@ -48,6 +50,7 @@ pub(super) async fn run(context: &Context, upgrades: &Cache<ConfigMap>) {
         upgrades,
         report: Report::default(),
         probe_at: Instant::now(),
+        figures_at: Instant::now(),
         published: None,
         rejected: None,
     };
@@ -141,8 +144,12 @@ impl Reporter<'_> {
                 self.report.unready.insert(role.name().to_owned());
             }
         }
+        let is_due = Instant::now() >= self.figures_at;
         if installation.is_server() {
-            self.probe_leaders().await;
+            self.probe_leaders(is_due).await;
+        }
+        if is_due {
+            self.read_figures().await;
         }
         let healthy = self.report.unready.is_empty();
         self.probe_at = Instant::now()
@@ -153,10 +160,34 @@ impl Reporter<'_> {
             };
     }
 
-    async fn probe_leaders(&mut self) {
+    /// What only `corten console` needs. It cannot reach the hosts.
+    async fn read_figures(&mut self) {
+        let installation = &self.context.installation;
+        self.report.certificates_expire = certificates::expiries(installation)
+            .into_iter()
+            .map(|(_, time)| time)
+            .min();
+        if let Ok(metrics) = probe::get(installation, Unit::Host, "/metrics").await {
+            let time = gates::samples(&metrics, "corten_backup_last_success_timestamp_seconds")
+                .map(|(_, it)| it)
+                .find(|it| *it > 0);
+            self.report.last_backup =
+                time.and_then(|it| Timestamp::from_second(it.try_into().ok()?).ok());
+        }
+        if self.report.unready.is_empty() {
+            self.figures_at = Instant::now() + REPUBLISH_INTERVAL;
+        }
+    }
+
+    async fn probe_leaders(&mut self, is_due: bool) {
         self.report.leading.clear();
         if let Ok(store) = gates::store_facts(&self.context.installation).await {
             self.report.store_level = Some(store.level);
+            self.report.store_bytes = store
+                .bytes
+                .filter(|_| is_due)
+                .map(rounded_up)
+                .or(self.report.store_bytes);
             if store.is_leader {
                 self.report.leading.insert(Role::Store.name().to_owned());
             }
@@ -172,4 +203,9 @@ impl Reporter<'_> {
             }
         }
     }
+}
+
+/// To whole MiB, and to within an eighth.
+fn rounded_up(bytes: u64) -> u64 {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 16).max(1 << 20))
 }

@@ -159,6 +159,12 @@ pub struct Report {
     pub leading: BTreeSet<String>,
     /// The store's cluster level; servers only.
     pub store_level: Option<u32>,
+    /// The size of its store member in bytes, rounded up so that the report rarely changes; servers only.
+    pub store_bytes: Option<u64>,
+    /// When its last good backup was begun.
+    pub last_backup: Option<Timestamp>,
+    /// When the first of its certificates expires.
+    pub certificates_expire: Option<Timestamp>,
     /// Its latest finished step.
     pub outcome: Option<Outcome>,
 }

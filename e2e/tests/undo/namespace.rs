@@ -82,13 +82,17 @@ fn a_deleted_namespace_comes_back_with_the_rows_of_its_database() -> Result<()> 
     shop.expect("kubectl get namespace shop", 1, &["NotFound"])?;
 
     interrupted(&shop)?;
+    completed(&shop, &before)
+}
+
+fn completed(shop: &Shell<'_>, before: &str) -> Result<()> {
     step("the rest comes back");
     shop.expect(
         "corten undo namespace/shop --yes",
         1,
         &["create statefulset/db", "node port 30111"],
     )?;
-    serves_rows(&shop)?;
+    serves_rows(shop)?;
     let after = shop.run(STATE)?;
     ensure!(
         before == after && before.lines().count() == 13,

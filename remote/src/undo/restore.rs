@@ -260,7 +260,9 @@ impl Planner<'_> {
             (Some(live), Since::Restored) => {
                 // An object without fields has no manager that would show it.
                 let lacks_owners = !old.at("metadata").is_empty_at("ownerReferences")
-                    && ["managedFields", "ownerReferences"].iter().all(|it| live.at("metadata").is_empty_at(it));
+                    && ["managedFields", "ownerReferences"]
+                        .iter()
+                        .all(|it| live.at("metadata").is_empty_at(it));
                 (super::execute::is_unfinished(&live) || lacks_owners).then_some(Action::Finish)
             }
             (Some(live), _) => {

@@ -1,0 +1,25 @@
+//! `corten console`: web pages about a cluster, served on loopback with the user's kubeconfig. See docs/decisions/0042.
+//!
+//! Invariant: all text from the cluster reaches a page through the templates, which escape it.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! server   connections, routes and headers
+//! live     sends a page again when its objects change; streams logs
+//! pages    one module for each view, and the actions
+//! view     the frame of a page, and the parts that several have
+//! cluster  reads of the API for pages
+//! session  who may use the console: token, cookie, Host and Origin
+//! ```
+
+#![warn(missing_docs)]
+
+mod cluster;
+mod live;
+mod pages;
+mod server;
+mod session;
+mod view;
+
+pub use server::serve;

@@ -1,0 +1,173 @@
+//! The two streams: a page again after each change of what it shows, as server-sent events; and a container's log.
+//!
+//! Invariant: after making a page it pauses four times as long, so a large and busy cluster gets fewer updates.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use corten_api::json::Value;
+use corten_client::rest::escape;
+use futures::stream::{self, LocalBoxStream, SelectAll};
+use futures::{FutureExt, StreamExt};
+use http::Method;
+use http_body_util::BodyDataStream;
+use tokio::time::Instant;
+
+use crate::cluster::{Cluster, Console};
+use crate::pages::Route;
+
+/// Without a change, a page is still made again after this, for ages, usage and the history.
+const REFRESH: Duration = Duration::from_secs(5);
+/// Changes within this time are shown together.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+const PAUSE_FACTOR: u32 = 4;
+const LOG_TAIL_LINES: usize = 1000;
+const WATCH_METADATA: &str =
+    "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+
+struct Follower {
+    console: Rc<Console>,
+    route: Route,
+    /// The paths that are watched, and the streams that yield something after each change.
+    paths: BTreeSet<String>,
+    watches: SelectAll<LocalBoxStream<'static, ()>>,
+    /// How long the last page took; `None` before the first.
+    took: Option<Duration>,
+    is_due: bool,
+    sent: String,
+}
+
+/// The content of the page, now and whenever it differs.
+pub(crate) fn page(console: Rc<Console>, route: Route) -> LocalBoxStream<'static, Bytes> {
+    let follower = Follower {
+        console,
+        route,
+        paths: BTreeSet::new(),
+        watches: SelectAll::new(),
+        took: None,
+        is_due: false,
+        sent: String::new(),
+    };
+    stream::unfold(follower, async |mut it| {
+        Some((Box::pin(it.next()).await, it))
+    })
+    .boxed_local()
+}
+
+impl Follower {
+    async fn next(&mut self) -> Bytes {
+        if let Some(took) = self.took {
+            tokio::time::sleep((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            if !std::mem::take(&mut self.is_due) {
+                let changed = self.watches.by_ref().chain(stream::pending()).into_future();
+                drop(tokio::time::timeout(REFRESH, changed).await);
+            }
+            while self.watches.next().now_or_never().flatten().is_some() {}
+        }
+        let started = Instant::now();
+        let made = async {
+            let cluster = Cluster::new(&self.console).await?;
+            anyhow::Ok((self.route.render(&cluster).await?, cluster.watches.take()))
+        };
+        let (page, paths) = match made.await {
+            Ok(made) => made,
+            Err(error) => {
+                // The browser keeps what it shows, and says that it is stale.
+                (self.took, self.sent) = (Some(Duration::ZERO), String::new());
+                return format!(
+                    "event: failure\ndata: {}\n\n",
+                    Value::from(format!("{error:#}"))
+                )
+                .into();
+            }
+        };
+        self.took = Some(started.elapsed());
+        if paths != self.paths {
+            let opened = futures::future::join_all(
+                paths
+                    .iter()
+                    .map(|it| watch(Rc::clone(&self.console), it.clone())),
+            )
+            .await;
+            // What changed before the watches began must not wait for the refresh.
+            (self.watches, self.paths, self.is_due) = (opened.into_iter().collect(), paths, true);
+        }
+        let html = page.body.into_string();
+        if html == self.sent {
+            // A comment, by which the server notices a browser that has gone.
+            return Bytes::from_static(b":\n\n");
+        }
+        let event = format!("data: {}\n\n", Value::from(html.as_str()));
+        self.sent = html;
+        event.into()
+    }
+}
+
+/// Yields after each change of a collection from now on. A watch that ends or is refused is opened again later.
+async fn watch(console: Rc<Console>, path: String) -> LocalBoxStream<'static, ()> {
+    let path =
+        format!("{path}&watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan");
+    let open = move || {
+        let (console, path) = (Rc::clone(&console), path.clone());
+        async move {
+            let response = tokio::time::timeout(
+                REFRESH,
+                console
+                    .remote
+                    .open(Method::GET, &path, WATCH_METADATA, None),
+            )
+            .await;
+            let body = response
+                .ok()
+                .and_then(Result::ok)
+                .filter(|it| it.status().is_success())
+                .map(|it| BodyDataStream::new(it.into_body()));
+            stream::iter(body)
+                .flatten()
+                .take_while(|it| std::future::ready(it.is_ok()))
+                .map(drop)
+        }
+    };
+    let first = open().await;
+    let later = stream::repeat(())
+        .then(|()| tokio::time::sleep(REFRESH * 6))
+        .then(move |()| open())
+        .flatten();
+    first.chain(later).boxed_local()
+}
+
+/// The status code and the bytes of a log, which the server follows. The parameters are those of `pages/pod.rs`.
+pub(crate) async fn log(
+    console: &Console,
+    query: &str,
+) -> Result<(http::StatusCode, LocalBoxStream<'static, Bytes>)> {
+    let get = |wanted| {
+        form_urlencoded::parse(query.as_bytes())
+            .find(|(name, _)| name == wanted)
+            .map(|(_, it)| escape(&it))
+            .unwrap_or_default()
+    };
+    let is_previous = get("previous") == "true";
+    let path = format!(
+        "/api/v1/namespaces/{}/pods/{}/log?container={}&previous={is_previous}&follow={}&tailLines={LOG_TAIL_LINES}",
+        get("namespace"),
+        get("pod"),
+        get("container"),
+        !is_previous
+    );
+    let (head, body) = console
+        .remote
+        .open(Method::GET, &path, "*/*", None)
+        .await?
+        .into_parts();
+    Ok((
+        head.status,
+        BodyDataStream::new(body)
+            .scan((), |(), it| std::future::ready(it.ok()))
+            .boxed_local(),
+    ))
+}

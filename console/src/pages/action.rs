@@ -1,0 +1,281 @@
+//! Scale, restart, delete and undo. A GET shows what would happen and the command that does the same; a POST does it.
+//!
+//! Invariant: what is done is what was shown. If the object or the plan has changed meanwhile, the user is asked again.
+
+use anyhow::{Context, Result, ensure};
+use corten_api::json::{Get, Value, json};
+use corten_api::meta;
+use corten_remote::Address;
+use corten_remote::history::{Filter, Scope};
+use corten_remote::undo::{Options, Plan};
+use corten_why::printable;
+use http::Method;
+use maud::{Markup, html};
+use sha2::{Digest, Sha256};
+
+use super::Route;
+use crate::cluster::{Cluster, JSON};
+use crate::view::{self, Page};
+
+pub(super) const SCALABLE: [&str; 3] =
+    ["deployments.apps", "statefulsets.apps", "replicasets.apps"];
+pub(super) const RESTARTABLE: [&str; 3] =
+    ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
+/// With the first segment of their URLs.
+pub(super) const ALL: [(&str, Action); 4] = [
+    ("scale", Action::Scale),
+    ("restart", Action::Restart),
+    ("delete", Action::Delete),
+    ("undo", Action::Undo),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Scale,
+    Restart,
+    Delete,
+    Undo,
+}
+
+/// What a POST ends in.
+pub(crate) enum Outcome {
+    /// Go to this URL.
+    Done(String),
+    Show(Page),
+}
+
+/// An action that is ready to be confirmed.
+struct Proposal {
+    address: Address,
+    command: String,
+    effect: Markup,
+    /// The object's UID, a space and the replicas to scale from; or a digest of the plan.
+    identity: String,
+    plan: Option<Plan>,
+}
+
+async fn propose(cluster: &Cluster<'_>, action: Action, route: &Route) -> Result<Proposal> {
+    if action == Action::Undo {
+        return Box::pin(propose_undo(cluster, route)).await;
+    }
+    let address = cluster.address(
+        route.get("resource"),
+        route.get("namespace"),
+        route.get("name"),
+    )?;
+    let object = cluster
+        .remote
+        .get(&address)
+        .await?
+        .with_context(|| format!("{address} does not exist"))?;
+    let (verb, flag, effect) = match action {
+        Action::Scale => (
+            "scale",
+            format!(" --replicas={}", replicas(route)?),
+            format!(
+                "The replicas go from {} to {}.",
+                object["spec"]["replicas"],
+                replicas(route)?
+            ),
+        ),
+        Action::Restart => {
+            ensure!(
+                RESTARTABLE.contains(&address.resource.as_str()),
+                "{address} has no rollouts"
+            );
+            (
+                "rollout restart",
+                String::new(),
+                "Its pods are replaced, as in any rollout.".to_owned(),
+            )
+        }
+        _ => (
+            "delete",
+            String::new(),
+            deletion(cluster, &address, &object).await,
+        ),
+    };
+    let command = format!("kubectl {verb} {}{flag}", address.arguments());
+    Ok(Proposal {
+        address,
+        command,
+        effect: html! { p { (effect) } },
+        identity: format!(
+            "{} {}",
+            meta::uid(&object),
+            object["spec"]
+                .int("replicas")
+                .filter(|_| action == Action::Scale)
+                .unwrap_or(0)
+        ),
+        plan: None,
+    })
+}
+
+/// What a deletion means. It promises the trash only if the history has the object, and this user can read it there.
+async fn deletion(cluster: &Cluster<'_>, address: &Address, object: &Value) -> String {
+    let (plural, group) = address.plural_and_group();
+    let has_history = corten_api::history::is_kept(group, plural, object)
+        && cluster
+            .remote
+            .changes(Scope::of(address), &Filter::newest(address, 1))
+            .await
+            .is_ok();
+    let way_back = match plural {
+        _ if !has_history => "You will not be able to undo this.",
+        "persistentvolumes" => "If its reclaim policy is Delete, its data is lost for good.",
+        "namespaces" | "persistentvolumeclaims" | "statefulsets" => {
+            "It can be brought back while the history has it. Data comes back only from local volumes that are still in the trash, and from those with the policy Retain."
+        }
+        _ => "It can be brought back while the history has it.",
+    };
+    format!("It is deleted with all that it holds or owns. {way_back}")
+}
+
+fn replicas(route: &Route) -> Result<u32> {
+    route
+        .get("replicas")
+        .parse()
+        .context("the replicas must be a whole number, 0 or more")
+}
+
+async fn propose_undo(cluster: &Cluster<'_>, route: &Route) -> Result<Proposal> {
+    let (address, changes) = cluster
+        .remote
+        .resolve(
+            &cluster.kinds,
+            route.get("resource"),
+            route.get("namespace"),
+            route.get("name"),
+        )
+        .await?;
+    let to = Some(route.get("to"))
+        .filter(|it| !it.is_empty())
+        .map(str::parse)
+        .transpose()
+        .context("a revision is a number")?;
+    let plan = cluster
+        .remote
+        .plan_undo(
+            &address,
+            &changes,
+            Options {
+                to,
+                ..Options::default()
+            },
+        )
+        .await?;
+    let effect = html! {
+        p { (printable(&plan.title)) }
+        ol.steps { @for step in &plan.steps { li { (printable(&step.title())) (view::diff(&step.diff())) } } }
+        @for line in &plan.missing { p.notice.bad { b { "Missing: " } (printable(line)) } }
+        @for line in &plan.warnings { p.notice.waiting { (printable(line)) } }
+    };
+    // The title has an age, which changes by itself.
+    let shown = Vec::from_iter(plan.steps.iter().map(|it| (it.title(), it.diff())));
+    let identity = format!(
+        "{:x}",
+        Sha256::digest(format!(
+            "{shown:?}{:?}{:?}",
+            plan.missing,
+            changes
+                .iter()
+                .find(|it| !it.is_by_system())
+                .map(|it| it.revision())
+        ))
+    );
+    let command = format!(
+        "corten undo {}{}",
+        address.arguments(),
+        to.map(|it| format!(" --to {it}")).unwrap_or_default()
+    );
+    Ok(Proposal {
+        address,
+        command,
+        effect,
+        identity,
+        plan: Some(plan),
+    })
+}
+
+impl Proposal {
+    fn page(&self, cluster: &Cluster<'_>, action: Action, notice: Option<&str>) -> Page {
+        let title = format!("{action:?} {}", self.address);
+        let body = html! { section.card.confirm {
+            h1 { (printable(&title)) }
+            @if let Some(notice) = notice { p.notice.waiting role="alert" { (notice) } }
+            (self.effect)
+            p.muted { "The same from a shell:" } (view::command(&(self.command.clone() + &cluster.remote.flags())))
+            form.actions method="post" {
+                input type="hidden" name="identity" value=(self.identity);
+                @if self.plan.as_ref().is_none_or(|it| !it.steps.is_empty()) { button.primary.danger[action == Action::Delete] { (format!("{action:?}")) } }
+                a.button href=(view::url("object", &self.address)) { "Cancel" }
+            }
+        } };
+        Page { title, body }
+    }
+}
+
+pub(super) async fn confirm(cluster: &Cluster<'_>, action: Action, route: &Route) -> Result<Page> {
+    Ok(propose(cluster, action, route)
+        .await?
+        .page(cluster, action, None))
+}
+
+/// Does what the user has confirmed.
+pub(crate) async fn perform(
+    cluster: &Cluster<'_>,
+    action: Action,
+    route: &Route,
+) -> Result<Outcome> {
+    let proposal = propose(cluster, action, route).await?;
+    if proposal.identity != route.get("identity") {
+        return Ok(Outcome::Show(proposal.page(
+            cluster,
+            action,
+            Some("It has changed meanwhile, so nothing was done. Look again."),
+        )));
+    }
+    let (address, uid) = (&proposal.address, proposal.identity.split(' ').next());
+    let next = match address.resource.as_str() {
+        "namespaces" if action == Action::Undo => format!("namespace/{}", address.name),
+        _ => view::url("object", address),
+    };
+    if let Some(plan) = &proposal.plan {
+        let problems = Box::pin(plan.execute(cluster.remote, |_| {})).await;
+        ensure!(
+            problems.is_empty(),
+            "the undo is not complete: {}",
+            problems.join("; ")
+        );
+        return Ok(Outcome::Done(next));
+    }
+    let restarted = json!({"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": meta::format_time(cluster.now)}}});
+    let (method, subresource, body) = match action {
+        Action::Scale => (
+            Method::PATCH,
+            "/scale",
+            json!({"metadata": {"uid": uid}, "spec": {"replicas": replicas(route)?}}),
+        ),
+        Action::Restart => (
+            Method::PATCH,
+            "",
+            json!({"metadata": {"uid": uid}, "spec": {"template": restarted}}),
+        ),
+        _ => (
+            Method::DELETE,
+            "",
+            json!({"preconditions": {"uid": uid}, "propagationPolicy": "Background"}),
+        ),
+    };
+    let path = format!(
+        "{}{subresource}?fieldManager=corten-console",
+        address.path()
+    );
+    cluster
+        .remote
+        .send(method, &path, JSON, Some(&body))
+        .await?
+        .success()?;
+    Ok(Outcome::Done(next))
+}

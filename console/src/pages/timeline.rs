@@ -1,0 +1,170 @@
+//! Changes and events in the order of time, and what was deleted.
+
+use anyhow::Result;
+use corten_api::history::Operation;
+use corten_api::json::{Get, Value};
+use corten_api::meta;
+use corten_client::rest::escape;
+use corten_remote::Address;
+use corten_remote::history::Filter;
+use corten_why::{ObjectRef, age, printable};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Event;
+use maud::{Markup, html};
+
+use crate::cluster::{Cluster, JSON};
+use crate::view::{self, Page};
+
+const ROWS_MAX: usize = 200;
+/// The history has no watch. Most changes are to one of these; the others show with the next refresh.
+const OFTEN_CHANGED: [&str; 7] = [
+    "namespaces",
+    "configmaps",
+    "secrets",
+    "services",
+    "persistentvolumeclaims",
+    "deployments.apps",
+    "statefulsets.apps",
+];
+
+/// When an event last occurred, in either of the API's two forms.
+pub(super) fn last_seen(event: &Value) -> Timestamp {
+    let times = [
+        event.at("series").text("lastObservedTime"),
+        event.text("lastTimestamp"),
+        event.text("eventTime"),
+        meta::creation_timestamp(event),
+    ];
+    times
+        .into_iter()
+        .find_map(meta::parse_time)
+        .unwrap_or_default()
+}
+
+/// Follows the namespace, which for a user without rights in all is their own.
+async fn scope<'a>(cluster: &'a Cluster<'_>, namespace: &'a str) -> &'a str {
+    let is_limited = match cluster.address("changes.history.corten.dev", "", "") {
+        Ok(all) if namespace.is_empty() => !cluster.remote.may("list", &all).await.unwrap_or(true),
+        _ => false,
+    };
+    let namespace = if is_limited {
+        &cluster.console.namespace
+    } else {
+        namespace
+    };
+    OFTEN_CHANGED
+        .iter()
+        .filter_map(|it| cluster.address(it, namespace, "").ok())
+        .for_each(|it| cluster.watch(&it));
+    namespace
+}
+
+fn title(name: &str, namespace: &str) -> Markup {
+    html! { h1 { (name) @if !namespace.is_empty() { span.muted { " of " } (view::namespace_link(namespace)) } } }
+}
+
+pub(super) async fn page(cluster: &Cluster<'_>, namespace: &str, has_all_events: bool) -> Page {
+    let (namespace, filter) = (
+        scope(cluster, namespace).await,
+        Filter {
+            limit: Some(ROWS_MAX),
+            ..Filter::default()
+        },
+    );
+    let (all_events, selector) = (
+        Address::of::<Event>(namespace, ""),
+        [(
+            "fieldSelector",
+            if has_all_events { "" } else { "type=Warning" },
+        )],
+    );
+    cluster.watch_selected(&all_events, selector[0].1);
+    let (changes, events) = futures::join!(
+        cluster.remote.timeline(namespace, &filter),
+        cluster.read(&all_events, &selector, JSON)
+    );
+    let changes = cluster.optional(changes).unwrap_or_default();
+    changes.warnings.into_iter().for_each(|it| cluster.note(it));
+    // Changes and events have revisions of the same store, which are finer than their times.
+    let mut rows = Vec::from_iter(changes.items.iter().map(|it| {
+        let address = Address::changed_by(it);
+        (it.revision(), html! { tr {
+            td.nowrap { (age(it.metadata.creation_timestamp, cluster.now)) } td { (view::operation(it)) }
+            td { (view::link(&address)) } td { (view::namespace_link(&address.namespace)) }
+            td.wide { @if it.operation == Operation::Update { code { (printable(&it.summary())) } " " } span.muted { "by " } (view::author(it)) }
+        } })
+    }));
+    let events = cluster.optional(events).unwrap_or_default();
+    let mut events = Vec::from_iter(
+        events
+            .list("items")
+            .iter()
+            .map(|it| (meta::revision(it).unwrap_or_default().get(), it)),
+    );
+    events.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
+    rows.extend(
+        events
+            .iter()
+            .take(ROWS_MAX)
+            .map(|(revision, it)| (*revision, event_row(cluster, it))),
+    );
+    rows.sort_by_key(|(revision, _)| std::cmp::Reverse(*revision));
+    let table = view::table(
+        ["Age", "What", "Object", "Namespace", "Details"],
+        &html! { @for (_, row) in rows.iter().take(ROWS_MAX) { (row) } },
+    );
+    let body = html! {
+        .title { (title("Timeline", namespace)) nav.tabs aria-label="Events" { @for (is_all, label) in [(false, "Changes and warnings"), (true, "With all events")] {
+            a href={ "timeline?namespace=" (escape(namespace)) "&all=" (is_all) } aria-current=[(is_all == has_all_events).then_some("true")] { (label) }
+        } } }
+        section.card { @if rows.is_empty() { (view::empty("Nothing has happened.")) } @else { (table) } }
+    };
+    Page {
+        title: "Timeline".to_owned(),
+        body,
+    }
+}
+
+fn event_row(cluster: &Cluster<'_>, event: &Value) -> Markup {
+    let about = event.at("involvedObject");
+    let group = about
+        .text("apiVersion")
+        .split_once('/')
+        .unwrap_or_default()
+        .0;
+    let object = ObjectRef::new(
+        group,
+        about.text("kind"),
+        about.text("namespace"),
+        about.text("name"),
+    );
+    html! { tr.event {
+        td.nowrap { (age(last_seen(event), cluster.now)) }
+        td { span.tag.waiting[event["type"] == "Warning"] { (printable(event.text("reason"))) } }
+        td { @match cluster.address_of(&object) { Some(it) => (view::link(&it)), None => (printable(&object.to_string())) } }
+        td { (view::namespace_link(meta::namespace(event))) }
+        td.wide.muted { (printable(event.text("message"))) }
+    } }
+}
+
+pub(super) async fn trash(cluster: &Cluster<'_>, namespace: &str) -> Result<Page> {
+    let namespace = scope(cluster, namespace).await;
+    let (deleted, warnings) = cluster.remote.deleted(namespace, None).await?;
+    warnings.into_iter().for_each(|it| cluster.note(it));
+    let rows = html! { @for it in deleted.iter().take(ROWS_MAX) { tr {
+        @let address = Address::changed_by(&it.change);
+        td { (view::link(&address)) } td { (view::namespace_link(&address.namespace)) }
+        td.nowrap { (age(it.change.metadata.creation_timestamp, cluster.now)) " ago" } td { (view::author(&it.change)) }
+        td.wide.muted { (printable(&it.note)) }
+        td { a.button href=(view::url("undo", &address)) { "Undo…" } }
+    } } };
+    let body = html! {
+        .title { (title("Trash", namespace)) p.muted { "What was deleted, and can be brought back" } }
+        section.card { @if deleted.is_empty() { (view::empty("No deletion is kept.")) } @else { (view::table(["Object", "Namespace", "Deleted", "By", "Note", ""], &rows)) } }
+        @if deleted.len() > ROWS_MAX { (view::command("corten history --deleted -A --limit 10000")) }
+    };
+    Ok(Page {
+        title: "Trash".to_owned(),
+        body,
+    })
+}

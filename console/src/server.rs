@@ -1,0 +1,275 @@
+//! Accepts connections on one thread, and answers admitted requests. Invariant: every response has the same strict policy.
+
+use std::convert::Infallible;
+use std::rc::Rc;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use corten_remote::Remote;
+use futures::StreamExt;
+use futures::future::LocalBoxFuture;
+use futures::stream::{self, FuturesUnordered, LocalBoxStream};
+use http::header::{CONTENT_TYPE, LOCATION, SET_COOKIE};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::cluster::{Cluster, Console};
+use crate::pages::action::{self, Outcome};
+use crate::pages::{self, Route, View};
+use crate::session::{Session, Verdict};
+use crate::view::{self, Page};
+
+/// A browser opens six.
+const CONNECTIONS_MAX: usize = 64;
+const FORM_BYTES_MAX: usize = 4096;
+const HTML: &str = "text/html; charset=utf-8";
+const TEXT: &str = "text/plain; charset=utf-8";
+const HEADERS: [(&str, &str); 6] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'self'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+const ASSETS: [(&str, &str, &str); 3] = [
+    (
+        "/assets/console.css",
+        "text/css",
+        include_str!("assets/console.css"),
+    ),
+    (
+        "/assets/console.js",
+        "text/javascript",
+        include_str!("assets/console.js"),
+    ),
+    (
+        "/assets/icon.svg",
+        "image/svg+xml",
+        include_str!("assets/icon.svg"),
+    ),
+];
+
+type Reply = Response<LocalBoxStream<'static, Bytes>>;
+
+struct Server<F> {
+    console: Rc<Console>,
+    session: Session,
+    announce: F,
+    /// Work that must finish even if its browser goes away.
+    jobs: mpsc::Sender<LocalBoxFuture<'static, ()>>,
+}
+
+/// Serves the console until the process ends. `announce` gets each URL that logs in: the first, and a new one after each use.
+///
+/// `namespace` is shown to a user who may not see all. The future is not `Send`.
+///
+/// # Errors
+/// The cluster cannot be reached at the start, or the listener fails.
+pub async fn serve(
+    remote: Remote,
+    namespace: String,
+    listener: TcpListener,
+    announce: impl Fn(&str),
+) -> Result<Infallible> {
+    remote.kinds().await?;
+    let (address, console) = (
+        listener.local_addr()?,
+        Rc::new(Console {
+            remote,
+            namespace,
+            usage: Default::default(),
+        }),
+    );
+    let (jobs, mut queued) = mpsc::channel(1);
+    let server = &Server {
+        console,
+        jobs,
+        session: Session::new(),
+        announce: |path: &str| announce(&format!("http://{address}{path}")),
+    };
+    (server.announce)(&server.session.login());
+    let (mut connections, mut job) = (FuturesUnordered::new(), FuturesUnordered::new());
+    loop {
+        // All arms are cancel-safe. A browser that goes away is no error. Actions take turns.
+        tokio::select! {
+            biased;
+            Some(_) = connections.next() => {}
+            Some(()) = job.next() => {}
+            Some(next) = queued.recv(), if job.is_empty() => job.push(next),
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
+                let service = service_fn(move |request| Box::pin(server.respond(request)));
+                connections.push(http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(accepted?.0), service));
+            }
+        }
+    }
+}
+
+fn reply(
+    code: StatusCode,
+    media_type: &'static str,
+    body: LocalBoxStream<'static, Bytes>,
+) -> Reply {
+    let mut response = Response::new(body);
+    *response.status_mut() = code;
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+}
+
+fn whole(code: StatusCode, media_type: &'static str, body: impl Into<Bytes>) -> Reply {
+    reply(code, media_type, stream::iter([body.into()]).boxed_local())
+}
+
+impl<F: Fn(&str)> Server<F> {
+    async fn respond(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<
+        Response<StreamBody<LocalBoxStream<'static, Result<Frame<Bytes>, Infallible>>>>,
+        Infallible,
+    > {
+        let result = match self.session.check(&request) {
+            Verdict::Refuse(why) => Ok(whole(StatusCode::FORBIDDEN, TEXT, why)),
+            Verdict::Login(cookie) => self.log_in(&cookie),
+            Verdict::Admit(path) => {
+                let path = path.to_owned();
+                self.route(&path, request).await
+            }
+        };
+        let mut response = result.unwrap_or_else(|error| {
+            self.page(StatusCode::BAD_REQUEST, &pages::failure(&error), false)
+        });
+        for (name, value) in HEADERS {
+            response.headers_mut().insert(
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            );
+        }
+        Ok(response.map(|body| StreamBody::new(body.map(|it| Ok(Frame::data(it))).boxed_local())))
+    }
+
+    /// A page moves on, and not a redirect: that would still count as coming from wherever the URL was clicked.
+    fn log_in(&self, cookie: &str) -> Result<Reply> {
+        (self.announce)(&self.session.login());
+        let page = format!(
+            r#"<!DOCTYPE html><title>Corten</title><meta http-equiv="refresh" content="0; url={}">"#,
+            self.session.root
+        );
+        let mut response = whole(StatusCode::OK, HTML, page);
+        response
+            .headers_mut()
+            .insert(SET_COOKIE, cookie.try_into()?);
+        Ok(response)
+    }
+
+    fn page(&self, code: StatusCode, page: &Page, is_live: bool) -> Reply {
+        whole(
+            code,
+            HTML,
+            view::document(
+                &self.session.root,
+                self.console.remote.server(),
+                page,
+                is_live,
+            )
+            .into_string(),
+        )
+    }
+
+    async fn route(&self, path: &str, request: Request<Incoming>) -> Result<Reply> {
+        let (head, body) = request.into_parts();
+        let query = head.uri.query().unwrap_or_default();
+        if head.method != Method::GET {
+            let form = Limited::new(body, FORM_BYTES_MAX)
+                .collect()
+                .await
+                .ok()
+                .context("the form is too large")?
+                .to_bytes();
+            return self
+                .act(path, &format!("{query}&{}", String::from_utf8_lossy(&form)))
+                .await;
+        }
+        if let Some((_, media_type, text)) = ASSETS.iter().find(|it| it.0 == path) {
+            return Ok(whole(StatusCode::OK, media_type, *text));
+        }
+        if path == "/logs" {
+            return crate::live::log(&self.console, query)
+                .await
+                .map(|(code, body)| reply(code, TEXT, body));
+        }
+        if let Some(route) = path
+            .strip_prefix("/live")
+            .and_then(|it| Route::parse(it, query))
+            .filter(Route::is_live)
+        {
+            return Ok(reply(
+                StatusCode::OK,
+                "text/event-stream",
+                crate::live::page(Rc::clone(&self.console), route),
+            ));
+        }
+        let Some(route) = Route::parse(path, query) else {
+            return Ok(self.page(
+                StatusCode::NOT_FOUND,
+                &pages::failure(&anyhow::anyhow!("There is no such page.")),
+                false,
+            ));
+        };
+        // A page that has failed still follows the cluster, and so recovers by itself.
+        Ok(
+            match async { route.render(&Cluster::new(&self.console).await?).await }.await {
+                Ok(page) => self.page(StatusCode::OK, &page, route.is_live()),
+                Err(error) => self.page(
+                    StatusCode::BAD_REQUEST,
+                    &pages::failure(&error),
+                    route.is_live(),
+                ),
+            },
+        )
+    }
+
+    async fn act(&self, path: &str, parameters: &str) -> Result<Reply> {
+        let Some((View::Action(action), route)) =
+            Route::parse(path, parameters).map(|it| (it.view, it))
+        else {
+            return Ok(whole(
+                StatusCode::METHOD_NOT_ALLOWED,
+                TEXT,
+                "This page takes only GET.",
+            ));
+        };
+        let (console, (done, outcome)) = (Rc::clone(&self.console), oneshot::channel());
+        let job = async move {
+            let result =
+                async { action::perform(&Cluster::new(&console).await?, action, &route).await };
+            drop(done.send(Box::pin(result).await));
+        };
+        self.jobs
+            .send(Box::pin(job))
+            .await
+            .ok()
+            .context("the console is ending")?;
+        Ok(match outcome.await?? {
+            Outcome::Show(page) => self.page(StatusCode::CONFLICT, &page, false),
+            Outcome::Done(next) => {
+                let mut response = whole(StatusCode::SEE_OTHER, TEXT, "");
+                response
+                    .headers_mut()
+                    .insert(LOCATION, format!("{}{next}", self.session.root).try_into()?);
+                response
+            }
+        })
+    }
+}

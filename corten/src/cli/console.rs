@@ -1,0 +1,39 @@
+//! `corten console`: flags, and the URL that it prints. The pages are the crate `corten-console`.
+
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result};
+use tokio::net::TcpListener;
+
+use super::remote::{self, Cluster};
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "From another machine: ssh -L PORT:127.0.0.1:PORT HOST corten console --port PORT"
+)]
+pub(super) struct Console {
+    /// Port on 127.0.0.1; by default a free one.
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    port: u16,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+impl Console {
+    /// Returns only with an error.
+    pub(super) async fn run(self) -> Result<bool> {
+        let (cluster, namespace) = self.cluster.connect().await?;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port))
+            .await
+            .with_context(|| format!("cannot listen on port {}", self.port))?;
+        let announce = |url: &str| {
+            drop(remote::print(&format!(
+                "This URL opens the console once: {url}\n"
+            )))
+        };
+        match Box::pin(corten_console::serve(
+            cluster, namespace, listener, announce,
+        ))
+        .await? {}
+    }
+}
