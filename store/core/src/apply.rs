@@ -5,7 +5,7 @@
 mod auth;
 mod leases;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use corten_proto::{
@@ -58,6 +58,9 @@ pub(crate) struct Pending {
     pub(crate) changes: Changes,
     /// The latest version of each key that the round wrote.
     heads: HashMap<Bytes, LatestVersion>,
+    /// The backend's latest response for a key outside `heads`. A transaction looks up the key of its put for its
+    /// comparison first, and a create misses every cache.
+    looked_up: RefCell<Option<(Bytes, Option<Live>)>>,
     known: Arc<Shared>,
     /// Events of the current command; they share the next revision.
     events: Vec<Event>,
@@ -73,6 +76,7 @@ impl<'a> Round<'a> {
             level_max: writer.level_max,
             changes: Changes::default(),
             heads: HashMap::new(),
+            looked_up: RefCell::default(),
             known: Arc::clone(&writer.shared),
             events: Vec::new(),
         };
@@ -246,14 +250,20 @@ impl Pending {
     }
 
     /// The newest version of a key, this command's own included.
-    pub(crate) fn latest(&self, key: &[u8]) -> backend::Result<Option<Live>> {
+    pub(crate) fn latest(&self, key: &Bytes) -> backend::Result<Option<Live>> {
         if let Some(head) = self.heads.get(key) {
             return Ok(head.live.clone());
         }
-        match self.known.heads.get(key, self.state.revision) {
-            Some(head) => Ok(head.live),
-            None => read::get(&self.view, key, self.next_revision()),
+        if let Some(head) = self.known.heads.get(key, self.state.revision) {
+            return Ok(head.live);
         }
+        let mut looked_up = self.looked_up.borrow_mut();
+        if let Some((_, live)) = looked_up.as_ref().filter(|(it, _)| it == key) {
+            return Ok(live.clone());
+        }
+        let live = read::get(&self.view, key, self.next_revision())?;
+        *looked_up = Some((key.clone(), live.clone()));
+        Ok(live)
     }
 
     /// Puts a key as part of the current command.

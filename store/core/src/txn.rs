@@ -5,6 +5,7 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use corten_proto::etcd::etcdserverpb::{
     Compare, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
     compare::{CompareResult, CompareTarget, TargetUnion},
@@ -71,7 +72,7 @@ fn branch<'a>(request: &'a TxnRequest, path: &Path) -> &'a [RequestOp] {
 }
 
 /// Finds the version of a key that comparisons see.
-type Latest<'a> = &'a dyn Fn(&[u8]) -> backend::Result<Option<Live>>;
+type Latest<'a> = &'a dyn Fn(&Bytes) -> backend::Result<Option<Live>>;
 
 fn choose(
     view: &dyn Read,
@@ -139,7 +140,7 @@ fn absent() -> Live {
         created: Revision::ZERO,
         version: 0,
         lease: LeaseId::NONE,
-        value: bytes::Bytes::new(),
+        value: Bytes::new(),
     }
 }
 
