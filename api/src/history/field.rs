@@ -70,11 +70,13 @@ fn compare<'a>(path: &mut Vec<Step<'a>>, old: &'a Value, new: &'a Value, found: 
     match (old, new) {
         (Value::Object(old), Value::Object(new)) if old.ptr_eq(new) => {}
         _ if is_open || (old.is_object() && new.is_object()) => {
-            let keys = |it: &'a Value| it.as_object().into_iter().flat_map(Map::keys);
-            for key in keys(old).chain(keys(new).filter(|key| old.get(key.as_str()).is_none())) {
+            let fields = |it: &'a Value| it.as_object().into_iter().flat_map(Map::iter);
+            let added = fields(new).filter(|(key, _)| old.get(key.as_str()).is_none());
+            let pairs = fields(old).map(|(key, value)| (key, value, new.at(key)));
+            for (key, old, new) in pairs.chain(added.map(|(key, value)| (key, &NULL, value))) {
                 path.push(Step::Key(key));
-                if !is_ignored(path) && old.at(key) != new.at(key) {
-                    compare(path, old.at(key), new.at(key), found);
+                if !is_ignored(path) && old != new {
+                    compare(path, old, new, found);
                 }
                 path.pop();
             }

@@ -7,6 +7,7 @@ use corten_api::json::Get;
 use corten_api::meta;
 use corten_json::{Value, json};
 use jiff::SignedDuration;
+use serde::Serialize;
 
 use super::{Context, Registry, Target};
 use crate::storage::Revision;
@@ -15,6 +16,20 @@ use crate::storage::history::{Record, Scope};
 /// A deletion is recorded when it is requested. If finalizers hold the object for longer than this, its removal is recorded
 /// too, so that it can be undone for the whole window.
 const TERMINATING_LONG: SignedDuration = SignedDuration::from_hours(1);
+
+/// Room for most heads, so that a record's value is built without growing.
+const HEAD_BYTES_USUAL: usize = 256;
+
+/// The first line of a record.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Head<'a> {
+    api_version: &'a str,
+    kind: &'a str,
+    uid: &'a str,
+    user: &'a str,
+    manager: &'a str,
+}
 
 /// One write, for the history.
 pub(super) struct Recorder<'a> {
@@ -114,14 +129,19 @@ impl Recorder<'_> {
             resource: Some(&resource),
             name: Some(meta::name(object)),
         };
-        let head = json!({
-            "apiVersion": object.text("apiVersion"), "kind": kind.kind(), "uid": meta::uid(object),
-            "user": context.user.name, "manager": context.field_manager,
-        });
+        let head = Head {
+            api_version: object.text("apiVersion"),
+            kind: kind.kind(),
+            uid: meta::uid(object),
+            user: &context.user.name,
+            manager: &context.field_manager,
+        };
+        let mut line = Vec::with_capacity(HEAD_BYTES_USUAL + content.len());
+        serde_json::to_writer(&mut line, &head).expect("strings have a JSON form");
         self.registry.history.record(
             scope,
             (context.now, operation, unique),
-            (head.to_vec(), content),
+            (line, content),
             other_bytes,
         )
     }

@@ -11,6 +11,7 @@
 
 mod trim;
 
+use std::fmt::Write as _;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ const OVERHEAD_BYTES: u64 = 1024;
 const TXN_BYTES_MAX: usize = (3 << 19) - (16 << 10);
 /// Smaller content is not worth the time to compress it.
 const PLAIN_BYTES_MAX: usize = 64 << 10;
+/// Room for most keys, so that one is built without growing.
+const KEY_BYTES_USUAL: usize = 160;
 /// Keys per read: about 2 MiB.
 const PAGE: i64 = 10_000;
 
@@ -132,8 +135,10 @@ impl History {
             OBJECTS
         };
         let (seconds, letter) = (time.as_second(), &operation.as_str()[..1]);
+        let mut key = object.prefix(root);
+        write!(key, "{seconds}.{letter}.{bytes}.{unique}").expect("a string takes all");
         Record {
-            key: format!("{}{seconds}.{letter}.{bytes}.{unique}", object.prefix(root)),
+            key,
             value: head.into(),
         }
     }
@@ -220,7 +225,8 @@ impl Scope<'_> {
         let parts = [namespace, self.resource, self.name]
             .into_iter()
             .map_while(|it| it);
-        parts.fold(root.to_owned(), |prefix, part| prefix + part + "/")
+        let start = String::with_capacity(KEY_BYTES_USUAL) + root;
+        parts.fold(start, |prefix, part| prefix + part + "/")
     }
 }
 

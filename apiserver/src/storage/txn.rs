@@ -212,25 +212,26 @@ async fn encode(
     record: Option<&Record>,
 ) -> Result<pb::TxnRequest, Error> {
     let mut success = Vec::with_capacity(txn.ops.len() + 1);
-    let record = record.cloned().map(|Record { key, value }| Op::Put {
-        key,
-        value,
-        ttl: None,
-    });
-    for op in txn.ops.iter().chain(&record) {
+    let put = |key: &String, value, lease| {
+        Ok::<_, Error>(request_op::Request::RequestPut(pb::PutRequest {
+            key: key.clone().into(),
+            value: store.seal(key, value)?,
+            lease,
+            ..Default::default()
+        }))
+    };
+    for op in &txn.ops {
         let request = match op {
-            Op::Put { key, value, ttl } => {
-                let lease = match ttl {
-                    Some(ttl) => store.lease(*ttl).await?,
-                    None => 0,
-                };
-                request_op::Request::RequestPut(pb::PutRequest {
-                    key: key.clone().into(),
-                    value: store.seal(key, value)?,
-                    lease,
-                    ..Default::default()
-                })
-            }
+            Op::Put {
+                key,
+                value,
+                ttl: None,
+            } => put(key, value, 0)?,
+            Op::Put {
+                key,
+                value,
+                ttl: Some(ttl),
+            } => put(key, value, store.lease(*ttl).await?)?,
             Op::Delete { key } => request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
                 key: key.clone().into(),
                 ..Default::default()
@@ -238,6 +239,11 @@ async fn encode(
         };
         success.push(pb::RequestOp {
             request: Some(request),
+        });
+    }
+    if let Some(Record { key, value }) = record {
+        success.push(pb::RequestOp {
+            request: Some(put(key, value, 0)?),
         });
     }
     Ok(pb::TxnRequest {

@@ -276,7 +276,7 @@ async fn a_full_budget_drops_the_oldest_changes_and_fails_no_write() {
     .await;
     let all = Vec::from_iter((0..30).map(|it| format!("Create m{it}, Delete m{it}"))).join(", ");
     assert!(
-        all.ends_with(&seen) && seen.matches("Delete").count() >= 8,
+        all.ends_with(&seen) && seen.matches("Delete").count() >= 7,
         "{seen}"
     );
 }

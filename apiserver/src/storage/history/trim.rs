@@ -13,8 +13,9 @@ use crate::storage::{Error, Op, Txn};
 
 /// Readers skip expired records, so this only bounds for how long they stay on disk.
 const EVERY: Duration = Duration::from_secs(600);
-/// A trim reads all keys. It leaves this part of the budget free, and the next one is due when that is used up.
-const SLACK_DIVISOR: u64 = 8;
+/// A trim leaves this part of the budget free, and the next one is due when this server has used that up. It reads all
+/// keys, for which the store decompresses all values, so each record is read one time less than this.
+const SLACK_DIVISOR: u64 = 4;
 /// Deletions per transaction, below the store's limit of 128 operations.
 const TXN_OPS_MAX: usize = 120;
 
