@@ -168,7 +168,11 @@ impl Remote {
         };
         let mut snapshot = Snapshot::new(jiff::Timestamp::now());
         for _ in 0..ROUNDS_MAX {
-            let answer = corten_why::diagnose(&snapshot, &question);
+            // In a large cluster this takes a second, during which the console must serve its other pages.
+            let question = question.clone();
+            let rules = move || (corten_why::diagnose(&snapshot, &question), snapshot);
+            let answer;
+            (answer, snapshot) = tokio::task::spawn_blocking(rules).await?;
             let missing = snapshot.take_missing();
             if missing.is_empty() {
                 return Ok(answer?);

@@ -57,5 +57,5 @@ pub use discovery::{Kinds, Served, UnknownKind};
 pub use finding::{Cause, Next, ObjectRef, Severity};
 pub use report::{Group, Report, Step};
 pub use request::{Request, Resource, Response};
-pub use snapshot::Snapshot;
+pub use snapshot::{Snapshot, last_seen};
 pub use text::{age, printable, quote, similar};

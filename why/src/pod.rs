@@ -71,7 +71,7 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     lists.flatten().flatten()
 }
 
-fn is_well(pod: &Pod) -> bool {
+pub(crate) fn is_well(pod: &Pod) -> bool {
     pod::phase(pod) == "Succeeded"
         || (pod::is_ready(pod) && statuses(pod).all(|it| it.restart_count == 0))
 }

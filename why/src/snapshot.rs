@@ -18,6 +18,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::finding::Finding;
 use crate::request::{Call, PodCall, Query, Request, Resource, Response};
 use crate::text;
 
@@ -41,6 +42,14 @@ pub struct Snapshot {
     events: OnceLock<BTreeMap<String, Vec<Arc<Event>>>>,
     /// The results of [`Self::similar`], which thousands of pods may ask for.
     similar: RefCell<BTreeMap<(Query, String), Option<String>>>,
+    /// By namespace. The reads that a report adds would otherwise run all rules over all objects again.
+    surveys: RefCell<BTreeMap<String, Survey>>,
+}
+
+/// The result of a survey that missed nothing.
+struct Survey {
+    findings: Vec<Finding>,
+    unchecked: BTreeSet<String>,
 }
 
 /// Whether an object exists.
@@ -76,6 +85,7 @@ impl Snapshot {
             failures: Cell::new(0),
             events: OnceLock::new(),
             similar: RefCell::default(),
+            surveys: RefCell::default(),
         }
     }
 
@@ -185,6 +195,31 @@ impl Snapshot {
     pub(crate) fn checked<T>(&self, rule: impl FnOnce() -> T) -> (T, bool) {
         let before = self.failures.get();
         (rule(), self.failures.get() == before)
+    }
+
+    /// The result of `rules` for a namespace. Once they have missed nothing, they do not run again.
+    pub(crate) fn surveyed<E>(
+        &self,
+        namespace: &str,
+        rules: impl FnOnce() -> Result<Vec<Finding>, E>,
+    ) -> Result<Vec<Finding>, E> {
+        if let Some(known) = self.surveys.borrow().get(namespace) {
+            self.unchecked
+                .borrow_mut()
+                .extend(known.unchecked.iter().cloned());
+            return Ok(known.findings.clone());
+        }
+        let findings = rules()?;
+        if !self.is_incomplete() {
+            let survey = Survey {
+                findings: findings.clone(),
+                unchecked: self.unchecked.borrow().clone(),
+            };
+            self.surveys
+                .borrow_mut()
+                .insert(namespace.to_owned(), survey);
+        }
+        Ok(findings)
     }
 
     /// What could not be read since the last call, each with the reason.
@@ -430,7 +465,7 @@ impl Item {
 }
 
 /// When an event last occurred, in either of the API's two forms.
-pub(crate) fn last_seen(event: &Event) -> Option<Timestamp> {
+pub fn last_seen(event: &Event) -> Option<Timestamp> {
     let in_series = event
         .series
         .as_ref()

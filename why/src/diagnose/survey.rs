@@ -20,6 +20,10 @@ use crate::{autoscaler, claim, deletion, drain, ingress, node, pod, service, wor
 
 /// The problems of a namespace, or of the cluster if it is empty. What is expected or past is left out.
 pub(super) fn survey(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error> {
+    snapshot.surveyed(namespace, || run_rules(snapshot, namespace))
+}
+
+fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error> {
     let workloads = Workload::topmost(snapshot, namespace);
     let pods = snapshot.list::<Pod>(namespace);
     let claims = snapshot.list::<PersistentVolumeClaim>(namespace);
@@ -28,26 +32,23 @@ pub(super) fn survey(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding
     let routes = snapshot.list::<HttpRoute>(namespace);
     let autoscalers = snapshot.list::<HorizontalPodAutoscaler>(namespace);
     snapshot.list::<NetworkPolicy>(namespace);
-    let nodes = namespace
-        .is_empty()
-        .then(|| snapshot.list::<Node>(""))
+    let is_cluster = namespace.is_empty();
+    let nodes = is_cluster.then(|| snapshot.list::<Node>("")).flatten();
+    let api_services = is_cluster
+        .then(|| snapshot.list::<APIService>(""))
+        .flatten();
+    let namespaces = is_cluster.then(|| snapshot.list::<Namespace>("")).flatten();
+    let volumes = is_cluster
+        .then(|| snapshot.list::<PersistentVolume>(""))
         .flatten();
     // These lists answer most later reads, which would otherwise be one call for each object.
     if snapshot.is_incomplete() || (pods.is_none() && workloads.is_empty() && nodes.is_none()) {
         return Err(unreadable(snapshot));
     }
     let mut found = each(&nodes, |it| of_node(snapshot, it));
-    if namespace.is_empty() {
-        found.extend(each(&snapshot.list::<APIService>(""), |it| {
-            of_api_service(it)
-        }));
-        found.extend(each(&snapshot.list::<Namespace>(""), |it| {
-            deleted(snapshot, &**it)
-        }));
-        found.extend(each(&snapshot.list::<PersistentVolume>(""), |it| {
-            deleted(snapshot, &**it)
-        }));
-    }
+    found.extend(each(&api_services, |it| of_api_service(it)));
+    found.extend(each(&namespaces, |it| deleted(snapshot, &**it)));
+    found.extend(each(&volumes, |it| deleted(snapshot, &**it)));
     found.extend(
         workloads
             .iter()
@@ -74,11 +75,12 @@ fn each<K>(objects: &Option<Vec<Arc<K>>>, rule: impl Fn(&Arc<K>) -> Vec<Finding>
 
 /// The findings of a pod that no workload has looked at.
 fn outside_workloads(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
-    let mut found = pod::findings(snapshot, pod);
     // A workload that is scaled down or deleted no longer looks at its pods.
     let is_leaving = pod.metadata.deletion_timestamp.is_some();
-    found.retain(|_| is_leaving || Owner::of_pod(snapshot, pod).workload.is_none());
-    found
+    if !is_leaving && (pod::is_well(pod) || Owner::of_pod(snapshot, pod).workload.is_some()) {
+        return Vec::new();
+    }
+    pod::findings(snapshot, pod)
 }
 
 pub(super) fn of_node(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
