@@ -144,6 +144,16 @@ impl Change {
         }
     }
 
+    /// Whether it is an update that a controller would make again: one by the system, or an operator's finalizer or owner
+    /// reference. `corten why` does not blame such a change, and `corten undo` passes over it.
+    pub fn is_upkeep(&self) -> bool {
+        let is_claim = |it: &Field| matches!(&it.path[..], [Segment::Key(top), Segment::Key(key), ..] if top == "metadata" && (key == "finalizers" || key == "ownerReferences"));
+        let is_adoption = self.user.starts_with(USER_PREFIX)
+            && self.omitted.is_none()
+            && self.fields.iter().all(is_claim);
+        self.operation == Operation::Update && (self.is_by_system() || is_adoption)
+    }
+
     /// Whether `corten undo` made it.
     pub fn is_by_undo(&self) -> bool {
         self.manager == UNDO_MANAGER

@@ -3,10 +3,9 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use corten_api::json::{Get, Value};
 use corten_api::selector::FieldSelector;
-use corten_client::Object;
 use corten_client::rest::escape;
 use corten_remote::{Address, Remote};
 use corten_why::{Kinds, ObjectRef, Question, Report};
@@ -150,9 +149,4 @@ impl<'a> Cluster<'a> {
     pub(crate) fn age(&self, time: &Value) -> String {
         corten_api::strategy::duration::age(time, self.now)
     }
-}
-
-/// Reads an object as a built-in kind.
-pub(crate) fn typed<K: Object>(object: &Value) -> Result<K> {
-    K::from_json(&object.to_vec()).context("an object cannot be decoded")
 }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use corten_api::rules::MetaExt;
 use corten_api::rules::host_port;
 use corten_api::rules::keys::LABEL_SERVICE_NAME;
+use corten_api::rules::keys::POOLS_CONFIG_MAP;
 use corten_api::rules::load_balancer::{ADDRESS, LEASE_LABEL, LEASE_NAMESPACE};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -34,8 +35,6 @@ use assign::NodeInfo;
 use recent::Recent;
 use request::{Port, Request};
 
-/// The ConfigMap in `kube-system` that has a key for each pool.
-const POOLS: &str = "load-balancer-pools";
 /// Indexes with the single key "": Services that matter here, and pods with host ports.
 const RELEVANT: &str = "load-balancer";
 /// Index of slices by namespace and Service, whoever manages them.
@@ -69,8 +68,9 @@ struct View {
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
-    let pools = caches
-        .selected(ListOptions::namespace("kube-system").fields(&format!("metadata.name={POOLS}")));
+    let pools = caches.selected(
+        ListOptions::namespace("kube-system").fields(&format!("metadata.name={POOLS_CONFIG_MAP}")),
+    );
     let leases = caches.selected(ListOptions::namespace(LEASE_NAMESPACE).labels(LEASE_LABEL));
     let controller = LoadBalancers {
         require_class: starter.config.load_balancer_require_class,
@@ -175,7 +175,7 @@ impl Controller for LoadBalancers {
             host_ports,
             pools: self
                 .pools
-                .get("kube-system", POOLS)
+                .get("kube-system", POOLS_CONFIG_MAP)
                 .and_then(|pools| pools.data.clone())
                 .unwrap_or_default(),
             leases,

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use corten::cluster::roles::Role;
 use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::shell::{ROOT, Shell};
 use corten_e2e::wait::until;
 
 use load::Load;
@@ -151,6 +152,7 @@ fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Dura
 fn single_host(cluster: &Cluster) -> Result<()> {
     let host = &HOSTS[..1];
     let (old, new) = install(cluster, host, true)?;
+    let shell = Shell::new(cluster, "console")?;
     let upgrade =
         |options: &[&'static str]| [&["upgrade", &new.version], &QUICK[..], options].concat();
 
@@ -188,20 +190,27 @@ fn single_host(cluster: &Cluster) -> Result<()> {
     )?;
     cluster.lab().start_host("h1", None)?;
     wait_for_status(cluster, "Halted")?;
+    wait_for_console(&shell, &["Halted", "2 of 7 units run", "apiserver"])?;
     contains(
         &cluster.corten_fails("h1", &["release", "remove", &new.version])?,
         "host store",
     )?;
     std::fs::write(fixed, "")?;
     contains(&cluster.corten("h1", &["upgrade", "resume"])?, "Soaking")?;
+    soak_and_finalize(&shell, &old, &new)?;
+    all_run(cluster, host, &new)
+}
 
+fn soak_and_finalize(shell: &Shell<'_>, old: &Release, new: &Release) -> Result<()> {
     step("a role that was put back by hand keeps the soak from expiring");
+    let cluster = shell.cluster;
     cluster.corten("h1", &["upgrade", "pause"])?;
     cluster.corten("h1", &["release", "use", &old.version, "--role=proxy"])?;
     wait_for_status(
         cluster,
         &format!("{:<13}{}", new.version, old.version.clone() + "  "),
     )?;
+    wait_for_console(shell, &["Soaking", "Paused", "6 of 7 units run"])?;
     let patch = r#"{"data": {"soak": "1s", "paused": "false"}}"#;
     cluster.kubectl(&[
         "-n",
@@ -220,8 +229,15 @@ fn single_host(cluster: &Cluster) -> Result<()> {
     contains(
         &cluster.corten_fails("h1", &["upgrade", "rollback"])?,
         "was finalized",
-    )?;
-    all_run(cluster, host, &new)
+    )
+}
+
+/// Waits until the console's first page has all of `parts`.
+fn wait_for_console(shell: &Shell<'_>, parts: &[&str]) -> Result<()> {
+    let script = format!("/usr/bin/python3 {ROOT}/e2e/tests/console/overview.py");
+    shell
+        .until(&script, |_, page| parts.iter().all(|it| page.contains(it)))
+        .map(drop)
 }
 
 /// Installs N-1 on `hosts`, the first three as servers; returns N-1 and N.

@@ -394,7 +394,7 @@ impl Remote {
 }
 
 /// Reads an object as a built-in kind.
-pub(crate) fn typed<K: corten_client::Object>(object: &Value) -> Result<K> {
+pub fn typed<K: corten_client::Object>(object: &Value) -> Result<K> {
     Ok(K::from_json(&object.to_vec())?)
 }
 

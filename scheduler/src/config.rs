@@ -33,7 +33,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             client: ClientConfig::default(),
-            scheduler_name: "default-scheduler".to_owned(),
+            scheduler_name: corten_api::rules::keys::DEFAULT_SCHEDULER.to_owned(),
             admin_listen: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 10_259))),
             admin_cert: None,
             admin_key: None,

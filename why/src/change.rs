@@ -79,8 +79,6 @@ fn of(snapshot: &Snapshot, object: &ObjectRef) -> Option<Change> {
         name: object.name.clone(),
     })?;
     let changes = serde_json::from_str::<List>(&response.body).ok()?.items;
-    let last = changes
-        .into_iter()
-        .find(|it| !(it.operation == Operation::Update && it.is_by_system()))?;
+    let last = changes.into_iter().find(|it| !it.is_upkeep())?;
     (last.operation != Operation::Create && !last.is_by_undo()).then_some(last)
 }

@@ -249,7 +249,8 @@ impl Owner {
             object.recreate(&patch)
         } else if object.is::<Job>() {
             // The API server generates these for each new Job.
-            let labels = json!({"labels": {"controller-uid": null, "batch.kubernetes.io/controller-uid": null}});
+            let removed = corten_api::kinds::batch::job::UID_LABELS.map(|it| (it, Value::Null));
+            let labels = json!({"labels": Value::from_iter(removed)});
             let template = json!({"metadata": labels, "spec": spec});
             object.recreate(
                 &json!({"metadata": labels, "spec": {"selector": null, "template": template}}),

@@ -5,6 +5,7 @@ mod claims;
 mod constraints;
 mod resources;
 
+use corten_api::rules::keys::DEFAULT_SCHEDULER;
 use corten_api::rules::keys::TAINT_UNSCHEDULABLE;
 use corten_api::rules::pod;
 use corten_scheduler::core::explain::{Reason, parse_details};
@@ -31,7 +32,6 @@ pub(crate) const LACKS_ROOM: [&str; 5] = [
     "PodAntiAffinity",
     "ClaimInUse",
 ];
-const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
 type Details<'a> = [(&'a str, Vec<Reason>)];
 

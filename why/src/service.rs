@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::rules::keys::LABEL_SERVICE_NAME;
+use corten_api::rules::keys::POOLS_CONFIG_MAP;
 use corten_api::rules::pod::{is_active, is_ready};
 use corten_api::rules::selector::{LabelMap, requiring, selects_map};
 use corten_api::rules::{MetaExt, node};
@@ -90,7 +91,8 @@ impl Subject<'_> {
 
     fn without_selector(&self) -> Option<Vec<Finding>> {
         // The proxy of each node answers at its address.
-        if self.object == ObjectRef::named::<Service>("kube-system", "kube-dns") {
+        if self.object == ObjectRef::named::<Service>("kube-system", corten_proxy::dns::OBJECT_NAME)
+        {
             return None;
         }
         let of_service = LabelSelector::exactly([(LABEL_SERVICE_NAME, self.object.name.as_str())]);
@@ -328,7 +330,7 @@ impl Subject<'_> {
             } else if let Some(pool) =
                 text::between(message, "pool ", " ").map(|it| it.trim_end_matches(':'))
             {
-                let pools = ObjectRef::new("", "ConfigMap", "kube-system", "load-balancer-pools");
+                let pools = ObjectRef::new("", "ConfigMap", "kube-system", POOLS_CONFIG_MAP);
                 cause.fix(
                     format!("Give the pool {pool} enough addresses."),
                     pools.kubectl("edit", ""),

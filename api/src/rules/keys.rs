@@ -52,6 +52,12 @@ pub const RESTART_ON_CHANGE: &str = "corten.dev/restart-on-change";
 pub const CONFIG_DIGESTS: &str = "corten.dev/config-digests";
 /// The annotation of a Node with what its host daemon reports, as JSON.
 pub const HOST_REPORT: &str = "corten.dev/host-report";
+/// The ConfigMap in `kube-system` that holds the state of an upgrade.
+pub const UPGRADE_CONFIG_MAP: &str = "corten-upgrade";
+/// The ConfigMap in `kube-system` that has a key for each pool of load balancer addresses.
+pub const POOLS_CONFIG_MAP: &str = "load-balancer-pools";
+/// The scheduler of pods without a `schedulerName`.
+pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
 /// The ConfigMap of each namespace with the cluster's CA.
 pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 /// The annotation that turns on zone hints for a Service.

@@ -7,11 +7,12 @@ use corten_api::meta;
 use corten_api::rules::{pod, storage};
 use corten_client::rest::escape;
 use corten_remote::Address;
+use corten_remote::history::typed;
 use corten_why::{Report, Severity, printable};
 use k8s_openapi::api::core::v1::Pod;
 use maud::{Markup, html};
 
-use crate::cluster::{Cluster, JSON, METADATA, typed};
+use crate::cluster::{Cluster, JSON, METADATA};
 use crate::view::{self, Health, Page};
 
 const HEADINGS: [&str; 5] = ["Ingress", "Service", "Workload", "Pods", "Claims"];

@@ -1,19 +1,20 @@
 //! The first page: what is wrong, the namespaces, the nodes and the control plane.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::json::{Get, Value};
 use corten_api::meta;
-use corten_api::rules::keys::HOST_REPORT;
+use corten_api::rules::keys::{HOST_REPORT, UPGRADE_CONFIG_MAP};
 use corten_api::rules::{MetaExt, node, pod, resources};
 use corten_client::rest::escape;
 use corten_remote::Address;
+use corten_remote::history::typed;
 use corten_why::{Report, Severity, age, printable};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use maud::{Markup, html};
 
-use crate::cluster::{Cluster, JSON, METADATA, typed};
+use crate::cluster::{Cluster, JSON, METADATA};
 use crate::view::{self, Health, Page, amount, card};
 
 /// Rows of nodes, and tiles of namespaces. Those with problems come first.
@@ -215,12 +216,12 @@ async fn control_plane(cluster: &Cluster<'_>, nodes: &[Value]) -> Markup {
             .filter_map(move |(name, it)| Some((it.text(key).parse::<Timestamp>().ok()?, name)))
     };
     let members = hosts.iter().filter(|(_, it)| it["units"].has("store"));
-    let address = Address::of::<ConfigMap>("kube-system", "corten-upgrade");
+    let address = Address::of::<ConfigMap>("kube-system", UPGRADE_CONFIG_MAP);
     cluster.watch(&address);
     let upgrade = cluster
         .optional(cluster.remote.get(&address).await)
         .flatten()
-        .and_then(|it| Value::parse(it["data"].text("status").as_bytes()).ok());
+        .unwrap_or_default();
     // A report stays on its Node when the host dies.
     let is_silent = |name: &str| {
         !nodes
@@ -248,26 +249,49 @@ async fn control_plane(cluster: &Cluster<'_>, nodes: &[Value]) -> Markup {
                     span.muted { " on " (host) }
                 } }
                 dt { "Release" }
-                dd { (release(&hosts, upgrade.as_ref())) }
+                dd { (release(&hosts, &upgrade["data"])) }
             } }
         },
     )
 }
 
-fn release(hosts: &[(String, Value)], upgrade: Option<&Value>) -> Markup {
+/// `upgrade` is the data of the upgrade's ConfigMap: `corten/src/upgrade/objects.rs`.
+fn release(hosts: &[(String, Value)], upgrade: &Value) -> Markup {
     let units = Vec::from_iter(
         hosts
             .iter()
             .flat_map(|(_, it)| it.entries("units"))
             .filter_map(|(_, it)| it.as_str()),
     );
-    let Some(upgrade) = upgrade.filter(|it| it["phase"] != "Complete") else {
-        return html! { (printable(&Vec::from_iter(std::collections::BTreeSet::from_iter(units)).join(", "))) };
+    let status = Value::parse(upgrade.text("status").as_bytes()).unwrap_or_default();
+    let phase = status.text("phase");
+    let is_finished = matches!(phase, "" | "Complete" | "RolledBack");
+    let goal = status.text(if phase.starts_with("Roll") {
+        "from"
+    } else {
+        "to"
+    });
+    let done = units.iter().filter(|it| **it == goal).count();
+    let (failure, blocked) = (status.text("failure"), upgrade.text("blocked"));
+    let health = if phase.ends_with("Halted") {
+        Health::Bad
+    } else {
+        Health::Waiting
     };
-    let done = units.iter().filter(|it| upgrade["to"] == **it).count();
     html! {
-        (printable(&format!("{} → {}: {}", upgrade.text("from"), upgrade.text("to"), upgrade.text("phase"))))
-        progress value=(done) max=(units.len()) {}
-        small.muted { (done) " of " (units.len()) " units. " (printable(upgrade.text("failure"))) }
+        @if is_finished {
+            (printable(&Vec::from_iter(BTreeSet::from_iter(units.iter().copied())).join(", ")))
+            @if phase == "RolledBack" { p { small.muted { (printable(status.text("to"))) " was rolled back." } } }
+        } @else {
+            .row {
+                (printable(&format!("{} → {}", status.text("from"), status.text("to"))))
+                (health.badge(&printable(phase)))
+                @if upgrade["paused"] == "true" { (Health::Idle.badge("Paused")) }
+            }
+            progress value=(done) max=(units.len()) {}
+            small.muted { (done) " of " (units.len()) " units run " (printable(goal)) }
+        }
+        @if phase != "Complete" && !failure.is_empty() { p { small { (printable(failure)) } } }
+        @if !blocked.is_empty() { p { (Health::Waiting.badge("Blocked")) " " small { (printable(blocked)) } } }
     }
 }

@@ -6,12 +6,13 @@ use corten_api::meta;
 use corten_api::rules::resources::{enforced_limit, pod_request};
 use corten_client::rest::escape;
 use corten_remote::Address;
+use corten_remote::history::typed;
 use k8s_openapi::api::core::v1::Pod;
 use maud::{Markup, PreEscaped, html};
 use plotters::prelude::*;
 
 use super::Route;
-use crate::cluster::{Cluster, Sample, typed};
+use crate::cluster::{Cluster, Sample};
 use crate::view::{self, amount, card};
 
 /// Samples of one pod, which are 5 s apart; and pods whose samples are kept.

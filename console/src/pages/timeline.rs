@@ -7,6 +7,7 @@ use corten_api::meta;
 use corten_client::rest::escape;
 use corten_remote::Address;
 use corten_remote::history::Filter;
+use corten_remote::history::typed;
 use corten_why::{ObjectRef, age, printable};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Event;
@@ -27,17 +28,10 @@ const OFTEN_CHANGED: [&str; 7] = [
     "statefulsets.apps",
 ];
 
-/// When an event last occurred, in either of the API's two forms.
+/// When an event last occurred; or when it was created, if it does not say.
 pub(super) fn last_seen(event: &Value) -> Timestamp {
-    let times = [
-        event.at("series").text("lastObservedTime"),
-        event.text("lastTimestamp"),
-        event.text("eventTime"),
-        meta::creation_timestamp(event),
-    ];
-    times
-        .into_iter()
-        .find_map(meta::parse_time)
+    let seen = typed(event).ok().and_then(|it| corten_why::last_seen(&it));
+    seen.or_else(|| meta::parse_time(meta::creation_timestamp(event)))
         .unwrap_or_default()
 }
 

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::pool::Pool;
 use super::request::{self, CLASS_L2, CLASS_NODE, POOL, Port, Request};
-use super::{POOLS, View};
+use super::{POOLS_CONFIG_MAP, View};
 
 /// Nodes in one status. Clients need only a few, and every node gets a rule for each address and port.
 const NODES_MAX: usize = 100;
@@ -228,10 +228,9 @@ impl<'a> Assigner<'a> {
     }
 
     fn in_pool(&mut self, request: &'a Request, name: &str) -> Result<Outcome, String> {
-        let text =
-            self.view.pools.get(name).ok_or_else(|| {
-                format!("the ConfigMap kube-system/{POOLS} has no pool {name:.100}")
-            })?;
+        let text = self.view.pools.get(name).ok_or_else(|| {
+            format!("the ConfigMap kube-system/{POOLS_CONFIG_MAP} has no pool {name:.100}")
+        })?;
         let pool = match Pool::parse(text).map_err(|error| format!("pool {name}: {error}")) {
             Ok(pool) => pool,
             Err(reason) if request.current.is_empty() => return Err(reason),

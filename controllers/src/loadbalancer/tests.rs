@@ -73,7 +73,7 @@ impl Cluster {
             slices: cache(&self.slices),
             pods: cache(&[pod]).with_index(RELEVANT, pod_keys),
             pools: cache(&[
-                json!({"metadata": {"namespace": "kube-system", "name": POOLS}, "data": self.pools}),
+                json!({"metadata": {"namespace": "kube-system", "name": POOLS_CONFIG_MAP}, "data": self.pools}),
             ]),
             leases: cache(&self.leases),
             recent: Mutex::new(recent.unwrap_or_else(|| Recent::new(Instant::now()))),

@@ -11,8 +11,6 @@ use serde_json::{Value, json};
 use crate::cluster::identities::{ADMINS, SERVERS};
 use crate::host::config::ClusterConfig;
 
-/// The ConfigMap in `kube-system` that holds the state of an upgrade.
-pub(crate) const UPGRADE: &str = "corten-upgrade";
 /// The namespace of tokens and published settings.
 pub const NAMESPACE: &str = "kube-system";
 /// The group of node tokens.
@@ -94,7 +92,7 @@ fn objects() -> Vec<Value> {
     let read = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [CONFIG_MAP], "verbs": ["get"]});
     let metadata = json!({"namespace": NAMESPACE, "name": "corten:cluster-config"});
     objects.extend(grant(&metadata, &read, "Group", "system:bootstrappers"));
-    let upgrade = UPGRADE;
+    let upgrade = corten_api::rules::keys::UPGRADE_CONFIG_MAP;
     let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [upgrade], "verbs": ["get", "list", "watch"]});
     let metadata = json!({"namespace": NAMESPACE, "name": "corten:upgrade"});
     objects.extend(grant(&metadata, &watch, "Group", "system:nodes"));

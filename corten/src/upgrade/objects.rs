@@ -18,7 +18,7 @@ use super::state::{Host, OnFailure, Report, Request, Status};
 /// The ConfigMap's namespace.
 pub const NAMESPACE: &str = "kube-system";
 /// The ConfigMap's name.
-pub const NAME: &str = crate::host::seed::UPGRADE;
+pub const NAME: &str = corten_api::rules::keys::UPGRADE_CONFIG_MAP;
 /// A node may write only its own Node, and so only its own report.
 const REPORT: &str = corten_api::rules::keys::HOST_REPORT;
 /// Keeps sums of timeouts far from overflow.

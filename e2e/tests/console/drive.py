@@ -1,10 +1,14 @@
 """Uses `corten console` as a person would. Usage: drive.py SCREENSHOTS. The kubeconfig's namespace must be `shop`, and empty."""
 
+import contextlib
 import http.server
 import json
+import socket
 import subprocess
 import sys
+import tempfile
 import threading
+import urllib.parse
 from pathlib import Path
 
 from selenium import webdriver
@@ -51,6 +55,44 @@ class Console:
     def open(self, path, *parts):
         browser.get(self.root + path)
         shows(*parts)
+
+
+class Link:
+    """A TCP connection to the API server that can be cut, and a kubeconfig that uses it."""
+
+    def __init__(self):
+        config = json.loads(sh("kubectl config view --raw --minify --flatten -o json"))
+        cluster = config["clusters"][0]["cluster"]
+        self.server = urllib.parse.urlsplit(cluster["server"])
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.sockets, self.is_cut = [], False
+        cluster["server"] = f"https://127.0.0.1:{self.listener.getsockname()[1]}"
+        self.kubeconfig = tempfile.NamedTemporaryFile("w")
+        json.dump(config, self.kubeconfig)
+        self.kubeconfig.flush()
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        while client := self.listener.accept()[0]:
+            if self.is_cut:
+                client.close()
+                continue
+            server = socket.create_connection((self.server.hostname, self.server.port))
+            self.sockets += [client, server]
+            for ends in [(client, server), (server, client)]:
+                threading.Thread(target=self.copy, args=ends, daemon=True).start()
+
+    def copy(self, source, sink):
+        with contextlib.suppress(OSError):
+            while (data := source.recv(65536)) and not self.is_cut:
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_RDWR)
+
+    def cut(self):
+        self.is_cut = True
+        for it in self.sockets:
+            with contextlib.suppress(OSError):
+                it.shutdown(socket.SHUT_RDWR)
 
 
 def text():
@@ -218,6 +260,35 @@ def other_origins(console):
     shows("Each works once")
 
 
+def upgrade(console):
+    print("== an upgrade that has halted; e2e/tests/upgrade.rs reads the page during a real one")
+    report = json.loads(sh("kubectl get node h1 -o json"))["metadata"]["annotations"]["corten.dev/host-report"]
+    version = json.loads(report)["units"]["host"]
+    status = {"requested": version, "from": "0.0.1", "to": version, "phase": "Halted", "failure": "proxy on h2 keeps exiting"}
+    record = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "corten-upgrade"}, "data": {"status": json.dumps(status)}}
+    console.open("", "Release")
+    sh("kubectl create -n kube-system -f -", json.dumps(record))
+    shows("Halted", "units run", "keeps exiting")
+    screenshots("upgrade")
+    sh("kubectl delete -n kube-system configmap corten-upgrade")
+
+
+def outage():
+    print("== without the API server a page says that it is stale; afterwards page and log go on")
+    link = Link()
+    with Console(f"--kubeconfig {link.kubeconfig.name}") as console:
+        console.open("object/pods/shop/db-0", "checkpoint", "Live")
+
+        def cut_and_heal():
+            link.cut()
+            shows("Stale")
+            last = sh("kubectl logs db-0 --tail 1").split("checkpoint ")[1].split()[0]
+            link.is_cut = False
+            shows("Live", f"checkpoint {int(last) + 2}")
+
+        without_reload(cut_and_heal)
+
+
 def few_rights():
     print("== a viewer of one namespace")
     with Console("--as viewer") as console:
@@ -236,12 +307,13 @@ sh(f"for it in deploy/web deploy/checkout sts/db; do kubectl rollout status $it 
 with start_browser() as browser:
     try:
         with Console() as first:
-            for part in [break_and_undo, pod, actions, search, hostile_text]:
+            for part in [break_and_undo, pod, actions, search, upgrade, hostile_text]:
                 part(first)
             # An error page has the code 400, and so has the log of a run that there has not been.
             errors = [it for it in browser.get_log("browser") if it["level"] == "SEVERE" and it["source"] != "network"]
             assert not errors, errors
             other_origins(first)
+        outage()
         few_rights()
     except Exception:
         browser.save_screenshot(str(SCREENSHOTS / "failure.png"))

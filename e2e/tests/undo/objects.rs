@@ -56,6 +56,26 @@ spec:
   volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}}]
 ";
 
+const WITH_DEPENDENTS: &str = "apiVersion: v1
+kind: Service
+metadata: {name: outside}
+spec: {ports: [{port: 5432}]}
+---
+apiVersion: v1
+kind: Endpoints
+metadata: {name: outside}
+subsets: [{addresses: [{ip: 192.0.2.7}], ports: [{port: 5432}]}]
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: robot}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: robot, annotations: {kubernetes.io/service-account.name: robot}}
+type: kubernetes.io/service-account-token
+";
+
 #[test]
 fn changes_are_shown_and_taken_back_within_the_users_rights() -> Result<()> {
     let cluster = start("undoobj")?;
@@ -70,8 +90,10 @@ fn changes_are_shown_and_taken_back_within_the_users_rights() -> Result<()> {
         claims,
         stateful_set,
         definitions,
+        dependents,
         bad_input,
         rolling,
+        rolling_of_other_kinds,
     ] {
         part(&shell)?;
     }
@@ -272,6 +294,24 @@ fn definitions(shell: &Shell<'_>) -> Result<()> {
         .map(drop)
 }
 
+fn dependents(shell: &Shell<'_>) -> Result<()> {
+    step("a Service comes back with its Endpoints, and an account with a token that works");
+    shell.apply(WITH_DEPENDENTS)?;
+    let who = "token=$(kubectl get secret robot -o jsonpath={.data.token} | base64 -d)
+        echo \"{apiVersion: authentication.k8s.io/v1, kind: TokenReview, spec: {token: '$token'}}\" | sed '1i ---' |
+        kubectl create -f - -o jsonpath={.status.user.username}";
+    let is_robot = |_, text: &str| text.contains("system:serviceaccount:shop:robot");
+    shell.until(who, is_robot)?;
+    shell.run("kubectl delete service/outside sa/robot; kubectl wait --for=delete secret/robot endpoints/outside --timeout=100s")?;
+    shell.expect(
+        "corten undo service/outside --yes >/dev/null; kubectl get endpoints outside",
+        0,
+        &["192.0.2.7:5432"],
+    )?;
+    shell.run("corten undo sa/robot --yes")?;
+    shell.until(who, is_robot).map(drop)
+}
+
 fn bad_input(shell: &Shell<'_>) -> Result<()> {
     step("bad input");
     for (line, message) in [
@@ -330,4 +370,36 @@ fn rolling(shell: &Shell<'_>) -> Result<()> {
             text.contains("GREETING=hello")
         })
         .map(drop)
+}
+
+fn rolling_of_other_kinds(shell: &Shell<'_>) -> Result<()> {
+    step("StatefulSets and DaemonSets roll too");
+    shell.run("kubectl create cm mode --from-literal=MODE=old")?;
+    for kind in ["StatefulSet", "DaemonSet"] {
+        let name = kind.to_lowercase();
+        shell.apply(&format!(
+            "apiVersion: apps/v1
+kind: {kind}
+metadata: {{name: {name}, annotations: {{corten.dev/restart-on-change: 'true'}}}}
+spec:
+  selector: {{matchLabels: {{app: {name}}}}}
+  template:
+    metadata: {{labels: {{app: {name}}}}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers: [{{name: main, image: 'corten/demo:1', envFrom: [{{configMapRef: {{name: mode}}}}]}}]
+"
+        ))?;
+        shell.until(
+            &format!("kubectl exec {name}/{name} -- env; kubectl get {name} {name} -o yaml"),
+            |_, text| text.contains("MODE=old") && text.contains("config-digests"),
+        )?;
+    }
+    shell.run(r#"kubectl patch cm mode -p '{"data":{"MODE":"new"}}'"#)?;
+    for name in ["statefulset", "daemonset"] {
+        shell.until(&format!("kubectl exec {name}/{name} -- env"), |_, text| {
+            text.contains("MODE=new")
+        })?;
+    }
+    Ok(())
 }

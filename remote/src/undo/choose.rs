@@ -1,8 +1,7 @@
 //! Which change of an object an undo is about. Invariant: repeating an undo never takes back more, nor the undo itself.
 
 use anyhow::{Context, Result, bail};
-use corten_api::account_token::USER_PREFIX;
-use corten_api::history::{Change, Field, Operation, Segment};
+use corten_api::history::{Change, Operation};
 use corten_api::meta;
 
 use crate::history::requested;
@@ -79,14 +78,8 @@ fn latest<'a>(address: &Address, changes: &'a [Change], others: &str) -> Result<
     })
 }
 
-/// What controllers have changed is passed over, because they would change it again. So is an operator's finalizer.
 fn is_passed_over(change: &Change) -> bool {
-    let is_claim = |it: &Field| matches!(&it.path[..], [_, Segment::Key(key), ..] if key == "finalizers" || key == "ownerReferences");
-    let is_adoption = change.user.starts_with(USER_PREFIX)
-        && change.omitted.is_none()
-        && change.fields.iter().all(is_claim);
-    change.operation == Operation::Update
-        && (change.is_by_system() || change.is_by_undo() || is_adoption)
+    change.is_upkeep() || (change.operation == Operation::Update && change.is_by_undo())
 }
 
 /// Whether an undo has created the object that now has the name.

@@ -3,6 +3,7 @@
 use corten_api::account_token;
 use corten_api::history::{Field, Segment, diff};
 use corten_api::json::{Get, Value, json};
+use corten_api::kinds::batch::job;
 use corten_api::meta;
 use corten_api::rules::keys::DEPLOYMENT_REVISION;
 use corten_api::rules::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
@@ -12,7 +13,6 @@ use crate::object::Address;
 
 pub(super) const SERVICES: &str = "services";
 const JOBS: &str = "jobs.batch";
-const JOB_UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 
 /// The object to create. It has no owners yet: they come later and get new UIDs, and meanwhile it would be collected.
 pub(super) fn object(resource: &str, deleted: &Value) -> Value {
@@ -59,11 +59,11 @@ pub(super) fn object(resource: &str, deleted: &Value) -> Value {
         }
         JOBS if !deleted.at("spec").flag("manualSelector") => {
             remove(&mut object, "/spec", &["selector"]);
-            remove(&mut object, "/metadata/labels", &JOB_UID_LABELS);
+            remove(&mut object, "/metadata/labels", &job::UID_LABELS);
             remove(
                 &mut object,
                 "/spec/template/metadata/labels",
-                &JOB_UID_LABELS,
+                &job::UID_LABELS,
             );
         }
         _ if is_token(deleted) => {

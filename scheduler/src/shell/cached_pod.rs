@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use corten_api::codec::{Decode, Encode};
+use corten_api::rules::keys::DEFAULT_SCHEDULER;
 use corten_api::rules::pod::{condition, is_terminal};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 use crate::core::pod::PodInfo;
-
-/// The scheduler of pods without a `schedulerName`.
-const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
 /// Decoded from a Pod, and never written back.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ pub(crate) mod validate;
 use corten_json::Value;
 use jiff::Timestamp;
 
-pub use self::selector::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL};
+pub use self::selector::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL, UID_LABELS};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, object_at, set};
 use crate::kinds::apps::workload::pod_name_warning;

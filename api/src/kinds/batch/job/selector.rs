@@ -15,6 +15,8 @@ use crate::selector::LabelSelector;
 pub const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 /// The label with the Job's name.
 pub const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+/// Both labels with the Job's uid. A copy of a Job must not have them, because the server generates them.
+pub const UID_LABELS: [&str; 2] = [LEGACY_UID, CONTROLLER_UID_LABEL];
 
 const LEGACY_UID: &str = "controller-uid";
 const LEGACY_NAME: &str = "job-name";

@@ -47,7 +47,7 @@ pub fn default_spec(spec: &mut Value) {
         }
     }
     object_at(spec, "securityContext");
-    default_to(spec, "schedulerName", "default-scheduler");
+    default_to(spec, "schedulerName", crate::rules::keys::DEFAULT_SCHEDULER);
     canonicalize_quantities(spec, "overhead");
 }
 
