@@ -210,7 +210,9 @@ fn finding(cluster: &Cluster<'_>, group: &Group) -> Markup {
         @if !group.affects.is_empty() { p.muted { "It also affects " (name(&group.affects[0])) @if group.affects.len() > 1 { " and " (group.affects.len() - 1) " more" } "." } }
         @if let Some(change) = &group.change { .row.change {
             span { (printable(&change.summary)) }
-            @if let Some(address) = cluster.address_of(&change.object) { a.button href=(url("undo", &address)) { "Undo…" } }
+            @if let Some(address) = cluster.address_of(&change.object) {
+                a.button href={ (url("undo", &address)) @if let Some(revision) = change.revision { "?change=" (revision) } } { "Undo…" }
+            }
         } }
         @if let Some(next) = &cause.next { p { (printable(&next.advice)) } (command(&next.command)) }
     } }

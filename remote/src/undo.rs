@@ -37,7 +37,11 @@ impl Remote {
         changes: &[Change],
         options: Options,
     ) -> Result<Plan> {
-        let mut plan = match choose::choose(address, changes, options.to)? {
+        let choice = match options.change {
+            Some(revision) => choose::update(address, changes, revision)?,
+            None => choose::choose(address, changes, options.to)?,
+        };
+        let mut plan = match choice {
             Choice::Nothing(title) => Plan {
                 title,
                 ..Plan::default()

@@ -1,16 +1,58 @@
-//! The change that came before a finding: who last changed or deleted an object of its chain.
+//! The change that came before a finding: who last deleted an object of its chain, or changed a field that its cause
+//! depends on.
 
-use corten_api::history::{Change, Operation};
-use serde::{Deserialize, Serialize};
+use corten_api::history::{Change, Field, Operation, Segment};
+use serde::Serialize;
 
+use crate::creation::QUOTA_EXCEEDED;
 use crate::discovery::Kinds;
 use crate::finding::ObjectRef;
-use crate::request::Call;
 use crate::snapshot::Snapshot;
 use crate::text::{age, quote};
 
 /// These are made by controllers or by the node itself, so their history says nothing.
 const WITHOUT_HISTORY: [&str; 3] = ["Pod", "ReplicaSet", "Node"];
+/// Reasons that depend on only a few fields, and a key in the path of each such field.
+const NARROW: [(&[&str], &[&str]); 5] = [
+    (
+        &[
+            "InvalidImageName",
+            "ImageNotFound",
+            "ImageNotOnNode",
+            "ImagePullFailed",
+            "RegistryUnreachable",
+            "WrongArchitecture",
+        ],
+        &["image", "imagePullPolicy"],
+    ),
+    (
+        &["CredentialsRefused", "MissingPullSecret", "PullDenied"],
+        &["image", "imagePullSecrets", "serviceAccountName", "data"],
+    ),
+    (
+        &["NoSelector", "SelectorMatchesNothing"],
+        &["selector", "labels"],
+    ),
+    (
+        &["UnknownPortName", "WrongTargetPort"],
+        &["ports", "selector"],
+    ),
+    (&["ScaledToZero"], &["replicas"]),
+];
+/// The other reasons that depend on the number of replicas.
+const BY_REPLICAS: [&str; 11] = [
+    "DisruptionBudget",
+    "HostPortTaken",
+    "InsufficientResources",
+    "NoRoomForSurge",
+    "NoSpaceForVolume",
+    "PodAffinity",
+    "Progressing",
+    QUOTA_EXCEEDED,
+    "ReadWriteOnce",
+    "TopologySpread",
+    "VolumeInUse",
+];
 
 /// The last change that a user has made to an object of a finding. It may or may not be the cause.
 #[derive(Debug, Serialize)]
@@ -19,23 +61,23 @@ pub struct LastChange {
     pub object: ObjectRef,
     /// One line with the time, the user and the fields.
     pub summary: String,
+    /// Its revision, if a plain undo would take back a later change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
     /// The command that takes it back.
     pub command: String,
 }
 
-#[derive(Deserialize)]
-struct List {
-    items: Vec<Change>,
-}
-
-/// The newest change that a user has made to one of these objects.
+/// The newest change that a user has made to one of these objects, and that a cause with this reason may depend on.
 pub(crate) fn latest<'a>(
     snapshot: &Snapshot,
+    reason: &str,
     objects: impl Iterator<Item = &'a ObjectRef>,
 ) -> Option<LastChange> {
-    let (object, change) = objects
-        .filter_map(|it| Some((it, of(snapshot, it)?)))
-        .max_by_key(|(_, it)| it.revision())?;
+    let (object, (change, is_last)) = objects
+        .filter_map(|it| Some((it, of(snapshot, reason, it)?)))
+        .max_by_key(|(_, (it, _))| it.revision())?;
+    let revision = (!is_last).then(|| change.revision());
     let when = format!(
         "{} ago by {}",
         age(change.metadata.creation_timestamp, snapshot.now()),
@@ -50,15 +92,29 @@ pub(crate) fn latest<'a>(
     } else {
         format!(" -n {}", quote(&object.namespace))
     };
-    let command = format!("corten undo {}{namespace}", quote(&object.to_string()));
+    let which = revision
+        .map(|it| format!(" --change {it}"))
+        .unwrap_or_default();
+    let command = format!(
+        "corten undo {}{namespace}{which}",
+        quote(&object.to_string())
+    );
     Some(LastChange {
         object: object.clone(),
         summary: what,
+        revision,
         command,
     })
 }
 
-fn of(snapshot: &Snapshot, object: &ObjectRef) -> Option<Change> {
+/// The deletion of an object that does not exist.
+pub(crate) fn deletion(snapshot: &Snapshot, object: &ObjectRef) -> Option<LastChange> {
+    of(snapshot, "", object).filter(|(it, _)| it.operation == Operation::Delete)?;
+    latest(snapshot, "", [object].into_iter())
+}
+
+/// The change, and whether it is the object's last.
+fn of(snapshot: &Snapshot, reason: &str, object: &ObjectRef) -> Option<(Change, bool)> {
     if WITHOUT_HISTORY.contains(&object.kind.as_str()) || object.name.is_empty() {
         return None;
     }
@@ -73,12 +129,45 @@ fn of(snapshot: &Snapshot, object: &ObjectRef) -> Option<Change> {
             .resource
             .qualified(),
     };
-    let response = snapshot.call(Call::Changes {
-        namespace: object.namespace.clone(),
-        resource,
-        name: object.name.clone(),
-    })?;
-    let changes = serde_json::from_str::<List>(&response.body).ok()?.items;
-    let last = changes.into_iter().find(|it| !it.is_upkeep())?;
-    (last.operation != Operation::Create && !last.is_by_undo()).then_some(last)
+    let changes = snapshot.changes(&resource, &object.namespace, &object.name)?;
+    let may_be_cause = |it: &Change| {
+        it.operation != Operation::Update
+            || it.omitted.is_some()
+            || it
+                .fields
+                .iter()
+                .any(|field| depends_on(reason, object, field))
+    };
+    let (later, change) = changes
+        .into_iter()
+        .filter(|it| !it.is_upkeep())
+        .enumerate()
+        .find(|(_, it)| may_be_cause(it))?;
+    let is_last = later == 0;
+    let can_be_undone = match change.operation {
+        Operation::Create => false,
+        Operation::Update => !change.is_by_undo(),
+        Operation::Delete => is_last,
+    };
+    can_be_undone.then_some((change, is_last))
+}
+
+fn depends_on(reason: &str, object: &ObjectRef, field: &Field) -> bool {
+    let keys = Vec::from_iter(field.path.iter().filter_map(|it| match it {
+        Segment::Key(key) => Some(key.as_str()),
+        Segment::Index(_) => None,
+    }));
+    if let Some((_, wanted)) = NARROW.iter().find(|(reasons, _)| reasons.contains(&reason)) {
+        // A list of containers that gains or loses one is a single field.
+        return matches!(keys[..], [.., "containers" | "initContainers"])
+            || keys.iter().any(|it| wanted.contains(it));
+    }
+    match keys[..] {
+        ["spec", "replicas"] => BY_REPLICAS.contains(&reason),
+        // The pods get those of the template.
+        ["metadata", "labels" | "annotations", ..] => {
+            !matches!(object.group.as_str(), "apps" | "batch")
+        }
+        _ => true,
+    }
 }

@@ -17,8 +17,8 @@ use crate::report::Report;
 use crate::request::Resource;
 use crate::service::{Access, Client};
 use crate::snapshot::{Lookup, Snapshot};
-use crate::text::list;
-use crate::{autoscaler, claim, deletion, discovery, ingress, pod, service, workload};
+use crate::text::{arguments, list, printable};
+use crate::{autoscaler, change, claim, deletion, discovery, ingress, pod, service, workload};
 
 /// The conditions by which kinds without rules of their own say that they work.
 const HEALTH_CONDITIONS: [&str; 6] = [
@@ -54,7 +54,7 @@ pub enum Error {
     NotFound {
         /// A sentence with the object and its namespace.
         what: String,
-        /// Empty, or sentences with the nearest names, each after a space.
+        /// Empty, or sentences with its deletion and the nearest names, each after a space.
         hint: String,
     },
     /// The object could not be read; these are the calls that failed.
@@ -92,6 +92,7 @@ pub fn diagnose(snapshot: &Snapshot, question: &Question) -> Result<Report, Erro
                 Some(Lookup::Absent) => {
                     return Err(not_found(
                         snapshot,
+                        question,
                         &Resource::of::<Namespace>(),
                         "",
                         namespace,
@@ -120,12 +121,28 @@ fn unreadable(snapshot: &Snapshot) -> Error {
     })
 }
 
-fn not_found(snapshot: &Snapshot, resource: &Resource, namespace: &str, name: &str) -> Error {
-    let mut what = format!(
-        "{} does not exist",
-        ObjectRef::new(&resource.group, &resource.kind, namespace, name)
+fn not_found(
+    snapshot: &Snapshot,
+    question: &Question,
+    resource: &Resource,
+    namespace: &str,
+    name: &str,
+) -> Error {
+    let object = ObjectRef::new(&resource.group, &resource.kind, namespace, name);
+    let mut what = format!("{object} does not exist");
+    let deleted = change::deletion(snapshot, &object).map(|it| {
+        printable(&format!(
+            "{} ({}{}).",
+            it.summary,
+            it.command,
+            arguments(&question.kubectl_flags)
+        ))
+    });
+    let mut hints = Vec::from_iter(
+        deleted
+            .into_iter()
+            .chain(snapshot.similar(resource, namespace, name)),
     );
-    let mut hints = Vec::from_iter(snapshot.similar(resource, namespace, name));
     if !namespace.is_empty() {
         what.push_str(&format!(" in namespace {namespace}"));
         let all = snapshot.metadata(resource, "").unwrap_or_default();
@@ -165,7 +182,7 @@ fn one(
         .untyped(resource, namespace, name)
         .ok_or_else(|| unreadable(snapshot))?
     else {
-        return Err(not_found(snapshot, resource, namespace, name));
+        return Err(not_found(snapshot, question, resource, namespace, name));
     };
     let object = ObjectRef::new(&resource.group, &resource.kind, namespace, name);
     let client = match &question.from {
@@ -177,7 +194,13 @@ fn one(
         {
             Lookup::Found(pod) => Some(Client::Pod(pod)),
             Lookup::Absent => {
-                return Err(not_found(snapshot, &Resource::of::<Pod>(), namespace, name));
+                return Err(not_found(
+                    snapshot,
+                    question,
+                    &Resource::of::<Pod>(),
+                    namespace,
+                    name,
+                ));
             }
         },
     };

@@ -11,7 +11,7 @@ use crate::change::LastChange;
 use crate::finding::{Cause, Finding, ObjectRef, Output, Severity};
 use crate::request::Call;
 use crate::snapshot::{Lookup, Snapshot};
-use crate::text::{list, printable, quote};
+use crate::text::{arguments, list, printable};
 
 /// Shorter values, such as `1` or `yes`, would hide every other word of a log.
 const SECRET_BYTES_MIN: usize = 4;
@@ -82,11 +82,15 @@ impl Report {
         }
         for group in findings
             .iter_mut()
-            .filter(|it| it.cause.severity == Severity::Problem)
+            .filter(|it| it.cause.severity != Severity::Past)
             .take(WITH_CHANGE_MAX)
         {
             let chain = group.chain.iter().filter_map(|it| it.objects.first());
-            group.change = crate::change::latest(snapshot, chain.chain([&group.cause.object]));
+            group.change = crate::change::latest(
+                snapshot,
+                group.cause.reason,
+                chain.chain([&group.cause.object]),
+            );
         }
         Self {
             subject,
@@ -98,7 +102,7 @@ impl Report {
 
     /// Gives each kubectl of the commands these arguments, so that they reach the cluster that was asked.
     pub(crate) fn with_kubectl_flags(mut self, flags: &[String]) -> Self {
-        let flags = String::from_iter(flags.iter().map(|it| format!(" {}", quote(it))));
+        let flags = arguments(flags);
         for change in self.findings.iter_mut().filter_map(|it| it.change.as_mut()) {
             change.command.push_str(&flags);
         }

@@ -119,8 +119,14 @@ impl Request {
                 resource,
                 name,
             } => {
-                let fields = FieldSelector::equals(history::FIELD_RESOURCE, resource)
-                    .and_equals(history::FIELD_NAME, name);
+                let fields = FieldSelector::equals(history::FIELD_RESOURCE, resource);
+                let fields = match name.as_str() {
+                    "" => fields.and_equals(
+                        history::FIELD_OPERATION,
+                        history::Operation::Delete.as_str(),
+                    ),
+                    _ => fields.and_equals(history::FIELD_NAME, name),
+                };
                 let changes = Resource {
                     group: history::GROUP.to_owned(),
                     version: history::VERSION.to_owned(),

@@ -174,6 +174,9 @@ impl Subject<'_> {
                     .collect(),
             );
         }
+        if let Some(cause) = self.deleted_workload(selector, &workloads) {
+            return Some(vec![cause.into()]);
+        }
         // Templates lack the labels that controllers add, so a selector that is made from one outlasts a rollout.
         let mut candidates = Vec::from_iter(
             workloads
@@ -222,6 +225,28 @@ impl Subject<'_> {
             ),
         };
         Some(vec![cause.into()])
+    }
+
+    /// The workload that was deleted last among those whose pods had the labels, unless its name is in use again.
+    fn deleted_workload(&self, selector: &LabelMap, existing: &[Workload]) -> Option<Cause> {
+        let namespace = &self.object.namespace;
+        let deletions = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"]
+            .map(|it| self.snapshot.changes(it, namespace, ""));
+        let selected = deletions.into_iter().flatten().flatten().filter_map(|it| {
+            let labels = &it.before.as_ref()?["spec"]["template"]["metadata"]["labels"];
+            let object = ObjectRef::new("apps", &it.object.kind, namespace, &it.object.name);
+            let had_pods = selector
+                .iter()
+                .all(|(key, value)| labels[key.as_str()] == value.as_str());
+            (had_pods && existing.iter().all(|it| it.object() != object))
+                .then_some((it.revision(), object))
+        });
+        let (_, object) = selected.max()?;
+        let summary = format!(
+            "no pod has the labels {}, because {object} is gone",
+            text::labels(selector)
+        );
+        Some(Cause::new("SelectorMatchesNothing", &object, summary))
     }
 
     fn local_policy(&self, pods: &[Arc<Pod>]) -> Option<Cause> {

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use corten_api::history::Change;
 use corten_api::rules::MetaExt;
 use corten_api::rules::selector::LabelMap;
 use corten_api::selector::{FieldSelector, LabelSelector};
@@ -385,6 +386,25 @@ impl Snapshot {
             index
         });
         index.get(meta.uid()).map_or(&[], Vec::as_slice)
+    }
+
+    /// The latest changes of an object, newest first. Without a name, the latest deletions of the resource's objects.
+    pub(crate) fn changes(
+        &self,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Vec<Change>> {
+        #[derive(Deserialize)]
+        struct List {
+            items: Vec<Change>,
+        }
+        let response = self.call(Call::Changes {
+            namespace: namespace.to_owned(),
+            resource: resource.to_owned(),
+            name: name.to_owned(),
+        })?;
+        Some(serde_json::from_str::<List>(&response.body).ok()?.items)
     }
 
     /// Metadata and status of an object of any kind.

@@ -20,6 +20,11 @@ pub fn quote(word: &str) -> String {
     }
 }
 
+/// The words for a shell, each after a space.
+pub(crate) fn arguments(words: &[String]) -> String {
+    words.iter().map(|it| format!(" {}", quote(it))).collect()
+}
+
 /// `text` with control characters and those that reverse the direction of writing as escapes, such as `\u001b`. JSON
 /// reads these as the characters that they stand for.
 pub fn printable(text: &str) -> String {

@@ -149,11 +149,13 @@ async fn propose_undo(cluster: &Cluster<'_>, route: &Route) -> Result<Proposal> 
             route.get("name"),
         )
         .await?;
-    let to = Some(route.get("to"))
-        .filter(|it| !it.is_empty())
-        .map(str::parse)
-        .transpose()
-        .context("a revision is a number")?;
+    let revision = |key| {
+        let text = Some(route.get(key)).filter(|it| !it.is_empty());
+        text.map(str::parse)
+            .transpose()
+            .context("a revision is a number")
+    };
+    let (to, change) = (revision("to")?, revision("change")?);
     let plan = cluster
         .remote
         .plan_undo(
@@ -161,6 +163,7 @@ async fn propose_undo(cluster: &Cluster<'_>, route: &Route) -> Result<Proposal> 
             &changes,
             Options {
                 to,
+                change,
                 ..Options::default()
             },
         )
@@ -187,7 +190,10 @@ async fn propose_undo(cluster: &Cluster<'_>, route: &Route) -> Result<Proposal> 
     let command = format!(
         "corten undo {}{}",
         address.arguments(),
-        to.map(|it| format!(" --to {it}")).unwrap_or_default()
+        change
+            .map(|it| format!(" --change {it}"))
+            .or(to.map(|it| format!(" --to {it}")))
+            .unwrap_or_default()
     );
     Ok(Proposal {
         address,

@@ -47,6 +47,9 @@ pub(super) struct Undo {
     /// Go back to this revision, as `corten history` lists it.
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
+    /// Take back only the change of this revision, and keep later ones.
+    #[arg(long, value_name = "REVISION", conflicts_with = "to")]
+    change: Option<u64>,
     /// Only show the plan.
     #[arg(long)]
     dry_run: bool,
@@ -110,6 +113,10 @@ impl History {
             (Output::Json, _) => remote::json(&Vec::from_iter(
                 changes.into_iter().rev().map(without_secrets),
             ))?,
+            (_, None) if changes.is_empty() && !self.all_namespaces => format!(
+                "No {} is kept in namespace {namespace}. With -A it lists all namespaces, also deleted ones.\n",
+                if self.deleted { "deletion" } else { "change" }
+            ),
             _ if changes.is_empty() && self.deleted => "No deletion is kept.\n".to_owned(),
             _ if changes.is_empty() => "No change is kept.\n".to_owned(),
             (_, Some(address)) => versions(&address, &changes, now),
@@ -150,6 +157,7 @@ impl Undo {
             .await?;
         let options = Options {
             to: self.to,
+            change: self.change,
             force: self.force,
             rerun_jobs: self.rerun_jobs,
         };
@@ -167,7 +175,10 @@ impl Undo {
         problems
             .iter()
             .for_each(|it| eprintln!("corten: {}", printable(it)));
-        remote::print(&format!("Done: {count} of {} steps.\n", plan.steps.len()))?;
+        remote::print(&match plan.steps.len() {
+            all if all == count => "Done.\n".to_owned(),
+            all => format!("Done: {count} of {all} steps.\n"),
+        })?;
         Ok(problems.is_empty() && plan.missing.is_empty())
     }
 }

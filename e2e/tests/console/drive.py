@@ -136,7 +136,7 @@ def break_and_undo(console):
     shows("No problem was found", "leader", "valid for", "requested of")
 
     def breaks():
-        sh("kubectl --as deployer set resources deploy/checkout --requests cpu=200")
+        sh("kubectl --as deployer set resources deploy/checkout --requests cpu=200; kubectl annotate deploy checkout note=later")
         shows("1 problem", "by deployer", "cpu: 200m -> 200", "gives 503")
 
     without_reload(breaks)
@@ -149,8 +149,8 @@ def break_and_undo(console):
     screenshots("namespace")
     console.open("object/deployments.apps/shop/checkout", "Conditions", "ScalingReplicaSet", "cpu: 200m", "YAML")
     screenshots("object")
-    click("Undo…")
-    shows("corten undo deployment/checkout -n shop", "Take back what deployer changed")
+    until("the finding's undo can be clicked", lambda: browser.find_element(By.CSS_SELECTOR, ".change a").click() or True)
+    shows("corten undo deployment/checkout -n shop --change", "Take back what deployer changed")
     screenshots("undo")
     click("Undo")
     shows("2/2", "History")

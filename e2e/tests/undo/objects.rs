@@ -84,6 +84,7 @@ fn changes_are_shown_and_taken_back_within_the_users_rights() -> Result<()> {
     shell.run("kubectl create rolebinding ann --clusterrole=edit --user=ann; kubectl rollout status deploy/web --timeout=100s")?;
     for part in [
         revert,
+        blame,
         applied,
         exists_again,
         secrets,
@@ -143,6 +144,41 @@ fn revert(shell: &Shell<'_>) -> Result<()> {
         )?;
     }
     Ok(())
+}
+
+fn blame(shell: &Shell<'_>) -> Result<()> {
+    step(
+        "why passes over later changes that its cause does not depend on, and its undo keeps them",
+    );
+    shell.run("kubectl create deploy blamed --image corten/demo:1; kubectl expose deploy blamed --port 8080; kubectl rollout status deploy/blamed --timeout=100s")?;
+    shell.run("kubectl set image deploy/blamed demo=Corten; kubectl scale deploy blamed --replicas=2; kubectl annotate deploy blamed note=x")?;
+    shell.until("corten why deploy/blamed", |_, text| {
+        text.contains("image: corten/demo:1 -> Corten") && text.contains("--change")
+    })?;
+    let suggested = r"corten why deploy/blamed | sed -n 's/.*(\(corten undo.*\))$/\1/p' | head -1";
+    shell.expect(
+        &format!(
+            "undo=$({suggested}); $undo --yes; $undo --yes; kubectl get deploy blamed -o yaml"
+        ),
+        0,
+        &[
+            "Done",
+            "like that already",
+            "image: corten/demo:1",
+            "replicas: 2",
+            "note: x",
+        ],
+    )?;
+
+    step("why names a deletion");
+    shell.run("kubectl delete deploy blamed --cascade=foreground")?;
+    let deleted = [
+        "deployment/blamed was deleted",
+        "(corten undo deployment/blamed -n shop)",
+    ];
+    shell.expect("corten why svc/blamed", 1, &deleted)?;
+    shell.expect("corten why deploy/blamed", 2, &deleted)?;
+    shell.run("kubectl delete svc blamed").map(drop)
 }
 
 /// A later apply of another value must not conflict with the undo.
@@ -319,6 +355,7 @@ fn bad_input(shell: &Shell<'_>) -> Result<()> {
         ("undo deplyoment/web", "Did you mean deployment?"),
         ("undo web", "write KIND/NAME"),
         ("undo deploy/web --to 1", "has no revision 1"),
+        ("undo deploy/web --change 1", "is no update"),
         ("undo rolebinding/ann", "deletes nothing"),
         (
             "undo node/h1 --as ann",

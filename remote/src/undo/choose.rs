@@ -36,6 +36,25 @@ pub(super) fn choose<'a>(
         })?,
         None => latest(address, changes, &others)?,
     };
+    with_content(address, choice)
+}
+
+/// One update of the object that now has the name.
+pub(super) fn update<'a>(
+    address: &Address,
+    changes: &'a [Change],
+    revision: u64,
+) -> Result<Choice<'a>> {
+    let mut updates = changes
+        .iter()
+        .take_while(|it| it.operation == Operation::Update);
+    let change = updates.find(|it| it.revision() == revision).with_context(|| {
+        format!("revision {revision} is no update of the present {address}; `corten history {}` lists them", address.arguments())
+    })?;
+    with_content(address, Choice::Revert(change, None))
+}
+
+fn with_content<'a>(address: &Address, choice: Choice<'a>) -> Result<Choice<'a>> {
     let change = match &choice {
         Choice::Nothing(_) => return Ok(choice),
         Choice::Revert(change, _) | Choice::Restore(change) => *change,

@@ -25,6 +25,8 @@ const MANAGERS: [(&str, &str); 5] = [
 pub struct Options {
     /// A revision of the object's history. Without it, the last change is taken back.
     pub to: Option<u64>,
+    /// The revision of one update to take back instead. Later changes of other fields stay.
+    pub change: Option<u64>,
     /// Whether what was created or changed since may be overwritten.
     pub force: bool,
     /// Whether finished Jobs and pods are created, and so run, again.
