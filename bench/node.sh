@@ -22,28 +22,15 @@ if [ ! -x "$debs/usr/bin/ctr" ]; then
     mkdir -p "$debs"
     (cd "$debs" && apt-get update -qq && apt-get -o APT::Sandbox::User=root download -qq containerd && dpkg-deb -x containerd_*.deb . && rm containerd_*.deb)
 fi
-work="$(mktemp -d /var/tmp/corten-bench.XXXXXX)"
-ns="corten-bench"
-inside() { nsenter --net="/run/netns/$ns" "$@"; }
-corten="" containerd=""
-cleanup() {
+BUILT="$(dirname "$build")"
+. "$CORTEN_ROOT/bench/namespace.sh"
+containerd=""
+stop_peers() {
     set +e
-    [ -n "$corten" ] && inside "$corten" down "${paths[@]}" >/dev/null 2>&1
     for id in "$work"/conmon/*; do [ -d "$id" ] && runc --root "$work/runc" delete --force "$(basename "$id")"; done
     [ -n "$containerd" ] && { end_containerd >/dev/null 2>&1; kill "$containerd"; wait "$containerd"; } 2>/dev/null
-    ip netns delete "$ns" 2>/dev/null
-    awk '{print $2}' /proc/self/mounts | grep "^$work" | sort -r | xargs -r umount -l
-    rm -rf "$work"
 }
-trap cleanup EXIT
-ip netns delete "$ns" 2>/dev/null || true
-ip netns add "$ns"
-ip -n "$ns" link set lo up
-ip -n "$ns" link add u0 type veth peer name u1
-ip -n "$ns" link set u1 up
-ip -n "$ns" addr add 192.168.98.1/24 dev u0
-ip -n "$ns" link set u0 up
-ip -n "$ns" route add default via 192.168.98.254
+trap 'stop_peers; cleanup' EXIT
 
 figures="" rows=""
 # Sums of private dirty pages, proportional share and page tables, in KiB. usage: memory PID...
@@ -94,7 +81,6 @@ node() {
     totals+="with supervisors and 110 pods that makes $(((empty + 110 * (grown + dirty / containers)) / 1024)) MiB"$'\n'
     totals+="$label: a pod starts in $started"$'\n'
     inside "$corten" down "${paths[@]}" >/dev/null
-    corten=""
 }
 totals=""
 node "corten" "$build" ours
