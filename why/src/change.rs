@@ -7,6 +7,7 @@ use serde::Serialize;
 use crate::creation::QUOTA_EXCEEDED;
 use crate::discovery::Kinds;
 use crate::finding::ObjectRef;
+use crate::scheduling::LACKS_ROOM;
 use crate::snapshot::Snapshot;
 use crate::text::{age, quote};
 
@@ -29,32 +30,25 @@ const NARROW: [(&[&str], &[&str]); 5] = [
         &["CredentialsRefused", "MissingPullSecret", "PullDenied"],
         &["image", "imagePullSecrets", "serviceAccountName", "data"],
     ),
-    (
-        &["NoSelector", "SelectorMatchesNothing"],
-        &["selector", "labels"],
-    ),
+    (&["NoSelector", "SelectorMatchesNothing"], &["selector"]),
     (
         &["UnknownPortName", "WrongTargetPort"],
         &["ports", "selector"],
     ),
     (&["ScaledToZero"], &["replicas"]),
 ];
-/// The other reasons that depend on the number of replicas.
-const BY_REPLICAS: [&str; 11] = [
+/// The reasons that depend on the number of replicas, besides [`LACKS_ROOM`].
+const BY_REPLICAS: [&str; 7] = [
+    "DevicesUnavailable",
     "DisruptionBudget",
-    "HostPortTaken",
-    "InsufficientResources",
     "NoRoomForSurge",
     "NoSpaceForVolume",
-    "PodAffinity",
     "Progressing",
     QUOTA_EXCEEDED,
-    "ReadWriteOnce",
     "TopologySpread",
-    "VolumeInUse",
 ];
 
-/// The last change that a user has made to an object of a finding. It may or may not be the cause.
+/// A user's last change of an object of a finding, among those that the cause may depend on.
 #[derive(Debug, Serialize)]
 pub struct LastChange {
     /// What was changed or deleted.
@@ -158,12 +152,15 @@ fn depends_on(reason: &str, object: &ObjectRef, field: &Field) -> bool {
         Segment::Index(_) => None,
     }));
     if let Some((_, wanted)) = NARROW.iter().find(|(reasons, _)| reasons.contains(&reason)) {
-        // A list of containers that gains or loses one is a single field.
-        return matches!(keys[..], [.., "containers" | "initContainers"])
-            || keys.iter().any(|it| wanted.contains(it));
+        return match keys[..] {
+            ["metadata", ..] => false,
+            // A list of containers that gains or loses one is a single field.
+            [.., "containers" | "initContainers"] => wanted.contains(&"image"),
+            _ => keys.iter().any(|it| wanted.contains(it)),
+        };
     }
     match keys[..] {
-        ["spec", "replicas"] => BY_REPLICAS.contains(&reason),
+        ["spec", "replicas"] => BY_REPLICAS.contains(&reason) || LACKS_ROOM.contains(&reason),
         // The pods get those of the template.
         ["metadata", "labels" | "annotations", ..] => {
             !matches!(object.group.as_str(), "apps" | "batch")

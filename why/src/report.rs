@@ -42,7 +42,7 @@ pub struct Group {
     pub cause: Cause,
     /// The other objects that have a symptom with this cause.
     pub affects: Vec<ObjectRef>,
-    /// The last change that a user made to an object of the chain.
+    /// The last change by a user that the cause may depend on.
     pub change: Option<LastChange>,
 }
 

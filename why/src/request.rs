@@ -38,7 +38,7 @@ pub(crate) enum Call {
     Discovery(&'static str),
     /// Namespace, pod, and what is asked of it.
     Pod(String, String, PodCall),
-    /// The newest changes of one object.
+    /// The newest changes of one object. Without a name, the newest deletions of the resource's objects.
     Changes {
         namespace: String,
         resource: String,

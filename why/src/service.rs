@@ -174,9 +174,6 @@ impl Subject<'_> {
                     .collect(),
             );
         }
-        if let Some(cause) = self.deleted_workload(selector, &workloads) {
-            return Some(vec![cause.into()]);
-        }
         // Templates lack the labels that controllers add, so a selector that is made from one outlasts a rollout.
         let mut candidates = Vec::from_iter(
             workloads
@@ -191,12 +188,15 @@ impl Subject<'_> {
                 it.labels.clone()?,
             ))
         }));
-        let cause = self.cause(
+        let summary = format!(
+            "no pod in its namespace has the labels {}",
+            text::labels(selector)
+        );
+        let deleted = self.deleted_workload(selector, &workloads);
+        let cause = Cause::new(
             "SelectorMatchesNothing",
-            format!(
-                "no pod in its namespace has the labels {}",
-                text::labels(selector)
-            ),
+            deleted.as_ref().unwrap_or(&self.object),
+            summary,
         );
         let scored = candidates
             .iter()
@@ -216,6 +216,7 @@ impl Subject<'_> {
                         &json!([{"op": "replace", "path": "/spec/selector", "value": labels}]),
                     ),
                 ),
+            None if deleted.is_some() => cause,
             None => cause.inspect(
                 "A Service selects only in its own namespace.",
                 format!(
@@ -228,7 +229,7 @@ impl Subject<'_> {
     }
 
     /// The workload that was deleted last among those whose pods had the labels, unless its name is in use again.
-    fn deleted_workload(&self, selector: &LabelMap, existing: &[Workload]) -> Option<Cause> {
+    fn deleted_workload(&self, selector: &LabelMap, existing: &[Workload]) -> Option<ObjectRef> {
         let namespace = &self.object.namespace;
         let deletions = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"]
             .map(|it| self.snapshot.changes(it, namespace, ""));
@@ -241,12 +242,7 @@ impl Subject<'_> {
             (had_pods && existing.iter().all(|it| it.object() != object))
                 .then_some((it.revision(), object))
         });
-        let (_, object) = selected.max()?;
-        let summary = format!(
-            "no pod has the labels {}, because {object} is gone",
-            text::labels(selector)
-        );
-        Some(Cause::new("SelectorMatchesNothing", &object, summary))
+        selected.max().map(|(_, object)| object)
     }
 
     fn local_policy(&self, pods: &[Arc<Pod>]) -> Option<Cause> {

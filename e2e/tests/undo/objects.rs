@@ -150,8 +150,18 @@ fn blame(shell: &Shell<'_>) -> Result<()> {
     step(
         "why passes over later changes that its cause does not depend on, and its undo keeps them",
     );
-    shell.run("kubectl create deploy blamed --image corten/demo:1; kubectl expose deploy blamed --port 8080; kubectl rollout status deploy/blamed --timeout=100s")?;
-    shell.run("kubectl set image deploy/blamed demo=Corten; kubectl scale deploy blamed --replicas=2; kubectl annotate deploy blamed note=x")?;
+    let apply = |image, replicas| {
+        format!(
+            "kubectl create deploy blamed --image {image} --replicas {replicas} --dry-run=client -o yaml | sed 's/name: [a-zA-Z]*$/name: blamed/' | kubectl apply -f -"
+        )
+    };
+    shell.run(&apply("corten/demo:1", 1))?;
+    shell.run("kubectl expose deploy blamed --port 8080; kubectl rollout status deploy/blamed --timeout=100s")?;
+    shell.run(&format!(
+        "{}; {}; kubectl annotate deploy blamed note=x",
+        apply("Corten", 1),
+        apply("Corten", 2)
+    ))?;
     shell.until("corten why deploy/blamed", |_, text| {
         text.contains("image: corten/demo:1 -> Corten") && text.contains("--change")
     })?;

@@ -27,7 +27,7 @@ pub(super) fn choose<'a>(
     to: Option<u64>,
 ) -> Result<Choice<'a>> {
     let others = format!(
-        "`corten history {}` lists the revisions for --to",
+        "`corten history {}` lists the revisions for --to and --change",
         address.arguments()
     );
     let choice = match to {
@@ -84,7 +84,7 @@ fn latest<'a>(address: &Address, changes: &'a [Change], others: &str) -> Result<
             Choice::Restore(deletion)
         }
         _ if is_undone => Choice::Nothing(format!(
-            "The last change of {address} is undone already; {others}"
+            "The last change of {address} is undone already, or an undo has followed it; {others}"
         )),
         (Some(last), _) if last.operation == Operation::Update => {
             Choice::Revert(last, deletion.filter(|_| is_restored(changes)))

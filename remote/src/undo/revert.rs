@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use corten_api::history::{Change, Field};
 use corten_api::json::Value;
 use corten_api::meta;
+use corten_api::rules::keys::LAST_APPLIED;
 use jiff::Timestamp;
 
 use super::plan::{Action, Options, Plan, Step};
@@ -20,6 +21,10 @@ pub(super) async fn change(remote: &Remote, change: &Change, options: Options) -
         .with_context(|| format!("{address} does not exist"))?;
     let mut fields = Vec::from_iter(change.fields.iter().map(Field::inverse));
     fields.retain(|it| *it.of(&live) != it.new);
+    // Each later `kubectl apply` has replaced this annotation, whichever fields it has changed.
+    fields.retain(|it| {
+        options.change.is_none() || !it.is_annotation(LAST_APPLIED) || *it.of(&live) == it.old
+    });
     for field in &mut fields {
         ensure!(
             options.force || *field.of(&live) == field.old,
