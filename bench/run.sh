@@ -28,7 +28,6 @@ case "$suite" in
     why) build corten; bench/why.sh ;;
     node) xtask/setup/packages.sh node; build corten; bench/node.sh --corten "$BUILT/corten" "${args[@]}" ;;
     kubelet)
-        xtask/setup/packages.sh kubelet
         $tools kubelet
         build corten corten-{store,apiserver,scheduler,controllers,node-agent,proxy}
         bench/kubelet.sh "$BUILT/corten" "${args[@]}"

@@ -34,7 +34,8 @@ install_for() {
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
         *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko; . xtask/setup/go.sh ;;
-        *" images::kubelet::"*) xtask/setup/packages.sh kubelet; $tools kubelet ;;
+        *" images::kubelet::"*) $tools kubelet ;;
+        *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
         *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DIST:-}" ] || make package ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
         *"::ecosystem::"*) . xtask/setup/go.sh ;;

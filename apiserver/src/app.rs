@@ -79,6 +79,7 @@ pub struct Server {
     tls: Arc<rustls::ServerConfig>,
     advertised: Advertised,
     node_name: Option<String>,
+    has_ingress: bool,
     /// The CAs that aggregated servers are told about.
     client_ca: crate::bootstrap::client_ca::Trusted,
     /// Stops the server's background tasks.
@@ -173,6 +174,7 @@ impl Server {
             inner,
             audit_backends,
             node_name: config.node_name.clone(),
+            has_ingress: config.ingress_class.unwrap_or(true),
             startup_wait: Duration::from_secs(config.startup_wait_seconds.unwrap_or(0).into()),
             shutdown_delay: Duration::from_secs(config.shutdown_delay_seconds.unwrap_or(0).into()),
         })

@@ -41,12 +41,17 @@ const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs until everything is in place or the server stops. The server is ready only after it.
-pub async fn run(objects: &Arc<dyn Objects>, services: PerFamily<IpNet>, shutdown: &Shutdown) {
+pub async fn run(
+    objects: &Arc<dyn Objects>,
+    services: PerFamily<IpNet>,
+    has_ingress: bool,
+    shutdown: &Shutdown,
+) {
     loop {
         let outcome = tokio::select! {
             biased;
             () = shutdown.wait() => return,
-            outcome = reconcile(&**objects, services) => outcome,
+            outcome = reconcile(&**objects, services, has_ingress) => outcome,
         };
         match outcome {
             Ok(()) => return,
@@ -56,12 +61,16 @@ pub async fn run(objects: &Arc<dyn Objects>, services: PerFamily<IpNet>, shutdow
     }
 }
 
-/// Reconciles the default objects once. `services` is the cluster IP range.
-pub async fn reconcile(objects: &dyn Objects, services: PerFamily<IpNet>) -> Result<(), Status> {
+/// Reconciles the default objects once. `services` is the cluster IP range; `has_ingress` is about the built-in one.
+pub async fn reconcile(
+    objects: &dyn Objects,
+    services: PerFamily<IpNet>,
+    has_ingress: bool,
+) -> Result<(), Status> {
     // Roles first: a binding without its role grants nothing and looks like a mistake.
     ensure_all(objects, roles::roles(), merge_role).await?;
     ensure_all(objects, roles::bindings(), merge_binding).await?;
-    ingress_class::ensure(objects).await?;
+    ingress_class::ensure(objects, has_ingress).await?;
     // Levels first, so that no schema is reported as dangling.
     for wanted in flow_control::levels() {
         ensure_flow_control(objects, "prioritylevelconfigurations", wanted).await?;

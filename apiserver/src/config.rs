@@ -49,6 +49,9 @@ pub struct Config {
     /// Name of the Node on this server's host, if there is one. It gets the control-plane label.
     #[arg(long)]
     pub node_name: Option<String>,
+    /// Whether the built-in ingress has an IngressClass, as the default. Default true.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub ingress_class: Option<bool>,
     /// URLs of the store's members, as in https://10.0.0.1:2379. A real etcd will do too.
     #[arg(long, value_delimiter = ',')]
     pub store_endpoints: Vec<String>,

@@ -61,6 +61,12 @@ pub struct Config {
     /// Leave LoadBalancer Services without a class to another implementation. Default false.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub load_balancer_require_class: Option<bool>,
+    /// Serve LoadBalancer Services. Default true.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub load_balancer: Option<bool>,
+    /// Write the status of the built-in ingress's Ingresses and Gateways. Default true.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub ingress: Option<bool>,
     /// Where health and metrics are served; none serves nothing.
     #[arg(long)]
     pub bind_address: Option<SocketAddr>,
@@ -79,6 +85,10 @@ pub struct ValidatedConfig {
     pub leader_elect: bool,
     /// Whether LoadBalancer Services without a class are left alone.
     pub load_balancer_require_class: bool,
+    /// Whether the built-in load balancer is switched on.
+    pub load_balancer: bool,
+    /// Whether the built-in ingress is switched on.
+    pub ingress: bool,
 }
 
 impl Config {
@@ -144,6 +154,8 @@ impl Config {
             grace: Duration::from_secs(seconds),
             signing_duration,
             load_balancer_require_class: self.load_balancer_require_class.unwrap_or(false),
+            load_balancer: self.load_balancer.unwrap_or(true),
+            ingress: self.ingress.unwrap_or(true),
             leader_elect: self.leader_elect.unwrap_or(true),
         })
     }

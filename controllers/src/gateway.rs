@@ -63,6 +63,9 @@ struct View {
 type Attached = HashMap<(usize, usize), usize>;
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    if !starter.config.ingress {
+        return;
+    }
     let definitions = caches.metadata(&Target::resource(
         "apiextensions.k8s.io",
         "v1",

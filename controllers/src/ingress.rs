@@ -27,6 +27,9 @@ struct IngressStatus {
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    if !starter.config.ingress {
+        return;
+    }
     let controller = IngressStatus {
         ingresses: caches.of(),
         classes: caches.of(),

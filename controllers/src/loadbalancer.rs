@@ -68,6 +68,9 @@ struct View {
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    if !starter.config.load_balancer {
+        return;
+    }
     let pools = caches.selected(
         ListOptions::namespace("kube-system").fields(&format!("metadata.name={POOLS_CONFIG_MAP}")),
     );

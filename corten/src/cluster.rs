@@ -21,7 +21,8 @@ use corten_client::ClientConfig;
 use identities::{NODE_CLIENT, NODE_SERVING};
 use pki::Pki;
 
-pub use networks::{NetworkFlags, Networks, Stack};
+pub use corten_proxy::Part;
+pub use networks::{NetworkFlags, Networks, PartFlags, Plugin, Stack};
 
 /// Port numbers; those of Kubernetes and etcd where they have one, so that existing tools work.
 pub mod ports {
@@ -41,6 +42,8 @@ pub mod ports {
     pub const SCHEDULER: u16 = 10259;
     /// Proxy, health and metrics.
     pub const PROXY: u16 = 10256;
+    /// The same, where another program provides Services and may want that port.
+    pub const PROXY_WITHOUT_SERVICES: u16 = 10263;
     /// Store, health and metrics.
     pub const STORE_METRICS: u16 = 2381;
     /// Host daemon, health and metrics.
@@ -58,6 +61,8 @@ pub fn url(host: impl std::fmt::Display, port: u16) -> String {
     }
 }
 
+/// Below a host's root.
+pub(crate) const CNI_CONF_DIR: &str = "etc/cni/net.d";
 /// The most members that a store may have.
 pub(crate) const MEMBERS_MAX: u8 = 5;
 /// An API server that is not ready by then opens its port all the same, so that /readyz can say why.
@@ -95,6 +100,8 @@ pub struct HostSettings {
     pub run_dir: PathBuf,
     /// Container logs.
     pub pod_log_dir: PathBuf,
+    /// The directory with the `etc/cni`, `opt/cni` and `var/run/netns` of this host.
+    pub root: PathBuf,
     /// Keys and certificates.
     pub pki: Pki,
     /// Parent of the pods' cgroups.
@@ -201,7 +208,7 @@ impl HostSettings {
             startup_wait_seconds: Some(STARTUP_WAIT_SECONDS),
             shutdown_delay_seconds: Some(SHUTDOWN_DELAY_SECONDS),
             audit_log_path: Some(self.data_dir.join("audit").join("audit.log")),
-            ..settings::apiserver(&self.pki, self.networks.services)
+            ..settings::apiserver(&self.pki, &self.networks)
         }
     }
 
@@ -219,7 +226,7 @@ impl HostSettings {
         corten_controllers::Config {
             client: self.client(&identities::controllers().file),
             bind_address: Some(SocketAddr::from(([127, 0, 0, 1], ports::CONTROLLERS))),
-            ..settings::controllers(&self.pki, self.networks.pods)
+            ..settings::controllers(&self.pki, &self.networks)
         }
     }
 
@@ -243,6 +250,11 @@ impl HostSettings {
             tls_cert: Some(files.cert),
             tls_key: Some(files.key),
             cluster_cidr: Some(self.networks.pods),
+            cni: !self.networks.plugin.is_built_in(),
+            cni_conf_dir: self.root.join(CNI_CONF_DIR),
+            cni_bin_dirs: vec![self.root.join("opt/cni/bin"), "/usr/lib/cni".into()],
+            netns_dir: self.root.join("var/run/netns"),
+            wait_for_policies: self.networks.runs(Part::Policies),
             cluster_dns: vec![self.networks.dns],
             cluster_domain: self.networks.domain.clone(),
             additional_image_store: self.additional_image_store.clone(),
@@ -262,7 +274,12 @@ impl HostSettings {
             service_cidr: Some(self.networks.services),
             cluster_dns: Some(self.networks.dns),
             cluster_domain: Some(self.networks.domain.clone()),
-            healthz_bind_address: Some(SocketAddr::from(([127, 0, 0, 1], ports::PROXY))),
+            healthz_bind_address: Some(SocketAddr::from((
+                [127, 0, 0, 1],
+                self.networks.proxy_port(),
+            ))),
+            cni: Some(!self.networks.plugin.is_built_in()),
+            disable: self.networks.disable.iter().copied().collect(),
             ingress_dir: Some(self.run_dir.join("ingress")),
             ..corten_proxy::Config::default()
         }

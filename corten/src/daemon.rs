@@ -134,7 +134,7 @@ async fn catch_up(context: Context) {
     while installation.is_server()
         && tick(std::time::Duration::from_secs(60), &context.shutdown).await
     {
-        match seed::dns(&context.client, installation.cluster.networks.dns).await {
+        match seed::dns(&context.client, &installation.cluster.networks).await {
             Ok(()) => return,
             Err(error) => tracing::debug!("{error:#}"),
         }

@@ -23,7 +23,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use corten_api::rules::ip::PerFamily;
+use corten_api::rules::node::is_ready;
 use corten_base::shutdown::Shutdown;
+use corten_node_agent::traits::CNI_NOT_INITIALIZED;
+use k8s_openapi::api::core::v1::Node;
 use nix::unistd::{Uid, gethostname};
 
 use crate::cluster::identities;
@@ -115,6 +118,20 @@ pub fn usual_image_store() -> PathBuf {
     image_store(Path::new(DATA_DIR))
 }
 
+/// Whether a node is Ready, or lacks only a CNI provider. Nobody can install one before `init` has returned.
+pub fn is_node_up(node: &Node) -> bool {
+    let mut conditions = node
+        .status
+        .iter()
+        .flat_map(|it| it.conditions.iter().flatten());
+    is_ready(node)
+        || conditions.any(|it| {
+            it.message
+                .as_ref()
+                .is_some_and(|it| it.starts_with(CNI_NOT_INITIALIZED))
+        })
+}
+
 /// Roles need root: namespaces, mounts, nftables.
 pub fn require_root() -> Result<()> {
     if !Uid::effective().is_root() {
@@ -172,6 +189,7 @@ pub fn settings(
         identities::node_serving(&name, ip),
     ])?;
     Ok(HostSettings {
+        root: "/".into(),
         servers_file: None,
         name,
         ip,

@@ -20,7 +20,7 @@ use corten_base::tls::TlsFiles;
 use corten_client::ClientConfig;
 use ipnet::IpNet;
 
-use crate::cluster::{Networks, ports};
+use crate::cluster::{Networks, Part, Plugin, ports};
 
 /// Where each pod mounts its Secret.
 const PKI_DIR: &str = "/etc/corten/pki";
@@ -69,6 +69,12 @@ pub(crate) struct ControlPlane {
     /// Service network of the hosted cluster.
     #[arg(long, env = "CORTEN_HOSTED_SERVICE_CIDR")]
     service_cidr: PerFamily<IpNet>,
+    /// What makes its pod network.
+    #[arg(long, env = "CORTEN_HOSTED_NETWORK_PLUGIN", default_value = "built-in")]
+    network_plugin: Plugin,
+    /// Its built-in parts that are switched off.
+    #[arg(long, env = "CORTEN_HOSTED_DISABLE", value_delimiter = ',')]
+    disable: Vec<Part>,
 }
 
 impl Hosted {
@@ -159,7 +165,11 @@ impl ControlPlane {
 
     /// The hosted cluster's networks; DNS is at the tenth Service address, as with kubeadm.
     pub(crate) fn networks(&self) -> Networks {
-        Networks::new(self.pod_cidr, self.service_cidr)
+        Networks {
+            plugin: self.network_plugin,
+            disable: self.disable.iter().copied().collect(),
+            ..Networks::new(self.pod_cidr, self.service_cidr)
+        }
     }
 
     /// The hosted API from inside the management cluster, with the certificate `identity`.
@@ -187,6 +197,8 @@ impl ControlPlane {
             cluster_domain: networks.domain,
             pod_cidr: networks.pods,
             service_cidr: networks.services,
+            network_plugin: networks.plugin,
+            disable: Vec::new(),
         }
     }
 }

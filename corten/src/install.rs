@@ -209,7 +209,7 @@ async fn start(installation: &Installation, unit: Unit, limit: Duration) -> Resu
     })
 }
 
-/// Starts the remaining units, waits until the Node is Ready, and records that the installation is complete.
+/// Starts the remaining units, waits until the Node is up, and records that the installation is complete.
 async fn finish(
     installation: &mut Installation,
     begin: Instant,
@@ -223,18 +223,20 @@ async fn finish(
     )
     .await?;
     let (client, name) = (installation.client()?, installation.host.name.clone());
-    retry(STEP_TIMEOUT, async || {
+    let lack = retry(STEP_TIMEOUT, async || {
         let node: Node = client.get("", &name).await?;
-        crate::dev::status::why_not_ready(&node).map_or(Ok(()), |why| {
-            Err(anyhow::anyhow!("the node is not Ready: {why}"))
-        })
+        match crate::dev::status::why_not_ready(&node) {
+            Some(why) if !host::is_node_up(&node) => anyhow::bail!("the node is not Ready: {why}"),
+            lack => Ok(lack),
+        }
     })
     .await?;
     installation.advance(Stage::Installed)?;
-    progress(
-        "node",
-        &format!("{name} Ready after {:.1} s", begin.elapsed().as_secs_f64()),
-    );
+    let outcome = match lack {
+        None => format!("{name} Ready after {:.1} s", begin.elapsed().as_secs_f64()),
+        Some(_) => format!("{name} is NotReady until a CNI provider runs on it"),
+    };
+    progress("node", &outcome);
     if installation.host.manager == Manager::Children {
         let launcher = installation.layout.launcher(Unit::Host);
         progress(

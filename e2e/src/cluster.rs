@@ -1,6 +1,7 @@
 //! One lab per test: created, started, driven through kubectl, and always removed.
 
 mod hosts;
+mod network;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,8 @@ use serde_json::Value;
 
 use crate::registry::Registry;
 use crate::wait::{has, until};
+
+pub use network::Network;
 
 /// The parent directory of test labs, separate from any that a user runs.
 const ROOT: &str = "/var/lib/corten-e2e";
@@ -37,6 +40,11 @@ impl Cluster {
             segments: 1,
         };
         Self::prepare(name, shape)?.run()
+    }
+
+    /// One server and `nodes` nodes on a pod network.
+    pub fn start_on(name: &str, nodes: u8, network: Network) -> Result<Self> {
+        Self::bare(name, nodes)?.run_on(network)
     }
 
     /// Starts a lab of any shape.

@@ -30,6 +30,13 @@ pub fn until<T>(
     }
 }
 
+/// Repeats `attempt` until it succeeds, for up to 90 s.
+pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    until(what, Duration::from_secs(90), || {
+        attempt().map_err(|error| format!("{error:#}"))
+    })
+}
+
 /// Fails unless `text` contains each of `parts`.
 pub fn has(text: &str, parts: &[&str]) -> Result<()> {
     match parts.iter().find(|part| !text.contains(**part)) {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use corten::cluster::Stack;
 use corten::dev::lab::Shape;
-use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::cluster::{Cluster, Network, step};
 use corten_e2e::image::tools;
-use corten_e2e::wait::until;
+use corten_e2e::wait::eventually;
 use serde_json::json;
 
 const HOSTS: [&str; 3] = ["h1", "h2", "h3"];
@@ -54,6 +54,23 @@ fn a_running_ipv4_cluster_gains_ipv6() {
 fn a_cluster_runs_on_hosts_with_only_ipv6() {
     let cluster = lab("ipv6", 3, Stack::Ipv6).run().expect("cluster");
     check(&cluster, &["-6"]).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+#[ignore = "make e2e SUITE=dual_stack"]
+fn both_families_work_on_cni() {
+    let shape = Shape {
+        members: 1,
+        nodes: 3,
+        segments: 1,
+    };
+    let cluster = Cluster::prepare_stack("dualcni", shape, Stack::Dual)
+        .and_then(|it| it.run_on(Network::Cni))
+        .expect("cluster");
+    cluster
+        .push(&tools("1"), "tools:1")
+        .and_then(|()| check(&cluster, &["-4", "-6"]))
+        .unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 fn lab(name: &str, members: u8, stack: Stack) -> Cluster {
@@ -179,7 +196,12 @@ fn pods(cluster: &Cluster, family: usize) -> Result<()> {
     for source in ["echo $IPS", "cat /etc/hosts"] {
         contains(cluster.shell("on-h1", source), &own)?;
     }
-    for (pod, link) in [("on-h2", "dev corten-vxlan"), ("on-h3", "dev u0")] {
+    let far = if cluster.lab().plan().segments > 1 {
+        "dev corten-vxlan"
+    } else {
+        "dev u0"
+    };
+    for (pod, link) in [("on-h2", far), ("on-h3", "dev u0")] {
         let ip = address(cluster, pod, "podIPs", family)?;
         let url = url(ip, 8080);
         fetch(cluster, "on-h1", &format!("{url}/cgi-bin/whoami"), &own)?;
@@ -249,10 +271,4 @@ fn contains(output: Result<String>, expected: &str) -> Result<()> {
     let output = output?;
     ensure!(output.contains(expected), "no {expected:?} in {output:?}");
     Ok(())
-}
-
-fn eventually<T>(what: &str, attempt: impl Fn() -> Result<T>) -> Result<T> {
-    until(what, LIMIT, || {
-        attempt().map_err(|error| format!("{error:#}"))
-    })
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use corten::cluster::Stack;
 use corten::dev::lab::Shape;
-use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::cluster::{Cluster, Network, step};
 use corten_e2e::image::Recipe;
 use corten_e2e::wait::until;
 use serde_json::json;
@@ -32,28 +32,42 @@ const STREAM: &str = "#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\n'\n
 
 struct Shop {
     cluster: Cluster,
+    network: Network,
     /// The IPv4 addresses of `h1` and `h2`.
     nodes: [IpAddr; 2],
 }
 
 #[test]
 fn ingresses_and_gateways_are_served_without_interruption() {
+    serve("ingress", Network::BuiltIn);
+}
+
+#[test]
+#[ignore = "make e2e SUITE=ingress"]
+fn ingresses_and_gateways_are_served_on_cni() {
+    serve("ingcni", Network::Cni);
+}
+
+fn serve(name: &str, network: Network) {
     let shape = Shape {
         members: 1,
         nodes: 2,
         segments: 1,
     };
-    let cluster = Cluster::prepare_stack("ingress", shape, Stack::Dual)
+    let cluster = Cluster::prepare_stack(name, shape, Stack::Dual)
         .and_then(|cluster| {
-            // As with Docker. `messy` has firewalls only for IPv4.
-            cluster.on("h1", &["ip6tables-legacy", "-P", "FORWARD", "DROP"])?;
-            cluster.on("h2", &["ip6tables", "-P", "FORWARD", "DROP"])?;
-            cluster.run()
+            // As with Docker. `messy` has firewalls only for IPv4. With CNI they are the provider's business.
+            if network != Network::Cni {
+                cluster.on("h1", &["ip6tables-legacy", "-P", "FORWARD", "DROP"])?;
+                cluster.on("h2", &["ip6tables", "-P", "FORWARD", "DROP"])?;
+            }
+            cluster.run_on(network)
         })
         .expect("cluster");
     let shop = Shop {
         nodes: [0, 1].map(|index| cluster.lab().plan().hosts[index].ip),
         cluster,
+        network,
     };
     let scenarios: [fn(&Shop) -> Result<()>; 9] = [
         three_services_share_a_host,

@@ -7,6 +7,7 @@ mod backup;
 mod bad_input;
 mod chart;
 mod clients;
+mod cni;
 mod console;
 mod devices;
 mod dual_stack;

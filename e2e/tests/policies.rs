@@ -6,9 +6,9 @@ mod load_balancers;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use corten_e2e::cluster::Cluster;
+use corten_e2e::cluster::{Cluster, Network};
 use corten_e2e::image::tools;
-use corten_e2e::wait::until;
+use corten_e2e::wait::eventually;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// curl's exit code for a timeout, which is what dropped packets cause.
@@ -17,10 +17,17 @@ const TIMED_OUT: i32 = 28;
 #[test]
 fn policies_and_load_balancers_decide_who_reaches_a_pod() {
     let cluster = Cluster::start("policies", 1, 3).expect("cluster");
-    run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
+    run(&cluster, Network::BuiltIn).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-fn run(cluster: &Cluster) -> Result<()> {
+#[test]
+#[ignore = "make e2e SUITE=policies"]
+fn policies_and_load_balancers_work_on_cni() {
+    let cluster = Cluster::start_on("polcni", 3, Network::Cni).expect("cluster");
+    run(&cluster, Network::Cni).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+pub(crate) fn run(cluster: &Cluster, network: Network) -> Result<()> {
     cluster.push(&tools("1"), "tools:1")?;
     let pods = [
         ("backend", "backend", "h1"),
@@ -35,7 +42,7 @@ fn run(cluster: &Cluster) -> Result<()> {
             .concat(),
     )?;
     cluster.ready(&pods.map(|pod| pod.0), 2 * DEADLINE)?;
-    isolation::run(cluster)?;
+    isolation::run(cluster, network)?;
     load_balancers::run(cluster)
 }
 
@@ -59,12 +66,6 @@ spec:
 /// kubectl with arguments that contain no spaces.
 fn kubectl(cluster: &Cluster, line: &str) -> Result<String> {
     cluster.kubectl(&Vec::from_iter(line.split(' ')))
-}
-
-fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    until(what, DEADLINE, || {
-        attempt().map_err(|error| format!("{error:#}"))
-    })
 }
 
 /// Waits until kubectl prints `expected`.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use corten::cluster::roles::Role;
 use corten_e2e::background::Background;
-use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::cluster::{Cluster, Network, step};
 use corten_e2e::image::tools;
 use corten_e2e::wait::until;
 
@@ -106,7 +106,13 @@ fn services_keep_clients_and_follow_endpoints() {
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-fn run(cluster: &Cluster) -> Result<()> {
+#[test]
+fn services_work_on_cni() {
+    let cluster = Cluster::start_on("svccni", 3, Network::Cni).expect("cluster");
+    run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     cluster.push(&tools("1"), "tools:1")?;
     cluster.apply(SETUP)?;
     cluster.rolled_out("deployment/web", Duration::from_secs(90))?;

@@ -37,6 +37,10 @@ service:
 networks:
   pods: 10.244.0.0/16
   services: 10.96.0.0/16
+  # `cni` leaves the pod network to a provider that you install in the hosted cluster.
+  plugin: built-in
+  # Built-in parts that you replace: services, policies, dns, ingress, load-balancer.
+  disable: []
 
 # DNS domain of the management cluster (the one that this chart is installed on). Fixed after installation.
 clusterDomain: cluster.local

@@ -56,6 +56,8 @@ pub struct Config {
     pub pod_cidrs: Vec<ipnet::IpNet>,
     /// The addresses of all pods, one CIDR per IP family. Other nodes' pod CIDRs outside of them get no route.
     pub cluster_cidr: Option<PerFamily<ipnet::IpNet>>,
+    /// Whether CNI plugins make the pod network. The next four settings are of the built-in one, and then have no effect.
+    pub cni: bool,
     /// MTU of pod interfaces. By default it is that of the node's link, less the headers of VXLAN.
     pub pod_mtu: Option<u32>,
     /// It must be the same on all nodes. Networks that check source addresses, as in most clouds, need `vxlan`.
@@ -64,6 +66,16 @@ pub struct Config {
     pub open_firewall: bool,
     /// Whether the node is not Ready while a firewall drops a UDP packet to port 9 within the pod network.
     pub probe_firewall: bool,
+    /// Where a CNI provider puts its configuration.
+    pub cni_conf_dir: PathBuf,
+    /// Where CNI plugins are searched, in order.
+    pub cni_bin_dirs: Vec<PathBuf>,
+    /// A CNI plugin that runs longer is killed.
+    pub cni_timeout_seconds: u64,
+    /// Where CNI plugins find the network namespaces of pods.
+    pub netns_dir: PathBuf,
+    /// Whether containers wait until the node's proxy has applied their NetworkPolicies.
+    pub wait_for_policies: bool,
     /// The admin port of this node's proxy. The node is not Ready while that does not answer.
     pub proxy_health: Option<SocketAddr>,
     /// The resolver settings that pods inherit.
@@ -153,6 +165,13 @@ impl Default for Config {
             overlay: Overlay::Auto,
             open_firewall: true,
             probe_firewall: true,
+            cni: false,
+            cni_conf_dir: "/etc/cni/net.d".into(),
+            // The second has Debian's containernetworking-plugins.
+            cni_bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
+            cni_timeout_seconds: 120,
+            netns_dir: "/var/run/netns".into(),
+            wait_for_policies: true,
             proxy_health: None,
             resolv_conf: "/etc/resolv.conf".into(),
             additional_image_store: None,

@@ -1,6 +1,6 @@
 //! The pod network of one host: a bridge with a veth pair for each sandbox, addresses out of the node's pod CIDR, routes to
 //! the other hosts' pods (direct where hosts share a segment, VXLAN elsewhere), and host ports.
-//! A dual-stack node has a pod CIDR per IP family, and each new sandbox gets an address of both.
+//! [`cni`] is the alternative to all this. A dual-stack node has a pod CIDR per IP family, and each new sandbox gets an address of both.
 //!
 //! ```text
 //!  pod netns: eth0 ── veth ── bridge (first address of the pod CIDR) ──┬── uplink   (direct route via the peer host)
@@ -10,6 +10,8 @@
 //! Invariant: an address belongs to one sandbox until its teardown; what was handed out is on disk before it is used, so a
 //! restarted agent hands out nothing twice.
 
+pub mod cni;
+mod faults;
 pub mod firewall;
 mod hostports;
 mod ipam;
@@ -18,7 +20,7 @@ mod repair;
 mod routes;
 mod sysctl;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -35,6 +37,7 @@ use parking_lot::Mutex;
 
 use crate::traits::{NetworkError, NetworkRequest, PodIps, PodNetwork};
 
+use faults::Faults;
 use hostports::{HostPort, host_ports};
 use ipam::{IpamError, Pool};
 
@@ -64,8 +67,8 @@ pub struct BridgeNetwork {
     configured: AtomicBool,
     /// Keeps a repair from undoing a change of the pod CIDRs.
     configuring: tokio::sync::Mutex<()>,
-    /// What [`Repair`] could not repair, by the part that it concerns.
-    faults: Mutex<BTreeMap<&'static str, Arc<NetworkError>>>,
+    /// What [`Repair`] could not repair.
+    faults: Faults,
     host_ports: tokio::sync::Mutex<HashMap<String, Vec<HostPort>>>,
 }
 
@@ -85,9 +88,49 @@ impl BridgeNetwork {
             pools,
             configured: AtomicBool::new(false),
             configuring: tokio::sync::Mutex::default(),
-            faults: Mutex::default(),
+            faults: Faults::default(),
             host_ports: tokio::sync::Mutex::new(HashMap::new()),
         }
+    }
+
+    /// Removes all that an earlier process has made, for a host that changes to CNI. `pods` are the cluster's CIDRs.
+    pub async fn remove(self, pods: Vec<IpNet>) -> Result<(), NetworkError> {
+        let NetworkConfig {
+            state_dir,
+            bridge,
+            table,
+            ..
+        } = self.config.clone();
+        // From the second start on, the routes are the provider's.
+        if !state_dir.join(CIDR_FILE).exists() {
+            return Ok(());
+        }
+        for lease in self.pools().iter().flat_map(|it| it.leases()) {
+            self.teardown(&lease.sandbox).await?;
+        }
+        for family in self.pools().iter().map(|it| Family::of(it.cidr()).nft()) {
+            run(
+                "nft",
+                &["-f", "-"],
+                &format!("add table {family} {table}\ndelete table {family} {table}\n"),
+            )
+            .await?;
+        }
+        firewall::close().await?;
+        netlink(move || {
+            link::delete(&bridge)?;
+            // Flannel's tunnel has the same ID and port.
+            link::delete(VXLAN)?;
+            let mut routes = corten_net::route::destinations()?.into_iter();
+            Ok(
+                routes.try_for_each(|it| match pods.iter().any(|cidr| cidr.contains(&it)) {
+                    true => corten_net::route::delete(it),
+                    false => Ok(()),
+                })?,
+            )
+        })
+        .await?;
+        std::fs::remove_dir_all(&state_dir).map_err(|cause| NetworkError::Write(state_dir, cause))
     }
 
     fn pools(&self) -> Vec<Arc<Pool>> {
@@ -229,6 +272,8 @@ impl BridgeNetwork {
     }
 }
 
+/// The name of the tunnel to other hosts.
+pub const VXLAN: &str = "corten-vxlan";
 /// The pod CIDRs of the leases, one a line.
 const CIDR_FILE: &str = "cidr";
 
@@ -253,19 +298,7 @@ impl From<IpamError> for NetworkError {
 #[async_trait]
 impl PodNetwork for BridgeNetwork {
     async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool {
-        for ip in ips {
-            let set = network_policy::known_set(Family::of(*ip));
-            let ip = *ip;
-            let owner =
-                netlink(move || Ok(nftables::comment(network_policy::TABLE, set, ip)?)).await;
-            let owner =
-                owner.inspect_err(|error| tracing::warn!(%error, "cannot read the proxy's rules"));
-            // The address alone may still be there for the pod that had it before.
-            if owner.ok().flatten().as_deref() != Some(sandbox_id) {
-                return false;
-            }
-        }
-        true
+        has_policies(sandbox_id, ips).await
     }
 
     async fn configure(&self, pod_cidrs: &[IpNet]) -> Result<(), NetworkError> {
@@ -308,9 +341,7 @@ impl PodNetwork for BridgeNetwork {
         if !self.is_configured() {
             return Err(NetworkError::NoPodCidr);
         }
-        if let Some(fault) = self.faults.lock().values().next() {
-            return Err(NetworkError::Lasting(Arc::clone(fault)));
-        }
+        self.faults.check()?;
         // Checked on every call, so the node becomes ready once an operator fixes it.
         let filter = |pool: &Arc<Pool>| {
             sysctl::filter_bridge(&sysctl::bridge_filter(Family::of(pool.cidr())))
@@ -365,7 +396,7 @@ impl PodNetwork for BridgeNetwork {
         Ok(ips)
     }
 
-    async fn teardown(&self, sandbox_id: &str, _netns: Option<&Path>) -> Result<(), NetworkError> {
+    async fn teardown(&self, sandbox_id: &str) -> Result<(), NetworkError> {
         self.set_host_ports(sandbox_id, Vec::new()).await?;
         let veth = links::veth_name(sandbox_id);
         netlink(move || Ok(link::delete(&veth)?)).await?;
@@ -374,6 +405,22 @@ impl PodNetwork for BridgeNetwork {
         forget_connections(leases.map(|lease| lease.ip).collect()).await;
         Ok(pools.iter().try_for_each(|pool| pool.release(sandbox_id))?)
     }
+}
+
+/// See [`PodNetwork::has_policies`].
+async fn has_policies(sandbox_id: &str, ips: &[IpAddr]) -> bool {
+    for ip in ips {
+        let set = network_policy::known_set(Family::of(*ip));
+        let ip = *ip;
+        let owner = netlink(move || Ok(nftables::comment(network_policy::TABLE, set, ip)?)).await;
+        let owner =
+            owner.inspect_err(|error| tracing::warn!(%error, "cannot read the proxy's rules"));
+        // The address alone may still be there for the pod that had it before.
+        if owner.ok().flatten().as_deref() != Some(sandbox_id) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Deletes the conntrack entries of a pod. NetworkPolicies let replies pass, so the next pod with its address would
@@ -491,7 +538,7 @@ mod tests {
                     run("conntrack", &args, "").await.expect("an entry");
                 }
             }
-            network.teardown("gone", None).await.expect("torn down");
+            network.teardown("gone").await.expect("torn down");
             let left = run("conntrack", &["-L"], "").await.expect("entries");
             assert_eq!(left.lines().count(), 2, "{left}");
             assert!(!left.contains(&gone), "{left}");

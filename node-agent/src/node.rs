@@ -12,10 +12,9 @@ use corten_api::rules::ip::pod_cidrs;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Changes};
 use corten_client::events::Recorder;
-use corten_client::object::reference;
 use corten_client::options::{ListOptions, Patch};
 use corten_client::{Client, Error, Revision};
-use k8s_openapi::api::core::v1::{Node, NodeStatus};
+use k8s_openapi::api::core::v1::{Node, NodeStatus, ObjectReference};
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -209,14 +208,24 @@ impl NodeReporter {
             .client
             .patch_status("", &self.name, &Patch::Strategic(patch))
             .await?;
-        let mut regarding = reference(&node);
-        // That is the kubelet's custom, and what `kubectl describe node` looks for.
-        regarding.uid = Some(self.name.clone());
+        let regarding = event_reference(&self.name);
         for (kind, reason, message) in events::between(&self.name, shown, status) {
             self.recorder
                 .record(regarding.clone(), kind, &reason, message);
         }
         Ok(node)
+    }
+}
+
+/// What the events of a Node regard.
+pub fn event_reference(name: &str) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("Node".to_owned()),
+        name: Some(name.to_owned()),
+        // That is the kubelet's custom, and what `kubectl describe node` looks for.
+        uid: Some(name.to_owned()),
+        ..ObjectReference::default()
     }
 }
 

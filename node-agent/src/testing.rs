@@ -125,7 +125,7 @@ impl PodNetwork for LoopbackNetwork {
     async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
         self.setup(request).await
     }
-    async fn teardown(&self, _: &str, _: Option<&Path>) -> Result<(), NetworkError> {
+    async fn teardown(&self, _: &str) -> Result<(), NetworkError> {
         Ok(())
     }
 }

@@ -391,7 +391,21 @@ pub struct NetworkRequest {
     pub netns: PathBuf,
     pub pod: Arc<Pod>,
     pub pod_ref: PodRef,
+    /// The pod's cgroup, as in `/kubepods/pod<uid>`.
+    pub cgroup: String,
+    pub dns: Resolver,
 }
+
+/// The content of a resolv.conf.
+#[derive(Clone, Debug, Default)]
+pub struct Resolver {
+    pub servers: Vec<String>,
+    pub searches: Vec<String>,
+    pub options: Vec<String>,
+}
+
+/// How the Ready condition begins on a node that waits for a CNI provider. These are containerd's words.
+pub const CNI_NOT_INITIALIZED: &str = "cni plugin not initialized";
 
 /// A failure of the pod network; the sandbox is retried.
 #[derive(Debug, thiserror::Error)]
@@ -413,6 +427,23 @@ pub enum NetworkError {
     NoProxyRules,
     #[error("this host no longer has the node's address {0}")]
     NodeAddress(IpAddr),
+    #[error("{CNI_NOT_INITIALIZED}: {0} has no network configuration; install a CNI provider")]
+    NoCniConfig(PathBuf),
+    #[error("the CNI configuration {file} is invalid: {cause}")]
+    CniConfig { file: PathBuf, cause: String },
+    #[error("CNI plugin {plugin:?} is not installed in {dirs:?}")]
+    NoCniPlugin { plugin: String, dirs: Vec<PathBuf> },
+    /// The plugin was started, and may have done a part of its work.
+    #[error("CNI plugin {plugin:?} failed ({command}): {message}")]
+    Cni {
+        plugin: String,
+        command: &'static str,
+        message: String,
+    },
+    #[error(
+        "the annotation {key} is {value:?}, and must be a quantity from 1k to 1P bits per second"
+    )]
+    Bandwidth { key: String, value: String },
     /// One of the others, which has lasted.
     #[error(transparent)]
     Lasting(Arc<NetworkError>),
@@ -444,10 +475,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError>;
     /// The addresses of a sandbox that was set up by an earlier process; Err makes the agent rebuild it.
     async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError>;
+    /// Frees addresses, links and host ports; absent is not an error. The namespace may be gone already.
+    async fn teardown(&self, sandbox_id: &str) -> Result<(), NetworkError>;
     /// Whether the proxy has put the NetworkPolicy rules for this sandbox and these addresses into the kernel.
     async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool;
-    /// Frees addresses, links and host ports; absent is not an error. `netns` may be gone already.
-    async fn teardown(&self, sandbox_id: &str, netns: Option<&Path>) -> Result<(), NetworkError>;
 }
 
 // ---------------------------------------------------------------- streams (for the HTTP server)

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use corten_api::rules::ip::Family;
 use corten_base::admin::AdminServer;
 use corten_base::config::ConfigError;
 use corten_base::shutdown::{Shutdown, spawn_until};
@@ -18,7 +19,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::watch;
 
 use crate::announce::{Announcer, HostAddresses};
-use crate::config::Config;
+use crate::config::{Config, Part};
 use crate::dns::{self, BY_ADDRESS, BY_CLUSTER_IP, Upstreams, Zone, addresses_of, cluster_ip_of};
 use crate::host;
 use crate::services::sync::{BY_SERVICE, Sync, service_of};
@@ -34,7 +35,7 @@ pub enum StartError {
     Client(#[from] corten_client::Error),
     /// The host could not be prepared.
     #[error("cannot prepare the host's network")]
-    Host(#[from] corten_net::Error),
+    Host(#[from] std::io::Error),
     /// A port could not be bound.
     #[error("cannot bind {addr} for {what}")]
     Bind {
@@ -111,20 +112,7 @@ impl Proxy {
     pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), StartError>> {
         Box::pin(async move {
             let config = &self.config;
-            host::sysctls().await;
-            let (dns, services, node_ip) = (config.dns_ip(), config.services(), config.node_ip);
-            let prepared = corten_base::tasks::blocking(move || {
-                host::service_routes(&services, node_ip);
-                host::dns_address(dns)
-            });
-            prepared
-                .await
-                .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
-            spawn_until(
-                "host-network",
-                &shutdown,
-                host::keep(dns, services.to_vec(), node_ip),
-            );
+            self.prepare_host(&shutdown).await?;
             if let Some(addr) = config.healthz_bind_address {
                 let bind = |source| StartError::Bind {
                     what: "health",
@@ -146,8 +134,10 @@ impl Proxy {
                 .index(BY_ADDRESS, addresses_of)
                 .strip(crate::services::model::strip_slice);
             let slices = Cache::<EndpointSlice>::start(&self.client, options, &shutdown);
-            self.start_dns(&services, &slices, &shutdown).await?;
-            let (synced, seen) = watch::channel(false);
+            if config.runs(Part::Dns) {
+                self.start_dns(&services, &slices, &shutdown).await?;
+            }
+            let (synced, seen) = watch::channel(!config.runs(Part::Services));
             self.add_checks(seen);
             let own = format!("metadata.name={}", self.node);
             let own = CacheOptions::all()
@@ -163,6 +153,10 @@ impl Proxy {
                 durations: self.register_metrics(),
             };
             self.start_policies_ingress_and_announcer(&sync, &shutdown);
+            if !config.runs(Part::Services) {
+                shutdown.wait().await;
+                return Ok(());
+            }
             let done = spawn(
                 "service-rules",
                 TaskKind::Critical,
@@ -175,16 +169,54 @@ impl Proxy {
         })
     }
 
+    /// Sets up the addresses and routes of the parts that run, and removes the rules of the others.
+    async fn prepare_host(&self, shutdown: &Shutdown) -> std::io::Result<()> {
+        let config = &self.config;
+        host::sysctls(config.pods().of(Family::V6).is_some()).await;
+        let dns = config.runs(Part::Dns).then(|| config.dns_ip());
+        if dns.is_none() {
+            host::remove_dns(config.dns_ip()).await?;
+        }
+        let mut services = config.services().to_vec();
+        let is_reserved = services.iter().any(|it| it.contains(&config.dns_ip()));
+        if !config.runs(Part::Services) {
+            for family in services.drain(..).map(|it| Family::of(it).nft()) {
+                crate::nft::remove(family, config.table())
+                    .await
+                    .map_err(std::io::Error::other)?;
+            }
+        }
+        if !config.runs(Part::Policies) {
+            crate::policy::remove_tables()
+                .await
+                .map_err(std::io::Error::other)?;
+        }
+        let (routed, node_ip) = (services.clone(), config.node_ip);
+        let prepared = corten_base::tasks::blocking(move || {
+            host::service_routes(&routed, node_ip);
+            dns.map_or(Ok(()), host::dns_address)
+        });
+        prepared.await??;
+        spawn_until(
+            "host-network",
+            shutdown,
+            host::keep(dns, is_reserved, services, node_ip),
+        );
+        Ok(())
+    }
+
     /// The node's readiness depends on `tables`. Rules that are only outdated, as during an outage of the API, pass it.
     fn add_checks(&self, seen: watch::Receiver<bool>) {
-        let (attempts, dns) = (seen.clone(), self.config.dns_ip());
-        let (table, scopes) = (self.config.table().to_owned(), self.config.scopes());
+        let (attempts, config) = (seen.clone(), self.config.clone());
+        let scopes = config.scopes();
         self.admin.readiness().check("tables", move || {
-            let has_tried = attempts.has_changed().unwrap_or(false);
-            (!has_tried
-                || host::has_dns_rules(dns) && crate::services::sync::has_tables(&table, &scopes))
-            .then_some(())
-            .ok_or_else(|| "the kernel has no rules for Services or DNS".to_owned())
+            let has_services = !config.runs(Part::Services)
+                || crate::services::sync::has_tables(config.table(), &scopes);
+            let has_dns = !config.runs(Part::Dns) || host::has_dns_rules(config.dns_ip());
+            let has_tried = !config.runs(Part::Services) || attempts.has_changed().unwrap_or(false);
+            (!has_tried || has_dns && has_services)
+                .then_some(())
+                .ok_or_else(|| "the kernel has no rules for Services or DNS".to_owned())
         });
         self.admin.readiness().check("rules", move || {
             if *seen.borrow() {
@@ -196,19 +228,30 @@ impl Proxy {
     }
 
     fn start_policies_ingress_and_announcer(&self, sync: &Sync, shutdown: &Shutdown) {
-        let sources = crate::policy::Sources::start(&self.client, &self.node, shutdown);
+        let config = &self.config;
+        let policies = config.runs(Part::Policies).then(|| {
+            let cni_cidrs = config.has_cni().then(|| config.pods().to_vec());
+            let sources =
+                crate::policy::Sources::start(&self.client, &self.node, cni_cidrs, shutdown);
+            let changes = crate::policy::Enforcer::start(&sources, &self.admin, shutdown);
+            (sources, changes)
+        });
+        let (policies, policy_changes) = policies.unzip();
         let shared = crate::ingress::Shared {
             client: self.client.clone(),
             node: self.node.clone(),
             services: sync.services.clone(),
             slices: sync.slices.clone(),
-            policy_changes: crate::policy::Enforcer::start(&sources, &self.admin, shutdown),
-            policies: sources,
+            policies,
+            // Without a sender it never signals.
+            policy_changes: policy_changes.unwrap_or_else(|| watch::channel(()).1),
         };
-        crate::ingress::start(&self.config, shared, &self.admin, shutdown);
-        let (nodes, synced) = (sync.nodes.clone(), sync.synced.subscribe());
-        let addresses = Arc::new(HostAddresses);
-        Announcer::start(&self.client, &self.node, nodes, addresses, synced, shutdown);
+        crate::ingress::start(config, shared, &self.admin, shutdown);
+        if config.runs(Part::LoadBalancer) {
+            let (nodes, synced) = (sync.nodes.clone(), sync.synced.subscribe());
+            let addresses = Arc::new(HostAddresses);
+            Announcer::start(&self.client, &self.node, nodes, addresses, synced, shutdown);
+        }
     }
 
     async fn start_dns(

@@ -50,12 +50,46 @@ pub struct Config {
     /// Directory for the control socket of the ingress process. Without it, the node runs no ingress.
     #[arg(long)]
     pub ingress_dir: Option<std::path::PathBuf>,
+    /// Whether a CNI provider makes the pod network. It then masquerades pods, and may ignore the nodes' pod CIDRs.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub cni: Option<bool>,
+    /// Parts that another program provides, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    pub disable: Vec<Part>,
     /// Threads of the ingress process [default: one for each core, at most 8]
     #[arg(long)]
     pub ingress_threads: Option<std::num::NonZeroUsize>,
 }
 
+/// A built-in part that can be switched off. It then removes what it has left in the kernel.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum Part {
+    /// The rules for Services, as of kube-proxy.
+    Services,
+    /// The enforcement of NetworkPolicies.
+    Policies,
+    /// Cluster DNS.
+    Dns,
+    /// The ingress, for Ingresses and Gateways.
+    Ingress,
+    /// The addresses of LoadBalancer Services.
+    LoadBalancer,
+}
+
 impl Config {
+    /// Whether the part is switched on.
+    pub fn runs(&self, part: Part) -> bool {
+        !self.disable.contains(&part)
+    }
+
+    /// Whether the pod network is a CNI provider's.
+    pub fn has_cni(&self) -> bool {
+        self.cni == Some(true)
+    }
+
     /// Pod addresses, upstream's customary range by default.
     pub fn pods(&self) -> PerFamily<IpNet> {
         self.cluster_cidr.unwrap_or_else(|| net([10, 244, 0, 0]))
@@ -77,7 +111,12 @@ impl Config {
         let scope = |(pods, services): (&IpNet, &IpNet)| Scope {
             pod_cidr: pods.trunc(),
             service_cidr: services.trunc(),
-            node_local: [self.dns_ip()].into(),
+            node_local: self
+                .runs(Part::Dns)
+                .then(|| self.dns_ip())
+                .into_iter()
+                .collect(),
+            masquerades_pods: !self.has_cni(),
         };
         self.pods()
             .iter()

@@ -20,14 +20,18 @@ const DNS_TABLE: &str = "corten-dns";
 /// What another program removes is back within 2 s.
 const REPAIR_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Keeps the DNS address, its rules and the routes to Services in the kernel. Never returns.
-pub async fn keep(dns: IpAddr, services: Vec<IpNet>, node_ip: Option<IpAddr>) {
+/// Keeps the DNS address with its rules, if there is one, and the routes to `services` in the kernel. Never returns.
+/// The DNS address `is_reserved` if it is one of the cluster's Service addresses.
+pub async fn keep(
+    dns: Option<IpAddr>,
+    is_reserved: bool,
+    services: Vec<IpNet>,
+    node_ip: Option<IpAddr>,
+) {
     let (monitor, mut is_written) = (Monitor::open().ok(), false);
     loop {
-        if !is_written || !has_dns_rules(dns) {
-            let written =
-                crate::nft::apply(&dns_table(dns, services.iter().any(|it| it.contains(&dns))))
-                    .await;
+        if let Some(dns) = dns.filter(|it| !is_written || !has_dns_rules(*it)) {
+            let written = crate::nft::apply(&dns_table(dns, is_reserved)).await;
             is_written = written
                 .inspect_err(|error| tracing::error!(%error, "pods have no DNS"))
                 .is_ok();
@@ -40,11 +44,8 @@ pub async fn keep(dns: IpAddr, services: Vec<IpNet>, node_ip: Option<IpAddr>) {
             let services = services.clone();
             let restored = corten_base::tasks::blocking(move || {
                 service_routes(&services, node_ip);
-                if addresses().contains(&dns) {
-                    Ok(())
-                } else {
-                    dns_address(dns)
-                }
+                dns.filter(|it| !addresses().contains(it))
+                    .map_or(Ok(()), dns_address)
             });
             if let Ok(Err(error)) = restored.await {
                 tracing::error!(%error, "pods have no DNS");
@@ -52,6 +53,19 @@ pub async fn keep(dns: IpAddr, services: Vec<IpNet>, node_ip: Option<IpAddr>) {
         }
         ticks::next(REPAIR_INTERVAL).await;
     }
+}
+
+/// Leaves the DNS address to a Service: removes it from `lo`, with its rules and the flows that they have translated.
+pub async fn remove_dns(dns: IpAddr) -> std::io::Result<()> {
+    crate::nft::remove(Family::of(dns).nft(), DNS_TABLE)
+        .await
+        .map_err(std::io::Error::other)?;
+    let remove = move || {
+        address::delete("lo", dns.into())?;
+        conntrack::delete(&|it| it.reply_source == (dns, DNS_PORT).into())?;
+        Ok(())
+    };
+    corten_base::tasks::blocking(remove).await?
 }
 
 /// False only if the kernel says that they are missing.
@@ -87,16 +101,18 @@ fn dns_table(dns: IpAddr, is_reserved: bool) -> String {
 }
 
 /// Sets what forwarding needs. A read-only /proc (set by whoever runs the host) is reported, not fatal.
-pub async fn sysctls() {
+pub async fn sysctls(has_ipv6: bool) {
     // Errors are ignored: the modules may be built in. Writing the sysctls below detects their absence.
     let _ = run("modprobe", &["-a", "br_netfilter", "nf_conntrack"], "").await;
-    for (key, value) in [
+    let ipv6 = has_ipv6.then_some(("net/bridge/bridge-nf-call-ip6tables", "1"));
+    let common = [
         ("net/ipv4/ip_forward", "1"),
         // Without it replies between pods of one bridge bypass address translation.
         ("net/bridge/bridge-nf-call-iptables", "1"),
         // kube-proxy's value. With the kernel's 60 s, a half-closed connection loses its translation.
         ("net/netfilter/nf_conntrack_tcp_timeout_close_wait", "3600"),
-    ] {
+    ];
+    for (key, value) in common.into_iter().chain(ipv6) {
         let path = Path::new("/proc/sys").join(key);
         let current = std::fs::read_to_string(&path).unwrap_or_default();
         if current.trim() == value {

@@ -30,4 +30,4 @@ pub mod services;
 mod testing;
 
 pub use app::Proxy;
-pub use config::Config;
+pub use config::{Config, Part};

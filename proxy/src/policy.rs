@@ -22,7 +22,7 @@ mod sources;
 mod table;
 
 pub use compile::{compile, veth_name};
-pub use enforce::Enforcer;
+pub use enforce::{Enforcer, remove_tables};
 pub use evaluate::{Connection, Party, Verdict, evaluate};
 pub use explain::explain;
 pub use pod::PodInfo;

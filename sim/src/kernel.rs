@@ -366,7 +366,7 @@ impl PodNetwork for Kernel {
         false
     }
 
-    async fn teardown(&self, sandbox_id: &str, _: Option<&Path>) -> Result<(), NetworkError> {
+    async fn teardown(&self, sandbox_id: &str) -> Result<(), NetworkError> {
         self.lock().addresses.remove(sandbox_id);
         Ok(())
     }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that building and running Corten needs. Quick and harmless when they are there.
-# usage: packages.sh build|check|run|test|builders|vm|kubelet|network|ecosystem|node|python|javascript|conformance ...
+# usage: packages.sh build|check|run|test|builders|vm|network|ecosystem|node|python|javascript|conformance ...
 . "$(dirname "$0")/env.sh"
 want=()
 for group in "$@"; do
@@ -9,7 +9,7 @@ for group in "$@"; do
         check) want+=(shellcheck) ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
         test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus python3 zstd socat iptables dnsmasq-base tinyproxy-bin)
-            want+=(chromium chromium-driver python3-selenium)
+            want+=(containernetworking-plugins chromium chromium-driver python3-selenium)
             # Debian's package would replace the containerd of Docker's own packages, and remove Docker with it.
             command -v containerd >/dev/null || want+=(containerd) ;;
         builders) want+=(buildah) ;;
@@ -18,7 +18,6 @@ for group in "$@"; do
             if grep -qs '^12\.' /etc/debian_version && ! qemu-system-x86_64 --version 2>/dev/null | grep -E 'version [0-9]{2}' >/dev/null; then
                 install_backports -t bookworm-backports qemu-system-x86 qemu-utils
             fi ;;
-        kubelet) want+=(containernetworking-plugins) ;;
         network) want+=(haproxy) ;;
         ecosystem) want+=(redis-tools) ;;
         node) want+=(conmon) ;;

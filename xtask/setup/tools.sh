@@ -18,15 +18,22 @@ digest() { find "$1" -type f -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256s
 go_tool() { once "$(digest "$tools/$1")" go_build "$@"; }
 go_build() {
     . "$CORTEN_ROOT/xtask/setup/go.sh"
-    local module="$tools/$1" modfile="${3:-go.mod}" flags="-s -w" version minor v=k8s.io/component-base/version command=(build)
+    local module="$tools/$1" modfile="${3:-go.mod}" flags="-s -w" version minor cgo=0 v=k8s.io/component-base/version command=(build)
     # Kubernetes' programs get their version from the linker. The module k8s.io/kubectl v0.35.0 is kubectl v1.35.0.
     version="$(sed -nE 's,.*k8s.io/(kubernetes|kubectl) v[01]\.([0-9.]+).*,\2,p' "$module/$modfile" | sed -n 1p)"
     minor="${version%%.*}"
     case "$name" in
         kubectl* | kube-*) flags+=" -X $v.gitVersion=v1.$version -X $v.gitMajor=1 -X $v.gitMinor=$minor" ;;
+        flanneld) cgo=1 ;;
         oracle-autoscaler) command=(test -c -vet=off) ;;
     esac
-    (cd "$module" && CGO_ENABLED=0 GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
+    (cd "$module" && CGO_ENABLED=$cgo GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
+}
+
+# usage: go_file MODULE_DIRECTORY MODULE PATH; the tool is a file of a module that a program is built from.
+go_file() {
+    . "$CORTEN_ROOT/xtask/setup/go.sh"
+    install -m 644 "$(go mod download -C "$tools/$1" -json "$2" | jq -r .Dir)/$3" "$bin/$name"
 }
 
 # usage: conda_build VERSION [PACKAGE [PROGRAM]]; with the program `.`, the tool is the directory of all its programs.
@@ -73,12 +80,16 @@ for name in "$@"; do
         etcd-3.6) go_tool etcd . ;;
         etcdctl-3.[56]) go_tool "etcdctl/v${name#*-}" . ;;
         etcdutl-3.6) go_tool etcdutl go.etcd.io/etcd/etcdutl/v3 ;;
+        flanneld) go_tool flannel github.com/flannel-io/flannel ;;
+        flannel-manifest) once "$(digest "$tools/flannel")" go_file flannel github.com/flannel-io/flannel Documentation/kube-flannel.yml ;;
+        flannel-plugin) go_tool flannel-plugin github.com/containernetworking/plugins/plugins/meta/flannel ;;
         go-clients) go_tool clients . ;;
         h2spec) go_tool h2spec github.com/summerwind/h2spec/cmd/h2spec ;;
         helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
         javascript-clients) once "$(digest "$tools/javascript")" javascript_clients ;;
         ko) once 0.18.1 conda_build 0.18.1 ;;
         kube-controller-manager) go_tool kube-apiserver ./controller-manager ;;
+        kube-proxy) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
         kube-scheduler) go_tool ../conformance k8s.io/kubernetes/cmd/kube-scheduler ;;
         kubectl-1.*) go_tool kubectl . "go-${name#*-}.mod" ;;
         kubelet) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;

@@ -76,13 +76,13 @@ pub(super) fn start(
         shutdown.clone(),
     );
     let (advertised, authorizer) = (server.advertised.clone(), Arc::clone(&server.authorizer));
-    let services = registry.allocators.service_cidr;
+    let (services, has_ingress) = (registry.allocators.service_cidr, server.has_ingress);
     let aggregator = server.chain.extensions.aggregator.clone();
     let (client_ca, node_name) = (server.client_ca.clone(), server.node_name.clone());
     let seats = server.chain.seats().map(Arc::clone);
     spawn("bootstrap", TaskKind::Critical, async move {
         system_objects(&registry, &stop).await;
-        bootstrap::run(&objects, services, &stop).await;
+        bootstrap::run(&objects, services, has_ingress, &stop).await;
         bootstrap::client_ca::start(&objects, client_ca, &stop);
         bootstrap::token_tracking::start(&objects, &stop);
         let living = Arc::new(registry.store.clone());

@@ -1,5 +1,5 @@
-//! The IngressClass of the built-in ingress. It is created if missing and never changed, so an operator can remove its
-//! default mark.
+//! The IngressClass of the built-in ingress. It is created if missing and never made the default again, so an operator can
+//! remove that mark. While the ingress is switched off, it is not the default.
 
 use corten_api::kinds::networking::GROUP;
 use corten_api::rules::ingress::{CLASS, CONTROLLER, DEFAULT_ANNOTATION};
@@ -9,11 +9,21 @@ use corten_json::json;
 use super::create_if_missing;
 use crate::objects::{Objects, Resource};
 
-pub(super) async fn ensure(objects: &dyn Objects) -> Result<(), Status> {
+pub(super) async fn ensure(objects: &dyn Objects, has_ingress: bool) -> Result<(), Status> {
     let resource = Resource {
         group: GROUP,
         name: "ingressclasses",
     };
+    if !has_ingress {
+        let found = objects.latest(resource, "", CLASS).await?;
+        if let Some(mut class) =
+            found.filter(|it| it["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true")
+        {
+            class["metadata"]["annotations"][DEFAULT_ANNOTATION] = json!("false");
+            objects.update(resource, "", class).await?;
+        }
+        return Ok(());
+    }
     let class = json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "IngressClass",

@@ -16,7 +16,7 @@ const ROLES: Resource = Resource::rbac("clusterroles");
 const BINDINGS: Resource = Resource::rbac("clusterrolebindings");
 
 async fn pass(objects: &Fake) -> Result<(), Status> {
-    reconcile(objects, "10.96.0.0/24".parse().unwrap()).await
+    reconcile(objects, "10.96.0.0/24".parse().unwrap(), true).await
 }
 
 #[tokio::test]

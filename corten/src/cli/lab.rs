@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
-use corten::cluster::Stack;
 use corten::cluster::roles::Role;
+use corten::cluster::{PartFlags, Stack};
 use corten::dev::lab::{Lab as Cluster, Shape};
 use corten::host::detach;
 use corten_base::telemetry::TelemetryConfig;
@@ -16,6 +16,8 @@ use corten_base::telemetry::TelemetryConfig;
 pub(crate) struct Lab {
     #[command(flatten)]
     size: Size,
+    #[command(flatten)]
+    parts: PartFlags,
     /// Name of the lab; several can run at once.
     #[arg(long, default_value = "lab", global = true)]
     name: String,
@@ -79,6 +81,8 @@ enum Subcommands {
         role: Option<Role>,
         #[command(flatten)]
         size: Size,
+        #[command(flatten)]
+        parts: PartFlags,
     },
     /// Stop roles with SIGTERM.
     Stop(Which),
@@ -129,6 +133,18 @@ enum Subcommands {
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Lab {
+    /// Those that were given before or after `start`.
+    fn parts(&self) -> Option<&PartFlags> {
+        let behind = match &self.subcommand {
+            Some(Subcommands::Start { parts, .. }) => Some(parts),
+            _ => None,
+        };
+        behind
+            .into_iter()
+            .chain([&self.parts])
+            .find(|it| **it != PartFlags::default())
+    }
+
     /// The requested size when the whole lab is started; `None` for other subcommands.
     fn size(&self) -> Result<Option<Size>> {
         let before = self.size;
@@ -178,7 +194,13 @@ pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
             )?
             .with_role_env(env)
         };
+        if let Some(parts) = args.parts() {
+            lab.set_parts(parts)?;
+        }
         return start(&lab);
+    }
+    if args.parts().is_some() {
+        bail!("--network-plugin and --disable are for starting a whole lab");
     }
     match args.subcommand {
         None | Some(Subcommands::Start { host: None, .. }) => bail!("handled before"),
@@ -224,7 +246,7 @@ fn start(lab: &Cluster) -> Result<()> {
     lab.start()?;
     lab.wait_ready(READY_TIMEOUT)?;
     println!(
-        "{} nodes are ready after {:.1} s",
+        "{} nodes are up after {:.1} s",
         lab.plan().shape().nodes,
         begin.elapsed().as_secs_f64()
     );

@@ -2,9 +2,11 @@
 //!
 //! Invariant: both have the same IP families in the same order. The first is also the family in which hosts reach each other.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use corten_api::rules::ip::{Family, PerFamily, nth, size};
+use corten_proxy::Part;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +52,18 @@ impl Stack {
     }
 }
 
-/// Addresses that the whole cluster shares.
+/// What gives pods their interfaces and addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Plugin {
+    /// The node agent.
+    #[default]
+    BuiltIn,
+    /// A CNI provider that you install, such as Flannel, Calico or Cilium.
+    Cni,
+}
+
+/// Addresses that the whole cluster shares, and what provides its network.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Networks {
@@ -62,6 +75,19 @@ pub struct Networks {
     pub dns: IpAddr,
     /// The cluster's domain.
     pub domain: String,
+    /// The pod network. Like the next, it is not written while it is the default, so that older releases can read the file.
+    #[serde(skip_serializing_if = "Plugin::is_built_in")]
+    pub plugin: Plugin,
+    /// The built-in parts that are switched off.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub disable: BTreeSet<Part>,
+}
+
+impl Plugin {
+    /// Whether it is not CNI.
+    pub fn is_built_in(&self) -> bool {
+        *self == Self::BuiltIn
+    }
 }
 
 impl Default for Networks {
@@ -78,6 +104,21 @@ impl Networks {
             services,
             dns: nth(services.primary(), 10),
             domain: "cluster.local".to_owned(),
+            plugin: Plugin::default(),
+            disable: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a built-in part is switched on.
+    pub fn runs(&self, part: Part) -> bool {
+        !self.disable.contains(&part)
+    }
+
+    /// The proxy's admin port. It leaves kube-proxy's to a program that provides Services in its place.
+    pub fn proxy_port(&self) -> u16 {
+        match self.runs(Part::Services) {
+            true => super::ports::PROXY,
+            false => super::ports::PROXY_WITHOUT_SERVICES,
         }
     }
 
@@ -102,6 +143,41 @@ impl Networks {
     /// Whether a cluster with the networks `old` can change to these: it may only gain a family.
     pub fn extends(&self, old: &Self) -> bool {
         self.pods.starts_with(&old.pods) && self.services.starts_with(&old.services)
+    }
+
+    /// What the operator has to install, given the API's URL.
+    pub fn hints(&self, api: &str) -> Vec<String> {
+        let replacement = |part: &Part| match part {
+            Part::Services => {
+                format!("Services need kube-proxy or a replacement, which reaches the API at {api}")
+            }
+            Part::Policies => {
+                "NetworkPolicies protect nothing unless another program enforces them".to_owned()
+            }
+            Part::Dns => format!(
+                "pods have no DNS until a Service with the cluster IP {} answers",
+                self.dns
+            ),
+            Part::Ingress => "Ingresses and Gateways need a controller".to_owned(),
+            Part::LoadBalancer => {
+                "LoadBalancer Services stay pending until a controller serves them".to_owned()
+            }
+        };
+        let mut hints = Vec::new();
+        if !self.plugin.is_built_in() {
+            hints.push(format!(
+                "install a CNI provider for the pod network {}",
+                self.pods
+            ));
+            if self.runs(Part::Policies) {
+                hints.push(
+                    "Corten enforces NetworkPolicies; if the provider does, disable `policies`"
+                        .to_owned(),
+                );
+            }
+        }
+        hints.extend(self.disable.iter().map(replacement));
+        hints
     }
 
     /// Each rule about the addresses, and whether it holds.
@@ -147,7 +223,7 @@ impl Networks {
 }
 
 /// The network flags of `corten up` and `corten init`.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct NetworkFlags {
     /// Use the default pod and Service networks of these IP families [default: ipv4]
     #[arg(long)]
@@ -158,6 +234,29 @@ pub struct NetworkFlags {
     /// Service network, in the same families.
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<PerFamily<IpNet>>,
+    #[command(flatten)]
+    parts: PartFlags,
+}
+
+/// The flags that leave parts of the network to other programs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct PartFlags {
+    /// What makes the pod network [default: built-in]
+    #[arg(long, value_name = "PLUGIN")]
+    pub network_plugin: Option<Plugin>,
+    /// Built-in parts that you replace, separated by commas; without a value, none.
+    #[arg(long, value_name = "PARTS", value_delimiter = ',', num_args = 0..=1)]
+    pub disable: Option<Vec<Part>>,
+}
+
+impl PartFlags {
+    /// Changes what was given.
+    pub fn apply(&self, networks: &mut Networks) {
+        networks.plugin = self.network_plugin.unwrap_or(networks.plugin);
+        if let Some(parts) = &self.disable {
+            networks.disable = parts.iter().copied().collect();
+        }
+    }
 }
 
 impl NetworkFlags {
@@ -171,6 +270,8 @@ impl NetworkFlags {
             self.service_cidr.unwrap_or(base.services),
         );
         networks.domain.clone_from(&saved.domain);
+        (networks.plugin, networks.disable) = (saved.plugin, saved.disable.clone());
+        self.parts.apply(&mut networks);
         if networks.services.primary() == saved.services.primary() {
             networks.dns = saved.dns;
         }

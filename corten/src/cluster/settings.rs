@@ -1,12 +1,11 @@
 //! The settings of the control plane's roles that are the same wherever they run: on hosts, in the pods of the Helm chart,
 //! and under `corten up`. Each of these adds its addresses and directories.
 
-use corten_api::rules::ip::PerFamily;
 use corten_apiserver::config::FrontProxy;
-use ipnet::IpNet;
 
 use super::identities::{self, APISERVER, CA, NODE_CA, STORE_MEMBER};
 use super::pki::{ENCRYPTION_KEY, Pki, SERVICE_ACCOUNT_KEY};
+use super::{Networks, Part};
 
 /// A member whose certificate has the file name `certificate`.
 pub(crate) fn store(pki: &Pki, certificate: &str) -> corten_store::Config {
@@ -25,7 +24,7 @@ pub(crate) fn store(pki: &Pki, certificate: &str) -> corten_store::Config {
     }
 }
 
-pub(crate) fn apiserver(pki: &Pki, services: PerFamily<IpNet>) -> corten_apiserver::Config {
+pub(crate) fn apiserver(pki: &Pki, networks: &Networks) -> corten_apiserver::Config {
     let serving = pki.tls(APISERVER);
     let store = pki.files_of(&identities::apiserver_to_store());
     let nodes = pki.files_of(&identities::apiserver_to_nodes());
@@ -41,16 +40,19 @@ pub(crate) fn apiserver(pki: &Pki, services: PerFamily<IpNet>) -> corten_apiserv
         kubelet_client_key: Some(nodes.key),
         front_proxy: FrontProxy::of(pki.files_of(&identities::front_proxy())),
         service_account_signing_key_file: Some(pki.path(SERVICE_ACCOUNT_KEY)),
-        service_cluster_ip_range: Some(services),
+        service_cluster_ip_range: Some(networks.services),
+        ingress_class: Some(networks.runs(Part::Ingress)),
         encryption_key_file: Some(pki.path(ENCRYPTION_KEY)),
         ..corten_apiserver::Config::default()
     }
 }
 
-pub(crate) fn controllers(pki: &Pki, pods: PerFamily<IpNet>) -> corten_controllers::Config {
+pub(crate) fn controllers(pki: &Pki, networks: &Networks) -> corten_controllers::Config {
     let ((ca_cert, ca_key), (node_cert, node_key)) = (pki.authority(CA), pki.authority(NODE_CA));
     corten_controllers::Config {
-        cluster_cidr: Some(pods),
+        cluster_cidr: Some(networks.pods),
+        ingress: Some(networks.runs(Part::Ingress)),
+        load_balancer: Some(networks.runs(Part::LoadBalancer)),
         root_ca_file: Some(ca_cert.clone()),
         cluster_signing_cert_file: Some(ca_cert),
         cluster_signing_key_file: Some(ca_key),

@@ -22,6 +22,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::Node;
 use nix::sys::signal::Signal;
 
 use crate::cluster::Stack;
@@ -205,7 +206,7 @@ impl Lab {
         command
     }
 
-    /// Waits until every node is Ready, as kubectl sees it.
+    /// Waits until every node is Ready or lacks only a CNI provider, as kubectl sees it.
     pub fn wait_ready(&self, timeout: Duration) -> Result<Duration> {
         let begin = Instant::now();
         let nodes = self
@@ -215,15 +216,16 @@ impl Lab {
             .filter(|host| host.roles.contains(&Role::NodeAgent))
             .count();
         loop {
-            let path = "jsonpath={range .items[*]}{.status.conditions[?(@.type==\"Ready\")].status}{\" \"}{end}";
             let out = self
                 .kubectl()
-                .args(["get", "nodes", "-o", path, "--request-timeout=5s"])
+                .args(["get", "nodes", "-o", "json", "--request-timeout=5s"])
                 .output()?;
-            let text = String::from_utf8_lossy(&out.stdout).into_owned();
-            if text
-                .split_whitespace()
-                .filter(|status| *status == "True")
+            let list: serde_json::Value = serde_json::from_slice(&out.stdout).unwrap_or_default();
+            let found: Vec<Node> =
+                serde_json::from_value(list["items"].clone()).unwrap_or_default();
+            if found
+                .iter()
+                .filter(|it| crate::host::is_node_up(it))
                 .count()
                 >= nodes
             {
@@ -231,8 +233,9 @@ impl Lab {
             }
             if begin.elapsed() > timeout {
                 let error = String::from_utf8_lossy(&out.stderr).into_owned();
+                let reasons: Vec<_> = found.iter().map(super::status::why_not_ready).collect();
                 bail!(
-                    "the lab is not ready after {} s: nodes {text:?} {error}",
+                    "the lab is not ready after {} s: nodes {reasons:?} {error}",
                     timeout.as_secs()
                 );
             }

@@ -4,7 +4,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use corten_api::rules::node::is_ready;
 use corten_apiserver::User;
 use corten_base::pki::CertRequest;
 use corten_base::shutdown::Shutdown;
@@ -54,11 +53,14 @@ pub async fn run(settings: HostSettings, paths: &Paths, shutdown: Shutdown) -> R
             } else if !shutdown.is_triggered() {
                 if let Err(error) = crate::host::seed::dns(
                     &admin.clone().with_field_manager("corten-host"),
-                    settings.networks.dns,
+                    &settings.networks,
                 )
                 .await
                 {
                     tracing::warn!("{error:#}");
+                }
+                for hint in settings.networks.hints(&server) {
+                    tracing::warn!("{hint}");
                 }
                 let took = begin.elapsed();
                 tracing::info!(
@@ -194,7 +196,7 @@ async fn stop(running: Vec<Running>) {
 async fn wait_ready(admin: &Client, node: &str, shutdown: &Shutdown) {
     while !shutdown.is_triggered() {
         let found = admin.get_opt::<Node>("", node).await;
-        if found.is_ok_and(|node| node.is_some_and(|node| is_ready(&node))) {
+        if found.is_ok_and(|node| node.is_some_and(|node| crate::host::is_node_up(&node))) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use corten_node_agent::network::{VXLAN, cni, firewall};
 use corten_node_agent::paths::CGROUP_PREFIX;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
@@ -176,7 +177,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
         ],
     );
     quiet("nft", &[&corten_proxy::policy::Tables::removal()]);
-    close_firewall();
+    leave_network(paths.data_dir.join("node").join(cni::STATE_DIR));
     release_volumes(&paths.data_dir.join("node"))?;
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
     unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;
@@ -220,13 +221,17 @@ pub(super) fn terminate_pods(paths: &Paths, grace: Duration) -> Result<()> {
     groups.iter().try_for_each(|group| stop_containers(group))
 }
 
-/// It has a thread and a runtime of its own, because some callers are async and some are not.
-fn close_firewall() {
-    let close = || -> Result<()> {
+/// Has CNI plugins free the pods' addresses, and closes the firewall. It has a thread and a runtime of its own, because some
+/// callers are async and some are not.
+fn leave_network(cni_dir: PathBuf) {
+    let close = move || -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        Ok(runtime.block_on(corten_node_agent::network::firewall::close())?)
+        for error in runtime.block_on(Box::pin(cni::detach_all(&cni_dir))) {
+            eprintln!("corten: an address or a rule of a pod may remain: {error}");
+        }
+        Ok(runtime.block_on(firewall::close())?)
     };
     if let Ok(Err(error)) = std::thread::spawn(close).join() {
         eprintln!(
@@ -260,7 +265,7 @@ fn release_volumes(node_dir: &Path) -> Result<()> {
 /// Names of the node agent's bridge and VXLAN interfaces.
 fn links(paths: &Paths, node: &str) -> Vec<String> {
     let link = |kind: &str| corten_node_agent::link_name(kind, node, &paths.cgroup_prefix());
-    vec![link("br"), "corten-vxlan".to_owned()]
+    vec![link("br"), VXLAN.to_owned()]
 }
 
 /// Unmounts everything at and below the directories, which may be symbolic links or absent.

@@ -33,7 +33,7 @@ pub async fn get_within(
         Unit::Role(Role::Scheduler) => ("http", local, ports::SCHEDULER),
         Unit::Role(Role::Controllers) => ("http", local, ports::CONTROLLERS),
         Unit::Role(Role::NodeAgent) => ("http", local, ports::NODE_AGENT_HEALTH),
-        Unit::Role(Role::Proxy) => ("http", local, ports::PROXY),
+        Unit::Role(Role::Proxy) => ("http", local, installation.cluster.networks.proxy_port()),
     };
     let files = installation.pki().tls(installation.identity());
     let tls = (scheme == "https")

@@ -114,6 +114,7 @@ pub(super) fn settings(installation: &Installation) -> HostSettings {
         data_dir: layout.data_dir(),
         run_dir: layout.run_dir(),
         pod_log_dir: layout.pod_log_dir(),
+        root: layout.root.clone(),
         pki: installation.pki(),
         cgroup_prefix: layout.paths().cgroup_prefix(),
         additional_image_store: None,

@@ -9,6 +9,7 @@ use corten_client::{Client, Target};
 use serde_json::{Value, json};
 
 use crate::cluster::identities::{ADMINS, SERVERS};
+use crate::cluster::{Networks, Part};
 use crate::host::config::ClusterConfig;
 
 /// The namespace of tokens and published settings.
@@ -27,12 +28,16 @@ pub async fn apply(client: &Client, cluster: &ClusterConfig) -> Result<()> {
     for object in objects() {
         apply_object(client, object).await?;
     }
-    dns(client, cluster.networks.dns).await?;
+    dns(client, &cluster.networks).await?;
     publish(client, cluster).await
 }
 
 /// Lets the proxies read the settings of cluster DNS, and creates the Service by which charts find its address.
-pub async fn dns(client: &Client, address: std::net::IpAddr) -> Result<()> {
+pub async fn dns(client: &Client, networks: &Networks) -> Result<()> {
+    // The manifests of CoreDNS bring that Service along.
+    if !networks.runs(Part::Dns) {
+        return Ok(());
+    }
     let name = corten_proxy::dns::OBJECT_NAME;
     let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [name], "verbs": ["get", "list", "watch"]});
     for object in grant(
@@ -44,10 +49,15 @@ pub async fn dns(client: &Client, address: std::net::IpAddr) -> Result<()> {
         apply_object(client, object).await?;
     }
     let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
+    let mut labels = json!({"k8s-app": name});
+    if !networks.runs(Part::Services) {
+        // Another proxy would refuse the queries, as the Service has no endpoints. This label makes it look away.
+        labels["service.kubernetes.io/service-proxy-name"] = json!("corten");
+    }
     let service = json!({
         "apiVersion": "v1", "kind": "Service",
-        "metadata": {"namespace": NAMESPACE, "name": name, "labels": {"k8s-app": name}},
-        "spec": {"clusterIP": address, "ports": ports},
+        "metadata": {"namespace": NAMESPACE, "name": name, "labels": labels},
+        "spec": {"clusterIP": networks.dns, "ports": ports},
     });
     apply_object(client, service).await
 }

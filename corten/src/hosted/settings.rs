@@ -33,7 +33,7 @@ pub(super) fn apiserver(plane: &ControlPlane) -> corten_apiserver::Config {
         bind_address: Some(listen(ports::API).ip()),
         advertise_file: Some(secret_file(ADVERTISE)),
         audit_log_path: Some("-".into()),
-        ..settings::apiserver(&pki(), plane.service_cidr)
+        ..settings::apiserver(&pki(), &plane.networks())
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) fn controllers(plane: &ControlPlane) -> corten_controllers::Config {
     corten_controllers::Config {
         client: plane.client("controllers"),
         bind_address: Some(listen(ports::CONTROLLERS)),
-        ..settings::controllers(&pki(), plane.pod_cidr)
+        ..settings::controllers(&pki(), &plane.networks())
     }
 }
 

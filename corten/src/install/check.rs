@@ -8,10 +8,10 @@ use std::path::Path;
 use anyhow::Result;
 use corten_base::command::run;
 use corten_node_agent::cgroup::Cgroups;
-use corten_node_agent::network::firewall;
+use corten_node_agent::network::{cni, firewall};
 use k8s_openapi::api::core::v1::Node;
 
-use crate::cluster::Networks;
+use crate::cluster::{CNI_CONF_DIR, Networks};
 use crate::host::config::{ClusterConfig, HostConfig, Installation};
 use crate::host::layout::Layout;
 
@@ -47,22 +47,28 @@ pub async fn all(layout: &Layout) -> Result<Vec<Finding>> {
             .exists()
             .then(|| ClusterConfig::load(layout))
             .transpose()?;
-        let mut found = of_host(&cluster.unwrap_or_default().networks, true).await;
+        let networks = cluster.unwrap_or_default().networks;
+        let mut found = of_host(layout, &networks, true).await;
         found.extend(
-            super::preflight::resources(layout, true)?
+            super::preflight::resources(layout, &networks, true)?
                 .into_iter()
                 .map(Finding::Problem),
         );
         return Ok(found);
     }
     let installation = Installation::load(layout)?;
-    let mut found = of_host(&installation.cluster.networks, installation.is_server()).await;
+    let mut found = of_host(
+        layout,
+        &installation.cluster.networks,
+        installation.is_server(),
+    )
+    .await;
     found.extend(of_node(&installation).await.map(Finding::Problem));
     Ok(found)
 }
 
 /// What holds before and after an installation.
-pub(super) async fn of_host(networks: &Networks, is_server: bool) -> Vec<Finding> {
+pub(super) async fn of_host(layout: &Layout, networks: &Networks, is_server: bool) -> Vec<Finding> {
     let mut found: Vec<_> = kernel().await.into_iter().map(Finding::Problem).collect();
     for (programs, package) in [
         (&["ip"][..], "iproute2"),
@@ -102,6 +108,9 @@ pub(super) async fn of_host(networks: &Networks, is_server: bool) -> Vec<Finding
             .filter(|it| it.0)
             .map(|it| Finding::Warning(it.1.to_owned())),
     );
+    if networks.plugin.is_built_in() {
+        found.extend(cni::ignored(&layout.root.join(CNI_CONF_DIR)).map(Finding::Warning));
+    }
     let ports = NODE_PORTS
         .split(' ')
         .chain(SERVER_PORTS.split(' ').filter(|_| is_server));

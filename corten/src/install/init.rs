@@ -58,6 +58,13 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
             &format!("pods stay Pending until a worker joins; to run them here: {untaint}"),
         );
     }
+    for hint in installation
+        .cluster
+        .networks
+        .hints(&installation.public_url())
+    {
+        progress("network", &hint);
+    }
     progress(
         "kubectl",
         &format!(

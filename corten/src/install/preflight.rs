@@ -5,20 +5,19 @@ use std::net::{Ipv4Addr, TcpListener};
 use anyhow::{Result, ensure};
 
 use super::check::Finding;
-use crate::cluster::ports;
+use crate::cluster::{Networks, ports};
 use crate::host::config::Installation;
 use crate::host::layout::Layout;
 use crate::host::render::render;
 
 /// Room for a release, the store's 256 MiB reserve, and a first image.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-const NODE_PORTS: [u16; 6] = [
+const NODE_PORTS: [u16; 5] = [
     corten_proxy::host::DNS_PORT,
     ports::METRICS,
     ports::HOST,
     ports::NODE_AGENT,
     ports::NODE_AGENT_HEALTH,
-    ports::PROXY,
 ];
 const SERVER_PORTS: [u16; 6] = [
     ports::API,
@@ -34,8 +33,13 @@ pub(super) async fn check(
     progress: super::Progress<'_>,
 ) -> Result<()> {
     let mut problems = network(installation);
-    problems.extend(resources(&installation.layout, installation.is_server())?);
+    problems.extend(resources(
+        &installation.layout,
+        &installation.cluster.networks,
+        installation.is_server(),
+    )?);
     for finding in Box::pin(super::check::of_host(
+        &installation.layout,
         &installation.cluster.networks,
         installation.is_server(),
     ))
@@ -60,9 +64,15 @@ pub(super) async fn check(
 }
 
 /// Ports and disk of a host that is not installed yet.
-pub(super) fn resources(layout: &Layout, is_server: bool) -> Result<Vec<String>> {
+pub(super) fn resources(
+    layout: &Layout,
+    networks: &Networks,
+    is_server: bool,
+) -> Result<Vec<String>> {
+    let proxy = networks.proxy_port();
     let ports = NODE_PORTS
         .iter()
+        .chain([&proxy])
         .chain(SERVER_PORTS.iter().filter(|_| is_server));
     let taken = ports.filter(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, **port)).is_err());
     let mut problems: Vec<_> = taken

@@ -222,10 +222,7 @@ async fn check_member(installation: &Installation, member: &Member) -> Result<()
 async fn check_node(installation: &Installation, version: Version) -> Result<()> {
     let client = installation.client()?.with_timeout(API_TIMEOUT);
     let node: Node = client.get("", &installation.host.name).await?;
-    ensure!(
-        corten_api::rules::node::is_ready(&node),
-        "the Node is not Ready"
-    );
+    ensure!(crate::host::is_node_up(&node), "the Node is not Ready");
     let shown = node
         .status
         .and_then(|status| status.node_info)

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use corten_api::rules::node::{CONTROL_PLANE, is_ready};
+use corten_api::rules::node::CONTROL_PLANE;
 use corten_client::Client;
 use corten_client::options::{ListOptions, Patch};
 use jiff::SignedDuration;
@@ -138,7 +138,7 @@ pub(super) fn host(node: &Node) -> Option<Host> {
     };
     Some(Host {
         name: meta.name.clone()?,
-        ready: is_ready(node),
+        ready: crate::host::is_node_up(node),
         report,
     })
 }

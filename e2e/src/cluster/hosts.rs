@@ -17,6 +17,23 @@ impl Cluster {
         self.on(host, &["sh", "-euc", script])
     }
 
+    /// Leaves a host as a power cut would: without processes and mounts, and with records of another boot. `script` runs
+    /// on it, for what else the kernel would forget. [`corten::dev::lab::Lab::start_host`] boots it.
+    pub fn reboot(&self, host: &str, script: &str) -> Result<()> {
+        let layout = self.layout(host)?;
+        self.lab().kill_host(host, None)?;
+        corten::host::detach::stop_containers(&layout.paths().cgroup_prefix())?;
+        let root = layout.root.display();
+        let script = format!(
+            "findmnt -nlo TARGET | grep -E '^{root}/(run|var)/' | sort -ru | xargs -rn1 umount -l
+             rm -rf {root}/run/corten/node {root}/var/run/netns
+             boot=$(cat /proc/sys/kernel/random/boot_id)
+             grep -rlD skip --exclude-dir images $boot {root}/var/lib/corten/node | xargs -r sed -i s/$boot/earlier/
+             {script}"
+        );
+        self.on(host, &["sh", "-ec", &script]).map(drop)
+    }
+
     /// Hosts `h1` to `hN` with a network and a registry, and nothing installed.
     pub fn bare(name: &str, hosts: u8) -> Result<Self> {
         let shape = Shape {

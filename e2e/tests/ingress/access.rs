@@ -1,7 +1,8 @@
 //! Who may reach and read what: NetworkPolicies, the nodes' access to Secrets, and the default class.
 
 use anyhow::{Result, ensure};
-use corten_e2e::cluster::step;
+use corten_e2e::cluster::{Network, step};
+use serde_json::json;
 
 use super::{Shop, expect};
 
@@ -24,13 +25,26 @@ spec:
     };
     shop.kubectl("annotate ingress shop nginx.ingress.kubernetes.io/proxy-read-timeout=1")?;
     admit("other")?;
-    expect("503 Service Unavailable", || {
-        shop.fetch(shop.nodes[1], 443, "/")
-    })?;
     expect("504 Gateway Timeout", || {
         shop.fetch(shop.nodes[0], 443, "/")
     })?;
-    admit("ingress")?;
+    if shop.network == Network::Cni {
+        // There it has its node's address, like any controller on the host's network.
+        let plan = shop.cluster.lab().plan();
+        let blocks = plan.addresses(&plan.hosts[0]).to_vec().into_iter();
+        let from: Vec<_> = blocks
+            .map(|it| json!({"ipBlock": {"cidr": it.trunc()}}))
+            .collect();
+        shop.kubectl(&format!(
+            "patch networkpolicy shop -p {}",
+            json!({"spec": {"ingress": [{"from": from}]}})
+        ))?;
+    } else {
+        expect("503 Service Unavailable", || {
+            shop.fetch(shop.nodes[1], 443, "/")
+        })?;
+        admit("ingress")?;
+    }
     for node in shop.nodes {
         expect("web", || shop.fetch(node, 443, "/"))?;
         expect("search", || shop.fetch(node, 443, "/search"))?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use corten::cluster::roles::Role;
 use corten_e2e::background::Background;
-use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::cluster::{Cluster, Network, step};
 
 use super::{TIMED_OUT, eventually, from_outside, kubectl, pod, shows};
 
@@ -25,7 +25,7 @@ spec:
 /// New rules cut a connection that has just opened. Without a total limit, curl would wait a minute for httpd's 408.
 const CURL: &str = "curl -so /dev/null --connect-timeout 0.5 -m 5";
 
-pub(crate) fn run(cluster: &Cluster) -> Result<()> {
+pub(crate) fn run(cluster: &Cluster, network: Network) -> Result<()> {
     kubectl(
         cluster,
         r#"expose pod backend --port 80 --target-port http --type NodePort --overrides {"spec":{"externalTrafficPolicy":"Local"}}"#,
@@ -51,17 +51,9 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     cluster.curl("h1", &format!("{ip}:8080"))?;
     explanations(cluster)?;
     namespace_selectors(cluster, &direct)?;
-
-    step("source addresses are checked on every pod's interface");
-    let checked = cluster.on("h1", &["nft", "list map bridge corten-policy veths"])?;
-    let ports = cluster.on(
-        "h1",
-        &["sh", "-c", "bridge link | grep -o 've[0-9a-f]*@' | tr -d @"],
-    )?;
-    ensure!(
-        ports.lines().filter(|port| checked.contains(port)).count() == 3,
-        "{ports} {checked}"
-    );
+    if network == Network::BuiltIn {
+        source_checks(cluster)?;
+    }
 
     step("flushed rules come back");
     cluster.on("h1", &["nft", "flush table inet corten-policy"])?;
@@ -73,6 +65,20 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     kubectl(cluster, "delete networkpolicies --all")?;
     reaches(cluster, "other-far", &all, 0)?;
     reaches(cluster, "confined", &all, 0)
+}
+
+fn source_checks(cluster: &Cluster) -> Result<()> {
+    step("source addresses are checked on every pod's interface");
+    let checked = cluster.on("h1", &["nft", "list map bridge corten-policy veths"])?;
+    let ports = cluster.on(
+        "h1",
+        &["sh", "-c", "bridge link | grep -o 've[0-9a-f]*@' | tr -d @"],
+    )?;
+    ensure!(
+        ports.lines().filter(|port| checked.contains(port)).count() == 3,
+        "{ports} {checked}"
+    );
+    Ok(())
 }
 
 /// Waits until curl in a pod has this exit code for all `urls`, which are separated by spaces.

@@ -128,6 +128,12 @@ env:
   - {name: CORTEN_HOSTED_CLUSTER_DOMAIN, value: {{ quote $root.Values.clusterDomain }}}
   - {name: CORTEN_HOSTED_POD_CIDR, value: {{ quote $root.Values.networks.pods }}}
   - {name: CORTEN_HOSTED_SERVICE_CIDR, value: {{ quote $root.Values.networks.services }}}
+  {{- if eq (toString $root.Values.networks.plugin) "cni" }}
+  - {name: CORTEN_HOSTED_NETWORK_PLUGIN, value: cni}
+  {{- end }}
+  {{- with $root.Values.networks.disable }}
+  - {name: CORTEN_HOSTED_DISABLE, value: {{ join "," . | quote }}}
+  {{- end }}
   - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
 {{- end -}}

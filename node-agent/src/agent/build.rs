@@ -102,7 +102,10 @@ impl Agent {
             let real_network = services.is_none();
             let (services, collector) = match services {
                 Some(services) => (services, None),
-                None => services::start(&config, &name, api.clone(), &client, &caches)?,
+                None => {
+                    services::start(&config, &name, api.clone(), &client, &recorder, &caches)
+                        .await?
+                }
             };
             let apparmor = real_network && host::apparmor::load_default().await;
             let (context, capacity) =
@@ -113,7 +116,7 @@ impl Agent {
             let runtimes = config.resolved_runtimes();
             let workers = super::Workers::default();
             let (server, admin) = servers(&config, &client, &context, &workers, &caches).await?;
-            let routes = real_network
+            let routes = (real_network && !config.cni)
                 .then(|| services::routes(&config, &client, &name, &addresses, &caches))
                 .flatten();
             let (evictor, pressures) = evictor(&config, &context, &workers, collector.clone());
@@ -349,6 +352,7 @@ fn context(
         volumes: services.volumes.clone(),
         devices: services.devices.clone(),
         network: services.network.clone(),
+        waits_for_policies: config.wait_for_policies,
         objects: api.clone(),
         api,
     };

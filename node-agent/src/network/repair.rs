@@ -1,11 +1,9 @@
 //! Puts back what other programs remove from the pod network, and finds out whether it works.
-//!
-//! Invariant: a fault makes the node not Ready only after it has lasted. That takes all its pods out of their Services.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use corten_api::rules::ip::Family;
 use corten_base::ticks;
@@ -15,16 +13,11 @@ use corten_net::route::NextHop;
 use corten_net::{address, nftables, route};
 use ipnet::IpNet;
 
-use super::{BridgeNetwork, firewall, gateway_of, links, netlink, sysctl};
+use super::{BridgeNetwork, faults, firewall, gateway_of, links, netlink, sysctl};
 use crate::traits::NetworkError;
 
 /// What is removed is back within 2 s.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than the reload of a firewall, or the renewal of a DHCP lease.
-const FAULT_GRACE: Duration = Duration::from_secs(5);
-/// Longer than a restart of the proxy, during which its rules keep working.
-const PROXY_GRACE: Duration = Duration::from_secs(20);
-const PROXY_INTERVAL: Duration = Duration::from_secs(3);
 /// iptables-legacy tells of no changes. It is read at every so many rounds, and whenever the probe fails.
 const LEGACY_ROUNDS: u64 = 10;
 
@@ -60,59 +53,14 @@ impl Repair {
     /// Never returns.
     pub async fn run(self) {
         let mut state = State::default();
-        tokio::join!(
-            async {
-                let mut since = None;
-                loop {
-                    self.report(
-                        "network",
-                        &mut since,
-                        FAULT_GRACE,
-                        self.round(&mut state).await,
-                    );
-                    ticks::next(INTERVAL).await;
-                }
-            },
-            self.watch_proxy(),
-        );
-    }
-
-    async fn watch_proxy(&self) {
-        let mut since = None;
-        while let Some(address) = self.proxy {
-            let result =
-                match crate::probes::status(address, "/readyz/tables", PROXY_INTERVAL).await {
-                    None => Err(NetworkError::NoProxy(address)),
-                    Some(500) => Err(NetworkError::NoProxyRules),
-                    // The proxy of an older release has no such check.
-                    Some(_) => Ok(()),
-                };
-            self.report("proxy", &mut since, PROXY_GRACE, result);
-            ticks::next(PROXY_INTERVAL).await;
-        }
-    }
-
-    fn report(
-        &self,
-        part: &'static str,
-        since: &mut Option<Instant>,
-        grace: Duration,
-        result: Result<(), NetworkError>,
-    ) {
-        let mut faults = self.network.faults.lock();
-        match result {
-            Err(error) if since.get_or_insert_with(Instant::now).elapsed() >= grace => {
-                let error = Arc::new(error);
-                if faults.insert(part, Arc::clone(&error)).is_none() {
-                    tracing::warn!(%error, "the node is not ready");
-                }
+        let faults = &self.network.faults;
+        let rounds = async {
+            loop {
+                faults.report("network", faults::GRACE, self.round(&mut state).await);
+                ticks::next(INTERVAL).await;
             }
-            Err(_) => {}
-            Ok(()) => {
-                *since = None;
-                faults.remove(part);
-            }
-        }
+        };
+        tokio::join!(rounds, faults.watch_proxy(self.proxy));
     }
 
     async fn round(&self, state: &mut State) -> Result<(), NetworkError> {

@@ -45,6 +45,8 @@ pub struct NodeContext {
     /// `None` in tests that have no API server.
     pub devices: Option<Arc<Devices>>,
     pub network: Arc<dyn PodNetwork>,
+    /// Whether the node's proxy enforces NetworkPolicies.
+    pub waits_for_policies: bool,
     pub objects: Arc<dyn ObjectSource>,
     pub api: Arc<dyn PodApi>,
 }

@@ -1,5 +1,6 @@
 //! Performing the machine's actions. Each runs in its own task and reports back with one event; failures are events too.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +13,14 @@ use super::layout::SandboxRecord;
 use super::{Shared, pause, start, subpath};
 use crate::container::sandbox::owned::Owner;
 use crate::container::sandbox::{Sandbox, hostname, users, write_files};
-use crate::container::spec::{resources, sysctls};
+use crate::container::spec::resources;
+use crate::container::spec::sysctls::{self, Setting};
 use crate::pod::{Action, Event, PodMachine};
 use crate::probes;
 use crate::supervisor::record::boot_id;
 use crate::traits::{
-    ImageError, ImageRequest, NetworkRequest, PodIps, PullPolicy, PullProgress, PullSecret,
-    SetupError, VolumeRequest,
+    ImageError, ImageRequest, NetworkError, NetworkRequest, PodIps, PullPolicy, PullProgress,
+    PullSecret, SetupError, VolumeRequest,
 };
 
 /// Performs one action (not `Report` and `Finish`, which are the worker's own).
@@ -187,6 +189,7 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
     let name = hostname(pod, &context.dns.domain, &context.node_name);
     // Check again: an adopted pod may have been admitted under a different configuration.
     let sysctls = sysctls::settings(pod, &context.sysctls).map_err(SetupError::Invalid)?;
+    let (late, sysctls) = sysctls.into_iter().partition(Setting::is_of_interface);
     let owner = owner(context, &sandbox, &shared.pod_ref.uid)?;
     context
         .runtime
@@ -194,10 +197,7 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
         .await
         .map_err(SetupError::host("making namespaces"))?;
     let ips = match sandbox.netns() {
-        Some(netns) => {
-            let request = network_request(shared, pod, netns);
-            context.network.setup(&request).await?
-        }
+        Some(netns) => attach(shared, pod, netns, late).await?,
         None => Vec::new(),
     };
     write_files(&sandbox.etc, pod, &ips, &context.dns, &context.node_name)
@@ -209,6 +209,34 @@ async fn try_create_sandbox(shared: &Arc<Shared>, pod: &Arc<Pod>) -> Result<PodI
         boot_id: boot_id(),
         ips: ips.clone(),
     })?;
+    Ok(ips)
+}
+
+/// Connects the namespace to the pod network, and then sets the `sysctls` of its interfaces.
+async fn attach(
+    shared: &Shared,
+    pod: &Arc<Pod>,
+    netns: PathBuf,
+    sysctls: Vec<Setting>,
+) -> Result<PodIps, SetupError> {
+    let context = &shared.context;
+    let ips = context
+        .network
+        .setup(&network_request(shared, pod, netns.clone()))
+        .await;
+    if let Err(NetworkError::Cni { .. }) = ips {
+        // An interface that the plugin has left behind would fail every later attempt.
+        pause::end(shared);
+        let _ = context.runtime.remove_sandbox(shared.sandbox(pod)).await;
+    }
+    let ips = ips?;
+    for Setting { path, value } in sysctls {
+        let (netns, file) = (netns.clone(), Path::new("/proc/sys").join(&path));
+        let write = move || corten_net::namespace::within(&netns, || std::fs::write(file, value))?;
+        tasks::blocking(write)
+            .await?
+            .map_err(SetupError::host(format!("setting sysctl {path}")))?;
+    }
     Ok(ips)
 }
 
@@ -253,28 +281,21 @@ fn cgroup_of_pod(
     })
 }
 
-pub(super) fn network_request(
-    shared: &Shared,
-    pod: &Arc<Pod>,
-    netns: std::path::PathBuf,
-) -> NetworkRequest {
+pub(super) fn network_request(shared: &Shared, pod: &Arc<Pod>, netns: PathBuf) -> NetworkRequest {
     NetworkRequest {
         sandbox_id: shared.pod_ref.uid.clone(),
         netns,
         pod: pod.clone(),
         pod_ref: shared.pod_ref.clone(),
+        cgroup: shared.cgroup(),
+        dns: shared.context.dns.of_pod(pod),
     }
 }
 
 async fn remove_sandbox(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
     let sandbox = shared.sandbox(&pod);
-    let netns = sandbox.netns();
-    if netns.is_some()
-        && let Err(error) = shared
-            .context
-            .network
-            .teardown(&shared.pod_ref.uid, netns.as_deref())
-            .await
+    if !sandbox.host_network
+        && let Err(error) = shared.context.network.teardown(&shared.pod_ref.uid).await
     {
         return Event::SandboxGone {
             error: Some(error.to_string()),

@@ -59,7 +59,7 @@ pub(super) async fn ensure(
                 String::from_utf8_lossy(&output.stderr).trim()
             ))
         })?;
-    pin(&format!("/proc/{pid}/ns/pid"), &sandbox.pid_pin())
+    pin(format!("/proc/{pid}/ns/pid"), &sandbox.pid_pin())
         .map_err(SetupError::host("pinning the process namespace"))?;
     let group = format!("{cgroup}/pause");
     let number = u32::try_from(pid).unwrap_or(0);

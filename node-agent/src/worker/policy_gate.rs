@@ -21,7 +21,10 @@ pub(super) async fn wait(shared: &Shared, ips: &[IpAddr]) -> Result<(), SpecErro
     // With this record, containers restart while the API or the proxy is down.
     let record = shared.pod_dir().join("policies-applied");
     let sandbox = format!("{} {ips:?}", boot_id());
-    if ips.is_empty() || std::fs::read_to_string(&record).is_ok_and(|text| text == sandbox) {
+    if ips.is_empty()
+        || !shared.context.waits_for_policies
+        || std::fs::read_to_string(&record).is_ok_and(|text| text == sandbox)
+    {
         return Ok(());
     }
     let policies = || shared.context.api.policies(&shared.pod_ref.namespace);

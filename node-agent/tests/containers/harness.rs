@@ -110,6 +110,7 @@ impl Node {
                 cgroup_prefix: prefix.clone(),
             },
             pod_pids_limit: None,
+            waits_for_policies: true,
             binary: supervisor.into(),
             dns: DnsSettings {
                 servers: vec![[10, 96, 0, 10].into()],

@@ -56,10 +56,11 @@ pub(super) struct View<'a> {
 }
 
 impl State {
-    pub(super) fn new(node: &str) -> Self {
+    /// `has_bridge` says whether the pod network is the built-in one.
+    pub(super) fn new(node: &str, has_bridge: bool) -> Self {
         Self {
             node: node.to_owned(),
-            nodes: Nodes::new(node),
+            nodes: Nodes::new(node, has_bridge),
             ..Self::default()
         }
     }

@@ -3,13 +3,15 @@
 //!
 //! Invariant: a running ingress process is left alone until all caches are synced.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::ingress::{PORTS_ANNOTATION, open_ports};
 use corten_base::admin::AdminServer;
-use corten_base::shutdown::Shutdown;
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::ticks;
 use corten_client::Client;
@@ -45,7 +47,8 @@ pub(crate) struct Shared {
     pub(crate) services: Cache<Service>,
     /// With the index [`crate::services::sync::BY_SERVICE`].
     pub(crate) slices: Cache<EndpointSlice>,
-    pub(crate) policies: crate::policy::Sources,
+    /// `None` if another program enforces them.
+    pub(crate) policies: Option<crate::policy::Sources>,
     pub(crate) policy_changes: watch::Receiver<()>,
 }
 
@@ -72,6 +75,13 @@ pub(crate) fn start(
     let Some(dir) = config.ingress_dir.clone() else {
         return;
     };
+    if !config.runs(crate::Part::Ingress) {
+        return spawn_until(
+            "ingress-removal",
+            shutdown,
+            withdraw(dir, shared.client, shared.node),
+        );
+    }
     let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = config
         .ingress_threads
@@ -81,7 +91,7 @@ pub(crate) fn start(
         secrets: Secrets::new(config.client.clone(), Arc::clone(&queue)),
         supervisor: Arc::new(Mutex::new(Supervisor::new(dir, threads))),
         queue,
-        state: State::new(&shared.node),
+        state: State::new(&shared.node, !config.has_cni()),
         failure: Arc::default(),
         recorder: Recorder::start(&shared.client, "corten-ingress", &shared.node, shutdown),
         responses: Family::default(),
@@ -118,7 +128,9 @@ impl Sync {
     async fn run(mut self, shutdown: &Shutdown) {
         let sources = Sources::start(&self.shared, shutdown);
         sources.subscribe(&self.queue).await;
-        self.shared.policies.wait_synced().await;
+        if let Some(policies) = &self.shared.policies {
+            policies.wait_synced().await;
+        }
         self.update(&sources);
         if timeout(SECRETS_TIMEOUT, self.secrets.wait_synced())
             .await
@@ -172,7 +184,12 @@ impl Sync {
         let view = View {
             sources,
             certificates: &self.secrets.certificates,
-            admits: &|from, to| self.shared.policies.admits_ingress(from, to),
+            admits: &|from, to| {
+                self.shared
+                    .policies
+                    .as_ref()
+                    .is_none_or(|it| it.admits_ingress(from, to))
+            },
         };
         let secrets = self.state.update(keys, &view);
         if let Err(error) = self.secrets.watch(secrets) {
@@ -214,17 +231,33 @@ impl Sync {
         {
             return true;
         }
-        let ports: Vec<String> = applied.open.iter().map(u16::to_string).collect();
-        let text = (!ports.is_empty()).then(|| ports.join(","));
-        let patch = Patch::Merge(json!({"metadata": {"annotations": {PORTS_ANNOTATION: text}}}));
-        if let Err(error) = client
-            .clone()
-            .with_timeout(PATCH_TIMEOUT)
-            .patch::<Node>("", node, &patch)
-            .await
-        {
+        if let Err(error) = annotate(client, node, &applied.open).await {
             tracing::warn!(%error, "cannot report the ingress's ports");
         }
         false
     }
+}
+
+/// Stops the process of an earlier proxy, and takes its ports off the Node.
+async fn withdraw(dir: PathBuf, client: Client, node: String) {
+    // The process drains and exits when its control socket is gone.
+    let _ = std::fs::remove_dir_all(dir);
+    while annotate(&client, &node, &BTreeSet::new())
+        .await
+        .is_err_and(|error| !error.is_not_found())
+    {
+        sleep(PATCH_TIMEOUT).await;
+    }
+}
+
+async fn annotate(
+    client: &Client,
+    node: &str,
+    ports: &BTreeSet<u16>,
+) -> Result<(), corten_client::Error> {
+    let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+    let text = (!ports.is_empty()).then(|| ports.join(","));
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {PORTS_ANNOTATION: text}}}));
+    let client = client.clone().with_timeout(PATCH_TIMEOUT);
+    client.patch::<Node>("", node, &patch).await.map(drop)
 }

@@ -88,10 +88,14 @@ fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet) {
         "{ip} daddr {probe} udp dport {} accept",
         corten_net::probe::PORT
     ));
+    if !snapshot.has_cni {
+        inet.chain("forward").extend([
+            format!("{ip} saddr {probe} jump probe"),
+            format!("{ip} saddr {cidr} {ip} saddr != @{known} drop"),
+            format!("{ip} daddr {cidr} {ip} daddr != @{known} drop"),
+        ]);
+    }
     inet.chain("forward").extend([
-        format!("{ip} saddr {probe} jump probe"),
-        format!("{ip} saddr {cidr} {ip} saddr != @{known} drop"),
-        format!("{ip} daddr {cidr} {ip} daddr != @{known} drop"),
         format!("{ip} saddr . {ip} daddr @self-{ip} accept"),
         format!("{ip} saddr vmap @egress-{ip}"),
         format!("{ip} daddr vmap @ingress-{ip}"),

@@ -181,9 +181,10 @@ impl Enforcer {
         };
         if let Some(peers) = self.peers.watch(&relevant, start) {
             let (node, nodes) = (sources.node.clone(), inputs.nodes.clone());
+            let cni_cidrs = sources.cni_cidrs.clone();
             let compiled = blocking(move || {
                 let peers = peers.iter().flat_map(Cache::list).collect();
-                let now = snapshot(&node, &relevant, peers, &nodes);
+                let now = snapshot(&node, &relevant, peers, &nodes, cni_cidrs);
                 (!now.pod_cidrs.is_empty()).then(|| compile(&now))
             });
             // The Node is not registered yet, or was deleted while its pods still run.
@@ -208,11 +209,19 @@ impl Enforcer {
     async fn remove(&mut self) -> Result<(), CommandError> {
         self.peers = Peers::new(&self.dirty, &self.sources.shutdown);
         self.wanted = None;
-        // A cluster without policies must not need the kernel's bridge tables.
-        if self.applied.take().is_none() && intact_tables() == 0 {
-            return Ok(());
+        match self.applied.take() {
+            Some(_) => nft::apply(&Tables::removal()).await,
+            None => remove_tables().await,
         }
-        nft::apply(&Tables::removal()).await
+    }
+}
+
+/// Removes the tables of an earlier process.
+pub async fn remove_tables() -> Result<(), CommandError> {
+    // A cluster without policies must not need the kernel's bridge tables.
+    match intact_tables() {
+        0 => Ok(()),
+        _ => nft::apply(&Tables::removal()).await,
     }
 }
 

@@ -18,8 +18,10 @@ use super::rule::selects_peer;
 pub struct Snapshot {
     /// This node's name.
     pub node: String,
-    /// This node's pod CIDRs, at most one per family.
+    /// This node's pod CIDRs, at most one per family. With CNI they are the cluster's.
     pub pod_cidrs: Vec<IpNet>,
+    /// Whether a CNI provider hands out the addresses. An unknown one may then be that of a pod on another node.
+    pub has_cni: bool,
     pub policies: Vec<Arc<NetworkPolicy>>,
     /// This node's pods, and at least their peers. The ingress can be one.
     pub pods: Vec<Arc<PodInfo>>,

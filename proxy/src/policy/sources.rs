@@ -13,6 +13,7 @@ use corten_client::cache::{Cache, CacheOptions};
 use corten_client::object::{Cached, Revision};
 use corten_client::options::ListOptions;
 use corten_client::{Client, ObjectName, Target};
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use tokio::sync::Notify;
@@ -28,6 +29,8 @@ const BY_ADDRESS: &str = "address";
 pub struct Sources {
     pub(super) node: String,
     pub(super) policies: Cache<NetworkPolicy>,
+    /// The cluster's pod CIDRs, if the pod network is a CNI provider's.
+    pub(super) cni_cidrs: Option<Vec<IpNet>>,
     inputs: Arc<OnceLock<Inputs>>,
     client: Client,
     pub(super) shutdown: Shutdown,
@@ -41,13 +44,19 @@ pub(super) struct Inputs {
 }
 
 impl Sources {
-    /// Starts the caches for the pods of `node`.
-    pub fn start(client: &Client, node: &str, shutdown: &Shutdown) -> Self {
+    /// Starts the caches for the pods of `node`. With a CNI provider, `cni_cidrs` are the cluster's pod CIDRs.
+    pub fn start(
+        client: &Client,
+        node: &str,
+        cni_cidrs: Option<Vec<IpNet>>,
+        shutdown: &Shutdown,
+    ) -> Self {
         let options = CacheOptions::all()
             .strip(|policy: &mut NetworkPolicy| policy.metadata.annotations = None);
         Self {
             node: node.to_owned(),
             policies: Cache::start(client, options, shutdown),
+            cni_cidrs,
             inputs: Arc::default(),
             client: client.clone(),
             shutdown: shutdown.clone(),
@@ -125,6 +134,7 @@ pub(super) fn snapshot(
     relevant: &Relevant,
     mut peers: Vec<Arc<PodInfo>>,
     nodes: &Cache<Node>,
+    cni_cidrs: Option<Vec<IpNet>>,
 ) -> Snapshot {
     // Two watches may have a pod in different versions, of which the last counts. The node's own pods are those that the
     // policies were picked for.
@@ -132,7 +142,8 @@ pub(super) fn snapshot(
     peers.sort_by_cached_key(|pod| Revision::of(&pod.metadata));
     let all = peers.into_iter().chain(relevant.local.iter().cloned());
     let by_name: BTreeMap<_, _> = all.map(|pod| (ObjectName::of(&*pod), pod)).collect();
-    let others = match relevant.includes_nodes() {
+    // Only in the built-in network do the ingress and the tunnel have known addresses.
+    let others = match relevant.includes_nodes() && cni_cidrs.is_none() {
         true => nodes.list(),
         false => Vec::new(),
     };
@@ -144,7 +155,10 @@ pub(super) fn snapshot(
     let own = nodes.get("", node);
     Snapshot {
         node: node.to_owned(),
-        pod_cidrs: own.as_deref().map(pod_cidrs).unwrap_or_default(),
+        has_cni: cni_cidrs.is_some(),
+        pod_cidrs: cni_cidrs
+            .or_else(|| own.as_deref().map(pod_cidrs))
+            .unwrap_or_default(),
         policies: relevant.policies.clone(),
         tunnels: others.iter().flat_map(|node| tunnels(node)).collect(),
         namespaces: names.into_iter().filter_map(labels).collect(),

@@ -36,6 +36,8 @@ pub struct Scope {
     pub service_cidr: IpNet,
     /// Addresses that are answered on this node itself (cluster DNS) and get no rules.
     pub node_local: BTreeSet<IpAddr>,
+    /// Whether what pods send out of the cluster gets the node's address.
+    pub masquerades_pods: bool,
 }
 
 impl Scope {

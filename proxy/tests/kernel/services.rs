@@ -50,6 +50,7 @@ fn scope() -> Scope {
     Scope {
         pod_cidr: "10.244.0.0/16".parse().expect("cidr"),
         service_cidr: "10.96.0.0/16".parse().expect("cidr"),
+        masquerades_pods: true,
         node_local: BTreeSet::new(),
     }
 }

@@ -268,7 +268,7 @@ async fn readiness_requires_all_default_priority_levels() {
     assert!(seats.has_schema("all") && seats.has_level("narrow"));
     assert!(!bootstrap::flow_control_loaded(seats));
     let services = "10.96.0.0/12".parse().expect("a range");
-    let made = bootstrap::reconcile(&*objects, services).await;
+    let made = bootstrap::reconcile(&*objects, services, true).await;
     made.expect("the rest is made");
     // The fake does not notify existing watchers, so start a new chain.
     let next = self::chain(1);

@@ -9,8 +9,8 @@ use nix::sys::signal::Signal;
 
 use super::{Host, Lab, STOP_TIMEOUT};
 use crate::cluster::roles::Role;
-use crate::cluster::{DISK_LEFT_PERCENT, DISK_USED_PERCENT, Stack};
-use crate::host::config::{HostConfig, Stage};
+use crate::cluster::{DISK_LEFT_PERCENT, DISK_USED_PERCENT, PartFlags, Stack};
+use crate::host::config::{ClusterConfig, HostConfig, Stage};
 use crate::host::detach;
 use crate::host::layout::Layout;
 use crate::host::units::{Children, Unit};
@@ -62,6 +62,26 @@ impl Lab {
         let mut table: toml::Table = std::fs::read_to_string(&path).unwrap_or_default().parse()?;
         table.extend(settings.parse::<toml::Table>()?);
         Ok(write_public(&path, &toml::to_string(&table)?)?)
+    }
+
+    /// Changes `[networks]` in the `cluster.toml` of the first host, and of all that are installed. Roles follow at their
+    /// next start.
+    pub fn set_parts(&self, flags: &PartFlags) -> Result<()> {
+        for host in &self.plan.hosts {
+            let layout = self.plan.layout(host);
+            let saved = layout
+                .cluster_file()
+                .exists()
+                .then(|| ClusterConfig::load(&layout))
+                .transpose()?;
+            if let Some(mut cluster) =
+                saved.or_else(|| (host.index == 1).then(ClusterConfig::default))
+            {
+                flags.apply(&mut cluster.networks);
+                cluster.save(&layout)?;
+            }
+        }
+        Ok(())
     }
 
     /// Overrides for hosts that share this machine's disk and images.

@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::rules::ip::PerFamily;
+use corten_api::rules::ip::{Family, PerFamily};
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
+use corten_client::events::{EventKind, Recorder};
 use k8s_openapi::api::core::v1::Node;
 
 use super::{BuildError, Services, addresses, setting};
@@ -19,8 +20,9 @@ use crate::container::runtime::{OciRuntime, OciSettings, binary};
 use crate::container::sandbox::share_mounts_of;
 use crate::devices::Devices;
 use crate::images::{Collector, CredentialProviders, Images, ImagesConfig, Thresholds};
+use crate::network::cni::{self, CniConfig, CniNetwork};
 use crate::network::{BridgeNetwork, NetworkConfig, Repair, RouteReconciler};
-use crate::traits::ObjectSource;
+use crate::traits::{ObjectSource, PodNetwork};
 use crate::volumes::Volumes;
 use crate::volumes::csi::Storage;
 
@@ -40,14 +42,16 @@ pub fn link_name(kind: &str, node: &str, cgroup_prefix: &str) -> String {
     name.chars().take(INTERFACE_MAX).collect()
 }
 
-pub(super) fn start(
+pub(super) async fn start(
     config: &Config,
     node: &str,
     objects: Arc<ClusterApi>,
     client: &Client,
+    recorder: &Recorder,
     stop: &Shutdown,
 ) -> Result<(Services, Option<Arc<Collector>>), BuildError> {
-    share_pod_mounts(config)?;
+    share(config.data_dir.join("pods"))?;
+    share(config.run_dir.join("pods"))?;
     let runtime = oci_runtime(config)?;
     let root = config.data_dir.join("images");
     let images = Arc::new(open_images(config, &root)?);
@@ -90,7 +94,7 @@ pub(super) fn start(
         images,
         volumes: Arc::new(Volumes::new(objects).with_storage(storage)),
         devices: Some(devices),
-        network: network(config, node, stop),
+        network: network(config, node, recorder, stop).await?,
         cgroups: runtime.cgroups.clone(),
         supervisor: runtime.settings.supervisor.clone(),
         runtime: Arc::new(runtime),
@@ -98,28 +102,80 @@ pub(super) fn start(
     Ok((services, Some(collector)))
 }
 
-/// The pod network, which is kept in repair until `stop`.
-fn network(config: &Config, node: &str, stop: &Shutdown) -> Arc<BridgeNetwork> {
-    let network = Arc::new(BridgeNetwork::new(NetworkConfig {
+/// The pod network, which is kept in repair until `stop`. What is left of the other kind is removed first.
+async fn network(
+    config: &Config,
+    node: &str,
+    recorder: &Recorder,
+    stop: &Shutdown,
+) -> Result<Arc<dyn PodNetwork>, BuildError> {
+    let cluster_cidrs = config
+        .cluster_cidr
+        .map(|it| it.to_vec())
+        .unwrap_or_default();
+    let network = BridgeNetwork::new(NetworkConfig {
         state_dir: config.data_dir.join("network"),
         bridge: link_name("br", node, &config.cgroup_prefix),
         table: "corten-hostports".to_owned(),
         mtu: pod_mtu(config),
-    }));
+    });
+    if config.cni {
+        let removed = network.remove(cluster_cidrs).await;
+        removed.map_err(|error| setting("removing the built-in pod network")(&error))?;
+        return Ok(cni_network(config, stop)?);
+    }
+    for error in cni::detach_all(&config.data_dir.join(cni::STATE_DIR)).await {
+        tracing::warn!(%error, "the former CNI provider may keep an address");
+    }
+    let (recorder, regarding) = (recorder.clone(), crate::node::event_reference(node));
+    let warn = move |message| {
+        recorder.record(
+            regarding.clone(),
+            EventKind::Warning,
+            "CNIConfigIgnored",
+            message,
+        )
+    };
+    spawn_until(
+        "cni-warning",
+        stop,
+        cni::warn_of_ignored(config.cni_conf_dir.clone(), warn),
+    );
+    let network = Arc::new(network);
     let repair = Repair {
         network: Arc::clone(&network),
         node_ip: addresses(config)[0],
-        cluster_cidrs: config
-            .cluster_cidr
-            .map(|it| it.to_vec())
-            .unwrap_or_default(),
+        cluster_cidrs,
         cluster_dns: config.cluster_dns.clone(),
         open_firewall: config.open_firewall,
         probe_firewall: config.probe_firewall,
         proxy: config.proxy_health,
     };
     spawn_until("network-repair", stop, repair.run());
-    network
+    Ok(network)
+}
+
+fn cni_network(config: &Config, stop: &Shutdown) -> Result<Arc<CniNetwork>, BuildError> {
+    share(config.netns_dir.clone())?;
+    let network = Arc::new(CniNetwork::new(CniConfig {
+        state_dir: config.data_dir.join(cni::STATE_DIR),
+        conf_dir: config.cni_conf_dir.clone(),
+        netns_dir: config.netns_dir.clone(),
+        programs: cni::Programs {
+            dirs: config.cni_bin_dirs.clone(),
+            timeout: Duration::from_secs(config.cni_timeout_seconds),
+        },
+        primary: config.cluster_cidr.map_or_else(
+            || Family::of(addresses(config)[0]),
+            |it| Family::of(it.primary()),
+        ),
+    }));
+    spawn_until(
+        "cni",
+        stop,
+        Box::pin(Arc::clone(&network).run(config.proxy_health)),
+    );
+    Ok(network)
 }
 
 fn pod_mtu(config: &Config) -> u32 {
@@ -146,7 +202,7 @@ pub(super) fn routes(
     Some(RouteReconciler {
         node: node.to_owned(),
         hosts,
-        vxlan: "corten-vxlan".to_owned(),
+        vxlan: crate::network::VXLAN.to_owned(),
         mtu: pod_mtu(config),
         overlay: config.overlay,
         cluster_cidr: config.cluster_cidr,
@@ -187,15 +243,12 @@ fn oci_runtime(config: &Config) -> Result<OciRuntime, BuildError> {
     Ok(OciRuntime::new(settings, cgroups))
 }
 
-fn share_pod_mounts(config: &Config) -> Result<(), BuildError> {
-    for path in [config.data_dir.join("pods"), config.run_dir.join("pods")] {
-        share_mounts_of(&path).map_err(|source| BuildError::Path {
-            what: "making a shared mount (the node agent must run as root) of",
-            path,
-            source,
-        })?;
-    }
-    Ok(())
+fn share(path: PathBuf) -> Result<(), BuildError> {
+    share_mounts_of(&path).map_err(|source| BuildError::Path {
+        what: "making a shared mount (the node agent must run as root) of",
+        path,
+        source,
+    })
 }
 
 fn open_images(config: &Config, root: &std::path::Path) -> Result<Images, BuildError> {

@@ -1,8 +1,10 @@
-//! The resolver configuration of a pod, by its DNS policy. Pure.
+//! The resolver configuration of a pod, by its DNS policy.
 
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Pod;
+
+use crate::traits::Resolver;
 
 /// The cluster's DNS settings.
 #[derive(Clone, Debug, Default)]
@@ -14,11 +16,19 @@ pub struct DnsSettings {
     pub resolv_conf: std::path::PathBuf,
 }
 
-#[derive(Default)]
-struct Resolver {
-    servers: Vec<String>,
-    searches: Vec<String>,
-    options: Vec<String>,
+impl DnsSettings {
+    /// The resolver of a pod. Reads the host's file.
+    pub fn of_pod(&self, pod: &Pod) -> Resolver {
+        let mut host = std::fs::read_to_string(&self.resolv_conf).unwrap_or_default();
+        // That is the stub of systemd-resolved, which lists the real servers in another file.
+        if host
+            .lines()
+            .any(|it| it.split_whitespace().eq(["nameserver", "127.0.0.53"]))
+        {
+            host = std::fs::read_to_string("/run/systemd/resolve/resolv.conf").unwrap_or(host);
+        }
+        resolver(pod, self, &host)
+    }
 }
 
 impl Resolver {
@@ -42,7 +52,8 @@ impl Resolver {
         resolver
     }
 
-    fn text(&self) -> String {
+    /// As in /etc/resolv.conf.
+    pub(super) fn text(&self) -> String {
         let mut out = String::new();
         if !self.searches.is_empty() {
             out.push_str(&format!("search {}\n", self.searches.join(" ")));
@@ -57,8 +68,7 @@ impl Resolver {
     }
 }
 
-/// The text of the pod's /etc/resolv.conf.
-pub(super) fn resolv_conf(pod: &Pod, settings: &DnsSettings, host: &str) -> String {
+fn resolver(pod: &Pod, settings: &DnsSettings, host: &str) -> Resolver {
     let spec = pod.spec.clone().unwrap_or_default();
     let host_network = spec.host_network == Some(true);
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
@@ -116,7 +126,7 @@ pub(super) fn resolv_conf(pod: &Pod, settings: &DnsSettings, host: &str) -> Stri
         let mut seen = std::collections::BTreeSet::new();
         list.retain(|item| seen.insert(item.clone()));
     }
-    resolver.text()
+    resolver
 }
 
 #[cfg(test)]
@@ -139,7 +149,7 @@ mod tests {
             let pod: Pod =
                 serde_json::from_value(json!({"metadata": {"namespace": "n"}, "spec": spec}))
                     .expect("pod");
-            resolv_conf(&pod, &settings, host)
+            resolver(&pod, &settings, host).text()
         };
         let cluster = "search n.svc.cluster.local svc.cluster.local cluster.local lan\nnameserver 10.96.0.10\noptions ndots:5\n";
         assert_eq!(of(json!({})), cluster);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::dns::{DnsSettings, resolv_conf};
+use super::dns::DnsSettings;
 use crate::supervisor::record::write_atomic;
 
 /// Longest hostname that Linux takes.
@@ -84,16 +84,7 @@ pub fn write_files(
     node_name: &str,
 ) -> io::Result<()> {
     std::fs::create_dir_all(etc)?;
-    let mut host_resolver = std::fs::read_to_string(&dns.resolv_conf).unwrap_or_default();
-    // That is the stub of systemd-resolved, which lists the real servers in another file.
-    if host_resolver
-        .lines()
-        .any(|it| it.split_whitespace().eq(["nameserver", "127.0.0.53"]))
-    {
-        host_resolver =
-            std::fs::read_to_string("/run/systemd/resolve/resolv.conf").unwrap_or(host_resolver);
-    }
-    let resolver = resolv_conf(pod, dns, &host_resolver);
+    let resolver = dns.of_pod(pod).text();
     let name = format!("{}\n", hostname(pod, &dns.domain, node_name));
     for (file, text) in [
         ("hosts", hosts(pod, ips, &dns.domain)),

@@ -42,15 +42,15 @@ fn enter_and_pin(
     unshare(flags)?;
     configure(flags, settings)?;
     for (path, name, _) in pins {
-        pin(&format!("/proc/thread-self/ns/{name}"), path)?;
+        pin(format!("/proc/thread-self/ns/{name}"), path)?;
     }
     Ok(())
 }
 
 /// Keeps a namespace, an entry under /proc, by binding it to a file.
-pub fn pin(namespace: &str, path: &Path) -> io::Result<()> {
+pub fn pin(namespace: impl AsRef<Path>, path: &Path) -> io::Result<()> {
     std::fs::File::create(path)?;
     let none = None::<&str>;
-    mount(Some(namespace), path, none, MsFlags::MS_BIND, none)?;
+    mount(Some(namespace.as_ref()), path, none, MsFlags::MS_BIND, none)?;
     Ok(())
 }

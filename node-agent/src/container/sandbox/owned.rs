@@ -82,7 +82,7 @@ fn guide(
     ];
     for (name, path) in pins {
         if let Some(path) = path {
-            pin(&format!("{}/ns/{name}", own.display()), path)?;
+            pin(format!("{}/ns/{name}", own.display()), path)?;
         }
     }
     Ok(())

@@ -79,6 +79,14 @@ pub struct Setting {
     pub value: String,
 }
 
+impl Setting {
+    /// Whether it belongs to an interface that the pod network has yet to make.
+    pub fn is_of_interface(&self) -> bool {
+        let parts: Vec<_> = self.path.split('/').collect();
+        matches!(parts[..], ["net", _, "conf" | "neigh", link, _] if !["all", "default", "lo"].contains(&link))
+    }
+}
+
 /// What the pod's sandbox must set, or why the pod cannot run here.
 pub fn settings(pod: &Pod, allowed: &Allowed) -> Result<Vec<Setting>, String> {
     let spec = pod.spec.as_ref();

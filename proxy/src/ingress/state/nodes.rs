@@ -14,6 +14,8 @@ use crate::ingress::index::Index;
 #[derive(Default)]
 pub(super) struct Nodes {
     own: String,
+    /// Whether nodes have the first address of their pod CIDRs. If not, the CIDRs are ignored.
+    has_bridge: bool,
     pub(super) own_cidrs: Vec<IpNet>,
     pub(super) own_addresses: Vec<IpAddr>,
     pub(super) cidrs: Index<String, IpNet>,
@@ -27,9 +29,10 @@ struct Status {
 }
 
 impl Nodes {
-    pub(super) fn new(own: &str) -> Self {
+    pub(super) fn new(own: &str, has_bridge: bool) -> Self {
         Self {
             own: own.to_owned(),
+            has_bridge,
             ..Self::default()
         }
     }
@@ -47,7 +50,10 @@ impl Nodes {
                 is_ready: is_ready(it),
             }),
         );
-        let cidrs = node.map(pod_cidrs).unwrap_or_default();
+        let cidrs = node
+            .filter(|_| self.has_bridge)
+            .map(pod_cidrs)
+            .unwrap_or_default();
         let changed = self.cidrs.set(name, cidrs.iter().copied());
         if *name == self.own {
             self.own_addresses = node.map(external_addresses).unwrap_or_default();

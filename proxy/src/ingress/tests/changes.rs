@@ -208,12 +208,12 @@ proptest! {
     fn any_sequence_of_changes_gives_the_state_of_a_full_build(
         batches in vec(vec((0..KINDS.len(), 0..3_usize, 0..4_usize, 0..=u8::MAX), 1..4), 1..20),
     ) {
-        let (mut cluster, mut state) = (Cluster::new(3), State::new("n0"));
+        let (mut cluster, mut state) = (Cluster::new(3), State::new("n0", true));
         for batch in batches {
             for (kind, id, target, flags) in batch {
                 cluster.set(KINDS[kind], id, (target < 3).then_some((target, flags)));
             }
-            let (config, mut full) = (cluster.sync(&mut state), State::new("n0"));
+            let (config, mut full) = (cluster.sync(&mut state), State::new("n0", true));
             let expected = cluster.update(&mut full, cluster.all.clone());
             assert_eq!((config.hosts, config.backends), (expected.hosts, expected.backends));
             assert_eq!(state.ports(), full.ports());
@@ -227,7 +227,7 @@ proptest! {
 #[test]
 fn the_work_of_a_change_does_not_depend_on_the_size_of_the_cluster() {
     let work = |size| {
-        let (mut cluster, mut state) = (Cluster::new(size), State::new("n0"));
+        let (mut cluster, mut state) = (Cluster::new(size), State::new("n0", true));
         cluster.sync(&mut state);
         let mut counts = Vec::new();
         // All objects are in one namespace.

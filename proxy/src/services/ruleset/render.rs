@@ -40,6 +40,12 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
     let (ip, address) = (table.family.nft(), table.family.nft_type());
     let loopback = table.family.loopback();
     let (pods, services) = (scope.pod_cidr, scope.service_cidr);
+    let leaving = match scope.masquerades_pods {
+        true => format!(
+            "{ip} saddr {pods} {ip} daddr != {pods} fib daddr type != local oifname != \"lo\" masquerade fully-random"
+        ),
+        false => String::new(),
+    };
     format!(
         "table {table} {{
   map services {{ type {address} . inet_proto . inet_service : verdict; }}
@@ -82,7 +88,7 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
   chain nat-postrouting {{
     type nat hook postrouting priority 100; policy accept;
     meta mark and {mark} == {mark} meta mark set meta mark xor {mark} masquerade fully-random
-    {ip} saddr {pods} {ip} daddr != {pods} fib daddr type != local oifname != \"lo\" masquerade fully-random
+    {leaving}
   }}
   chain filter-forward {{
     type filter hook forward priority -5; policy accept;

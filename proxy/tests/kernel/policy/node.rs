@@ -85,6 +85,7 @@ impl Node {
     pub(crate) fn new() -> Self {
         let snapshot = Snapshot {
             tunnels: Vec::new(),
+            has_cni: false,
             node: "n1".to_owned(),
             pod_cidrs: from_value(json!(["10.244.0.0/24", "fd00::/64"])).expect("CIDRs"),
             policies: Vec::new(),

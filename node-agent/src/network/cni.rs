@@ -1,0 +1,304 @@
+//! The pod network of a CNI provider, in place of the built-in one. See docs/decisions/0043.
+//!
+//! ```text
+//! <data>/cni/<pod uid>.json            the pod's attachment, from before its ADD until after its DEL
+//! <data>/cni/<pod uid>.pid             the plugin that is running for it
+//! <data>/cni/abandoned/<id>.json       an attachment that no pod uses, and whose DEL has failed so far
+//! ```
+//!
+//! Invariant: every ADD is followed by a DEL with the same arguments, wherever the agent is killed. Neither CHECK nor GC
+//! is sent: real plugins fail the first for sound pods, and ignore the second.
+
+mod attachment;
+mod call;
+mod list;
+mod pod;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use async_trait::async_trait;
+use corten_api::rules::ip::Family;
+use corten_base::ticks;
+use corten_net::{link, namespace};
+use ipnet::IpNet;
+
+use self::attachment::Attachment;
+use self::call::Call;
+use self::list::List;
+use super::faults::{self, Faults};
+use crate::container::sandbox::pin;
+use crate::supervisor::record::read_json;
+use crate::traits::{NetworkError, NetworkRequest, PodIps, PodNetwork};
+
+pub use call::Programs;
+
+/// The name of [`CniConfig::state_dir`] in the agent's data directory.
+pub const STATE_DIR: &str = "cni";
+/// How soon a node notices that its provider has installed itself.
+const CONFIG_INTERVAL: Duration = Duration::from_secs(1);
+/// That of STATUS, as with the kubelet, and of the retries of DEL.
+const CALL_INTERVAL: Duration = Duration::from_secs(5);
+const ABANDONED: &str = "abandoned";
+/// A plugin that fails both ADD and DEL leaves one at each attempt. The oldest go first.
+const ABANDONED_MAX: usize = 1000;
+/// By then its provider has been replaced, or will never accept the DEL.
+const ABANDONED_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// What a CNI network needs to know of its host.
+#[derive(Clone, Debug)]
+pub struct CniConfig {
+    /// Where attachments are recorded.
+    pub state_dir: PathBuf,
+    /// Usually `/etc/cni/net.d`.
+    pub conf_dir: PathBuf,
+    /// Usually `/var/run/netns`, on a shared mount.
+    pub netns_dir: PathBuf,
+    pub programs: Programs,
+    /// The IP family of a pod's first address.
+    pub primary: Family,
+}
+
+/// Calls the plugins of the first configuration on this host.
+pub struct CniNetwork {
+    config: CniConfig,
+    faults: Faults,
+}
+
+impl CniNetwork {
+    /// Ready at once if there is a configuration: a restart of the agent must not take the node's pods out of service.
+    pub fn new(config: CniConfig) -> Self {
+        let faults = Faults::default();
+        faults.report(
+            "config",
+            Duration::ZERO,
+            List::load(&config.conf_dir).map(drop),
+        );
+        Self { config, faults }
+    }
+
+    /// Follows the configuration, the plugins' status and the proxy at the given admin port, and retries failed DELs.
+    /// Never returns.
+    pub async fn run(self: Arc<Self>, proxy: Option<SocketAddr>) {
+        let config = async {
+            loop {
+                ticks::next(CONFIG_INTERVAL).await;
+                self.faults.report(
+                    "config",
+                    faults::GRACE,
+                    List::load(&self.config.conf_dir).map(drop),
+                );
+            }
+        };
+        let status = async {
+            loop {
+                self.faults
+                    .report("plugins", Duration::ZERO, self.status().await);
+                ticks::next(CALL_INTERVAL).await;
+            }
+        };
+        let abandoned = async {
+            for round in 0.. {
+                retry_abandoned(&self.config.state_dir, round).await;
+                ticks::next(CALL_INTERVAL).await;
+            }
+        };
+        tokio::join!(config, status, abandoned, self.faults.watch_proxy(proxy));
+    }
+
+    async fn status(&self) -> Result<(), NetworkError> {
+        let list = List::load(&self.config.conf_dir)
+            .ok()
+            .filter(|it| it.is_at_least("1.1.0"));
+        let Some(list) = list else { return Ok(()) };
+        for plugin in &list.plugins {
+            let call = Call {
+                command: "STATUS",
+                program: &plugin.program,
+                input: list.input(plugin, None),
+                variables: Vec::new(),
+                pid_file: None,
+            };
+            self.config.programs.run(&call).await?;
+        }
+        Ok(())
+    }
+
+    fn file(&self, sandbox_id: &str) -> PathBuf {
+        self.config.state_dir.join(format!("{sandbox_id}.json"))
+    }
+}
+
+#[async_trait]
+impl PodNetwork for CniNetwork {
+    /// The provider reads the Node's pod CIDRs itself, if it uses them at all.
+    async fn configure(&self, _: &[IpNet]) -> Result<(), NetworkError> {
+        Ok(())
+    }
+
+    fn ready(&self) -> Result<(), NetworkError> {
+        self.faults.check()
+    }
+
+    async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
+        if let Ok(ips) = self.check(request).await {
+            return Ok(ips);
+        }
+        let CniConfig {
+            conf_dir,
+            netns_dir,
+            programs,
+            primary,
+            ..
+        } = &self.config;
+        let file = self.file(&request.sandbox_id);
+        detach(&file, Attachment::is_complete).await?;
+        let mut attachment = Attachment::new(request, List::load(conf_dir)?, programs, netns_dir)?;
+        attachment.save(&file).await?;
+        pin(&request.netns, &attachment.netns)
+            .map_err(|cause| NetworkError::Write(attachment.netns.clone(), cause))?;
+        let added = attachment.add(*primary, &pid_file(&file)).await;
+        let saved = attachment.save(&file).await;
+        if let Err(error) = added.and(saved) {
+            // The next attempt, or the pod's removal, does it if this fails.
+            let _ = detach(&file, |_| false).await;
+            return Err(error);
+        }
+        Ok(attachment.ips)
+    }
+
+    async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError> {
+        let attachment = read_json(&self.file(&request.sandbox_id))
+            .ok()
+            .filter(Attachment::is_complete);
+        let ips = attachment.ok_or(NetworkError::NoAddress)?.ips;
+        let netns = request.netns.clone();
+        let has_interface = super::netlink(move || {
+            Ok(namespace::within(&netns, || link::exists(pod::INTERFACE))??)
+        });
+        has_interface
+            .await?
+            .then_some(ips)
+            .ok_or(NetworkError::NoInterface)
+    }
+
+    async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool {
+        super::has_policies(sandbox_id, ips).await
+    }
+
+    async fn teardown(&self, sandbox_id: &str) -> Result<(), NetworkError> {
+        detach(&self.file(sandbox_id), Attachment::is_complete).await
+    }
+}
+
+/// Warns of a configuration in `conf_dir` on a host with the built-in network, for as long as it is there. Its provider
+/// would look healthy and enforce none of its policies. Never returns.
+pub async fn warn_of_ignored(conf_dir: PathBuf, warn: impl Fn(String)) {
+    /// Events expire after an hour.
+    const REPEAT: Duration = Duration::from_secs(30 * 60);
+    loop {
+        if let Some(message) = ignored(&conf_dir) {
+            warn(message);
+            tokio::time::sleep(REPEAT).await;
+        }
+        ticks::next(CALL_INTERVAL).await;
+    }
+}
+
+/// What to tell the operator if a host with the built-in network has a configuration in `conf_dir`.
+pub fn ignored(conf_dir: &Path) -> Option<String> {
+    Some(format!(
+        "{} is ignored, and so are the policies of its provider: this cluster has the built-in pod network. \
+         Remove the file, or set networks.plugin = \"cni\" (docs/guides/cni.md)",
+        list::config_file(conf_dir)?.display()
+    ))
+}
+
+/// Sends one DEL for each attachment in `state_dir`, for a host that stops using CNI. Returns what has failed.
+pub async fn detach_all(state_dir: &Path) -> Vec<NetworkError> {
+    let mut errors = Vec::new();
+    for file in records(&state_dir.join(ABANDONED))
+        .into_iter()
+        .chain(records(state_dir))
+    {
+        if let Err(error) = detach(&file, |_| true).await {
+            errors.push(error);
+            let _ = read_json(&file).and_then(|it: Attachment| it.unpin());
+        }
+    }
+    let _ = std::fs::remove_dir_all(state_dir);
+    errors
+}
+
+/// Undoes the attachment in `file`, if there is one. If a DEL fails, one that `is_kept` stays there and the error is
+/// returned. Any other is abandoned, as some plugins refuse the DEL for an ADD that has failed.
+async fn detach(file: &Path, is_kept: fn(&Attachment) -> bool) -> Result<(), NetworkError> {
+    let unwritable = |cause| NetworkError::Write(file.to_owned(), cause);
+    let mut attachment: Attachment = match read_json(file) {
+        Ok(attachment) => attachment,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.raw_os_error().is_some() => return Err(unwritable(error)),
+        Err(error) => {
+            tracing::error!(file = %file.display(), %error, "a pod's address may stay taken: its record is damaged");
+            return std::fs::remove_file(file).map_err(unwritable);
+        }
+    };
+    attachment.programs.wait_for_orphan(&pid_file(file)).await;
+    if let Err(error) = attachment.delete(&pid_file(file)).await {
+        if is_kept(&attachment) {
+            return Err(error);
+        }
+        tracing::warn!(%error, "the DEL is repeated in the background");
+        let dir = file.with_file_name(ABANDONED);
+        attachment
+            .save(&dir.join(format!("{}.json", attachment.container_id)))
+            .await?;
+    }
+    attachment
+        .unpin()
+        .and_then(|()| std::fs::remove_file(file))
+        .map_err(unwritable)
+}
+
+/// Stops at the first failure, so that a broken plugin costs one call. Each `round` begins with another attachment.
+async fn retry_abandoned(state_dir: &Path, round: usize) {
+    let age = |file: &Path| {
+        let written = file.metadata().and_then(|it| it.modified()).ok();
+        written
+            .and_then(|it| SystemTime::now().duration_since(it).ok())
+            .unwrap_or_default()
+    };
+    let mut files = records(&state_dir.join(ABANDONED));
+    files.sort_by_cached_key(|file| age(file));
+    let kept = files
+        .partition_point(|file| age(file) < ABANDONED_AGE_MAX)
+        .min(ABANDONED_MAX);
+    for file in files.split_off(kept) {
+        tracing::warn!(file = %file.display(), "giving up on a DEL; the CNI plugin may keep an address");
+        let _ = std::fs::remove_file(file);
+    }
+    files.rotate_left(round.checked_rem(kept).unwrap_or(0));
+    for file in files {
+        if let Err(error) = detach(&file, |_| true).await {
+            return tracing::debug!(%error, "the DEL has failed again");
+        }
+    }
+}
+
+fn pid_file(record: &Path) -> PathBuf {
+    record.with_extension("pid")
+}
+
+fn records(dir: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path());
+    paths
+        .filter(|it| it.extension().is_some_and(|it| it == "json"))
+        .collect()
+}
