@@ -34,7 +34,10 @@ install_for() {
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
         *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko; . xtask/setup/go.sh ;;
-        *" images::kubelet::"*) $tools kubelet ;;
+        *" cri::crictl_"*) $tools crictl kubelet ;;
+        *" storage::snapshots::upstreams_"*) $tools snapshot-{controller,manifests} ;;
+        *generic_device_plugin*) $tools generic-device-plugin{,-manifest} ;;
+        *" images::kubelet::"* | *" kubelet::a_kubelet_"* | *_a_kubelet | *::the_kubelet_*) $tools kubelet ;;
         *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
         *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DIST:-}" ] || make package ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
@@ -71,6 +74,7 @@ suite_filter() {
         '') echo 'binary(=e2e)' ;;
         upstream) echo 'binary(=upstream) | test(/^upstream::/) | test(/::oracle::/)' ;;
         controllers) echo 'binary(=upstream) & test(/^controllers::/)' ;;
+        kubelet) echo 'binary(=e2e) & test(/kubelet/)' ;;
         images) echo 'test(/^images::/)' ;;
         ecosystem) echo 'test(/(^|::)ecosystem::/)' ;;
         *) echo "binary(=e2e) & test(/(^|::)$1::/)" ;;

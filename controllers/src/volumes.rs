@@ -14,8 +14,11 @@ mod default_class;
 mod ephemeral;
 mod local;
 mod reclaim;
+mod snapshots;
+mod source;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::storage::snapshot::{Content, VolumeSnapshot};
 use corten_api::rules::storage::{self, claim, volume};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -33,6 +36,10 @@ const UNBOUND: &str = "unbound";
 const BY_VOLUME: &str = "volume";
 /// Local volumes and attachments, by node name.
 const BY_NODE: &str = "node";
+/// Local volumes and their snapshots' contents, by CSI handle.
+const BY_HANDLE: &str = "handle";
+/// Unbound claims, by the namespace and name of their data source.
+const BY_SOURCE: &str = "source";
 
 /// The caches that the storage controllers read.
 #[derive(Clone)]
@@ -45,6 +52,8 @@ struct Storage {
     csi_nodes: Cache<CSINode>,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
+    snapshots: Cache<VolumeSnapshot>,
+    contents: Cache<Content>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -57,6 +66,8 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         csi_nodes: caches.of(),
         nodes: caches.of(),
         pods: caches.of(),
+        snapshots: caches.of(),
+        contents: caches.of(),
     }
     .indexed();
     attach::start(&storage, starter);
@@ -65,6 +76,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     default_class::start(&storage, starter);
     ephemeral::start(&storage, starter);
     reclaim::start(&storage, starter);
+    snapshots::start(&storage, starter);
 }
 
 impl Storage {
@@ -73,13 +85,28 @@ impl Storage {
             claims: self
                 .claims
                 .with_index(BY_VOLUME, |it| key(claim::volume_name(it)))
+                .with_index(BY_SOURCE, |it| {
+                    let source =
+                        claim::data_source(it).filter(|_| claim::volume_name(it).is_none());
+                    Vec::from_iter(source.map(|(_, name)| {
+                        claim_key(&ObjectName::new(it.metadata.namespace(), name))
+                    }))
+                })
                 .with_index(UNBOUND, |it| {
                     key(claim::volume_name(it)
                         .is_none()
                         .then(|| claim::class(it).unwrap_or_default()))
                 }),
+            contents: self
+                .contents
+                .with_index(BY_HANDLE, |it| Vec::from_iter(snapshots::handle(it))),
             volumes: self
                 .volumes
+                .with_index(BY_HANDLE, |it| {
+                    key(storage::local::node_of(it)
+                        .and(volume::csi(it))
+                        .map(|it| it.volume_handle.as_str()))
+                })
                 .with_index(BY_NODE, |it| key(storage::local::node_of(it)))
                 .with_index(BY_CLAIM, |it| claim_of(it).iter().map(claim_key).collect())
                 .with_index(UNBOUND, |it| {

@@ -24,7 +24,7 @@ use crate::host::config::{Installation, Manager};
 use crate::host::context::Context;
 use crate::host::layout::Layout;
 use crate::host::units::{self, Children, Systemd, Unit};
-use crate::host::{backups, certificates, seed, tick};
+use crate::host::{backups, certificates, kubelet, seed, tick};
 
 /// Runs until `shutdown`. SIGHUP re-executes the daemon from its link, which also reads the settings again.
 pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
@@ -98,6 +98,13 @@ fn start_tasks(context: &Context) {
         TaskKind::Critical,
         crate::upgrade::run(context.clone()),
     );
+    if context.installation.host.has_kubelet {
+        spawn(
+            "pod-network",
+            TaskKind::Background,
+            Box::pin(kubelet::run_network(context.clone())),
+        );
+    }
     if context.installation.is_server() {
         spawn(
             "members",
@@ -126,6 +133,7 @@ fn start_tasks(context: &Context) {
 async fn catch_up(context: Context) {
     let installation = &context.installation;
     if installation.host.manager == Manager::Systemd
+        && !installation.host.has_kubelet
         && Systemd::is_outdated()
         && let Err(error) = Systemd::install(&installation.layout, &installation.all_units()).await
     {

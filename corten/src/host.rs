@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod config;
 pub mod context;
 pub mod detach;
+pub(crate) mod kubelet;
 pub mod layout;
 pub mod pods;
 pub mod probe;

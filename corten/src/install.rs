@@ -84,6 +84,7 @@ impl HostOptions {
             is_ip_detected: self.node_ip.is_none(),
             secondary_ip: ips.secondary(),
             kind,
+            has_kubelet: false,
             manager: if systemd {
                 Manager::Systemd
             } else {
@@ -222,20 +223,17 @@ async fn finish(
             .map(|unit| start(installation, *unit, STEP_TIMEOUT)),
     )
     .await?;
-    let (client, name) = (installation.client()?, installation.host.name.clone());
-    let lack = retry(STEP_TIMEOUT, async || {
-        let node: Node = client.get("", &name).await?;
-        match crate::dev::status::why_not_ready(&node) {
-            Some(why) if !host::is_node_up(&node) => anyhow::bail!("the node is not Ready: {why}"),
-            lack => Ok(lack),
+    let outcome = match installation.host.has_kubelet {
+        true => {
+            let flags = host::kubelet::write_files(installation)?;
+            format!(
+                "start the kubelet with the flags in {} (docs/guides/kubelet.md)",
+                flags.display()
+            )
         }
-    })
-    .await?;
-    installation.advance(Stage::Installed)?;
-    let outcome = match lack {
-        None => format!("{name} Ready after {:.1} s", begin.elapsed().as_secs_f64()),
-        Some(_) => format!("{name} is NotReady until a CNI provider runs on it"),
+        false => wait_for_node(installation, begin).await?,
     };
+    installation.advance(Stage::Installed)?;
     progress("node", &outcome);
     if installation.host.manager == Manager::Children {
         let launcher = installation.layout.launcher(Unit::Host);
@@ -245,6 +243,25 @@ async fn finish(
         );
     }
     Ok(())
+}
+
+/// Returns what to tell the operator.
+async fn wait_for_node(installation: &Installation, begin: Instant) -> Result<String> {
+    let (client, name) = (installation.client()?, &installation.host.name);
+    retry(STEP_TIMEOUT, async || {
+        let node: Node = client.get("", name).await?;
+        match crate::dev::status::why_not_ready(&node) {
+            None => Ok(format!(
+                "{name} Ready after {:.1} s",
+                begin.elapsed().as_secs_f64()
+            )),
+            Some(_) if host::is_node_up(&node) => Ok(format!(
+                "{name} is NotReady until a CNI provider runs on it"
+            )),
+            Some(why) => anyhow::bail!("the node is not Ready: {why}"),
+        }
+    })
+    .await
 }
 
 /// Repeats `attempt` until it succeeds; after `limit` it returns the last error.

@@ -27,6 +27,8 @@ const READY: Duration = Duration::from_secs(120);
 /// A running lab with a registry.
 pub struct Cluster {
     lab: Option<Lab>,
+    /// `e2e/tools/kubelet/run.sh`, if a host has it.
+    kubelet: Option<std::process::Child>,
     registry: Registry,
     dir: PathBuf,
 }
@@ -72,6 +74,7 @@ impl Cluster {
         lab.add_registry(crate::registry::NAME, &registry.url())?;
         Ok(Self {
             lab: Some(lab),
+            kubelet: None,
             registry,
             dir,
         })
@@ -338,6 +341,10 @@ impl Drop for Cluster {
                 return;
             }
         }
+        if let Some(mut kubelet) = self.kubelet.take() {
+            // This closes its stdin first, which ends it.
+            let _ = kubelet.wait();
+        }
         if let Some(lab) = self.lab.take()
             && let Err(error) = lab.delete()
         {
@@ -379,6 +386,12 @@ pub(crate) fn keep_logs(lab: &Path, dirs: impl IntoIterator<Item = (String, Path
 )]
 pub fn step(what: &str) {
     eprintln!("== {what}");
+}
+
+/// A program or file that `xtask/setup/tools.sh` has installed.
+pub fn tool(name: &str) -> Result<PathBuf> {
+    let cache = std::env::var_os("CORTEN_CACHE").context("run this test with `make e2e`")?;
+    Ok(Path::new(&cache).join("bin").join(name))
 }
 
 /// The `corten` executable that was built beside this test.

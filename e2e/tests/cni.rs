@@ -227,7 +227,11 @@ fn plugins_get_what_containerd_gives_them(host: &Host) -> Result<()> {
         portmap["input"]["prevResult"]["ips"][0]["address"] == format!("{ip}/24"),
         "{portmap}"
     );
+    del_repeats_add(host, &adds)
+}
 
+fn del_repeats_add(host: &Host, adds: &[Value]) -> Result<()> {
+    let (cluster, portmap) = (&host.cluster, &adds[1]);
     step(
         "a restart of the agent calls no plugin, and DEL repeats the ADD's input although the configuration is gone",
     );

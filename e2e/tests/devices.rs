@@ -1,6 +1,8 @@
 //! Dynamic Resource Allocation with kubectl, containers and a driver on one node, which has a small and a large device.
 
 mod driver;
+mod plugin;
+mod plugins;
 
 use std::time::Duration;
 

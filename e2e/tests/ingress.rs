@@ -48,6 +48,12 @@ fn ingresses_and_gateways_are_served_on_cni() {
     serve("ingcni", Network::Cni);
 }
 
+#[test]
+#[ignore = "make e2e SUITE=kubelet"]
+fn ingresses_and_gateways_are_served_beside_a_kubelet() {
+    serve("ingkube", Network::Kubelet);
+}
+
 fn serve(name: &str, network: Network) {
     let shape = Shape {
         members: 1,

@@ -27,7 +27,14 @@ fn policies_and_load_balancers_work_on_cni() {
     run(&cluster, Network::Cni).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
-pub(crate) fn run(cluster: &Cluster, network: Network) -> Result<()> {
+#[test]
+#[ignore = "make e2e SUITE=kubelet"]
+fn policies_and_load_balancers_work_beside_a_kubelet() {
+    let cluster = Cluster::start_on("polkube", 3, Network::Kubelet).expect("cluster");
+    run(&cluster, Network::Kubelet).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+fn run(cluster: &Cluster, network: Network) -> Result<()> {
     cluster.push(&tools("1"), "tools:1")?;
     let pods = [
         ("backend", "backend", "h1"),

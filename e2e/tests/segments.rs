@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use corten::dev::lab::Shape;
-use corten_e2e::cluster::{Cluster, step};
+use corten_e2e::cluster::{Cluster, Network, step};
 use corten_e2e::image::tools;
 
 /// One pod for each host; h1 and h3 share a segment, h2 is on the other.
@@ -45,6 +45,20 @@ fn pods_cross_segments_by_vxlan_and_stay_direct_within() {
         segments: 2,
     };
     let cluster = Cluster::start_shaped("segment", shape).expect("cluster");
+    run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+#[ignore = "make e2e SUITE=kubelet"]
+fn pods_cross_segments_to_a_kubelet() {
+    let shape = Shape {
+        members: 1,
+        nodes: 3,
+        segments: 2,
+    };
+    let cluster = Cluster::prepare("segkube", shape)
+        .and_then(|it| it.run_on(Network::Kubelet))
+        .expect("cluster");
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
 

@@ -112,6 +112,13 @@ fn services_work_on_cni() {
     run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
+#[test]
+#[ignore = "make e2e SUITE=kubelet"]
+fn services_work_beside_a_kubelet() {
+    let cluster = Cluster::start_on("svckube", 3, Network::Kubelet).expect("cluster");
+    run(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     cluster.push(&tools("1"), "tools:1")?;
     cluster.apply(SETUP)?;

@@ -6,6 +6,7 @@ pub(crate) mod database;
 mod local;
 mod mock;
 mod sidecars;
+mod snapshots;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-# The ingress cannot enforce this authentication, so it closes the route.
+# This authentication names no Secret with users, so the ingress closes the route.
 #
 # ask: ingress/web
 # cause: UnsupportedAnnotation

@@ -7,6 +7,7 @@ mod allocation;
 mod build;
 pub mod cli;
 pub mod eviction;
+pub mod kubelet;
 pub(crate) mod preemption;
 pub mod shutdown;
 
@@ -84,7 +85,7 @@ impl Agent {
                 "pods",
                 Err("the pods of this node are not known yet".to_owned()),
             );
-            let allocator = adopt_all(&context, &workers);
+            let allocator = adopt_all(&context, &workers).await;
             let gate = Admission::new(&context, &node_reporter, &node);
             tasks::spawn(
                 "node",
@@ -148,7 +149,7 @@ fn serve_admin(admin: AdminServer, address: SocketAddr, stop: Shutdown) {
 }
 
 /// Starts a worker for every pod directory, so probes continue without the API server. Restores each pod's allocation.
-fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
+async fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
     let mut allocator = Allocator::new(context.clone(), workers.clone());
     for dir in worker::stored_pods(&context.paths.data_dir) {
         match worker::read_record(&dir) {
@@ -164,6 +165,18 @@ fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
             None => {
                 // The crash came before the first record, so nothing was ever started in it.
                 tracing::warn!(dir = %dir.display(), "a pod directory without a record is removed");
+                let uid = dir
+                    .file_name()
+                    .unwrap_or_default()
+                    .to_string_lossy()
+                    .into_owned();
+                // Or a power loss has damaged the record, and the pod's address and devices are still taken.
+                if let Some(devices) = &context.devices {
+                    let _ = devices.allocations.release(&uid, &dir);
+                }
+                if let Err(error) = context.network.teardown(&uid).await {
+                    tracing::warn!(uid, %error, "the pod's address stays taken");
+                }
                 if crate::host::mounts::below(&dir).is_empty() {
                     let _ = std::fs::remove_dir_all(&dir);
                 }

@@ -1,9 +1,14 @@
-//! Dynamic Resource Allocation on the node: has drivers prepare a pod's claims before its first container, and
-//! unprepare each after its last pod. Invariant: a claim's checkpoint is on disk before its driver is called, and is
-//! removed only after the driver has unprepared it.
+//! The devices of pods: those of device plugins, and Dynamic Resource Allocation. For the latter, drivers prepare a pod's
+//! claims before its first container, and unprepare each after its last pod.
+//!
+//! Invariant: a claim's checkpoint is on disk before its driver is called, and is removed only after the driver has
+//! unprepared it.
 
+mod allocations;
 mod cdi;
 mod drivers;
+mod edits;
+mod plugins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,17 +22,24 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::{Deserialize, Serialize};
 
+use self::allocations::Allocations;
 use self::drivers::Drivers;
+use self::plugins::{Plugins, Registrar};
 use crate::config::Config;
 use crate::plugins::Handler;
 use crate::supervisor::record::{boot_id, read_json, write_json, write_json_durably};
 use crate::traits::{PodRef, SetupError, SourceError};
 
+pub use plugins::{ANNOTATION, Resource, Resources, listed_in};
+
 /// In the pod's directory: the prepared devices by entry of `spec.resourceClaims`.
 const POD_FILE: &str = "devices.json";
 
-/// The ResourceClaims of this node's pods.
+/// The devices and ResourceClaims of this node's pods.
 pub struct Devices {
+    pub plugins: Arc<Plugins>,
+    pub allocations: Allocations,
+    registrar: Registrar,
     client: Client,
     drivers: Arc<Drivers>,
     /// Holds one [`Checkpoint`] per claim and driver.
@@ -49,35 +61,55 @@ struct Checkpoint {
     prepared: Option<ThisBoot<Vec<Device>>>,
 }
 
-/// A prepared device.
-#[derive(Clone, Serialize, Deserialize)]
-struct Device {
+/// A prepared device of a claim. The names are empty if an older agent had it prepared.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Device {
+    pub claim: String,
+    pub driver: String,
+    pub pool: String,
+    pub name: String,
     /// The requests that it serves; empty means all.
     requests: Vec<String>,
-    cdi_ids: Vec<String>,
+    pub cdi_ids: Vec<String>,
 }
 
 /// A driver's work, such as its CDI files, does not survive a reboot.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 struct ThisBoot<T> {
     boot_id: String,
     value: T,
 }
 
 impl Devices {
-    /// Also starts the task that deletes the ResourceSlices of absent drivers.
-    pub fn start(config: &Config, node: &str, client: &Client, stop: &Shutdown) -> Arc<Self> {
-        Arc::new(Devices {
+    /// Lets device plugins register, and starts the task that deletes the ResourceSlices of absent drivers. Fails if
+    /// the socket cannot be made.
+    pub fn start(
+        config: &Config,
+        node: &str,
+        client: &Client,
+        stop: &Shutdown,
+    ) -> std::io::Result<Arc<Self>> {
+        let plugins = Arc::new(Plugins::new(config.data_dir.join("device-plugins"), stop));
+        let registrar = Registrar {
+            plugins: Arc::clone(&plugins),
+            dir: config.resolved_kubelet_dir().join("device-plugins"),
+        };
+        registrar.start()?;
+        Ok(Arc::new(Devices {
+            allocations: Allocations::new(Arc::clone(&plugins), &config.data_dir.join("pods")),
+            plugins,
+            registrar,
             client: client.clone(),
             drivers: Drivers::start(node, client, stop),
             dir: config.data_dir.join("devices"),
             cdi_dirs: config.cdi_spec_dirs.clone(),
-        })
+        }))
     }
 
-    /// Registers plugins of type `DRAPlugin`.
-    pub fn plugin_handler(&self) -> Arc<dyn Handler> {
-        self.drivers.clone()
+    /// They register plugins of the types `DRAPlugin` and `DevicePlugin`.
+    pub fn plugin_handlers(&self) -> [Arc<dyn Handler>; 2] {
+        [self.drivers.clone(), Arc::new(self.registrar.clone())]
     }
 
     /// Prepares all claims of the pod. After one success, it needs neither API server nor drivers until a reboot.
@@ -112,36 +144,27 @@ impl Devices {
         result
     }
 
-    /// Adds the devices that the container names in `resources.claims` to its OCI configuration.
-    pub fn inject(
+    /// Adds a container's devices to its OCI configuration, before each of its starts. `image_env` has the variables of
+    /// its image.
+    pub async fn inject(
         &self,
+        pod_uid: &str,
         pod_dir: &Path,
         container: &Container,
+        image_env: &[String],
         config: &mut oci_spec::runtime::Spec,
     ) -> Result<(), SetupError> {
-        let mut ids = Vec::new();
-        for wanted in container
-            .resources
-            .iter()
-            .flat_map(|resources| resources.claims.iter().flatten())
+        let mut ids: Vec<_> = claimed(pod_dir, container)?
+            .into_iter()
+            .flat_map(|it| it.cdi_ids)
+            .collect();
+        for edits in self
+            .allocations
+            .before_start(pod_uid, &container.name)
+            .await?
         {
-            let mut prepared = prepared_for(pod_dir).ok_or_else(|| {
-                SetupError::Pending("the pod's resource claims are not prepared".to_owned())
-            })?;
-            let request = wanted.request.as_deref().unwrap_or_default();
-            let serves = |device: &Device| {
-                request.is_empty()
-                    || device.requests.is_empty()
-                    || device.requests.iter().any(|it| refers_to(request, it))
-            };
-            ids.extend(
-                prepared
-                    .remove(&wanted.name)
-                    .into_iter()
-                    .flatten()
-                    .filter(serves)
-                    .flat_map(|it| it.cdi_ids),
-            );
+            edits.apply(container, image_env, config)?;
+            ids.extend(edits.cdi_ids);
         }
         cdi::inject(&self.cdi_dirs, &ids, config)
     }
@@ -202,14 +225,14 @@ impl Devices {
         }
         let mut held = read_json(&path).unwrap_or(new);
         if held.pods.insert(pod_uid.to_owned()) {
-            held.save(&path).await?;
+            save(&path, &held).await?;
         }
         if let Some(devices) = held.prepared.take().and_then(ThisBoot::valid) {
             return Ok(devices);
         }
         let devices = connection.prepare(&held).await?;
         held.prepared = Some(ThisBoot::new(devices.clone()));
-        held.save(&path).await.map(|()| devices)
+        save(&path, &held).await.map(|()| devices)
     }
 
     async fn release(&self, driver: &str, path: &Path, pod_uid: &str) -> Result<(), SetupError> {
@@ -217,11 +240,11 @@ impl Devices {
         let mut held: Checkpoint = read_json(path)?;
         if held.pods.iter().any(|pod| pod != pod_uid) {
             held.pods.remove(pod_uid);
-            return held.save(path).await;
+            return save(path, &held).await;
         }
         // A call that fails may have undone a part, so the next pod must prepare again.
         if held.prepared.take().is_some() {
-            held.save(path).await?;
+            save(path, &held).await?;
         }
         self.drivers.connection(driver)?.unprepare(&held).await?;
         std::fs::remove_file(path).map_err(SetupError::from)
@@ -261,16 +284,6 @@ impl Checkpoint {
                     .any(|device| new.allocated.contains(device)),
             }
     }
-
-    async fn save(&self, path: &Path) -> Result<(), SetupError> {
-        let (target, content) = (path.to_owned(), serde_json::json!(self));
-        let written = tokio::task::spawn_blocking(move || {
-            target.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-            write_json_durably(&target, &content)
-        });
-        let written = written.await.unwrap_or_else(|panic| Err(panic.into()));
-        written.map_err(SetupError::host(format!("writing {}", path.display())))
-    }
 }
 
 impl<T> ThisBoot<T> {
@@ -284,6 +297,45 @@ impl<T> ThisBoot<T> {
     fn valid(self) -> Option<T> {
         (self.boot_id == boot_id()).then_some(self.value)
     }
+}
+
+/// The prepared devices that a container names in `resources.claims`.
+pub fn claimed(pod_dir: &Path, container: &Container) -> Result<Vec<Device>, SetupError> {
+    let mut devices = Vec::new();
+    for wanted in container
+        .resources
+        .iter()
+        .flat_map(|resources| resources.claims.iter().flatten())
+    {
+        let mut prepared = prepared_for(pod_dir).ok_or_else(|| {
+            SetupError::Pending("the pod's resource claims are not prepared".to_owned())
+        })?;
+        let request = wanted.request.as_deref().unwrap_or_default();
+        let serves = |device: &Device| {
+            request.is_empty()
+                || device.requests.is_empty()
+                || device.requests.iter().any(|it| refers_to(request, it))
+        };
+        devices.extend(
+            prepared
+                .remove(&wanted.name)
+                .into_iter()
+                .flatten()
+                .filter(serves),
+        );
+    }
+    Ok(devices)
+}
+
+/// Writes a checkpoint so that it survives a power loss.
+async fn save(path: &Path, checkpoint: &impl Serialize) -> Result<(), SetupError> {
+    let (target, content) = (path.to_owned(), serde_json::json!(checkpoint));
+    let written = tokio::task::spawn_blocking(move || {
+        target.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        write_json_durably(&target, &content)
+    });
+    let written = written.await.unwrap_or_else(|panic| Err(panic.into()));
+    written.map_err(SetupError::host(format!("writing {}", path.display())))
 }
 
 fn prepared_for(pod_dir: &Path) -> Option<BTreeMap<String, Vec<Device>>> {

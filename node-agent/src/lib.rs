@@ -8,7 +8,7 @@
 //! server, node      the HTTPS server; the Node object and its Lease
 //! worker            performs the actions of one pod
 //! testing           simple services for tests
-//! volumes, devices  volumes, CSI and the local driver; Dynamic Resource Allocation
+//! volumes, devices  volumes, CSI and the local driver; device plugins and claims
 //! images, network   the image store; the pod network
 //! api               the cluster's API as the agent uses it
 //! stats             resource usage and metrics

@@ -93,6 +93,11 @@ impl BridgeNetwork {
         }
     }
 
+    /// What it was made with.
+    pub fn config(&self) -> &NetworkConfig {
+        &self.config
+    }
+
     /// Removes all that an earlier process has made, for a host that changes to CNI. `pods` are the cluster's CIDRs.
     pub async fn remove(self, pods: Vec<IpNet>) -> Result<(), NetworkError> {
         let NetworkConfig {

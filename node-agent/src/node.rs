@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{Node, NodeStatus, ObjectReference};
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::devices::{self, Resources};
 use crate::fence::Fence;
 use crate::host::pressure::Pressures;
 use crate::host::{Capacity, HostFacts};
@@ -48,6 +49,8 @@ pub struct NodeReporter {
     pub facts: HostFacts,
     /// The node's pressure conditions.
     pub pressures: watch::Receiver<Pressures>,
+    /// What device plugins offer.
+    pub devices: watch::Receiver<Resources>,
     /// Whether the host is shutting down.
     pub is_stopping: watch::Receiver<bool>,
     pub recorder: Recorder,
@@ -122,6 +125,7 @@ impl NodeReporter {
 
     async fn keep_status(&self, shutdown: Shutdown) {
         let (mut pressures, mut stop) = (self.pressures.clone(), self.is_stopping.clone());
+        let mut devices = self.devices.clone();
         let own = ListOptions::default().fields(&format!("metadata.name={}", self.name));
         let watched =
             Cache::<Node>::start(&self.client, CacheOptions::all().select(own), &shutdown);
@@ -180,6 +184,7 @@ impl NodeReporter {
                 // If the sender is dropped, only the timer remains.
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = stop.changed() => {}
+                Ok(()) = devices.changed() => {}
                 () = deletion_or_new_cidrs(&mut changes, &mut last) => {}
                 () = tokio::time::sleep(pause) => {}
             }
@@ -203,7 +208,15 @@ impl NodeReporter {
     }
 
     async fn write(&self, shown: &NodeStatus, status: &NodeStatus) -> Result<Node, Error> {
-        let patch = object::status_patch(shown, status);
+        let mut patch = object::status_patch(shown, status);
+        let known = self.seen.borrow().clone().unwrap_or_default();
+        let mut names: Vec<_> = self.devices.borrow().keys().cloned().collect();
+        names.extend(devices::listed_in(&known).map(str::to_owned));
+        names.sort();
+        names.dedup();
+        if !names.is_empty() {
+            patch["metadata"]["annotations"][devices::ANNOTATION] = names.join(",").into();
+        }
         let node: Node = self
             .client
             .patch_status("", &self.name, &Patch::Strategic(patch))

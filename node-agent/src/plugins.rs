@@ -5,16 +5,20 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::ticks;
+use corten_http2::Body;
 use corten_proto::plugins::registration::registration_client::RegistrationClient;
 use corten_proto::plugins::registration::{InfoRequest, RegistrationStatus};
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::task::AbortOnDropHandle;
@@ -28,6 +32,9 @@ const POLL: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// The time limit of each call to a plugin; upstream's value.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Calls at once on one connection. Only root can connect.
+const STREAMS_MAX: u32 = 1000;
 
 /// A plugin, as it describes itself.
 #[derive(Clone, Debug)]
@@ -89,7 +96,59 @@ pub fn listen(socket: &Path) -> io::Result<UnixListener> {
     socket.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     let (_dir, path) = shortened(socket)?;
     let _ = std::fs::remove_file(&path);
-    UnixListener::bind(path)
+    let listener = UnixListener::bind(&path)?;
+    // A pod that mounts the directory may run as any user.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Serves gRPC on a socket until the future is dropped.
+///
+/// Clients in Go that dial a bare path send it as `:authority`, for which the server of tonic resets the stream.
+pub async fn serve(listener: UnixListener, routes: tonic::service::Routes) {
+    let router = corten_http2::Router {
+        routes: Services(routes),
+        fast_path: (),
+        streams_max: STREAMS_MAX,
+        send_buffer_bytes: 1 << 20,
+        extensions: http::Extensions::new(),
+    };
+    let mut connections = Vec::new();
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(POLL).await;
+                continue;
+            }
+        };
+        let serving = corten_http2::serve(
+            stream,
+            bytes::BytesMut::new(),
+            router.clone(),
+            Shutdown::new(),
+        );
+        connections.retain(|it: &AbortOnDropHandle<_>| !it.is_finished());
+        connections.push(AbortOnDropHandle::new(spawn(
+            "socket-connection",
+            TaskKind::Background,
+            Box::pin(serving),
+        )));
+    }
+}
+
+#[derive(Clone)]
+struct Services(tonic::service::Routes);
+
+impl corten_http2::Routes for Services {
+    fn call(&self, request: http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> {
+        let response = tower::Service::call(&mut self.0.clone(), request);
+        Box::pin(async move {
+            let Ok(response) = response.await;
+            response.map(|body| body.map_err(Into::into).boxed_unsync())
+        })
+    }
 }
 
 /// A path to the socket that fits the 108 bytes of a socket address. It is valid while the directory is open.
@@ -99,7 +158,8 @@ fn shortened(socket: &Path) -> io::Result<(File, PathBuf)> {
     Ok((dir, path.join(socket.file_name().unwrap_or_default())))
 }
 
-fn sockets(dir: &Path) -> Vec<PathBuf> {
+/// The sockets in a directory and below it, without hidden ones.
+pub(crate) fn sockets(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let visible = entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"."));
     visible

@@ -10,8 +10,10 @@
 
 pub mod access;
 mod cadvisor;
+pub mod cri;
 mod logs;
 mod netns;
+pub mod pod_resources;
 mod port_forward;
 mod query;
 mod remote;

@@ -451,6 +451,8 @@ pub enum NetworkError {
     HostPortTaken { port: u16, protocol: String },
     #[error("no address was handed out to this sandbox")]
     NoAddress,
+    #[error("the CNI plugins have not removed all pods within {} s", .0.as_secs())]
+    CniTooSlow(std::time::Duration),
     #[error("the sandbox has lost its interface")]
     NoInterface,
     /// The pod CIDR has no free address, or its leases cannot be read or written.

@@ -30,7 +30,9 @@ use crate::pod::{Action, Event, PodMachine};
 use crate::traits::{PodRef, PodView, PreparedVolume};
 use context::NodeContext;
 
-pub use layout::{images_in_use, read_allocation, read_record, stored_pods, write_allocation};
+pub use layout::{
+    Run, images_in_use, read_allocation, read_record, runs, stored_pods, write_allocation,
+};
 
 /// Events waiting for a worker. Senders wait when it is full: nothing is lost.
 const MAILBOX: usize = 64;

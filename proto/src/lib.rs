@@ -92,6 +92,14 @@ pub mod plugins {
     pub mod csi {
         include!("generated/csi.v1.rs");
     }
+    /// The read-only part of the Container Runtime Interface, v1.
+    pub mod cri {
+        include!("generated/runtime.v1.rs");
+    }
+    /// Device plugins, v1beta1.
+    pub mod device {
+        include!("generated/v1beta1.rs");
+    }
     /// Dynamic resource allocation on nodes, v1.
     pub mod dra {
         include!("generated/k8s.io.kubelet.pkg.apis.dra.v1.rs");
@@ -99,6 +107,10 @@ pub mod plugins {
     /// Key management services, v2.
     pub mod kms {
         include!("generated/v2.rs");
+    }
+    /// The devices of a node's pods, v1.
+    pub mod pod_resources {
+        include!("generated/v1.rs");
     }
     /// Registration of plugins with a node.
     pub mod registration {

@@ -172,7 +172,9 @@ impl Proxy {
     /// Sets up the addresses and routes of the parts that run, and removes the rules of the others.
     async fn prepare_host(&self, shutdown: &Shutdown) -> std::io::Result<()> {
         let config = &self.config;
-        host::sysctls(config.pods().of(Family::V6).is_some()).await;
+        // CNI plugins leave pods a link-local address.
+        host::sysctls(config.pods().of(Family::V6).is_some() || config.cni_bridge().is_some())
+            .await;
         let dns = config.runs(Part::Dns).then(|| config.dns_ip());
         if dns.is_none() {
             host::remove_dns(config.dns_ip()).await?;
@@ -231,8 +233,13 @@ impl Proxy {
         let config = &self.config;
         let policies = config.runs(Part::Policies).then(|| {
             let cni_cidrs = config.has_cni().then(|| config.pods().to_vec());
-            let sources =
-                crate::policy::Sources::start(&self.client, &self.node, cni_cidrs, shutdown);
+            let sources = crate::policy::Sources::start(
+                &self.client,
+                &self.node,
+                cni_cidrs,
+                config.cni_bridge(),
+                shutdown,
+            );
             let changes = crate::policy::Enforcer::start(&sources, &self.admin, shutdown);
             (sources, changes)
         });

@@ -53,6 +53,9 @@ pub struct Config {
     /// Whether a CNI provider makes the pod network. It then masquerades pods, and may ignore the nodes' pod CIDRs.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub cni: Option<bool>,
+    /// The bridge to which CNI plugins attach pods [default with --cni: cni0]
+    #[arg(long, value_name = "LINK")]
+    pub cni_bridge: Option<String>,
     /// Parts that another program provides, separated by commas.
     #[arg(long, value_delimiter = ',')]
     pub disable: Vec<Part>,
@@ -88,6 +91,13 @@ impl Config {
     /// Whether the pod network is a CNI provider's.
     pub fn has_cni(&self) -> bool {
         self.cni == Some(true)
+    }
+
+    /// The pods' bridge, unless the node agent makes its ports. Flannel's and the plugin's default is `cni0`.
+    pub fn cni_bridge(&self) -> Option<String> {
+        self.cni_bridge
+            .clone()
+            .or_else(|| self.has_cni().then(|| "cni0".to_owned()))
     }
 
     /// Pod addresses, upstream's customary range by default.

@@ -166,7 +166,7 @@ fn with_class(
         let summary = "no volume fits, and its class has no provisioner";
         return Some(no_volume(snapshot, claim, summary));
     }
-    if storage::waits_for_consumer(class) && claim::selected_node(claim).is_none() {
+    if storage::waits_for_consumer(claim, class) && claim::selected_node(claim).is_none() {
         let summary = format!("the class {name} binds it only once a pod of it is scheduled");
         return Some(Cause::new(WAITS_FOR_POD, object, summary).expected());
     }

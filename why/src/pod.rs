@@ -12,7 +12,8 @@ use crate::text::{between, or_empty};
 use crate::{container, deletion, node, scheduling};
 
 /// The events of a pod whose containers have not been created. The agent pulls only after the rest is set up.
-const SETUP_EVENTS: [&str; 5] = [
+const SETUP_EVENTS: [&str; 6] = [
+    "FailedAllocateDevices",
     "FailedMount",
     "FailedAttachVolume",
     "FailedCreatePodSandBox",
@@ -174,6 +175,7 @@ fn setup(case: &Case<'_>) -> Option<Cause> {
  cause("Starting", "it is still starting".to_owned()).expected_if(!is_slow) }
         "FailedAttachVolume" => cause("AttachFailed", "a volume cannot be attached to its node".to_owned()),
         "FailedCreatePodSandBox" => cause("SandboxFailed", "its node cannot set up its sandbox and network".to_owned()),
+        "FailedAllocateDevices" => cause("DevicesNotAllocated", "it waits for a device plugin".to_owned()),
         "FailedPrepareDynamicResources" => cause("DevicesNotPrepared", "a driver cannot prepare its devices".to_owned()),
         _ => container::missing_object(case, message).unwrap_or_else(|| {
             let name = between(message, "volume \"", "\"").unwrap_or_default();

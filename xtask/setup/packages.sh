@@ -9,7 +9,7 @@ for group in "$@"; do
         check) want+=(shellcheck) ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
         test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus python3 zstd socat iptables dnsmasq-base tinyproxy-bin)
-            want+=(containernetworking-plugins chromium chromium-driver python3-selenium)
+            want+=(containernetworking-plugins xfsprogs chromium chromium-driver python3-selenium)
             # Debian's package would replace the containerd of Docker's own packages, and remove Docker with it.
             command -v containerd >/dev/null || want+=(containerd) ;;
         builders) want+=(buildah) ;;

@@ -65,6 +65,12 @@ javascript_clients() {
     (cd "$bin/$name" && npm ci --no-audit --no-fund --loglevel=error)
 }
 
+snapshot_manifests() {
+    . "$CORTEN_ROOT/xtask/setup/go.sh"
+    module() { go mod download -C "$tools/snapshot-controller" -json "$csi/external-snapshotter/$1" | jq -r .Dir; }
+    install -D -m 644 -t "$bin/$name" "$(module client/v8)"/config/crd/snapshot.*.yaml "$(module v8)"/deploy/kubernetes/snapshot-controller/{rbac,setup}-*.yaml
+}
+
 csi=github.com/kubernetes-csi
 for name in "$@"; do
     case "$name" in
@@ -72,6 +78,7 @@ for name in "$@"; do
         cargo-machete) once 0.9.1 cargo_build 0.9.1 ;;
         cargo-nextest) once 0.9.132 cargo_build 0.9.132 ;;
         cel-oracle | coredns | kube-apiserver | kubectl | oracle) go_tool "$name" . ;;
+        crictl) go_tool crictl sigs.k8s.io/cri-tools/cmd/crictl ;;
         csi-attacher) go_tool csi $csi/external-attacher/v4/cmd/csi-attacher ;;
         csi-node-driver-registrar) go_tool csi $csi/node-driver-registrar/cmd/csi-node-driver-registrar ;;
         csi-provisioner) go_tool csi-provisioner $csi/external-provisioner/v6/cmd/csi-provisioner ;;
@@ -83,6 +90,8 @@ for name in "$@"; do
         flanneld) go_tool flannel github.com/flannel-io/flannel ;;
         flannel-manifest) once "$(digest "$tools/flannel")" go_file flannel github.com/flannel-io/flannel Documentation/kube-flannel.yml ;;
         flannel-plugin) go_tool flannel-plugin github.com/containernetworking/plugins/plugins/meta/flannel ;;
+        generic-device-plugin) go_tool "$name" "github.com/squat/$name" ;;
+        generic-device-plugin-manifest) once "$(digest "$tools/${name%-*}")" go_file "${name%-*}" "github.com/squat/${name%-*}" "manifests/${name%-*}.yaml" ;;
         go-clients) go_tool clients . ;;
         h2spec) go_tool h2spec github.com/summerwind/h2spec/cmd/h2spec ;;
         helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
@@ -99,6 +108,8 @@ for name in "$@"; do
         metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;
         oracle-autoscaler) go_tool oracle ./autoscaler ;;
         python-clients) once "$(digest "$tools/python")" python_clients ;;
+        snapshot-controller) go_tool "$name" $csi/external-snapshotter/v8/cmd/snapshot-controller ;;
+        snapshot-manifests) once "$(digest "$tools/snapshot-controller")" snapshot_manifests ;;
         traefik) once 3.7.1 conda_build 3.7.1 ;;
         *) echo "unknown tool: $name" >&2; exit 2 ;;
     esac

@@ -142,6 +142,7 @@ pub(crate) const TABLE: &[Edges] = &[
             "corten-proto",
             "corten-api",
             "corten-client",
+            "corten-http2",
             "corten-net",
             "corten-supervisor",
             "corten-syntax",

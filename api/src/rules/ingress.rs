@@ -14,6 +14,10 @@ pub const CLASS: &str = "corten";
 pub const KEY_PAIR_FIELD: &str = "corten.dev/keyPair";
 /// What is said of a Secret that [`KEY_PAIR_FIELD`] does not select.
 pub const NO_KEY_PAIR: &str = "not found, or neither of type kubernetes.io/tls nor Opaque with only tls.crt, tls.key and perhaps ca.crt";
+/// Another such field: `true` for an Opaque Secret with only the key [`HTPASSWD_KEY`].
+pub const HTPASSWD_FIELD: &str = "corten.dev/htpasswd";
+/// The key of a Secret that has the users for basic authentication, in the format of Apache's `htpasswd`.
+pub const HTPASSWD_KEY: &str = "auth";
 /// The annotation that preceded `spec.ingressClassName`.
 pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// Marks a default IngressClass, with the value `true`.
@@ -57,6 +61,25 @@ pub fn secrets_of(ingress: &Ingress) -> impl Iterator<Item = &str> {
     entries
         .filter_map(|tls| tls.secret_name.as_deref())
         .filter(|name| !name.is_empty())
+}
+
+/// The name of the Secret with the Ingress's users. `None` also for one of another namespace.
+pub fn htpasswd_secret(meta: &ObjectMeta) -> Option<&str> {
+    let text = meta
+        .annotations
+        .as_ref()?
+        .get("nginx.ingress.kubernetes.io/auth-secret")?
+        .trim();
+    let name = match text.split_once('/') {
+        Some((namespace, name)) => {
+            (meta.namespace.as_deref() == Some(namespace)).then_some(name)?
+        }
+        None => text,
+    };
+    // It becomes part of a field selector.
+    crate::validation::names::subdomain(name, false)
+        .is_empty()
+        .then_some(name)
 }
 
 /// The certificate chain and the private key of a TLS Secret, in PEM. A missing part is empty.

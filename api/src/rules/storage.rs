@@ -4,10 +4,11 @@
 
 pub mod claim;
 pub mod local;
+pub mod snapshot;
 pub mod volume;
 
 use corten_json::Value;
-use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Pod, Volume};
+use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use sha2::{Digest, Sha256};
@@ -56,9 +57,10 @@ pub fn pod_claims(pod: &Pod) -> impl Iterator<Item = (&Volume, String)> {
     volumes.filter_map(|volume| Some((volume, claim_name(pod, volume)?)))
 }
 
-/// Whether claims of this class are bound only once a pod is scheduled.
-pub fn waits_for_consumer(class: &StorageClass) -> bool {
+/// Whether a claim of this class is bound only once a pod is scheduled. A local copy has no choice of node to wait for.
+pub fn waits_for_consumer(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+        && (class.provisioner != local::DRIVER || claim::data_source(claim).is_none())
 }
 
 /// Whether the class is marked as a default.

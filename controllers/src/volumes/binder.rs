@@ -20,8 +20,8 @@ use serde_json::json;
 
 use super::local::{self, Pool};
 use super::{
-    BY_CLAIM, BY_VOLUME, Storage, UNBOUND, claim_key, claim_of, if_same, if_unchanged, name_of,
-    node_of,
+    BY_CLAIM, BY_SOURCE, BY_VOLUME, Storage, UNBOUND, claim_key, claim_of, if_same, if_unchanged,
+    name_of, node_of, source,
 };
 use crate::claims::claims_of_pod;
 use crate::starter::Starter;
@@ -45,15 +45,22 @@ pub(super) struct View {
     node: Option<Arc<Node>>,
     /// Where a local volume is, or could be provisioned.
     pub(super) pools: Vec<Pool>,
+    /// What a new local volume is a copy of, or why that is not known.
+    pub(super) source: Option<Result<Arc<PersistentVolume>, String>>,
 }
 
 pub(super) fn start(storage: &Storage, starter: &mut Starter) {
     let runner = starter
         .runner(Binder(storage.clone()))
         .workers(WORKERS)
-        .watch(&storage.claims, |_, change| {
-            vec![ObjectName::of(&**change.object())]
+        .watch(&storage.claims, |binder, change| {
+            let name = ObjectName::of(&**change.object());
+            [binder.claims(BY_SOURCE, &claim_key(&name)), vec![name]].concat()
         })
+        .watch(&storage.snapshots, |binder, change| {
+            binder.claims(BY_SOURCE, &claim_key(&ObjectName::of(&**change.object())))
+        })
+        .wait_for(&storage.contents)
         .watch(&storage.volumes, Binder::of_volume)
         .watch(&storage.classes, |binder, change| {
             [
@@ -133,7 +140,12 @@ impl Binder {
             .0
             .volumes
             .by_index(BY_CLAIM, &claim_key(&ObjectName::of(claim)));
-        if !delayed || pinned.is_some() {
+        // A free volume would not have the data that a local copy is asked for.
+        let is_copy = claim::data_source(claim).is_some()
+            && self
+                .class_of(claim)
+                .is_some_and(|it| it.provisioner == storage::local::DRIVER);
+        if !is_copy && (!delayed || pinned.is_some()) {
             let free = self
                 .0
                 .volumes
@@ -162,7 +174,9 @@ impl Controller for Binder {
     fn view(&self, key: &ObjectName) -> Option<View> {
         let claim = self.0.claims.get_named(key)?;
         let class = self.class_of(&claim);
-        let delayed = class.as_deref().is_some_and(storage::waits_for_consumer);
+        let delayed = class
+            .as_deref()
+            .is_some_and(|it| storage::waits_for_consumer(&claim, it));
         let pods = self.0.pods.by_index(BY_CLAIM, &claim_key(key));
         let selected = claim::selected_node(&claim);
         let node = selected.or_else(|| {
@@ -182,7 +196,10 @@ impl Controller for Binder {
         let is_local = class
             .as_ref()
             .is_some_and(|class| class.provisioner == storage::local::DRIVER);
-        let hosts = match &volume {
+        let source = (is_local && volume.is_none())
+            .then(|| source::of(&self.0, &claim))
+            .flatten();
+        let hosts = match volume.as_ref().or(source.iter().flatten().next()) {
             Some(volume) => Vec::from_iter(
                 storage::local::node_of(volume).and_then(|name| self.0.nodes.get("", name)),
             ),
@@ -199,6 +216,7 @@ impl Controller for Binder {
             volume,
             node,
             pools,
+            source,
         })
     }
 
@@ -233,6 +251,9 @@ impl Controller for Binder {
                 rest => Plan::of(rest),
             },
             (None, _) if claim.metadata.deletion_timestamp.is_some() => Plan::nothing(),
+            (None, Some(volume)) if storage::local::awaits_copy(volume) => {
+                local::await_copy(claim, volume)
+            }
             (None, Some(volume)) => bind_if_fit(claim, volume),
             (None, None) => without_volume(view),
         }
@@ -352,7 +373,7 @@ fn without_volume(view: &View) -> Plan {
     }
     match (claim::selected_node(claim), &view.node) {
         (Some(gone), None) => Plan::of([Action::expect_gone::<Node>("", gone), reschedule(claim)]),
-        (None, None) if storage::waits_for_consumer(class) => report(
+        (None, None) if storage::waits_for_consumer(claim, class) => report(
             Normal,
             "WaitForFirstConsumer",
             "waiting for first consumer to be created before binding",
@@ -395,7 +416,7 @@ fn provision_externally(view: &View, class: &StorageClass) -> Plan {
     if let Some(node) = view
         .node
         .as_ref()
-        .filter(|_| storage::waits_for_consumer(class))
+        .filter(|_| storage::waits_for_consumer(claim, class))
     {
         annotations[SELECTED_NODE] = json!(node.metadata.name);
     }

@@ -49,7 +49,9 @@ impl Pool {
             .filter(|(pool, _)| *pool == id);
         let free_bytes = reserved.fold(size, |free, (_, bytes)| free.saturating_sub(bytes));
         let is_trash = |it: &&Arc<PersistentVolume>| {
-            local::is_reclaimed(it) && local::reservation(it).is_some_and(|(pool, _)| pool == id)
+            local::is_reclaimed(it)
+                && !local::is_being_copied(it, &volumes)
+                && local::reservation(it).is_some_and(|(pool, _)| pool == id)
         };
         let mut trash = Vec::from_iter(volumes.iter().filter(is_trash).cloned());
         trash.sort_by_key(|it| {
@@ -161,6 +163,14 @@ pub(super) fn purge(volume: &PersistentVolume, early: Option<&str>) -> Plan {
 /// Creates the claim's volume in the pool with the most free space. One that must not purge its trash comes first.
 pub(super) fn provision(view: &View, class: &StorageClass) -> Plan {
     let claim = &*view.claim;
+    let source = match view.source.as_ref().map(Result::as_ref).transpose() {
+        Ok(source) => source.map(Arc::as_ref),
+        Err(cause) => {
+            let mut plan = Plan::of([Action::event(claim, Warning, "ProvisioningFailed", cause)]);
+            plan.requeue(RETRY);
+            return plan;
+        }
+    };
     let needed = local::needed(claim, class);
     let allowed = view.pools.iter().filter(|pool| {
         pool.node
@@ -185,7 +195,7 @@ pub(super) fn provision(view: &View, class: &StorageClass) -> Plan {
             claim::provisioned_name(claim)
         );
         return Plan::of([
-            Action::create(&new_volume(claim, class, pool)),
+            Action::create(&new_volume(claim, class, pool, source)),
             Action::event(claim, Normal, "ProvisioningSucceeded", message),
         ]);
     }
@@ -202,10 +212,31 @@ pub(super) fn provision(view: &View, class: &StorageClass) -> Plan {
     plan
 }
 
+/// Says what a claim waits for while its node copies the data.
+pub(super) fn await_copy(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
+    let node = local::node_of(volume).unwrap_or_default();
+    Plan::of([match local::copy_error(volume) {
+        Some(cause) => Action::event(
+            claim,
+            Warning,
+            "ProvisioningFailed",
+            format!("node {node} cannot copy the data: {cause}"),
+        ),
+        None => Action::event(
+            claim,
+            Normal,
+            "Provisioning",
+            format!("node {node} copies the data"),
+        ),
+    }])
+}
+
+/// `source` is the volume that it starts as a copy of.
 fn new_volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     pool: &Pool,
+    source: Option<&PersistentVolume>,
 ) -> PersistentVolume {
     let name = claim::provisioned_name(claim);
     let node = pool.node.metadata.name().to_owned();
@@ -221,7 +252,16 @@ fn new_volume(
         .as_ref()
         .and_then(|spec| spec.volume_mode.as_deref());
     let mut attributes = class.parameters.clone().unwrap_or_default();
-    attributes.insert(local::POOL.to_owned(), pool.id.clone());
+    // On another disk the node would take the source for one that was never used, and make an empty copy.
+    let pool_id = source
+        .and_then(local::reservation)
+        .map_or(pool.id.as_str(), |it| it.0);
+    attributes.insert(local::POOL.to_owned(), pool_id.to_owned());
+    attributes.extend(
+        source
+            .and_then(volume::csi)
+            .map(|it| (local::SOURCE.to_owned(), it.volume_handle.clone())),
+    );
     if controller_of(&claim.metadata)
         .is_some_and(|it| claim::is_ephemeral(claim.metadata.name(), &it.kind, &it.name))
     {

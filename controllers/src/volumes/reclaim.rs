@@ -30,6 +30,8 @@ pub(super) struct View {
     claim: Option<Arc<PersistentVolumeClaim>>,
     /// Whether the node of a local volume exists.
     has_node: bool,
+    /// Whether a VolumeSnapshotContent names it.
+    has_content: bool,
     /// The pool of a local volume in the trash.
     pool: Option<Pool>,
 }
@@ -37,6 +39,9 @@ pub(super) struct View {
 pub(super) fn start(storage: &Storage, starter: &mut Starter) {
     let runner = starter
         .runner(Reclaimer(storage.clone()))
+        .watch(&storage.contents, |_, change| {
+            Vec::from_iter(super::snapshots::handle(change.object()))
+        })
         .watch(&storage.volumes, |it, change| {
             // What a thin volume has freed shows only when the node reports its pool again.
             let node = local::node_of(change.object())
@@ -98,6 +103,7 @@ impl Controller for Reclaimer {
         let claim = claim_of(&volume).and_then(|name| self.0.claims.get_named(&name));
         Some(View {
             claim: claim.filter(|claim| volume::refers_to(&volume, claim)),
+            has_content: self.0.contents.count_by_index(super::BY_HANDLE, key) > 0,
             has_node: local::node_of(&volume)
                 .is_some_and(|node| self.0.nodes.get("", node).is_some()),
             pool: local::node_of(&volume)
@@ -113,6 +119,18 @@ impl Controller for Reclaimer {
         };
         let volume = &*view.volume;
         let phase = volume::phase(volume);
+        if local::is_snapshot(volume) {
+            return match (volume::reclaim_policy(volume), phase) {
+                ("Delete", "Released") => reclaim(view, now),
+                ("Delete", _) => Plan::of([set_phase(volume, "Released", None)]),
+                (_, "Released") if !view.has_content => keep_data(volume),
+                _ if !view.has_content && volume.metadata.deletion_timestamp.is_some() => {
+                    Plan::of([set_phase(volume, "Released", None)])
+                }
+                (_, "Bound") => Plan::nothing(),
+                _ => Plan::of([set_phase(volume, "Bound", None)]),
+            };
+        }
         let (Some(uid), Some(name)) = (volume::claim_uid(volume), claim_of(volume)) else {
             return match phase {
                 "Available" => keep_data(volume),

@@ -42,6 +42,8 @@ fn plan_changed<C: Controller>(
         attachments: cache(all),
         csi_nodes: cache(all),
         nodes: cache(all),
+        snapshots: cache(all),
+        contents: cache(all),
         pods: cache(all),
     };
     let controller = controller(storage.indexed());
@@ -342,4 +344,54 @@ fn a_deleted_local_class_stays_deleted() {
         plan(default_class::DefaultClass, &"local", &[&driver]),
         NOTHING
     );
+}
+
+/// A VolumeSnapshot `n/s`, its content, and the volume `v` that holds it.
+fn snapshot() -> [Value; 3] {
+    let (_, mut volume) = pair(DRIVER, 2);
+    volume["metadata"]["annotations"] = json!({storage::local::COPIED_AT: "1970-01-01T00:00:01Z"});
+    volume["spec"]["claimRef"] =
+        json!({"kind": "VolumeSnapshotContent", "name": "v", "uid": "content"});
+    volume["spec"]["csi"]["volumeAttributes"][storage::local::SOURCE] = json!("gone");
+    volume["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
+    [
+        json!({"kind": "VolumeSnapshot", "metadata": {"namespace": "n", "name": "s", "uid": "s"}, "spec": {}, "status": {"boundVolumeSnapshotContentName": "v"}}),
+        json!({"kind": "VolumeSnapshotContent", "metadata": {"name": "v"}, "spec": {"driver": DRIVER, "volumeSnapshotRef": {"uid": "s"}}}),
+        volume,
+    ]
+}
+
+#[test]
+fn a_claim_is_filled_only_from_a_snapshot_whose_content_names_it() {
+    let mut claim = claim();
+    claim["spec"]["dataSourceRef"] =
+        json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "s"});
+    let first = |[a, b, c]: &[Value; 3]| {
+        bind(&[&claim, &class(), &node(), &pool("4Gi"), a, b, c]).remove(0)
+    };
+    assert_eq!(first(&snapshot()), "create persistentvolumespvc-u");
+    for (index, path, value) in [
+        (0, "/metadata/namespace", "other"),
+        (1, "/spec/volumeSnapshotRef/uid", "other"),
+        (1, "/spec/driver", "other"),
+        (2, "/spec/claimRef/kind", "PersistentVolumeClaim"),
+        (2, "/spec/persistentVolumeReclaimPolicy", "Delete"),
+    ] {
+        let mut all = snapshot();
+        *all[index].pointer_mut(path).unwrap() = json!(value);
+        assert_eq!(first(&all), "event ProvisioningFailed", "{path}");
+    }
+}
+
+#[test]
+fn the_absence_of_its_content_does_not_delete_a_snapshot() {
+    assert_eq!(reclaim(&[&snapshot()[2], &node(), &pool("1Gi")]), NOTHING);
+}
+
+#[test]
+fn the_deleted_volume_of_a_snapshot_is_released_once_it_has_no_content() {
+    let [_, content, mut volume] = snapshot();
+    volume["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:01Z");
+    assert_eq!(reclaim(&[&volume, &content, &node()]), NOTHING);
+    assert_eq!(reclaim(&[&volume, &node()]).len(), 1);
 }

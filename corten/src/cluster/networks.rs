@@ -176,12 +176,15 @@ impl Networks {
                 );
             }
         }
+        if !self.runs(Part::Policies) && self.runs(Part::Dns) {
+            hints.push(format!("DNS runs on the hosts, so egress policies must allow {} instead of kube-dns's pods", self.dns));
+        }
         hints.extend(self.disable.iter().map(replacement));
         hints
     }
 
-    /// Each rule about the addresses, and whether it holds.
-    pub(crate) fn rules(&self) -> [(bool, &'static str); 5] {
+    /// Each rule about the addresses and parts, and whether it holds.
+    pub(crate) fn rules(&self) -> [(bool, &'static str); 6] {
         let Self {
             pods,
             services,
@@ -217,6 +220,10 @@ impl Networks {
             (
                 services.primary().contains(dns),
                 "the first of networks.services must contain networks.dns",
+            ),
+            (
+                self.runs(Part::Services) || !self.runs(Part::LoadBalancer),
+                "networks.disable needs load-balancer beside services, whose rules keep the host's own ports off announced addresses",
             ),
         ]
     }

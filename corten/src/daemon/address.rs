@@ -61,6 +61,13 @@ async fn move_to(context: &Context, ip: IpAddr) -> Result<()> {
         installation.save_members(others)?;
         certificates::issue(&installation)?;
     }
+    if installation.host.has_kubelet {
+        let flags = crate::host::kubelet::write_files(&installation)?;
+        tracing::warn!(
+            "restart the kubelet: {} has the new address",
+            flags.display()
+        );
+    }
     let restarts = installation
         .roles()
         .iter()

@@ -205,6 +205,9 @@ pub struct HostConfig {
     pub secondary_ip: Option<IpAddr>,
     /// Which roles run here.
     pub kind: Kind,
+    /// Whether an upstream kubelet runs the pods of this worker, in place of the node agent.
+    #[serde(default)]
+    pub has_kubelet: bool,
     /// What starts them.
     pub manager: Manager,
     /// How far the installation has come.
@@ -321,6 +324,7 @@ impl Installation {
     pub fn roles(&self) -> &'static [Role] {
         match self.host.kind {
             Kind::Server => &Role::ALL,
+            Kind::Node if self.host.has_kubelet => &[Role::Proxy],
             Kind::Node => &[Role::NodeAgent, Role::Proxy],
         }
     }

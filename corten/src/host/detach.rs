@@ -140,6 +140,8 @@ pub fn down(paths: &Paths, containers: bool) -> Result<bool> {
 
 /// Kills a stopped node's containers and removes its rules, mounts, links, cgroups and cluster DNS address.
 pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> {
+    // A provider's DEL may need its agent, and the rules that lead to the API.
+    leave_network(paths.data_dir.join("node").join(cni::STATE_DIR));
     stop_containers(&paths.cgroup_prefix())?;
     for group in pod_cgroups(paths) {
         stop_containers(&group)?;
@@ -177,7 +179,6 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
         ],
     );
     quiet("nft", &[&corten_proxy::policy::Tables::removal()]);
-    leave_network(paths.data_dir.join("node").join(cni::STATE_DIR));
     release_volumes(&paths.data_dir.join("node"))?;
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
     unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;

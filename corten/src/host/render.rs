@@ -95,10 +95,15 @@ pub fn render(installation: &Installation, role: Role) -> Result<String> {
             Role::Scheduler => overridden(settings.scheduler(), overrides),
             Role::Controllers => overridden(settings.controllers(), overrides),
             Role::NodeAgent => overridden(node_agent(installation, &settings), overrides),
-            Role::Proxy => overridden(settings.proxy(), overrides),
+            Role::Proxy => overridden(proxy(installation, &settings), overrides),
         }
     };
     render().with_context(|| format!("cannot use {}", path.display()))
+}
+
+/// The node agent's settings, with the overrides.
+pub(crate) fn node_agent_config(installation: &Installation) -> Result<corten_node_agent::Config> {
+    Ok(toml::from_str(&render(installation, Role::NodeAgent)?)?)
 }
 
 pub(super) fn settings(installation: &Installation) -> HostSettings {
@@ -124,6 +129,18 @@ pub(super) fn settings(installation: &Installation) -> HostSettings {
         servers_file: Some(layout.servers_file()),
         members: installation.members(),
     }
+}
+
+fn proxy(installation: &Installation, settings: &HostSettings) -> corten_proxy::Config {
+    let mut config = settings.proxy();
+    if installation.host.has_kubelet && !config.has_cni() {
+        config.cni_bridge = Some(corten_node_agent::link_name(
+            "br",
+            &settings.name,
+            &settings.cgroup_prefix,
+        ));
+    }
+    config
 }
 
 fn store(installation: &Installation, settings: &HostSettings) -> corten_store::Config {

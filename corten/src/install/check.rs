@@ -11,6 +11,7 @@ use corten_node_agent::cgroup::Cgroups;
 use corten_node_agent::network::{cni, firewall};
 use k8s_openapi::api::core::v1::Node;
 
+use crate::cluster::roles::Role;
 use crate::cluster::{CNI_CONF_DIR, Networks};
 use crate::host::config::{ClusterConfig, HostConfig, Installation};
 use crate::host::layout::Layout;
@@ -48,33 +49,35 @@ pub async fn all(layout: &Layout) -> Result<Vec<Finding>> {
             .then(|| ClusterConfig::load(layout))
             .transpose()?;
         let networks = cluster.unwrap_or_default().networks;
-        let mut found = of_host(layout, &networks, true).await;
+        let mut found = of_host(layout, &networks, &Role::ALL).await;
         found.extend(
-            super::preflight::resources(layout, &networks, true)?
+            super::preflight::resources(layout, &networks, &Role::ALL)?
                 .into_iter()
                 .map(Finding::Problem),
         );
         return Ok(found);
     }
     let installation = Installation::load(layout)?;
-    let mut found = of_host(
-        layout,
-        &installation.cluster.networks,
-        installation.is_server(),
-    )
-    .await;
+    let mut found = of_host(layout, &installation.cluster.networks, installation.roles()).await;
     found.extend(of_node(&installation).await.map(Finding::Problem));
     Ok(found)
 }
 
 /// What holds before and after an installation.
-pub(super) async fn of_host(layout: &Layout, networks: &Networks, is_server: bool) -> Vec<Finding> {
+pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]) -> Vec<Finding> {
     let mut found: Vec<_> = kernel().await.into_iter().map(Finding::Problem).collect();
-    for (programs, package) in [
-        (&["ip"][..], "iproute2"),
-        (&["nft"], "nftables"),
-        (&["crun", "runc"], "crun"),
-    ] {
+    let runtime = match roles.contains(&Role::NodeAgent) {
+        true => Some((&["crun", "runc"][..], "crun")),
+        // The plugin `portmap` calls it.
+        false => networks
+            .plugin
+            .is_built_in()
+            .then_some((&["iptables"][..], "iptables")),
+    };
+    for (programs, package) in [(&["ip"][..], "iproute2"), (&["nft"], "nftables")]
+        .into_iter()
+        .chain(runtime)
+    {
         if !programs.iter().any(|it| is_installed(it)) {
             found.push(Finding::Problem(format!(
                 "{} is not in PATH: apt-get install {package}",
@@ -111,9 +114,11 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, is_server: boo
     if networks.plugin.is_built_in() {
         found.extend(cni::ignored(&layout.root.join(CNI_CONF_DIR)).map(Finding::Warning));
     }
-    let ports = NODE_PORTS
-        .split(' ')
-        .chain(SERVER_PORTS.split(' ').filter(|_| is_server));
+    let ports = NODE_PORTS.split(' ').chain(
+        SERVER_PORTS
+            .split(' ')
+            .filter(|_| roles.contains(&Role::Store)),
+    );
     found.extend(firewalls(networks, ports.collect()).await);
     found
 }
@@ -145,6 +150,7 @@ async fn of_node(installation: &Installation) -> Option<String> {
         true => {
             "\n    nft list ruleset | grep -E 'table|chain|drop|reject'    # accept the pods' network before the rule that drops it"
         }
+        false if installation.host.has_kubelet => "\n    journalctl -u kubelet",
         false => "\n    corten host status",
     };
     Some(format!("the node is not Ready: {why}{hint}"))

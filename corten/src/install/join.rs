@@ -33,6 +33,9 @@ pub struct Options {
     /// With a server token: the name or ID of a lost store member, which is removed once this host votes.
     #[arg(long, value_name = "MEMBER")]
     replace: Option<String>,
+    /// Let an upstream kubelet, which you install and start, run this worker's pods.
+    #[arg(long)]
+    kubelet: bool,
     #[command(flatten)]
     host: HostOptions,
 }
@@ -80,6 +83,10 @@ fn read_token(options: &Options) -> Result<JoinToken> {
         options.replace.is_none() || token.kind() == Kind::Server,
         "--replace needs a token from `corten token create server`"
     );
+    ensure!(
+        !options.kubelet || token.kind() == Kind::Node,
+        "--kubelet needs a token from `corten token create node`"
+    );
     Ok(token)
 }
 
@@ -106,6 +113,7 @@ async fn enroll(
         .host
         .host(token.kind(), Stage::Enrolling, &cluster.networks)?;
     host.servers.clone_from(&token.servers);
+    host.has_kubelet = options.kubelet;
     let mut installation = Installation {
         layout: layout.clone(),
         cluster,
@@ -149,6 +157,11 @@ fn begin_enrolling(installation: &mut Installation) -> Result<()> {
 async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
     let mut installation = Installation::load(&options.host.layout)?;
     options.host.check_unchanged(&installation.host)?;
+    ensure!(
+        installation.host.has_kubelet == options.kubelet,
+        "this host joined {} --kubelet; run `corten reset` to change that",
+        if options.kubelet { "without" } else { "with" }
+    );
     let files = installation.pki().tls(NODE_CLIENT);
     ensure!(
         std::fs::read_to_string(&files.ca)? == token.ca_pem
@@ -196,11 +209,9 @@ async fn register_node(installation: &Installation) -> Result<()> {
         serde_json::from_value(object.clone())?,
         Patch::Merge(object),
     );
-    // A node can set its taints only when it creates its Node.
-    let agent: corten_node_agent::Config = toml::from_str(&crate::host::render::render(
-        installation,
-        crate::cluster::roles::Role::NodeAgent,
-    )?)?;
+    // A node can set its taints only when it creates its Node. A kubelet sets its labels only then, too.
+    let agent = crate::host::render::node_agent_config(installation)?;
+    node.metadata.labels = Some(agent.node_labels);
     let taints =
         corten_node_agent::node::taints(&agent.register_taints).map_err(anyhow::Error::msg)?;
     node.spec.get_or_insert_default().taints = Some(taints);

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use anyhow::{Result, ensure};
 
 use super::check::Finding;
+use crate::cluster::roles::Role;
 use crate::cluster::{Networks, ports};
 use crate::host::config::Installation;
 use crate::host::layout::Layout;
@@ -12,13 +13,9 @@ use crate::host::render::render;
 
 /// Room for a release, the store's 256 MiB reserve, and a first image.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-const NODE_PORTS: [u16; 5] = [
-    corten_proxy::host::DNS_PORT,
-    ports::METRICS,
-    ports::HOST,
-    ports::NODE_AGENT,
-    ports::NODE_AGENT_HEALTH,
-];
+const NODE_PORTS: [u16; 3] = [corten_proxy::host::DNS_PORT, ports::METRICS, ports::HOST];
+/// A kubelet has these too, and its package starts it before the host joins.
+const AGENT_PORTS: [u16; 2] = [ports::NODE_AGENT, ports::NODE_AGENT_HEALTH];
 const SERVER_PORTS: [u16; 6] = [
     ports::API,
     ports::STORE_CLIENT,
@@ -36,12 +33,12 @@ pub(super) async fn check(
     problems.extend(resources(
         &installation.layout,
         &installation.cluster.networks,
-        installation.is_server(),
+        installation.roles(),
     )?);
     for finding in Box::pin(super::check::of_host(
         &installation.layout,
         &installation.cluster.networks,
-        installation.is_server(),
+        installation.roles(),
     ))
     .await
     {
@@ -67,13 +64,18 @@ pub(super) async fn check(
 pub(super) fn resources(
     layout: &Layout,
     networks: &Networks,
-    is_server: bool,
+    roles: &[Role],
 ) -> Result<Vec<String>> {
     let proxy = networks.proxy_port();
     let ports = NODE_PORTS
         .iter()
         .chain([&proxy])
-        .chain(SERVER_PORTS.iter().filter(|_| is_server));
+        .chain(
+            AGENT_PORTS
+                .iter()
+                .filter(|_| roles.contains(&Role::NodeAgent)),
+        )
+        .chain(SERVER_PORTS.iter().filter(|_| roles.contains(&Role::Store)));
     let taken = ports.filter(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, **port)).is_err());
     let mut problems: Vec<_> = taken
         .map(|port| format!("port {port} is in use: stop what `ss -ltnp` shows there"))

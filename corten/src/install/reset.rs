@@ -3,6 +3,7 @@
 //! Releases, backups, the units' logs, role overrides and registry settings stay. Invariant: without `--force`, store data is
 //! deleted only after the other members have committed the removal of this one.
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use k8s_openapi::api::core::v1::Node;
 use super::member::REMOVE_TIMEOUT;
 use super::{Progress, retry};
 use crate::cluster::membership::{self, peer_ip};
+use crate::cluster::{CNI_CONF_DIR, ports};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Manager, Stage};
 use crate::host::layout::Layout;
 use crate::host::units::Systemd;
@@ -27,6 +29,7 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Delete a server's data although it cannot leave the store: it is the last member, or there is no quorum.
+    /// On a kubelet's host: go on although it runs.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -52,6 +55,12 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
         host,
     };
     refuse_to_delete_backups(&installation)?;
+    ensure!(
+        !installation.host.has_kubelet
+            || options.force
+            || TcpStream::connect((installation.host.ip, ports::NODE_AGENT)).is_err(),
+        "the kubelet still runs, and its pods would lose their network: drain the node and stop the kubelet first, then run `crictl rmp -fa`"
+    );
     // Until it is enrolled, the host's name may be another node's.
     let mut may_have_node = !matches!(
         installation.host.stage,
@@ -247,6 +256,7 @@ pub(super) fn remove_credentials(layout: &Layout) -> std::io::Result<()> {
         layout.kubeconfig(),
         layout.break_glass_kubeconfig(),
         layout.pki_dir(),
+        crate::host::kubelet::dir(layout),
     ]
     .iter()
     .try_for_each(|path| remove_path(path))
@@ -280,6 +290,10 @@ fn remove_state(layout: &Layout) -> Result<()> {
     };
     // host.toml goes last, as it marks the reset as unfinished.
     let settings = [
+        layout
+            .root
+            .join(CNI_CONF_DIR)
+            .join(corten_node_agent::network::cni::OWN_CONFIG),
         layout.links_dir(),
         layout.cluster_file(),
         layout.host_file(),
@@ -296,16 +310,17 @@ fn remove_state(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Whether the path is a local volume's file or has one below it. A directory that cannot be read may have one.
+/// Whether the path is a local volume's file or directory, or has one below it. A directory that cannot be read may have one.
 fn has_volume_files(path: &Path) -> bool {
     if path.is_symlink() || !path.is_dir() {
         return path.extension() == Some("img".as_ref());
     }
-    std::fs::read_dir(path).map_or(true, |entries| {
-        entries
-            .flatten()
-            .any(|entry| has_volume_files(&entry.path()))
-    })
+    path.extension() == Some("dir".as_ref())
+        || std::fs::read_dir(path).map_or(true, |entries| {
+            entries
+                .flatten()
+                .any(|entry| has_volume_files(&entry.path()))
+        })
 }
 
 #[cfg(test)]
@@ -323,13 +338,17 @@ mod tests {
             "disk1/volumes/a.img",
             "node/images/a.img",
             "store/a",
+            "disk2/a.dir/data",
         ];
         let files = files.map(|name| layout.data_dir().join(name));
         for file in &files {
             corten_base::pki::write_public(file, "").unwrap();
         }
         remove_state(&layout).unwrap();
-        assert_eq!(files.map(|file| file.exists()), [true, true, false, false]);
+        assert_eq!(
+            files.map(|file| file.exists()),
+            [true, true, false, false, true]
+        );
     }
 
     #[test]

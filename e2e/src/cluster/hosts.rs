@@ -28,7 +28,7 @@ impl Cluster {
             "findmnt -nlo TARGET | grep -E '^{root}/(run|var)/' | sort -ru | xargs -rn1 umount -l
              rm -rf {root}/run/corten/node {root}/var/run/netns
              boot=$(cat /proc/sys/kernel/random/boot_id)
-             grep -rlD skip --exclude-dir images $boot {root}/var/lib/corten/node | xargs -r sed -i s/$boot/earlier/
+             grep -rlD skip --exclude-dir images $boot {root}/var/lib/corten/node | xargs -r sed -i s/$boot/earlier/g
              {script}"
         );
         self.on(host, &["sh", "-ec", &script]).map(drop)

@@ -1,13 +1,19 @@
 //! The pod networks that the network's tests run on.
 
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use corten::cluster::{PartFlags, Plugin};
 use serde_json::{Value, json};
 
 use super::Cluster;
+use crate::image::Recipe;
 use crate::wait::until;
+
+/// Below a host's root: where its kubelet runs. Its logs are kept with those of the roles.
+const KUBELET_HOME: &str = "var/log/corten";
 
 /// What connects a lab's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,14 +22,87 @@ pub enum Network {
     BuiltIn,
     /// Debian's `bridge`, `host-local` and `portmap`, with routes between the hosts of one segment.
     Cni,
+    /// Corten's own, with upstream's kubelet and containerd on `h2`. That node has the label `pool=kubelet`.
+    Kubelet,
 }
 
 impl Cluster {
     /// As [`Self::run`], on this network.
     pub fn run_on(self, network: Network) -> Result<Self> {
-        if network == Network::BuiltIn {
-            return self.run();
+        match network {
+            Network::BuiltIn => self.run(),
+            Network::Cni => self.run_on_cni(),
+            Network::Kubelet => self.run_with_kubelet(),
         }
+    }
+
+    /// A host's `/var/lib/kubelet`.
+    pub fn kubelet_dir(&self, host: &str) -> Result<PathBuf> {
+        let layout = self.layout(host)?;
+        let upstreams = layout.root.join(KUBELET_HOME).join("lib/kubelet");
+        Ok(Some(upstreams)
+            .filter(|it| it.exists())
+            .unwrap_or_else(|| layout.data_dir().join("node/kubelet")))
+    }
+
+    /// A command that sees the files of the kubelet and of containerd.
+    pub fn beside_kubelet(&self, program: &str) -> Result<Command> {
+        // The script's only child is `unshare`.
+        let script = self.kubelet.as_ref().context("no kubelet runs")?.id();
+        let child = std::fs::read_to_string(format!("/proc/{script}/task/{script}/children"))?;
+        let child = child.trim();
+        let mut command = Command::new("nsenter");
+        command.args([
+            "--mount",
+            &format!("--pid=/proc/{child}/ns/pid_for_children"),
+            "--target",
+            child,
+            program,
+        ]);
+        Ok(command)
+    }
+
+    fn run_with_kubelet(mut self) -> Result<Self> {
+        let pause = Recipe {
+            command: vec!["sleep".into(), "1d".into()],
+            ..Recipe::default()
+        };
+        self.push(&pause, "pause:1")?;
+        self.init(
+            "h1",
+            &["--no-taint", "--ip-family", self.lab().plan().stack.name()],
+        )?;
+        self.join(
+            "h2",
+            &self.token("h1", "node")?,
+            &["--kubelet", "--node-label", "pool=kubelet"],
+        )?;
+        let home = self.layout("h2")?.root.join(KUBELET_HOME);
+        let mut command = self.lab().on_host(
+            "h2",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tools/kubelet/run.sh"),
+        )?;
+        command
+            .arg("registry.test/pause:1")
+            .current_dir(home)
+            .env("no_proxy", "*")
+            .stdin(Stdio::piped());
+        self.kubelet = Some(command.spawn()?);
+        self.run()?.wait_for_nodes()
+    }
+
+    fn wait_for_nodes(self) -> Result<Self> {
+        self.kubectl(&[
+            "wait",
+            "--for=condition=Ready",
+            "nodes",
+            "--all",
+            "--timeout=120s",
+        ])?;
+        Ok(self)
+    }
+
+    fn run_on_cni(self) -> Result<Self> {
         let flags = PartFlags {
             network_plugin: Some(Plugin::Cni),
             disable: None,
@@ -33,14 +112,7 @@ impl Cluster {
         for host in &cluster.lab().plan().hosts {
             cluster.install_bridge(&host.name)?;
         }
-        cluster.kubectl(&[
-            "wait",
-            "--for=condition=Ready",
-            "nodes",
-            "--all",
-            "--timeout=120s",
-        ])?;
-        Ok(cluster)
+        cluster.wait_for_nodes()
     }
 
     /// Gives a host the configuration [`Self::bridge_list`], and the other hosts routes to its pods.

@@ -51,7 +51,7 @@ pub(crate) fn run(cluster: &Cluster, network: Network) -> Result<()> {
     cluster.curl("h1", &format!("{ip}:8080"))?;
     explanations(cluster)?;
     namespace_selectors(cluster, &direct)?;
-    if network == Network::BuiltIn {
+    if network != Network::Cni {
         source_checks(cluster)?;
     }
 
@@ -59,7 +59,10 @@ pub(crate) fn run(cluster: &Cluster, network: Network) -> Result<()> {
     cluster.on("h1", &["nft", "flush table inet corten-policy"])?;
     reaches(cluster, "other-far", &direct, TIMED_OUT)?;
     revocation(cluster, &ip)?;
-    start_gate(cluster)?;
+    match network {
+        Network::Kubelet => confined_at_once(cluster)?,
+        _ => start_gate(cluster)?,
+    }
 
     step("without policies nothing is restricted");
     kubectl(cluster, "delete networkpolicies --all")?;
@@ -172,6 +175,20 @@ fn revocation(cluster: &Cluster, ip: &str) -> Result<()> {
     })?;
     ensure!(client.said().is_empty(), "{}", client.said());
     Ok(())
+}
+
+/// A kubelet does not wait for the rules, so its node drops the packets of a pod that the proxy does not know yet.
+fn confined_at_once(cluster: &Cluster) -> Result<()> {
+    step("a kubelet's pod is confined from its first packet");
+    cluster.apply(NO_EGRESS)?;
+    let target = cluster.field("pod", "other-far", "/status/podIP")?;
+    cluster.apply(&pod(
+        "confined",
+        "confined",
+        "h2",
+        &format!("{CURL} {target}:8080; echo first=$?; exec web"),
+    ))?;
+    shows(cluster, "logs confined", &format!("first={TIMED_OUT}"))
 }
 
 /// The state of a node after a reboot: the agent runs, the kernel has no rules, and the proxy is not there yet.

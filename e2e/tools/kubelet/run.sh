@@ -1,18 +1,44 @@
 #!/usr/bin/env bash
 # Runs upstream's kubelet with containerd in the current directory, until stdin closes. Static pods go into `manifests`.
 # Both get mount and PID namespaces of their own, so nothing of the host is changed and nothing outlives the script.
+# On a lab's host that has run `corten join --kubelet`, the current directory is below its root, and the kubelet is its worker.
 # usage: run.sh SANDBOX_IMAGE KUBELET_FLAG...
 set -euo pipefail
 if [ $$ != 1 ]; then
     export CGROUP="corten-kubelet-$$"
-    unshare --mount --pid --fork --kill-child --mount-proc "$0" "$@" || true
+    # What other tests unmount must not stay mounted in here.
+    unshare --mount --propagation slave --pid --fork --kill-child --mount-proc "$0" "$@" || true
     find /sys/fs/cgroup -ignore_readdir_race -depth -type d \( -name "$CGROUP" -o -path "*/$CGROUP/*" \) -delete
     exit
 fi
-mkdir -p manifests kubelet log lib cni
+mkdir -p manifests kubelet log lib cni conf.d
+joined="${CORTEN_ROOT:-}/etc/corten/kubelet/flags.env"
+if [ -e "$joined" ]; then
+    # shellcheck disable=SC1090
+    . "$joined"
+    read -ra flags <<< "$KUBELET_FLAGS"
+    cni="$CORTEN_ROOT/etc/cni/net.d" registries="$CORTEN_ROOT/registries"
+    mount --mkdir --bind "$CORTEN_ROOT" "lib/${CORTEN_ROOT#/var/lib/}"
+else
+    flags=(--config kubelet.yaml --root-dir "$PWD/kubelet") cni="$PWD/cni" registries=""
+    cat > cni/bridge.conflist <<END
+{"cniVersion": "1.0.0", "name": "pods", "plugins": [
+  {"type": "bridge", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": "10.245.0.0/24"}}]}
+END
+    cat > kubelet.yaml <<END
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+staticPodPath: $PWD/manifests
+makeIPTablesUtilChains: false
+enableServer: false
+healthzPort: 0
+authentication: {webhook: {enabled: false}}
+authorization: {mode: AlwaysAllow}
+END
+fi
 mount -t tmpfs none /run
 mount --bind log /var/log
-mount --bind lib /var/lib
+mount --rbind lib /var/lib
 mount --make-rshared /
 # The kubelet writes these, and they hold for the whole kernel.
 for key in vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops} kernel/keys/root_max{keys,bytes}; do
@@ -20,10 +46,6 @@ for key in vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops} kern
     mount --bind "/run/${key##*/}" "/proc/sys/$key"
 done
 for tree in $(findmnt -nl -t cgroup,cgroup2 -o TARGET); do mkdir -p "$tree/$CGROUP"; done
-cat > cni/bridge.conflist <<END
-{"cniVersion": "1.0.0", "name": "pods", "plugins": [
-  {"type": "bridge", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": "10.245.0.0/24"}}]}
-END
 cat > containerd.toml <<END
 version = 2
 disabled_plugins = ["io.containerd.internal.v1.opt"]
@@ -31,25 +53,20 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 sandbox_image = "$1"
 restrict_oom_score_adj = true
 disable_apparmor = true
-cni = { bin_dir = "/usr/lib/cni", conf_dir = "$PWD/cni" }
+cni = { bin_dir = "/usr/lib/cni", conf_dir = "$cni" }
+registry = { config_path = "$registries" }
 END
-cat > kubelet.yaml <<END
+cat > conf.d/shared-machine.conf <<END
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
-staticPodPath: $PWD/manifests
 cgroupRoot: /$CGROUP
 failSwapOn: false
-makeIPTablesUtilChains: false
-enableServer: false
-healthzPort: 0
 oomScoreAdj: 0
 registryPullQPS: 0
 imageGCHighThresholdPercent: 100
 evictionHard: {memory.available: 1Mi}
-authentication: {webhook: {enabled: false}}
-authorization: {mode: AlwaysAllow}
 END
 containerd --config containerd.toml &> containerd.log &
 until [ -S /run/containerd/containerd.sock ]; do kill -0 $!; sleep 0.1; done
-kubelet --config kubelet.yaml --root-dir "$PWD/kubelet" "${@:2}" &> kubelet.log &
+kubelet "${flags[@]}" --config-dir conf.d "${@:2}" &> kubelet.log &
 cat > /dev/null

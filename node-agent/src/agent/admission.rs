@@ -22,6 +22,7 @@ use super::allocation::Allocator;
 use super::preemption::{Shortfall, is_critical};
 use crate::container::spec::apparmor;
 use crate::container::spec::sysctls::{self, Allowed};
+use crate::devices::Resources;
 use crate::host::Capacity;
 use crate::host::pressure::Pressures;
 use crate::node::NodeReporter;
@@ -84,9 +85,17 @@ impl Admission {
     ) -> Result<Vec<Shortfall>, Rejection> {
         let here = allocator.others(pod.metadata.uid());
         let evaluate = |node: &Node, others: &[&Pod]| {
+            self.context
+                .devices
+                .iter()
+                .for_each(|it| it.plugins.expect_those_of(node));
             let node_state = NodeState {
                 node,
-                allocatable: with_extended(&self.context.allocatable, node),
+                allocatable: with_extended(
+                    &self.context.allocatable,
+                    node,
+                    &self.context.device_resources().borrow(),
+                ),
                 pressures: *self.pressures.borrow(),
                 sysctls: &self.context.sysctls,
                 apparmor: self.context.host.apparmor,
@@ -125,14 +134,21 @@ impl Admission {
     }
 }
 
-/// The host's resources plus the Node's extended resources.
-fn with_extended(own: &Capacity, node: &Node) -> Capacity {
+/// The host's resources plus the Node's extended resources. A pod waits for a device that is unhealthy, and for a plugin
+/// that lists none yet, so neither is a reason to reject it.
+fn with_extended(own: &Capacity, node: &Node, devices: &Resources) -> Capacity {
     let mut all = own.clone();
     let shown = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
     for name in shown.into_iter().flat_map(|list| list.keys()) {
         if is_extended_resource(name) {
             all.insert(name.clone(), quantity::of(shown, name).unwrap_or(0));
         }
+    }
+    for (name, resource) in devices {
+        match resource.devices.len() {
+            0 => all.remove(name),
+            count => all.insert(name.clone(), i64::try_from(count).unwrap_or(i64::MAX)),
+        };
     }
     all
 }

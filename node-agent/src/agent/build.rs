@@ -131,6 +131,7 @@ impl Agent {
                 allocatable: context.allocatable.clone(),
                 facts: context.host.clone(),
                 pressures,
+                devices: context.device_resources(),
                 is_stopping: serve_shutdown(&config, &workers, real_network, &caches),
                 recorder,
                 fence: context.fence.clone(),
@@ -207,12 +208,38 @@ async fn servers(
         .await
         .map_err(|error| BuildError::Listen(config.listen, error))?
         .with_scrapers(Scrapers::new(client, &context.node_name));
+    // A simulated host has no sockets.
+    if let Some(devices) = context.devices.clone() {
+        let routes =
+            crate::server::pod_resources::routes(access.clone(), devices, context.paths.clone());
+        serve(
+            context.paths.kubelet_dir.join("pod-resources/kubelet.sock"),
+            routes,
+            stop,
+        )?;
+        let routes = crate::server::cri::routes(access.clone(), context.clone());
+        serve(
+            context.paths.run_dir.join(crate::server::cri::SOCKET),
+            routes,
+            stop,
+        )?;
+    }
     spawn(
         "usage",
         TaskKind::Background,
         access.sample_usage(stop.clone()),
     );
     Ok((server, admin))
+}
+
+fn serve(path: PathBuf, routes: tonic::service::Routes, stop: &Shutdown) -> Result<(), BuildError> {
+    let listener = crate::plugins::listen(&path).map_err(|source| BuildError::Path {
+        what: "listening on",
+        path,
+        source,
+    })?;
+    spawn_until("socket", stop, crate::plugins::serve(listener, routes));
+    Ok(())
 }
 
 fn admin(client: &Client, access: &Arc<Access>) -> AdminServer {
@@ -230,7 +257,7 @@ fn admin(client: &Client, access: &Arc<Access>) -> AdminServer {
 }
 
 /// The configured addresses, else that of the default route's interface.
-fn addresses(config: &Config) -> Vec<IpAddr> {
+pub(super) fn addresses(config: &Config) -> Vec<IpAddr> {
     if config.node_ips.is_empty() {
         vec![host::primary_address()]
     } else {

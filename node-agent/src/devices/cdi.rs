@@ -103,8 +103,7 @@ pub(super) fn inject(
         for edits in resolve(&specs, id)? {
             if !edits.is_null() && applied.insert(std::ptr::from_ref(edits)) {
                 let invalid = |cause| SetupError::Invalid(format!("CDI device {id}: {cause}"));
-                let edits =
-                    Edits::deserialize(edits).map_err(|error| invalid(error.to_string()))?;
+
                 apply(edits, config).map_err(invalid)?;
             }
         }
@@ -158,8 +157,9 @@ fn resolve<'s>(dirs: &'s [Vec<SpecFile>], id: &str) -> Result<[&'s Value; 2], Se
     Err(SetupError::Pending(format!("unresolvable CDI device {id}")))
 }
 
-/// The error says which edit is invalid.
-fn apply(edits: Edits, config: &mut Spec) -> Result<(), String> {
+/// Applies the `containerEdits` of a spec. The error says which edit is invalid.
+pub(super) fn apply(edits: &Value, config: &mut Spec) -> Result<(), String> {
+    let edits = Edits::deserialize(edits).map_err(|error| error.to_string())?;
     if let Some((other, _)) = edits.unsupported.iter().find(|(_, value)| !value.is_null()) {
         return Err(format!("the edit {other:?} is not supported"));
     }
@@ -204,6 +204,13 @@ fn apply(edits: Edits, config: &mut Spec) -> Result<(), String> {
         put(config.mounts_mut(), mount, |old| {
             old.destination() == Path::new(&edit.container_path)
         });
+    }
+    if edits.mounts.is_some_and(|it| !it.is_empty()) {
+        // A directory must not cover the pod's volumes below it.
+        config
+            .mounts_mut()
+            .get_or_insert_default()
+            .sort_by_key(|it| it.destination().components().count());
     }
     for NamedHook { hook_name, hook } in edits.hooks.into_iter().flatten() {
         let hooks = config.hooks_mut().get_or_insert_default();

@@ -152,6 +152,10 @@ impl Connection {
                 .ok_or_else(|| Status::unknown(UNANSWERED))?;
             status(&result.error)?;
             let device = |it: dra::Device| Device {
+                claim: claim.name.clone(),
+                driver: claim.driver.clone(),
+                pool: it.pool_name,
+                name: it.device_name,
                 requests: it.request_names,
                 cdi_ids: it.cdi_device_ids,
             };

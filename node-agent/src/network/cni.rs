@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use corten_api::rules::ip::Family;
 use corten_base::ticks;
 use corten_net::{link, namespace};
+use futures::StreamExt;
 use ipnet::IpNet;
 
 use self::attachment::Attachment;
@@ -38,13 +39,18 @@ pub use call::Programs;
 
 /// The name of [`CniConfig::state_dir`] in the agent's data directory.
 pub const STATE_DIR: &str = "cni";
+/// The file that gives an upstream kubelet the built-in network. It sorts before those of providers.
+pub const OWN_CONFIG: &str = "01-corten.conflist";
 /// How soon a node notices that its provider has installed itself.
 const CONFIG_INTERVAL: Duration = Duration::from_secs(1);
 /// That of STATUS, as with the kubelet, and of the retries of DEL.
 const CALL_INTERVAL: Duration = Duration::from_secs(5);
 const ABANDONED: &str = "abandoned";
-/// A plugin that fails both ADD and DEL leaves one at each attempt. The oldest go first.
+/// A plugin that fails both ADD and DEL leaves one at each attempt. Those go first: the others hold addresses.
 const ABANDONED_MAX: usize = 1000;
+/// For all DELs of a host that stops using CNI. Its provider may be gone already.
+const DETACH_ALL_TIMEOUT: Duration = Duration::from_secs(60);
+const DETACH_ALL_AT_ONCE: usize = 16;
 /// By then its provider has been replaced, or will never accept the DEL.
 const ABANDONED_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -155,7 +161,7 @@ impl PodNetwork for CniNetwork {
             ..
         } = &self.config;
         let file = self.file(&request.sandbox_id);
-        detach(&file, Attachment::is_complete).await?;
+        detach(&file, Attachment::holds_pod).await?;
         let mut attachment = Attachment::new(request, List::load(conf_dir)?, programs, netns_dir)?;
         attachment.save(&file).await?;
         pin(&request.netns, &attachment.netns)
@@ -190,7 +196,7 @@ impl PodNetwork for CniNetwork {
     }
 
     async fn teardown(&self, sandbox_id: &str) -> Result<(), NetworkError> {
-        detach(&self.file(sandbox_id), Attachment::is_complete).await
+        detach(&self.file(sandbox_id), Attachment::holds_pod).await
     }
 }
 
@@ -213,24 +219,36 @@ pub fn ignored(conf_dir: &Path) -> Option<String> {
     Some(format!(
         "{} is ignored, and so are the policies of its provider: this cluster has the built-in pod network. \
          Remove the file, or set networks.plugin = \"cni\" (docs/guides/cni.md)",
-        list::config_file(conf_dir)?.display()
+        list::config_files(conf_dir)
+            .into_iter()
+            .find(|it| !it.ends_with(OWN_CONFIG))?
+            .display()
     ))
 }
 
 /// Sends one DEL for each attachment in `state_dir`, for a host that stops using CNI. Returns what has failed.
 pub async fn detach_all(state_dir: &Path) -> Vec<NetworkError> {
-    let mut errors = Vec::new();
-    for file in records(&state_dir.join(ABANDONED))
-        .into_iter()
-        .chain(records(state_dir))
-    {
-        if let Err(error) = detach(&file, |_| true).await {
-            errors.push(error);
-            let _ = read_json(&file).and_then(|it: Attachment| it.unpin());
-        }
-    }
+    let deadline = tokio::time::Instant::now() + DETACH_ALL_TIMEOUT;
+    let detach = |file: PathBuf| async move {
+        let in_time = match tokio::time::Instant::now() < deadline {
+            true => tokio::time::timeout_at(deadline, Box::pin(detach(&file, |_| true)))
+                .await
+                .ok(),
+            false => None,
+        };
+        let _ = read_json(&file).and_then(|it: Attachment| it.unpin());
+        in_time
+            .unwrap_or(Err(NetworkError::CniTooSlow(DETACH_ALL_TIMEOUT)))
+            .err()
+    };
+    let files = [records(state_dir), records(&state_dir.join(ABANDONED))].concat();
+    let errors: Vec<_> = futures::stream::iter(files)
+        .map(detach)
+        .buffer_unordered(DETACH_ALL_AT_ONCE)
+        .collect()
+        .await;
     let _ = std::fs::remove_dir_all(state_dir);
-    errors
+    errors.into_iter().flatten().collect()
 }
 
 /// Undoes the attachment in `file`, if there is one. If a DEL fails, one that `is_kept` stays there and the error is
@@ -272,7 +290,15 @@ async fn retry_abandoned(state_dir: &Path, round: usize) {
             .unwrap_or_default()
     };
     let mut files = records(&state_dir.join(ABANDONED));
-    files.sort_by_cached_key(|file| age(file));
+    let is_full = files.len() > ABANDONED_MAX;
+    let has_failed = |file: &Path| !read_json(file).is_ok_and(|it: Attachment| it.was_added());
+    files.sort_by_cached_key(|file| {
+        (
+            age(file) >= ABANDONED_AGE_MAX,
+            is_full && has_failed(file),
+            age(file),
+        )
+    });
     let kept = files
         .partition_point(|file| age(file) < ABANDONED_AGE_MAX)
         .min(ABANDONED_MAX);

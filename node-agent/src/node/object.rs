@@ -18,6 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 
 use super::NodeReporter;
+use crate::devices::Resource;
 use crate::host;
 use crate::traits::ImageRecord;
 
@@ -152,15 +153,22 @@ pub(super) fn status(
         .filter(|(name, _)| is_extended_resource(name))
         .map(|(name, amount)| (name.clone(), amount.clone()))
         .collect();
-    let with_extended = |own: &host::Capacity| {
+    // Those of device plugins replace them.
+    let devices = reporter.devices.borrow().clone();
+    let with_extended = |own: &host::Capacity, count: fn(&Resource) -> usize| {
         let mut all = quantities(own);
         all.extend(extended.clone());
+        all.extend(
+            devices
+                .iter()
+                .map(|(name, it)| (name.clone(), Quantity(count(it).to_string()))),
+        );
         Some(all)
     };
     NodeStatus {
         addresses: Some(addresses),
-        capacity: with_extended(&reporter.capacity),
-        allocatable: with_extended(&reporter.allocatable),
+        capacity: with_extended(&reporter.capacity, Resource::capacity),
+        allocatable: with_extended(&reporter.allocatable, |it| it.healthy().count()),
         conditions: Some(conditions(reporter, old, now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint {

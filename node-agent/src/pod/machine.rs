@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::pod::EVICTED;
+use corten_api::rules::resources::{Field, is_extended_resource, of_containers};
 use corten_client::events::EventKind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
@@ -240,11 +241,23 @@ impl PodMachine {
             self.volumes = SetupState::Making;
             self.actions.push(Action::SetupVolumes);
         }
-        if matches!(self.sandbox, SetupState::Absent { retry_at } if retry_at <= now.mono) {
+        // A CNI plugin may ask which devices the pod has.
+        if matches!(self.sandbox, SetupState::Absent { retry_at } if retry_at <= now.mono)
+            && (self.volumes == SetupState::Ready || !self.uses_devices())
+        {
             self.sandbox = SetupState::Making;
             self.cgroup_created();
             self.actions.push(Action::CreateSandbox);
         }
+    }
+
+    pub(super) fn uses_devices(&self) -> bool {
+        self.pod.spec.as_ref().is_some_and(|spec| {
+            spec.resource_claims.is_some()
+                || of_containers(spec, Field::Requests)
+                    .into_iter()
+                    .any(|(name, _)| is_extended_resource(name))
+        })
     }
 
     pub(super) fn positions(&self, kind: ContainerKind) -> Vec<usize> {

@@ -289,7 +289,9 @@ impl PodMachine {
             self.sandbox = SetupState::Removing;
             self.actions.push(Action::RemoveSandbox);
         }
-        if is_due(&self.volumes, now) && !self.may_return() {
+        // Devices go with the volumes, and a CNI plugin may work on one until its DEL has ended.
+        let holds_devices = self.sandbox != SetupState::Gone && self.uses_devices();
+        if is_due(&self.volumes, now) && !self.may_return() && !holds_devices {
             self.volumes = SetupState::Removing;
             self.actions.push(Action::TeardownVolumes);
         }

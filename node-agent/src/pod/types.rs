@@ -84,8 +84,9 @@ pub enum Event {
     VolumesFailed {
         message: String,
     },
-    /// The ResourceClaims, which `SetupVolumes` prepares first, are not ready.
+    /// The devices, which `SetupVolumes` prepares first, are not ready.
     DevicesFailed {
+        reason: &'static str,
         message: String,
     },
     VolumesGone {

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
+use tokio::sync::watch;
 
 use crate::cgroup::Cgroups;
 use crate::container::runtime::ContainerRuntime;
 use crate::container::sandbox::DnsSettings;
 use crate::container::spec::env::PodFacts;
 use crate::container::spec::sysctls::Allowed;
-use crate::devices::Devices;
+use crate::devices::{Devices, Resources};
 use crate::fence::Fence;
 use crate::host::{Capacity, HostFacts};
 use crate::paths::Paths;
@@ -58,6 +59,14 @@ impl NodeContext {
             mono: self.origin.elapsed() + Duration::from_secs(3600),
             wall: Timestamp::now(),
         }
+    }
+
+    /// The resources of device plugins, now and at each change.
+    pub fn device_resources(&self) -> watch::Receiver<Resources> {
+        let none = || watch::channel(Resources::new()).1;
+        self.devices
+            .as_ref()
+            .map_or_else(none, |it| it.plugins.subscribe())
     }
 
     /// The node and address values for the downward API.

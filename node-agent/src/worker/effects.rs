@@ -113,12 +113,17 @@ fn volume_request(shared: &Shared, pod: Arc<Pod>, pod_ips: PodIps) -> VolumeRequ
 async fn setup_volumes(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
     super::layout::write_record(&shared, &pod);
     // Devices share the life cycle of volumes: ready before the first container, released after the last.
-    if let Some(devices) = &shared.context.devices
-        && let Err(error) = devices.prepare(&pod, &shared.pod_dir()).await
-    {
-        return Event::DevicesFailed {
+    if let Some(devices) = &shared.context.devices {
+        let failed = |reason, error: SetupError| Event::DevicesFailed {
+            reason,
             message: error.to_string(),
         };
+        if let Err(error) = devices.prepare(&pod, &shared.pod_dir()).await {
+            return failed("FailedPrepareDynamicResources", error);
+        }
+        if let Err(error) = Box::pin(devices.allocations.allocate(&pod, &shared.pod_dir())).await {
+            return failed("FailedAllocateDevices", error);
+        }
     }
     let request = volume_request(&shared, pod, Vec::new());
     let prepared = async {
@@ -158,6 +163,7 @@ async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     let result = shared.context.volumes.teardown(&shared.pod_ref, &dir).await;
     let mut error = result.err().map(|error| error.cause);
     if let Some(devices) = &shared.context.devices {
+        error = error.or(devices.allocations.release(&shared.pod_ref.uid, &dir).err());
         error = error.or(devices.unprepare(&shared.pod_ref.uid).await.err());
     }
     Event::VolumesGone {

@@ -59,6 +59,17 @@ pub(super) struct RunRecord {
     pub(super) handler: Option<String>,
 }
 
+/// One run of a container, from before its start until it is removed.
+pub struct Run {
+    pub container: Container,
+    pub name: String,
+    pub attempt: u32,
+    pub image: ImageRecord,
+    /// The image as the pod names it; empty if an older agent started the run.
+    pub asked: String,
+    pub created_at: jiff::Timestamp,
+}
+
 impl Shared {
     pub(super) fn pod_dir(&self) -> PathBuf {
         self.context.paths.pod_dir(&self.pod_ref.uid)
@@ -183,6 +194,35 @@ pub fn images_in_use(data_dir: &Path) -> io::Result<HashSet<String>> {
         }
     }
     Ok(found)
+}
+
+/// The runs of a pod's containers whose ID begins with `id`. Blocking.
+pub fn runs(pod_dir: &Path, uid: &str, id: &str) -> Vec<Run> {
+    let read = |(name, attempt): (String, u32)| {
+        let container =
+            Some(container_of(pod_dir, uid, &name, attempt)).filter(|it| it.id.starts_with(id))?;
+        let RunRecord { image, asked, .. } = read_json(&container.dir.path("run.json")).ok()?;
+        // A resize rewrites the files, and not every file system knows when a directory was made.
+        let dir = container.dir.0.metadata().ok()?;
+        let created_at = dir
+            .created()
+            .or_else(|_| dir.modified())
+            .ok()?
+            .try_into()
+            .ok()?;
+        Some(Run {
+            container,
+            name,
+            attempt,
+            image,
+            asked: asked.unwrap_or_default(),
+            created_at,
+        })
+    };
+    attempts(&pod_dir.join("containers"))
+        .into_iter()
+        .filter_map(read)
+        .collect()
 }
 
 /// Removes everything of a pod whose containers, sandbox and volumes are gone.

@@ -145,34 +145,33 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
     let container = shared.container(&request.spec.name, request.attempt);
     // If the directory predates a crash, adopt a started container and discard one that never ran.
     let create = |error: &dyn std::fmt::Display| SpecError::Create(error.to_string());
-    match shared
-        .context
-        .runtime
+    let runtime = &shared.context.runtime;
+    if let Some(outcome) = runtime
         .recover(&container)
         .await
         .map_err(|error| create(&error))?
     {
-        Some(outcome) => {
-            if let Ok(run) = read_json::<RunRecord>(&container.dir.path("run.json")) {
-                report_user(shared, request, run.user).await;
-            }
-            return Ok(outcome);
+        if let Ok(run) = read_json::<RunRecord>(&container.dir.path("run.json")) {
+            report_user(shared, request, run.user).await;
         }
-        None => {
-            shared
-                .context
-                .runtime
-                .remove(&container)
-                .await
-                .map_err(|error| create(&error))?;
-        }
+        return Ok(outcome);
     }
+    runtime
+        .remove(&container)
+        .await
+        .map_err(|error| create(&error))?;
     let deadline_file = shared.context.fence.permit(&shared.pod_ref.uid).await?;
     let mut config = configuration(shared, request, &container).await?;
     if let Some(devices) = &shared.context.devices {
-        devices
-            .inject(&shared.pod_dir(), &request.spec, &mut config)
-            .map_err(|error| create(&error))?;
+        Box::pin(devices.inject(
+            &shared.pod_ref.uid,
+            &shared.pod_dir(),
+            &request.spec,
+            &request.image.config.env,
+            &mut config,
+        ))
+        .await
+        .map_err(|error| create(&error))?;
     }
     super::policy_gate::wait(shared, &request.ips).await?;
     let log_path =
@@ -202,12 +201,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
         deadline_file,
         container,
     };
-    shared
-        .context
-        .runtime
-        .start(start)
-        .await
-        .map_err(|error| create(&error))
+    runtime.start(start).await.map_err(|error| create(&error))
 }
 
 /// Who the first process of an OCI configuration runs as.

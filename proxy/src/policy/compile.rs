@@ -59,7 +59,33 @@ pub fn compile(snapshot: &Snapshot) -> Tables {
         add_tunnel_check(&mut tables.inet, cidr.trunc());
         add_family(&mut tables, snapshot, cidr.trunc());
     }
+    if let Some(bridge) = snapshot
+        .cni_bridge
+        .as_ref()
+        .filter(|_| isolates_any(snapshot))
+    {
+        // These packets do not name a pod's address, and here the port does not tell the pod either.
+        let rules = [
+            "ip6 daddr fe80::/10",
+            "meta pkttype { broadcast, multicast }",
+        ];
+        tables
+            .inet
+            .chain("forward")
+            .extend(rules.map(|it| format!("iifname \"{bridge}\" oifname \"{bridge}\" {it} drop")));
+    }
     tables
+}
+
+fn isolates_any(snapshot: &Snapshot) -> bool {
+    let mut local = snapshot.pods.iter().filter(|pod| pod.node == snapshot.node);
+    local.any(|pod| {
+        snapshot.policies.iter().any(|policy| {
+            Direction::ALL
+                .into_iter()
+                .any(|direction| rule::isolates(policy, pod, direction))
+        })
+    })
 }
 
 /// A node unpacks what arrives at its VXLAN port without asking who sent it, and the packet inside may name any source.

@@ -181,10 +181,10 @@ impl Enforcer {
         };
         if let Some(peers) = self.peers.watch(&relevant, start) {
             let (node, nodes) = (sources.node.clone(), inputs.nodes.clone());
-            let cni_cidrs = sources.cni_cidrs.clone();
+            let (cni_cidrs, cni_bridge) = (sources.cni_cidrs.clone(), sources.cni_bridge.clone());
             let compiled = blocking(move || {
                 let peers = peers.iter().flat_map(Cache::list).collect();
-                let now = snapshot(&node, &relevant, peers, &nodes, cni_cidrs);
+                let now = snapshot(&node, &relevant, peers, &nodes, cni_cidrs, cni_bridge);
                 (!now.pod_cidrs.is_empty()).then(|| compile(&now))
             });
             // The Node is not registered yet, or was deleted while its pods still run.

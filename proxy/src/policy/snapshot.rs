@@ -22,6 +22,8 @@ pub struct Snapshot {
     pub pod_cidrs: Vec<IpNet>,
     /// Whether a CNI provider hands out the addresses. An unknown one may then be that of a pod on another node.
     pub has_cni: bool,
+    /// The pods' bridge, if CNI plugins make its ports. Their names then do not tell the pod.
+    pub cni_bridge: Option<String>,
     pub policies: Vec<Arc<NetworkPolicy>>,
     /// This node's pods, and at least their peers. The ingress can be one.
     pub pods: Vec<Arc<PodInfo>>,

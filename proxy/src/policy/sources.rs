@@ -31,6 +31,7 @@ pub struct Sources {
     pub(super) policies: Cache<NetworkPolicy>,
     /// The cluster's pod CIDRs, if the pod network is a CNI provider's.
     pub(super) cni_cidrs: Option<Vec<IpNet>>,
+    pub(super) cni_bridge: Option<String>,
     inputs: Arc<OnceLock<Inputs>>,
     client: Client,
     pub(super) shutdown: Shutdown,
@@ -49,6 +50,7 @@ impl Sources {
         client: &Client,
         node: &str,
         cni_cidrs: Option<Vec<IpNet>>,
+        cni_bridge: Option<String>,
         shutdown: &Shutdown,
     ) -> Self {
         let options = CacheOptions::all()
@@ -57,6 +59,7 @@ impl Sources {
             node: node.to_owned(),
             policies: Cache::start(client, options, shutdown),
             cni_cidrs,
+            cni_bridge,
             inputs: Arc::default(),
             client: client.clone(),
             shutdown: shutdown.clone(),
@@ -135,6 +138,7 @@ pub(super) fn snapshot(
     mut peers: Vec<Arc<PodInfo>>,
     nodes: &Cache<Node>,
     cni_cidrs: Option<Vec<IpNet>>,
+    cni_bridge: Option<String>,
 ) -> Snapshot {
     // Two watches may have a pod in different versions, of which the last counts. The node's own pods are those that the
     // policies were picked for.
@@ -156,6 +160,7 @@ pub(super) fn snapshot(
     Snapshot {
         node: node.to_owned(),
         has_cni: cni_cidrs.is_some(),
+        cni_bridge,
         pod_cidrs: cni_cidrs
             .or_else(|| own.as_deref().map(pod_cidrs))
             .unwrap_or_default(),

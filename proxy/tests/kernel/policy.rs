@@ -304,6 +304,38 @@ fn a_pod_sends_only_from_its_own_address_and_receives_only_at_it() {
     }
 }
 
+#[test]
+fn on_the_bridge_of_a_cni_plugin_an_isolated_pod_receives_only_at_its_address() {
+    let mut node = Node::new();
+    shell(
+        "n=0; for port in $(ip -o link show master br0 | grep -o 've[0-9a-f]*@' | tr -d @); do
+             n=$((n+1)); ip link set $port down; ip link set $port name veth$n up; done",
+    );
+    (node.snapshot.has_cni, node.snapshot.cni_bridge) = (true, Some("br0".to_owned()));
+    node.inside(1, || shell("ip address add fe80::b/64 dev eth0 nodad"));
+    let link = node.inside(2, || shell("ip -o link show eth0 | cut -d: -f1"));
+    reaches(&node, 2, 1, true);
+    let server = node.udp(1, (Ipv6Addr::UNSPECIFIED, 80));
+    for expected in [true, false] {
+        for (from, to) in [
+            ("10.244.0.12", "255.255.255.255:80"),
+            ("10.244.0.12", "10.244.0.255:80"),
+            ("fd00::12", "[ff02::1%LINK]:80"),
+            ("fd00::12", "[fe80::b%LINK]:80"),
+        ] {
+            let client = node.udp(2, (from.parse::<IpAddr>().unwrap(), 0));
+            client.set_broadcast(true).unwrap();
+            check(
+                &client,
+                to.replace("LINK", link.trim()).parse().unwrap(),
+                &server,
+                expected,
+            );
+        }
+        node.enforce(&json!([{"ingress": [{"from": [{"ipBlock": {"cidr": "10.244.1.0/24"}}]}]}]));
+    }
+}
+
 // Packets of these ICMPv6 types passed every policy, to and from any address.
 #[test]
 fn neighbor_discovery_is_exempt_only_on_the_bridge() {

@@ -9,7 +9,7 @@ use super::config_map::{DATA_BYTES_MAX, decoded_len, validate_immutable};
 use crate::account_token;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, object_at, remove, set};
-use crate::rules::ingress::KEY_PAIR_FIELD;
+use crate::rules::ingress::{HTPASSWD_FIELD, HTPASSWD_KEY, KEY_PAIR_FIELD};
 use crate::rules::keys::SECRET_TYPE_TLS;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
@@ -88,6 +88,9 @@ impl Strategy for Secret {
                 && object.entries("data").count() == 2 + usize::from(data.has("ca.crt"));
         fields.add("type", kind);
         fields.add(KEY_PAIR_FIELD, if is_pair { "true" } else { "false" });
+        let is_htpasswd =
+            kind == "Opaque" && data.has(HTPASSWD_KEY) && object.entries("data").count() == 1;
+        fields.add(HTPASSWD_FIELD, if is_htpasswd { "true" } else { "false" });
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {

@@ -4,57 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use corten_codec::{Decode, Encode};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
-use k8s_openapi::{ClusterResourceScope, Metadata, NamespaceResourceScope, Resource};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-macro_rules! kind {
-    ($type:ident, $spec:ty, $kind:literal, $version:literal, $plural:literal, $scope:ty) => {
-        #[doc = concat!("An object of kind ", $kind, ".")]
-        #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-        #[serde(default)]
-        pub struct $type {
-            /// Standard metadata.
-            pub metadata: ObjectMeta,
-            /// The desired state.
-            pub spec: $spec,
-            /// Untyped, because other controllers' entries must be kept as they are.
-            pub status: Value,
-        }
+use crate::rules::custom_kind::custom_kind;
 
-        impl Decode for $type {}
-        impl Encode for $type {}
-
-        impl Resource for $type {
-            const API_VERSION: &'static str = concat!("gateway.networking.k8s.io/", $version);
-            const GROUP: &'static str = super::GROUP;
-            const KIND: &'static str = $kind;
-            const VERSION: &'static str = $version;
-            const URL_PATH_SEGMENT: &'static str = $plural;
-            type Scope = $scope;
-        }
-
-        impl Metadata for $type {
-            type Ty = ObjectMeta;
-
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-
-            fn metadata_mut(&mut self) -> &mut ObjectMeta {
-                &mut self.metadata
-            }
-        }
-    };
-}
-
-kind! { GatewayClass, GatewayClassSpec, "GatewayClass", "v1", "gatewayclasses", ClusterResourceScope }
-kind! { Gateway, GatewaySpec, "Gateway", "v1", "gateways", NamespaceResourceScope }
-kind! { HttpRoute, HttpRouteSpec, "HTTPRoute", "v1", "httproutes", NamespaceResourceScope }
+custom_kind! { GatewayClass, GatewayClassSpec, "gateway.networking.k8s.io", "GatewayClass", "v1", "gatewayclasses", ClusterResourceScope }
+custom_kind! { Gateway, GatewaySpec, "gateway.networking.k8s.io", "Gateway", "v1", "gateways", NamespaceResourceScope }
+custom_kind! { HttpRoute, HttpRouteSpec, "gateway.networking.k8s.io", "HTTPRoute", "v1", "httproutes", NamespaceResourceScope }
 // Older releases of the definitions have no v1 of this kind.
-kind! { ReferenceGrant, ReferenceGrantSpec, "ReferenceGrant", "v1beta1", "referencegrants", NamespaceResourceScope }
+custom_kind! { ReferenceGrant, ReferenceGrantSpec, "gateway.networking.k8s.io", "ReferenceGrant", "v1beta1", "referencegrants", NamespaceResourceScope }
 
 /// The controller of a class.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -7,6 +7,32 @@ use crate::rules::MetaExt;
 use crate::rules::keys::STORAGE_CLASS_BETA;
 use crate::rules::quantity;
 
+/// What a claim's volume is filled from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceKind {
+    /// A PersistentVolumeClaim.
+    Claim,
+    /// A VolumeSnapshot.
+    Snapshot,
+    /// A kind of a volume populator.
+    Other,
+}
+
+/// The kind and the name of its data source, which is in its own namespace.
+pub fn data_source(claim: &PersistentVolumeClaim) -> Option<(SourceKind, &str)> {
+    // The API server copies `dataSource` into this field.
+    let source = claim.spec.as_ref()?.data_source_ref.as_ref()?;
+    let kind = match (
+        source.api_group.as_deref().unwrap_or_default(),
+        source.kind.as_str(),
+    ) {
+        ("", "PersistentVolumeClaim") => SourceKind::Claim,
+        (super::snapshot::GROUP, "VolumeSnapshot") => SourceKind::Snapshot,
+        _ => SourceKind::Other,
+    };
+    Some((kind, &source.name))
+}
+
 /// The name of its StorageClass. `Some("")` asks for no class; `None` takes the default once there is one.
 pub fn class(claim: &PersistentVolumeClaim) -> Option<&str> {
     annotation(&claim.metadata, STORAGE_CLASS_BETA)

@@ -26,6 +26,14 @@ pub const FINALIZER: &str = "local.corten.dev/delete-data";
 pub const THIN: &str = "thin";
 /// The class parameter and volume attribute with the time for which data outlives its claim, as in `24h` or `0`.
 pub const KEEP_DELETED: &str = "keepDeleted";
+/// The class parameter and volume attribute that, set to `directory`, makes a volume a plain directory without a limit.
+pub const LAYOUT: &str = "layout";
+/// The volume attribute with the handle of the volume that this one starts as a copy of.
+pub const SOURCE: &str = "local.corten.dev/source";
+/// The annotation in which a volume's node says when it has taken that copy.
+pub const COPIED_AT: &str = "local.corten.dev/copied-at";
+/// The annotation in which it says why it could not, so far.
+pub const COPY_ERROR: &str = "local.corten.dev/copy-error";
 
 /// As long as the history's default window.
 const KEEP_DELETED_DEFAULT: SignedDuration = SignedDuration::from_hours(24);
@@ -44,11 +52,74 @@ pub fn size_for(requested: i64) -> i64 {
     requested.max(SIZE_MIN).saturating_add(MIB - 1) / MIB * MIB
 }
 
-/// Whether these class parameters or volume attributes ask for a sparse file.
+/// Whether these class parameters or volume attributes reserve no space.
 pub fn is_thin(parameters: Option<&LabelMap>) -> bool {
+    is_directory(parameters)
+        || parameters
+            .and_then(|it| it.get(THIN))
+            .is_some_and(|value| value == "true")
+}
+
+/// Whether these class parameters or volume attributes ask for a directory in place of a file.
+pub fn is_directory(parameters: Option<&LabelMap>) -> bool {
     parameters
-        .and_then(|it| it.get(THIN))
-        .is_some_and(|value| value == "true")
+        .and_then(|it| it.get(LAYOUT))
+        .is_some_and(|value| value == "directory")
+}
+
+/// The handle of the volume that a local volume starts as a copy of.
+pub fn source_of(volume: &PersistentVolume) -> Option<&str> {
+    let source = volume::csi(volume).filter(|source| source.driver == DRIVER)?;
+    source
+        .volume_attributes
+        .as_ref()?
+        .get(SOURCE)
+        .map(String::as_str)
+}
+
+/// When its node has taken the copy.
+pub fn copied_at(volume: &PersistentVolume) -> Option<Timestamp> {
+    annotation(&volume.metadata, COPIED_AT)?.parse().ok()
+}
+
+/// Why its node has not taken the copy so far.
+pub fn copy_error(volume: &PersistentVolume) -> Option<&str> {
+    annotation(&volume.metadata, COPY_ERROR)
+}
+
+/// Whether the copy is still to be taken. Until then the volume is not bound, and the data of its source is not deleted.
+pub fn awaits_copy(volume: &PersistentVolume) -> bool {
+    source_of(volume).is_some()
+        && copied_at(volume).is_none()
+        && volume::phase(volume) != "Released"
+}
+
+/// Whether one of `all` still needs the volume's data for its copy.
+pub fn is_being_copied(
+    volume: &PersistentVolume,
+    all: &[std::sync::Arc<PersistentVolume>],
+) -> bool {
+    let handle = volume::csi(volume).map(|it| it.volume_handle.as_str());
+    all.iter()
+        .any(|it| source_of(it) == handle && awaits_copy(it))
+}
+
+/// Whether the volume holds a snapshot, and so belongs to no claim.
+pub fn is_snapshot(volume: &PersistentVolume) -> bool {
+    source_of(volume).is_some()
+        && volume::claim_ref(volume)
+            .is_some_and(|it| it.kind.as_deref() == Some("VolumeSnapshotContent"))
+}
+
+/// Why a volume can have neither a snapshot nor a clone.
+pub fn cannot_be_copied(volume: &PersistentVolume) -> Option<&'static str> {
+    if node_of(volume).is_none() || reservation(volume).is_none() {
+        Some("it was not provisioned as a local volume")
+    } else if is_directory(volume::csi(volume)?.volume_attributes.as_ref()) {
+        Some("a volume with the layout directory cannot be copied at one moment")
+    } else {
+        None
+    }
 }
 
 /// The bytes of a pool that a new volume for the claim would take.
@@ -125,8 +196,12 @@ pub fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Optio
         Some(
             "a local volume is on one node: ask for ReadWriteOnce, or use a class with network storage",
         )
-    } else if spec.data_source.is_some() || spec.data_source_ref.is_some() {
-        Some("a local volume cannot be filled from a data source")
+    } else if claim::data_source(claim).is_some_and(|it| it.0 == claim::SourceKind::Other) {
+        Some("a local volume can be filled only from a claim or a VolumeSnapshot")
+    } else if is_directory(class.parameters.as_ref())
+        && (claim::data_source(claim).is_some() || spec.volume_mode.as_deref() == Some("Block"))
+    {
+        Some("a volume with the layout directory has no data source, and is no block device")
     } else if spec.selector.is_some() {
         Some("a claim with a selector is only bound to existing volumes")
     } else if spec
@@ -138,10 +213,11 @@ pub fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Optio
     } else if !parameters.all(|(key, value)| match key.as_str() {
         THIN => value.parse::<bool>().is_ok(),
         KEEP_DELETED => parse_keep_deleted(value).is_some(),
+        LAYOUT => ["file", "directory"].contains(&value.as_str()),
         _ => false,
     }) {
         Some(
-            "the parameters of a local StorageClass are thin, which is true or false, and keepDeleted, a time as in 24h",
+            "the parameters of a local StorageClass are thin (true or false), keepDeleted (a time as in 24h) and layout (file or directory)",
         )
     } else {
         None

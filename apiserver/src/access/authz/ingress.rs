@@ -1,7 +1,7 @@
-//! Lets the nodes that run the ingress read its certificates.
+//! Lets the nodes that run the ingress read its certificates and htpasswd files.
 //!
 //! Invariant: a node can only list or watch one named Secret that an Ingress or Gateway of the built-in ingress uses,
-//! and only with a field selector for key pairs. So naming any other Secret in an Ingress discloses nothing.
+//! and only with a field selector for these. So naming any other Secret in an Ingress discloses nothing.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -100,7 +100,10 @@ impl Certificates {
             }),
             "ingresses" => update(&mut self.ingresses, change, |object| {
                 let object = typed(object)?;
-                let secrets = ingress::secrets_of(&object).map(str::to_owned).collect();
+                let secrets = ingress::secrets_of(&object)
+                    .chain(ingress::htpasswd_secret(&object.metadata))
+                    .map(str::to_owned)
+                    .collect();
                 Some((ingress::class_of(&object)?.to_owned(), secrets))
             }),
             "gatewayclasses" => update(&mut self.gateway_classes, change, typed),
@@ -109,12 +112,13 @@ impl Certificates {
         }
     }
 
-    /// Whether this is a node's read of a certificate that its ingress needs.
+    /// Whether this is a node's read of a Secret that its ingress needs.
     pub(super) fn allows(&self, asked: &Attributes<'_>) -> bool {
-        let selects_tls = |text| {
+        let is_narrow = |text| {
             FieldSelector::parse(text).is_ok_and(|it| {
                 // Proxies of older releases select by type.
                 it.required_value(ingress::KEY_PAIR_FIELD) == Some("true")
+                    || it.required_value(ingress::HTPASSWD_FIELD) == Some("true")
                     || it.required_value("type") == Some(SECRET_TYPE_TLS)
             })
         };
@@ -126,7 +130,7 @@ impl Certificates {
             && matches!(asked.verb, "list" | "watch")
             && !asked.name.is_empty()
             && asked.user.node_name().is_some_and(runs_ingress)
-            && asked.field_selector.is_some_and(selects_tls)
+            && asked.field_selector.is_some_and(is_narrow)
             && (self.ingress_uses(asked.namespace, asked.name)
                 || self.gateway_uses(asked.namespace, asked.name))
     }

@@ -139,8 +139,8 @@ pub(super) fn restrict(write: &Write<'_>, node: &str) -> Result<(), String> {
     };
     let (allowed, rule) = match write.resource {
         "persistentvolumes" => (
-            same_except(mask_finalizer),
-            "remove the finalizer of its local volumes",
+            same_except(mask_local),
+            "remove the finalizer of its local volumes, and report on their copies",
         ),
         "persistentvolumeclaims" => (
             same_except(mask_resize),
@@ -161,7 +161,10 @@ pub(super) fn restrict(write: &Write<'_>, node: &str) -> Result<(), String> {
     }
 }
 
-fn mask_finalizer(volume: &mut Value) {
+fn mask_local(volume: &mut Value) {
+    for annotation in [local::COPIED_AT, local::COPY_ERROR] {
+        volume["metadata"]["annotations"][annotation] = Value::Null;
+    }
     let finalizers = &mut volume["metadata"]["finalizers"];
     *finalizers = finalizers
         .as_array()

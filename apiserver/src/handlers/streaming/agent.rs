@@ -137,6 +137,13 @@ impl Agents {
                 Err(error) => last = error,
             }
         }
+        if let Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) =
+            last.get_ref().and_then(|it| it.downcast_ref())
+        {
+            return Err(std::io::Error::other(format!(
+                "{last}; a kubelet needs serverTLSBootstrap: true"
+            )));
+        }
         Err(last)
     }
 }

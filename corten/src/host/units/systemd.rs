@@ -33,13 +33,17 @@ impl Systemd {
         for &unit in units {
             write_public(&path(unit), &unit_file(layout, unit))?;
         }
-        write_public(&Path::new(DIRECTORY).join(PODS), &pods_file(layout, units))?;
         // Pods together have a weight of 39 for each core, and the rest of the system has 100.
         let weight = (400 * std::thread::available_parallelism()?.get()).min(10_000);
         write_public(
             &Path::new(DIRECTORY).join(SLICE),
             &format!("[Unit]\nDescription=Corten control plane\n\n[Slice]\nCPUWeight={weight}\n"),
         )?;
+        // A kubelet stops its pods itself.
+        if !units.contains(&Role::NodeAgent.into()) {
+            return systemctl(&["enable"], units).await.map(drop);
+        }
+        write_public(&Path::new(DIRECTORY).join(PODS), &pods_file(layout, units))?;
         systemctl(&["enable", PODS], units).await?;
         systemctl(&["start", "--no-block", PODS], &[])
             .await

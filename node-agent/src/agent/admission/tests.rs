@@ -36,7 +36,7 @@ fn evaluate_on(taints: Value, pressures: Pressures, others: &[&Pod], pod: &Pod) 
     let own: Capacity = own.map(|(name, amount)| (name.to_owned(), amount)).into();
     let node_state = NodeState {
         node: &node,
-        allocatable: with_extended(&own, &node),
+        allocatable: with_extended(&own, &node, &Resources::new()),
         pressures,
         sysctls: &Allowed::default(),
         apparmor: false,

@@ -72,22 +72,22 @@ pub(super) async fn start(
             .check()
             .map_err(|error| setting("image_gc_high_threshold")(&error))?,
     });
-    let storage = Storage::start(config, client, objects.clone(), stop).map_err(|source| {
-        BuildError::Path {
-            what: "preparing the kubelet directory",
-            path: config.resolved_kubelet_dir(),
-            source,
-        }
-    })?;
-    let devices = Devices::start(config, node, client, stop);
+    let unusable = |source| BuildError::Path {
+        what: "preparing the kubelet directory",
+        path: config.resolved_kubelet_dir(),
+        source,
+    };
+    let storage = Storage::start(config, client, objects.clone(), stop).map_err(unusable)?;
+    let devices = Devices::start(config, node, client, stop).map_err(unusable)?;
     let registry = config.resolved_kubelet_dir().join("plugins_registry");
+    let handlers = devices
+        .plugin_handlers()
+        .into_iter()
+        .chain([storage.plugin_handler()]);
     spawn_until(
         "plugins",
         stop,
-        crate::plugins::watch(
-            registry,
-            vec![storage.plugin_handler(), devices.plugin_handler()],
-        ),
+        crate::plugins::watch(registry, handlers.collect()),
     );
     let objects: Arc<dyn ObjectSource> = objects;
     let services = Services {
@@ -109,18 +109,9 @@ async fn network(
     recorder: &Recorder,
     stop: &Shutdown,
 ) -> Result<Arc<dyn PodNetwork>, BuildError> {
-    let cluster_cidrs = config
-        .cluster_cidr
-        .map(|it| it.to_vec())
-        .unwrap_or_default();
-    let network = BridgeNetwork::new(NetworkConfig {
-        state_dir: config.data_dir.join("network"),
-        bridge: link_name("br", node, &config.cgroup_prefix),
-        table: "corten-hostports".to_owned(),
-        mtu: pod_mtu(config),
-    });
+    let network = bridge(config, node);
     if config.cni {
-        let removed = network.remove(cluster_cidrs).await;
+        let removed = network.remove(cluster_cidrs(config)).await;
         removed.map_err(|error| setting("removing the built-in pod network")(&error))?;
         return Ok(cni_network(config, stop)?);
     }
@@ -141,18 +132,44 @@ async fn network(
         stop,
         cni::warn_of_ignored(config.cni_conf_dir.clone(), warn),
     );
+    Ok(repaired(network, config, stop))
+}
+
+pub(crate) fn cluster_cidrs(config: &Config) -> Vec<ipnet::IpNet> {
+    config
+        .cluster_cidr
+        .map(|it| it.to_vec())
+        .unwrap_or_default()
+}
+
+/// The built-in network, with nothing in the kernel changed yet.
+pub(crate) fn bridge(config: &Config, node: &str) -> BridgeNetwork {
+    BridgeNetwork::new(NetworkConfig {
+        state_dir: config.data_dir.join("network"),
+        bridge: link_name("br", node, &config.cgroup_prefix),
+        table: "corten-hostports".to_owned(),
+        mtu: pod_mtu(config),
+    })
+}
+
+/// Keeps it in repair until `stop`.
+pub(crate) fn repaired(
+    network: BridgeNetwork,
+    config: &Config,
+    stop: &Shutdown,
+) -> Arc<BridgeNetwork> {
     let network = Arc::new(network);
     let repair = Repair {
         network: Arc::clone(&network),
         node_ip: addresses(config)[0],
-        cluster_cidrs,
+        cluster_cidrs: cluster_cidrs(config),
         cluster_dns: config.cluster_dns.clone(),
         open_firewall: config.open_firewall,
         probe_firewall: config.probe_firewall,
         proxy: config.proxy_health,
     };
     spawn_until("network-repair", stop, repair.run());
-    Ok(network)
+    network
 }
 
 fn cni_network(config: &Config, stop: &Shutdown) -> Result<Arc<CniNetwork>, BuildError> {
@@ -191,7 +208,7 @@ fn pod_mtu(config: &Config) -> u32 {
     })
 }
 
-pub(super) fn routes(
+pub(crate) fn routes(
     config: &Config,
     client: &Client,
     node: &str,

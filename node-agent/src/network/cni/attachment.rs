@@ -61,7 +61,18 @@ impl Attachment {
 
     /// Whether containers of this boot may have been given its addresses.
     pub(super) fn is_complete(&self) -> bool {
-        self.result.is_some() && self.boot_id == boot_id()
+        self.was_added() && self.boot_id == boot_id()
+    }
+
+    pub(super) fn was_added(&self) -> bool {
+        self.result.is_some()
+    }
+
+    /// Whether the pod has to wait for the remaining DELs. It does not for a plugin that was uninstalled, as Istio's is
+    /// with the mesh.
+    pub(super) fn holds_pod(&self) -> bool {
+        let is_installed = |plugin: &Plugin| self.programs.find(&plugin.program).is_ok();
+        self.is_complete() && self.list.plugins.iter().any(is_installed)
     }
 
     /// Writes the record so that it survives a power loss, as the files of `host-local` do.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: keys that are unknown here reach the plugin unchanged.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -42,20 +43,26 @@ struct Header {
     plugins: Vec<Plugin>,
 }
 
-/// The file in `dir` that a container runtime would use: the first by name.
-pub(super) fn config_file(dir: &Path) -> Option<PathBuf> {
-    let paths = std::fs::read_dir(dir).ok()?.flatten().map(|it| it.path());
+/// The configurations in `dir`, by name. A container runtime uses the first.
+pub(super) fn config_files(dir: &Path) -> BTreeSet<PathBuf> {
+    let paths = std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path());
     let is_config = |path: &PathBuf| {
         let extension = path.extension().and_then(|it| it.to_str());
         matches!(extension, Some("conf" | "conflist" | "json")) && !path.is_dir()
     };
-    paths.filter(is_config).min()
+    paths.filter(is_config).collect()
 }
 
 impl List {
     /// Reads the first file in `dir`. A broken one is an error: the next could be a network without the intended policies.
     pub(super) fn load(dir: &Path) -> Result<Self, NetworkError> {
-        let file = config_file(dir).ok_or_else(|| NetworkError::NoCniConfig(dir.to_owned()))?;
+        let file = config_files(dir)
+            .pop_first()
+            .ok_or_else(|| NetworkError::NoCniConfig(dir.to_owned()))?;
         let is_list = file.extension().is_some_and(|it| it == "conflist");
         let text = std::fs::read(&file).map_err(|error| error.to_string());
         text.and_then(|text| Self::parse(&text, is_list))

@@ -62,9 +62,7 @@ impl PodMachine {
                 self.volumes = SetupState::Ready
             }
             Event::VolumesFailed { message } => self.setup_failed("FailedMount", message, now),
-            Event::DevicesFailed { message } => {
-                self.setup_failed("FailedPrepareDynamicResources", message, now)
-            }
+            Event::DevicesFailed { reason, message } => self.setup_failed(reason, message, now),
             Event::VolumesGone { error: None } => self.volumes = SetupState::Gone,
             Event::VolumesGone { error: Some(cause) } => {
                 self.report(EventKind::Warning, "FailedUnmount", cause, None);

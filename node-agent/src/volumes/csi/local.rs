@@ -5,7 +5,9 @@
 //! such as after a restore from backup, is kept and reported. A volume that has existed is never created again.
 
 mod controller;
+mod copy;
 mod driver;
+mod fill;
 mod inventory;
 mod loop_device;
 mod pool;
@@ -66,6 +68,11 @@ pub(super) fn start(config: &Config, storage: &Arc<Storage>, stop: &Shutdown) ->
     let volumes = Cache::start(&storage.client, CacheOptions::all().select(own), stop);
     let storage = storage.clone();
     let inventory = inventory::keep(storage.clone(), driver.pool.clone(), volumes.clone());
+    spawn_until(
+        "local-copies",
+        stop,
+        Box::pin(fill::keep(storage.clone(), driver.clone(), volumes.clone())),
+    );
     spawn_until("local-inventory", stop, inventory);
     spawn_until("local-volumes", stop, async move {
         match storage.drivers.register(&plugin).await {
@@ -81,7 +88,10 @@ async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVo
     let mut published = Ok((String::new(), 0_i64));
     loop {
         let (revision, list) = (volumes.revision(), volumes.list());
-        for volume in &list {
+        let deleted = list
+            .iter()
+            .filter(|it| it.metadata.deletion_timestamp.is_some());
+        for volume in deleted.filter(|it| !local::is_being_copied(it, &list)) {
             if let Err(error) = reclaim(storage, driver, volume).await {
                 tracing::warn!(
                     volume = volume::name(volume),

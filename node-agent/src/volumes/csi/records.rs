@@ -66,10 +66,16 @@ impl Layout {
         if std::os::unix::net::UnixStream::connect(root.join("pod-resources/kubelet.sock")).is_ok()
         {
             return Err(io::Error::other(
-                "a running kubelet uses it; stop it, or set kubelet_dir",
+                "a running kubelet or node agent uses it; stop it, or set kubelet_dir",
             ));
         }
-        for name in ["plugins", "plugins_registry", "pods"] {
+        for name in [
+            "device-plugins",
+            "plugins",
+            "plugins_registry",
+            "pod-resources",
+            "pods",
+        ] {
             fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o750)

@@ -69,7 +69,7 @@ fn assert_same_rules(teams: usize, peers: &Value, port: &Value) -> [usize; 3] {
     };
     let count = sent.len();
     let [part, whole]: [Snapshot; 2] = [(relevant, sent), (whole, pods)]
-        .map(|(relevant, pods)| snapshot("n0", &relevant, pods, &nodes));
+        .map(|(relevant, pods)| snapshot("n0", &relevant, pods, &nodes, None, None));
     assert_eq!(compile(&part), compile(&whole), "{spec}");
     [watches, count, part.namespaces.len() + part.tunnels.len()]
 }

@@ -39,13 +39,8 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
     let mark = format!("{MASQUERADE_MARK:#x}");
     let (ip, address) = (table.family.nft(), table.family.nft_type());
     let loopback = table.family.loopback();
-    let (pods, services) = (scope.pod_cidr, scope.service_cidr);
-    let leaving = match scope.masquerades_pods {
-        true => format!(
-            "{ip} saddr {pods} {ip} daddr != {pods} fib daddr type != local oifname != \"lo\" masquerade fully-random"
-        ),
-        false => String::new(),
-    };
+    let services = scope.service_cidr;
+    let hooks = hooks(ip, scope);
     format!(
         "table {table} {{
   map services {{ type {address} . inet_proto . inet_service : verdict; }}
@@ -77,7 +72,21 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
     {ip} daddr @addresses goto refuse
     {ip} daddr {services} drop
   }}
-  chain nat-prerouting {{
+{hooks}}}
+"
+    )
+}
+
+fn hooks(ip: &str, scope: &Scope) -> String {
+    let (mark, pods) = (format!("{MASQUERADE_MARK:#x}"), scope.pod_cidr);
+    let leaving = match scope.masquerades_pods {
+        true => format!(
+            "{ip} saddr {pods} {ip} daddr != {pods} fib daddr type != local oifname != \"lo\" masquerade fully-random"
+        ),
+        false => String::new(),
+    };
+    format!(
+        "  chain nat-prerouting {{
     type nat hook prerouting priority -100; policy accept;
     jump dispatch
   }}
@@ -105,7 +114,6 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
     ct state new jump closed-ports
     ct state new jump unused
   }}
-}}
 "
     )
 }

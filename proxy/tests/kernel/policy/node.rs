@@ -86,6 +86,7 @@ impl Node {
         let snapshot = Snapshot {
             tunnels: Vec::new(),
             has_cni: false,
+            cni_bridge: None,
             node: "n1".to_owned(),
             pod_cidrs: from_value(json!(["10.244.0.0/24", "fd00::/64"])).expect("CIDRs"),
             policies: Vec::new(),

@@ -176,7 +176,7 @@ impl<'a> Demand<'a> {
                 continue;
             }
             let class = storage.class_of(claim).filter(|it| {
-                storage::waits_for_consumer(it) && claim::volume_name(claim).is_none()
+                storage::waits_for_consumer(claim, it) && claim::volume_name(claim).is_none()
             });
             let class = class.ok_or("pod has unbound immediate PersistentVolumeClaims")?;
             unbound.push(Unbound::new(storage, claim, class));

@@ -1,13 +1,13 @@
 //! The CSI node service of local volumes. It knows nothing of the Kubernetes API. Invariant: one operation per volume
 //! runs at a time, and it runs to its end even if the caller gives up.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use corten_api::rules::storage::local::{POOL, THIN, size_for};
+use corten_api::rules::storage::local::{POOL, SOURCE, THIN, is_directory, size_for};
 use corten_proto::plugins::csi;
 use csi::node_service_capability::{Rpc, rpc};
 use csi::volume_capability::AccessType;
@@ -32,6 +32,24 @@ pub struct Driver {
     busy: Arc<Mutex<HashSet<String>>>,
 }
 
+/// A volume that no other operation has until this is dropped.
+pub(super) struct Locked {
+    volume: Volume,
+    busy: Arc<Mutex<HashSet<String>>>,
+}
+
+impl Locked {
+    pub(super) fn volume(&self) -> &Volume {
+        &self.volume
+    }
+}
+
+impl Drop for Locked {
+    fn drop(&mut self) {
+        self.busy.lock().remove(&self.volume.name);
+    }
+}
+
 impl Driver {
     /// A driver for the volumes in `dir`, which leaves `headroom_percent` of the disk free.
     pub fn new(name: &str, node: &str, dir: &Path, headroom_percent: i64) -> Self {
@@ -48,24 +66,15 @@ impl Driver {
 
     /// Serves CSI's identity, controller and node services until the future is dropped.
     pub async fn serve(self, listener: UnixListener) {
-        let server = tonic::transport::Server::builder()
-            .add_service(csi::identity_server::IdentityServer::new(self.clone()))
-            .add_service(csi::controller_server::ControllerServer::new(self.clone()))
-            .add_service(csi::node_server::NodeServer::new(self));
-        if let Err(error) = server
-            .serve_with_incoming(tokio_stream::wrappers::UnixListenerStream::new(listener))
-            .await
-        {
-            tracing::error!(%error, "the driver for local volumes stopped");
-        }
+        let routes =
+            tonic::service::Routes::new(csi::identity_server::IdentityServer::new(self.clone()))
+                .add_service(csi::controller_server::ControllerServer::new(self.clone()))
+                .add_service(csi::node_server::NodeServer::new(self));
+        crate::plugins::serve(listener, routes).await;
     }
 
-    /// Runs blocking work on a volume.
-    pub(super) async fn on_volume<T: Send + 'static>(
-        &self,
-        id: &str,
-        work: impl FnOnce(&Volume) -> io::Result<T> + Send + 'static,
-    ) -> Reply<T> {
+    /// Fails with `Aborted` while another operation has the volume.
+    pub(super) fn lock(&self, id: &str) -> tonic::Result<Locked> {
         if id.is_empty() || id.contains('/') {
             return Err(Status::invalid_argument(
                 "the volume ID must be a file name",
@@ -76,18 +85,23 @@ impl Driver {
                 "an earlier operation on the volume is still running",
             ));
         }
-        let (volume, busy) = (
-            Volume {
+        Ok(Locked {
+            volume: Volume {
                 pool: self.pool.clone(),
                 name: id.to_owned(),
             },
-            self.busy.clone(),
-        );
-        let done = tokio::task::spawn_blocking(move || {
-            let result = work(&volume);
-            busy.lock().remove(&volume.name);
-            result
-        });
+            busy: self.busy.clone(),
+        })
+    }
+
+    /// Runs blocking work on a volume.
+    pub(super) async fn on_volume<T: Send + 'static>(
+        &self,
+        id: &str,
+        work: impl FnOnce(&Volume) -> io::Result<T> + Send + 'static,
+    ) -> Reply<T> {
+        let locked = self.lock(id)?;
+        let done = tokio::task::spawn_blocking(move || work(locked.volume()));
         done.await
             .map_err(io::Error::other)?
             .map(Response::new)
@@ -116,14 +130,20 @@ impl csi::node_server::Node for Driver {
             path(&call.staging_target_path)?,
             mount_options(call.volume_capability.as_ref())?,
         );
-        let context = call.volume_context;
+        let context: BTreeMap<_, _> = call.volume_context.into_iter().collect();
         self.on_volume(&call.volume_id, move |volume| {
             context
                 .get(POOL)
                 .map_or(Ok(()), |pool| volume.check_pool(pool))?;
+            if is_directory(Some(&context)) {
+                let options = options.ok_or(ErrorKind::InvalidInput)?;
+                return volume
+                    .mount_directory(&target, &options)
+                    .map(|()| csi::NodeStageVolumeResponse {});
+            }
             if let Some(bytes) = context.get(super::SIZE).and_then(|it| it.parse().ok()) {
-                // A volume written by hand, without a pool, adopts an existing file.
-                if context.contains_key(POOL) {
+                // A volume written by hand, without a pool, adopts an existing file. A copy is never made empty.
+                if context.contains_key(POOL) && !context.contains_key(SOURCE) {
                     volume.check_not_deleted()?;
                     volume.create(
                         bytes,
@@ -206,7 +226,10 @@ impl csi::node_server::Node for Driver {
                     available,
                 }
             };
-            let (size, disk) = (volume.size()?, rustix::fs::statvfs(&target)?);
+            if !volume.directory().exists() {
+                volume.size()?;
+            }
+            let disk = rustix::fs::statvfs(&target)?;
             let usage = if target.is_dir() {
                 let bytes =
                     [disk.f_blocks, disk.f_bfree, disk.f_bavail].map(|it| it * disk.f_frsize);
@@ -215,7 +238,7 @@ impl csi::node_server::Node for Driver {
                     usage(Unit::Inodes, [disk.f_files, disk.f_ffree, disk.f_ffree]),
                 ]
             } else {
-                vec![usage(Unit::Bytes, [size, size, 0])]
+                vec![usage(Unit::Bytes, [volume.size()?, volume.size()?, 0])]
             };
             Ok(csi::NodeGetVolumeStatsResponse { usage })
         })
@@ -231,6 +254,12 @@ impl csi::node_server::Node for Driver {
             size(call.get_ref().capacity_range)?,
         );
         self.on_volume(&call.get_ref().volume_id, move |volume| {
+            // A directory has no limit to raise.
+            if volume.directory().exists() {
+                return Ok(csi::NodeExpandVolumeResponse {
+                    capacity_bytes: bytes.cast_signed(),
+                });
+            }
             volume.grow(bytes)?;
             if target.metadata()?.is_dir() {
                 volume.resize_mounted()?;

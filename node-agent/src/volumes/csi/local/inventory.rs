@@ -42,11 +42,7 @@ pub(super) async fn keep(storage: Arc<Storage>, pool: Pool, volumes: Cache<Persi
         if !names.is_empty() {
             let dir = pool.dir.display();
             tracing::warn!(%dir, ?names, "keeping volume files that no PersistentVolume names");
-            let first: Vec<String> = names
-                .iter()
-                .take(NAMES_MAX)
-                .map(|it| format!("{it}.img"))
-                .collect();
+            let first: Vec<String> = names.iter().take(NAMES_MAX).cloned().collect();
             let message = format!(
                 "{} file(s) in {dir} belong to no PersistentVolume and are kept: {}",
                 names.len(),
@@ -65,19 +61,19 @@ async fn unknown_files(
     volumes: Vec<Arc<PersistentVolume>>,
 ) -> Result<BTreeSet<String>, SetupError> {
     blocking(move || {
-        let mut files = pool.names()?;
+        let mut files = pool.files()?;
         for source in volumes.iter().filter_map(|it| volume::csi(it)) {
             files.remove(&source.volume_handle);
         }
         // A volume written by hand lacks the label by which this node finds its own, but a pod may use it.
-        files.retain(|name| {
+        files.retain(|name, _| {
             let (pool, name) = (pool.clone(), name.clone());
             !matches!(
                 LoopDevice::find(&Volume { pool, name }.image()),
                 Ok(Some(_))
             )
         });
-        Ok(files)
+        Ok(files.into_values().collect())
     })
     .await
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! <pool>/<volume>.img                the data; it gets this name only once it is complete
+//! <pool>/<volume>.dir                the data of a volume with the layout `directory`
 //! <pool>/.state/id                   tells this disk from its replacement
 //! <pool>/.state/deleted              the volumes that were deleted, one a line: they are never made again
 //! <pool>/.state/<volume>.new         the file while it is being made
@@ -10,7 +11,7 @@
 //! <pool>/.state/<volume>.thin        space is not reserved
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -20,6 +21,7 @@ use std::process::Command;
 use rustix::fs::FallocateFlags;
 use rustix::thread::CapabilitySet;
 
+use super::copy;
 use super::loop_device::LoopDevice;
 use crate::host::mounts::{self, ignore_absent};
 use crate::volumes::csi::run;
@@ -97,12 +99,25 @@ impl Pool {
         Ok(((taken + disk.f_bavail * disk.f_frsize).cast_signed() - headroom).max(0) >> 20 << 20)
     }
 
-    /// The names of the volumes that have a file.
-    pub(super) fn names(&self) -> io::Result<BTreeSet<String>> {
-        let files = fs::read_dir(&self.dir)?.flatten();
-        let names =
-            files.filter_map(|it| Some(it.file_name().to_str()?.strip_suffix(".img")?.to_owned()));
-        Ok(names.collect())
+    /// The file or directory of each volume, by the volume's name.
+    pub(super) fn files(&self) -> io::Result<BTreeMap<String, String>> {
+        let files = fs::read_dir(&self.dir)?
+            .flatten()
+            .filter_map(|it| it.file_name().into_string().ok());
+        let named = |file: String| {
+            Some((
+                file.strip_suffix(".img")
+                    .or(file.strip_suffix(".dir"))?
+                    .to_owned(),
+                file,
+            ))
+        };
+        Ok(files.filter_map(named).collect())
+    }
+
+    /// It exists while a volume is frozen. There is one copy at a time.
+    pub(super) fn freeze_record(&self) -> PathBuf {
+        self.state().join("frozen")
     }
 
     fn state(&self) -> PathBuf {
@@ -113,6 +128,10 @@ impl Pool {
 impl Volume {
     pub(super) fn image(&self) -> PathBuf {
         self.pool.dir.join(format!("{}.img", self.name))
+    }
+
+    pub(super) fn directory(&self) -> PathBuf {
+        self.pool.dir.join(format!("{}.dir", self.name))
     }
 
     pub(super) fn state(&self, what: &str) -> PathBuf {
@@ -143,7 +162,7 @@ impl Volume {
     /// Fails for a volume that was deleted, and that a restore of the store has brought back.
     pub(super) fn check_not_deleted(&self) -> io::Result<()> {
         let list = self.pool.state().join(DELETED);
-        if self.image().try_exists()? || !list.try_exists()? {
+        if self.image().try_exists()? || self.directory().try_exists()? || !list.try_exists()? {
             return Ok(());
         }
         for line in BufReader::new(File::open(list)?).split(b'\n') {
@@ -161,6 +180,94 @@ impl Volume {
 
     /// Creates the volume, unless it exists or has existed.
     pub(super) fn create(&self, bytes: u64, block: bool, thin: bool) -> io::Result<()> {
+        self.create_with(thin, |file, path| {
+            file.set_len(bytes)?;
+            if !block {
+                run(Command::new("mkfs.ext4").args(MKFS).arg(path), &[0])?;
+            }
+            Ok(())
+        })
+    }
+
+    /// The same, with the data that `source` has now. It gets at least `bytes`.
+    pub(super) fn create_from(
+        &self,
+        source: &Self,
+        bytes: u64,
+        block: bool,
+        thin: bool,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
+        if !self.image().try_exists()?
+            && !source.image().try_exists()?
+            && !source.state("created").try_exists()?
+        {
+            // No pod has used the source yet.
+            source
+                .check_not_deleted()
+                .map_err(|_| io::Error::new(ErrorKind::NotFound, "the source was deleted"))?;
+            return self.create(bytes, block, thin);
+        }
+        self.create_with(thin, |file, path| {
+            let size = source.size()?;
+            if copy::data_bytes(&source.image())?.cast_signed()
+                > self.pool.size(std::iter::empty())?
+            {
+                return Err(io::Error::new(
+                    ErrorKind::StorageFull,
+                    format!("{} has no room for the data", self.pool.dir.display()),
+                ));
+            }
+            file.set_len(size.max(bytes))?;
+            // Before the source is frozen in vain.
+            self.reserve(file, size.max(bytes))?;
+            copy::copy(
+                &source.image(),
+                block,
+                file,
+                [&self.state("clone"), &self.pool.freeze_record()],
+                is_wanted,
+            )?;
+            if !block && (bytes > size || source.state("growing").exists()) {
+                run(Command::new("e2fsck").arg("-fp").arg(path), &[0, 1])?;
+                run(Command::new("resize2fs").arg(path), &[0])?;
+                // resize2fs truncates a file to whole block groups.
+                file.set_len(size.max(bytes))?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Mounts the volume's directory, and creates it unless it has existed.
+    pub(super) fn mount_directory(&self, target: &Path, options: &[String]) -> io::Result<()> {
+        let directory = self.directory();
+        // The volume is open to any user of its pod, so the pool must keep the host's users out.
+        fs::set_permissions(&self.pool.dir, Permissions::from_mode(0o700))?;
+        if !self.state("created").try_exists()? {
+            self.check_not_deleted()?;
+            fs::create_dir_all(&directory)?;
+            fs::set_permissions(&directory, Permissions::from_mode(0o777))?;
+            sync(&self.pool.dir)?;
+            self.mark("created")?;
+        }
+        if !mounts::is_mounted(target) {
+            run(
+                Command::new("mount")
+                    .args(["-o", &format!("bind,{}", options.join(","))])
+                    .arg(directory)
+                    .arg(target),
+                &[0],
+            )?;
+        }
+        Ok(())
+    }
+
+    /// `write` gets the new file and its path.
+    fn create_with(
+        &self,
+        thin: bool,
+        write: impl FnOnce(&File, &Path) -> io::Result<()>,
+    ) -> io::Result<()> {
         if self.state("created").try_exists()? {
             return self.size().map(drop);
         }
@@ -170,7 +277,7 @@ impl Volume {
                 self.mark("thin")?;
             }
             let new = self.state("new");
-            self.make(&new, bytes, block)
+            self.make(&new, write)
                 .inspect_err(|_| drop(fs::remove_file(&new)))?;
             fs::rename(new, self.image())?;
             sync(&self.pool.dir)?;
@@ -270,6 +377,7 @@ impl Volume {
             ));
         }
         self.detach()?;
+        mounts::remove_tree(&self.directory())?;
         let files = [self.image()]
             .into_iter()
             .chain(["new", "growing", "thin"].map(|it| self.state(it)));
@@ -290,7 +398,11 @@ impl Volume {
         sync(&self.pool.state())
     }
 
-    fn make(&self, path: &Path, bytes: u64, block: bool) -> io::Result<()> {
+    fn make(
+        &self,
+        path: &Path,
+        write: impl FnOnce(&File, &Path) -> io::Result<()>,
+    ) -> io::Result<()> {
         // A new inode, because the mkfs of a killed agent may still write to the old one.
         ignore_absent(fs::remove_file(path))?;
         let file = File::options()
@@ -298,11 +410,8 @@ impl Volume {
             .create_new(true)
             .mode(0o600)
             .open(path)?;
-        file.set_len(bytes)?;
-        if !block {
-            run(Command::new("mkfs.ext4").args(MKFS).arg(path), &[0])?;
-        }
-        self.reserve(&file, bytes)?;
+        write(&file, path)?;
+        self.reserve(&file, file.metadata()?.len())?;
         file.sync_all()
     }
 

@@ -106,3 +106,107 @@ fn a_full_disk_refuses_growth_but_not_deletion() {
         .create(100 * MIB, true, true)
         .expect("a thin volume reserves nothing");
 }
+
+fn beside(volume: &Volume, name: &str) -> Volume {
+    Volume {
+        pool: volume.pool.clone(),
+        name: name.to_owned(),
+    }
+}
+
+fn sh(line: &str) -> String {
+    crate::volumes::csi::run(std::process::Command::new("sh").args(["-ec", line]), &[0]).unwrap()
+}
+
+#[test]
+fn a_copy_of_a_mounted_volume_has_unsynced_writes_and_takes_only_the_space_of_its_data() {
+    let Fixture { volume, target, .. } = &fixture();
+    volume.create(32 * MIB, false, false).unwrap();
+    volume.mount(target, &[]).unwrap();
+    fs::write(target.join("early"), "data").unwrap();
+    let copy = beside(volume, "copy");
+    fs::write(copy.state("new"), "what a killed agent has left").unwrap();
+    copy.create_from(volume, 32 * MIB, false, true, &|| true)
+        .unwrap();
+    fs::write(target.join("late"), "the file system is thawed").unwrap();
+    // As after an agent that was killed before its report.
+    copy.create_from(volume, 32 * MIB, false, true, &|| true)
+        .unwrap();
+    assert!(copy.image().metadata().unwrap().blocks() * 512 < 8 * MIB);
+    sh(&format!("e2fsck -fn {}", copy.image().display()));
+    mounts::remove_point(target).unwrap();
+    fs::create_dir(target).unwrap();
+    copy.mount(target, &[]).unwrap();
+    assert_eq!(
+        sh(&format!("cd {}; grep -r .", target.display())),
+        "early:data"
+    );
+}
+
+#[test]
+fn a_copy_that_does_not_fit_leaves_nothing_and_a_lost_source_gives_no_empty_copy() {
+    let Fixture { volume, .. } = &fixture();
+    volume.create(40 * MIB, true, false).unwrap();
+    fs::write(volume.image(), vec![1; 40 << 20]).unwrap();
+    let copy = beside(volume, "copy");
+    let error = copy
+        .create_from(volume, 40 * MIB, true, true, &|| true)
+        .unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+    assert!(!copy.image().exists() && !copy.state("new").exists());
+    fs::remove_file(volume.image()).unwrap();
+    assert!(
+        copy.create_from(volume, 16 * MIB, true, true, &|| true)
+            .is_err()
+    );
+}
+
+#[test]
+fn a_block_volume_in_use_is_copied_only_where_files_share_blocks() {
+    for is_xfs in [false, true] {
+        let Fixture { volume, dir, .. } = &fixture();
+        let disk = tempfile::NamedTempFile::new().unwrap();
+        if is_xfs {
+            let (disk, dir) = (disk.path().display(), dir.path().display());
+            sh(&format!(
+                "truncate -s 300M {disk}; mkfs.xfs -q {disk}; mount -o loop {disk} {dir}"
+            ));
+            volume.pool.id().unwrap();
+        }
+        volume.create(16 * MIB, true, false).unwrap();
+        let device = sh(&format!(
+            "losetup --find --show {}",
+            volume.image().display()
+        ));
+        sh(&format!("echo data | dd of={device} conv=notrunc"));
+        let copy = beside(volume, "copy");
+        let copied = copy
+            .create_from(volume, 16 * MIB, true, true, &|| true)
+            .map(|()| fs::read(copy.image()).unwrap()[..4].to_vec());
+        let expected = if is_xfs {
+            Ok(b"data".to_vec())
+        } else {
+            Err(std::io::ErrorKind::ResourceBusy)
+        };
+        assert_eq!(copied.map_err(|it| it.kind()), expected);
+    }
+}
+
+#[test]
+fn a_source_is_thawed_after_a_cancelled_copy_and_after_a_killed_one() {
+    let Fixture { volume, target, .. } = &fixture();
+    volume.create(32 * MIB, false, false).unwrap();
+    volume.mount(target, &[]).unwrap();
+    let (copy, record) = (beside(volume, "copy"), volume.pool.freeze_record());
+    let left = record.with_extension("left");
+    let cancel = || fs::copy(&record, &left).is_err();
+    assert!(
+        copy.create_from(volume, 32 * MIB, false, true, &cancel)
+            .is_err()
+    );
+    assert!(!copy.image().exists() && !record.exists());
+    // Freezing fails while it is frozen, and thawing while it is not.
+    sh(&format!("fsfreeze --freeze {}", target.display()));
+    super::copy::thaw(&left);
+    sh(&format!("! fsfreeze --unfreeze {}", target.display()));
+}

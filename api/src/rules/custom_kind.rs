@@ -1,0 +1,45 @@
+//! Declares a kind of another project's CustomResourceDefinition, so that clients can cache it like a built-in one.
+
+macro_rules! custom_kind {
+    ($type:ident, $spec:ty, $group:literal, $kind:literal, $version:literal, $plural:literal, $scope:ty) => {
+        #[doc = concat!("An object of kind ", $kind, ".")]
+        #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+        #[serde(default)]
+        pub struct $type {
+            /// Standard metadata.
+            pub metadata: k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
+            /// The desired state.
+            pub spec: $spec,
+            /// Untyped, because other controllers' entries must be kept as they are.
+            pub status: serde_json::Value,
+        }
+
+        impl corten_codec::Decode for $type {}
+        impl corten_codec::Encode for $type {}
+
+        impl k8s_openapi::Resource for $type {
+            const API_VERSION: &'static str = concat!($group, "/", $version);
+            const GROUP: &'static str = $group;
+            const KIND: &'static str = $kind;
+            const VERSION: &'static str = $version;
+            const URL_PATH_SEGMENT: &'static str = $plural;
+            type Scope = $scope;
+        }
+
+        impl k8s_openapi::Metadata for $type {
+            type Ty = k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+            fn metadata(&self) -> &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
+                &self.metadata
+            }
+
+            fn metadata_mut(
+                &mut self,
+            ) -> &mut k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
+                &mut self.metadata
+            }
+        }
+    };
+}
+
+pub(crate) use custom_kind;

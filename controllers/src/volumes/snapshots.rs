@@ -1,0 +1,193 @@
+//! Snapshots of local volumes: does for their VolumeSnapshotContents what a CSI driver's sidecar does. Watches contents and
+//! volumes; writes both. A snapshot is a volume that no claim can bind, and that its node fills with a copy.
+//!
+//! Invariant: a snapshot's volume has the reclaim policy Retain until a content with the policy Delete is deleted. The mere
+//! absence of a content deletes nothing.
+
+use std::sync::Arc;
+
+use corten_api::codec::Decode;
+use corten_api::rules::MetaExt;
+use corten_api::rules::storage::snapshot::{Content, FINALIZER};
+use corten_api::rules::storage::{local, volume};
+use corten_client::object::reference;
+use corten_client::runner::{Action, Controller, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use serde_json::{Value, json};
+
+use super::{BY_HANDLE, Storage, if_same, name_of};
+use crate::finalizer;
+use crate::starter::Starter;
+
+pub(super) struct Snapshots(pub(super) Storage);
+
+/// The inputs of one plan.
+pub(super) struct View {
+    content: Arc<Content>,
+    /// The volume that holds the snapshot.
+    copy: Option<Arc<PersistentVolume>>,
+    /// The volume that it is taken of.
+    source: Option<Arc<PersistentVolume>>,
+}
+
+pub(super) fn start(storage: &Storage, starter: &mut Starter) {
+    let runner = starter
+        .runner(Snapshots(storage.clone()))
+        .watch(&storage.contents, |_, change| vec![name_of(change)])
+        .watch(&storage.volumes, |it, change| {
+            let contents = it.0.contents.by_index(BY_HANDLE, &name_of(change));
+            contents
+                .iter()
+                .map(|it| it.metadata.name().to_owned())
+                .collect()
+        });
+    starter.spawn(runner);
+}
+
+/// The handle of a local content's snapshot, which is also the name of its volume.
+pub(super) fn handle(content: &Content) -> Option<String> {
+    // The name has the VolumeSnapshot's UID. Unlike the content's own, it is the same after a restore from a backup.
+    let given = content.spec.source.snapshot_handle.clone();
+    (content.spec.driver == local::DRIVER)
+        .then(|| given.unwrap_or_else(|| content.metadata.name().to_owned()))
+}
+
+/// The volume of a content, unless its data is being deleted. A content cannot pass a claim's volume off as a snapshot.
+pub(super) fn copy_of(storage: &Storage, content: &Content) -> Option<Arc<PersistentVolume>> {
+    let found = storage.volumes.get("", &handle(content)?);
+    found.filter(|it| local::is_snapshot(it) && volume::reclaim_policy(it) != "Delete")
+}
+
+impl Controller for Snapshots {
+    type Key = String;
+    type View = Option<View>;
+
+    fn name(&self) -> &'static str {
+        "local-snapshot-controller"
+    }
+
+    fn view(&self, key: &String) -> Option<View> {
+        let content = self
+            .0
+            .contents
+            .get("", key)
+            .filter(|it| handle(it).is_some())?;
+        let sources = content
+            .spec
+            .source
+            .volume_handle
+            .as_ref()
+            .map(|it| self.0.volumes.by_index(BY_HANDLE, it));
+        Some(View {
+            copy: copy_of(&self.0, &content),
+            source: sources.and_then(|mut it| it.pop()),
+            content,
+        })
+    }
+
+    fn plan(&self, view: &Option<View>, now: Timestamp) -> Plan {
+        let Some(View {
+            content,
+            copy,
+            source,
+        }) = view
+        else {
+            return Plan::nothing();
+        };
+        let is_held = finalizer::contains(&**content, FINALIZER);
+        if content.is_released() {
+            let doomed = copy
+                .as_deref()
+                .filter(|_| content.spec.deletion_policy == "Delete");
+            let policy = doomed.map(|it| {
+                Action::merge(
+                    it,
+                    if_same(
+                        it,
+                        json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}),
+                    ),
+                )
+            });
+            return Plan::of(
+                policy
+                    .into_iter()
+                    .chain(is_held.then(|| finalizer::remove(&**content, FINALIZER))),
+            );
+        }
+        if content.metadata.deletion_timestamp.is_some() {
+            return Plan::nothing();
+        }
+        let was_taken = content.spec.source.snapshot_handle.is_some()
+            || content.status["snapshotHandle"].is_string();
+        match (copy, source) {
+            // Without it a content could go before this controller has seen that.
+            _ if !is_held => Plan::of([finalizer::add(&**content, FINALIZER)]),
+            (Some(copy), _) => report(content, status(copy), local::copy_error(copy), now),
+            (None, Some(source)) if !was_taken => match local::cannot_be_copied(source) {
+                None => Plan::of([Action::create(&new_volume(content, source))]),
+                cause => report(content, json!({"readyToUse": false}), cause, now),
+            },
+            (None, _) => {
+                let cause = if was_taken {
+                    "no local snapshot has this handle"
+                } else {
+                    "the volume no longer exists"
+                };
+                report(content, json!({"readyToUse": false}), Some(cause), now)
+            }
+        }
+    }
+}
+
+fn status(copy: &PersistentVolume) -> Value {
+    let taken = local::copied_at(copy).and_then(|it| i64::try_from(it.as_nanosecond()).ok());
+    json!({
+        // Velero takes the handle as the sign that the application may write again.
+        "snapshotHandle": taken.map(|_| volume::name(copy)),
+        "restoreSize": volume::capacity(copy),
+        "creationTime": taken,
+        "readyToUse": taken.is_some(),
+    })
+}
+
+fn report(content: &Content, mut status: Value, error: Option<&str>, now: Timestamp) -> Plan {
+    let is_shown = status
+        .as_object()
+        .into_iter()
+        .flatten()
+        .all(|(key, value)| content.status[key] == *value);
+    if is_shown && content.status["error"]["message"].as_str() == error {
+        return Plan::nothing();
+    }
+    status["error"] =
+        json!(error.map(|message| json!({"message": message, "time": format!("{now:.0}")})));
+    Plan::of([Action::merge_status(
+        content,
+        if_same(content, json!({"status": status})),
+    )])
+}
+
+/// It is in the pool of its source, and takes only the space of the data.
+fn new_volume(content: &Content, source: &PersistentVolume) -> PersistentVolume {
+    let (name, spec) = (handle(content), source.spec.clone().unwrap_or_default());
+    let attributes = json!({
+        local::POOL: local::reservation(source).map(|it| it.0),
+        local::SOURCE: content.spec.source.volume_handle,
+        local::THIN: "true",
+        local::KEEP_DELETED: "0",
+    });
+    let volume = json!({
+        "metadata": {"name": name, "labels": {local::NODE_LABEL: local::node_of(source)}, "finalizers": [local::FINALIZER]},
+        "spec": {
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": spec.capacity,
+            "claimRef": reference(content),
+            "csi": {"driver": local::DRIVER, "volumeHandle": name, "volumeAttributes": attributes},
+            "nodeAffinity": spec.node_affinity,
+            "persistentVolumeReclaimPolicy": "Retain",
+            "volumeMode": spec.volume_mode,
+        },
+    });
+    PersistentVolume::from_value(&volume).expect("the literal has the shape of a volume")
+}

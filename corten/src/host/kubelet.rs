@@ -1,0 +1,99 @@
+//! A worker whose pods an upstream kubelet runs: the kubelet's settings and credentials, and the daemon's task for its network.
+//!
+//! Invariant: no token stays on the host. The kubelet bootstraps with the host's certificate, which the daemon renews.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use corten_base::pki::{write_private, write_public};
+use serde_json::json;
+
+use super::config::{Installation, Manager};
+use super::context::Context;
+use super::layout::Layout;
+use super::render;
+use crate::cluster::identities::NODE_CLIENT;
+use crate::cluster::{Part, url};
+
+/// Has the servers behind systemd-resolved's stub, which pods cannot reach.
+const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
+
+/// The kubelet's settings and credentials, also those that it writes itself.
+pub(crate) fn dir(layout: &Layout) -> PathBuf {
+    layout.config_dir().join("kubelet")
+}
+
+/// Writes the files in [`dir`]. Returns that with the flags, which sets `KUBELET_FLAGS` for a shell or for systemd.
+pub(crate) fn write_files(installation: &Installation) -> Result<PathBuf> {
+    let (dir, tls) = (
+        dir(&installation.layout),
+        installation.pki().tls(NODE_CLIENT),
+    );
+    let agent = render::node_agent_config(installation)?;
+    let kubeconfig = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": "corten",
+        "clusters": [{"name": "corten", "cluster": {"server": server(installation), "certificate-authority": tls.ca}}],
+        "users": [{"name": "host", "user": {"client-certificate": tls.cert, "client-key": tls.key}}],
+        "contexts": [{"name": "corten", "context": {"cluster": "corten", "user": "host"}}],
+    });
+    write_private(
+        &dir.join("bootstrap.kubeconfig"),
+        &format!("{kubeconfig:#}\n"),
+    )?;
+    let resolv_conf = Some(PathBuf::from(RESOLVED))
+        .filter(|it| it.exists())
+        .unwrap_or(agent.resolv_conf);
+    let config = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+        "authentication": {"x509": {"clientCAFile": tls.ca}},
+        "rotateCertificates": true,
+        // The API server verifies the kubelet's certificate, so a self-signed one gives neither logs nor exec.
+        "serverTLSBootstrap": true,
+        "clusterDNS": agent.cluster_dns,
+        "clusterDomain": agent.cluster_domain,
+        "resolvConf": resolv_conf,
+        // A newer container runtime is asked for its driver instead.
+        "cgroupDriver": if installation.host.manager == Manager::Systemd { "systemd" } else { "cgroupfs" },
+        "systemReserved": {"cpu": format!("{}m", agent.reserved_cpu_milli), "memory": agent.reserved_memory_bytes.to_string()},
+    });
+    write_public(&dir.join("config.yaml"), &format!("{config:#}\n"))?;
+    let ips: Vec<_> = agent.node_ips.iter().map(ToString::to_string).collect();
+    let flags = format!(
+        "KUBELET_FLAGS=\"--config={0}/config.yaml --bootstrap-kubeconfig={0}/bootstrap.kubeconfig --kubeconfig={0}/kubeconfig \
+         --cert-dir={0}/pki --hostname-override={1} --node-ip={2}\"\n",
+        dir.display(),
+        agent.node_name,
+        ips.join(",")
+    );
+    let file = dir.join("flags.env");
+    write_public(&file, &flags)?;
+    Ok(file)
+}
+
+/// A kubelet knows only one URL. The address of the `kubernetes` Service leads to any server that is up, by the rules of this
+/// host's proxy, which needs no kubelet.
+fn server(installation: &Installation) -> String {
+    let networks = &installation.cluster.networks;
+    match installation.servers().into_iter().next() {
+        _ if installation.cluster.shared_names().next().is_some() => installation.public_url(),
+        Some(first) if !networks.runs(Part::Services) => first,
+        _ => url(networks.kubernetes(), 443),
+    }
+}
+
+/// Keeps the built-in pod network, and shows its state in the daemon's readiness.
+pub(crate) async fn run_network(context: Context) {
+    let readiness = context.admin.readiness();
+    let report = |result: Result<(), String>| readiness.set("pod-network", result);
+    match render::node_agent_config(&context.installation) {
+        Ok(config) => {
+            let report = |result: Result<(), _>| report(result.map_err(|error| format!("{error}")));
+            let (client, stop) = (context.client.clone(), context.shutdown.clone());
+            Box::pin(corten_node_agent::agent::kubelet::run_network(
+                config, client, report, stop,
+            ))
+            .await;
+        }
+        Err(error) => report(Err(format!("{error:#}"))),
+    }
+}

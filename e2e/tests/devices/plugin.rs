@@ -1,0 +1,216 @@
+//! A device plugin that records its calls, and whose devices a test changes. Each device is `/dev/zero` under another name.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use anyhow::Result;
+use corten_node_agent::plugins;
+use corten_proto::plugins::device::device_plugin_server::{DevicePlugin, DevicePluginServer};
+use corten_proto::plugins::device::registration_client::RegistrationClient;
+use corten_proto::plugins::device::{
+    self, AllocateRequest, AllocateResponse, ContainerEdits, DeviceIds, DevicePluginOptions, Empty,
+    ListAndWatchResponse, PreStartContainerRequest, PreferredAllocationRequest,
+    PreferredAllocationResponse, RegisterRequest,
+};
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
+use tokio_stream::{Stream, StreamExt};
+use tonic::{Request, Response, Status};
+
+pub(crate) const RESOURCE: &str = "example.com/widget";
+const SOCKET: &str = "widget.sock";
+
+/// Outlives its processes, as the hardware does.
+#[derive(Clone)]
+pub(crate) struct Plugin {
+    /// One letter for each device; a capital one is unhealthy.
+    pub(crate) devices: watch::Sender<&'static str>,
+    pub(crate) mode: watch::Sender<Mode>,
+    calls: Arc<Mutex<Vec<String>>>,
+}
+
+/// How `Allocate` responds.
+#[derive(Clone, Copy)]
+pub(crate) enum Mode {
+    Files,
+    Cdi,
+    Error,
+    Empty,
+    Never,
+}
+
+impl Plugin {
+    pub(crate) fn new(devices: &'static str) -> Self {
+        Self {
+            devices: watch::Sender::new(devices),
+            mode: watch::Sender::new(Mode::Files),
+            calls: Arc::default(),
+        }
+    }
+
+    /// Serves and registers. Dropping the result is the end of the plugin's process.
+    pub(crate) fn start(&self, dir: &Path) -> Result<Runtime> {
+        let runtime = Runtime::new()?;
+        let listener = runtime.block_on(async { plugins::listen(&dir.join(SOCKET)) })?;
+        runtime.spawn(plugins::serve(
+            listener,
+            tonic::service::Routes::new(DevicePluginServer::new(self.clone())),
+        ));
+        runtime.block_on(register(dir, "v1beta1", SOCKET, RESOURCE))?;
+        Ok(runtime)
+    }
+
+    /// The calls since the last time.
+    pub(crate) fn take_calls(&self) -> Vec<String> {
+        std::mem::take(&mut self.calls.lock().expect("no panic"))
+    }
+
+    fn record(&self, call: String) {
+        self.calls.lock().expect("no panic").push(call);
+    }
+}
+
+pub(crate) async fn register(
+    dir: &Path,
+    version: &str,
+    endpoint: &str,
+    resource: &str,
+) -> tonic::Result<()> {
+    let request = RegisterRequest {
+        version: version.into(),
+        endpoint: endpoint.into(),
+        resource_name: resource.into(),
+    };
+    RegistrationClient::new(plugins::channel(&dir.join("kubelet.sock")))
+        .register(request)
+        .await
+        .map(drop)
+}
+
+fn sorted(ids: &[String]) -> String {
+    let mut ids = ids.to_vec();
+    ids.sort();
+    ids.concat()
+}
+
+#[tonic::async_trait]
+impl DevicePlugin for Plugin {
+    type ListAndWatchStream =
+        std::pin::Pin<Box<dyn Stream<Item = tonic::Result<ListAndWatchResponse>> + Send>>;
+
+    async fn get_device_plugin_options(
+        &self,
+        _: Request<Empty>,
+    ) -> tonic::Result<Response<DevicePluginOptions>> {
+        self.record("options".to_owned());
+        Ok(Response::new(DevicePluginOptions {
+            pre_start_required: true,
+            get_preferred_allocation_available: true,
+        }))
+    }
+
+    async fn list_and_watch(
+        &self,
+        _: Request<Empty>,
+    ) -> tonic::Result<Response<Self::ListAndWatchStream>> {
+        let device = |letter: char| device::Device {
+            id: letter.to_lowercase().to_string(),
+            health: if letter.is_lowercase() {
+                "Healthy"
+            } else {
+                "Unhealthy"
+            }
+            .to_owned(),
+            topology: Some(device::TopologyInfo {
+                nodes: vec![device::NumaNode { id: 1 }],
+            }),
+        };
+        let lists = WatchStream::new(self.devices.subscribe());
+        Ok(Response::new(Box::pin(lists.map(move |it| {
+            Ok(ListAndWatchResponse {
+                devices: it.chars().map(device).collect(),
+            })
+        }))))
+    }
+
+    /// It prefers the last letters.
+    async fn get_preferred_allocation(
+        &self,
+        request: Request<PreferredAllocationRequest>,
+    ) -> tonic::Result<Response<PreferredAllocationResponse>> {
+        let mut wanted = request.into_inner().containers.remove(0);
+        self.record(format!(
+            "prefer {} of {} with [{}]",
+            wanted.size,
+            sorted(&wanted.available),
+            sorted(&wanted.must_include)
+        ));
+        wanted
+            .available
+            .sort_by_key(|id| std::cmp::Reverse((wanted.must_include.contains(id), id.clone())));
+        wanted
+            .available
+            .truncate(wanted.size.try_into().unwrap_or(0));
+        Ok(Response::new(PreferredAllocationResponse {
+            containers: vec![DeviceIds {
+                ids: wanted.available,
+            }],
+        }))
+    }
+
+    async fn allocate(
+        &self,
+        request: Request<AllocateRequest>,
+    ) -> tonic::Result<Response<AllocateResponse>> {
+        let (mode, mut cdi) = (*self.mode.borrow(), ContainerEdits::default());
+        match mode {
+            Mode::Files => {}
+            Mode::Cdi => {
+                cdi.cdi_devices.push_mut(Default::default()).name = format!("{RESOURCE}=field");
+                cdi.annotations
+                    .insert("cdi.k8s.io/widget".into(), format!("{RESOURCE}=annotation"));
+            }
+            Mode::Error => return Err(Status::internal("overheated")),
+            Mode::Empty => return Ok(Response::new(AllocateResponse::default())),
+            Mode::Never => {
+                self.record("never".to_owned());
+                std::future::pending().await
+            }
+        }
+        let ids = request.into_inner().containers.remove(0).ids;
+        self.record(format!("allocate {}", sorted(&ids)));
+        let node = |path: String, host: &str| device::DeviceSpec {
+            container_path: path,
+            host_path: host.into(),
+            permissions: "rw".into(),
+        };
+        let edits = ContainerEdits {
+            envs: ["WIDGETS", "OWN", "VERSION"]
+                .map(|name| (name.to_owned(), sorted(&ids)))
+                .into(),
+            mounts: vec![device::Mount {
+                container_path: "/driver".into(),
+                host_path: "/usr/lib/cni".into(),
+                read_only: true,
+            }],
+            devices: ids
+                .iter()
+                .map(|id| node(format!("/dev/widget-{id}"), "/dev/zero"))
+                .chain([node("/dev/widgets".into(), "/dev/net")])
+                .collect(),
+            ..cdi
+        };
+        Ok(Response::new(AllocateResponse {
+            containers: vec![edits],
+        }))
+    }
+
+    async fn pre_start_container(
+        &self,
+        request: Request<PreStartContainerRequest>,
+    ) -> tonic::Result<Response<Empty>> {
+        self.record(format!("start {}", sorted(&request.into_inner().ids)));
+        Ok(Response::new(Empty {}))
+    }
+}

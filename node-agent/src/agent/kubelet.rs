@@ -1,0 +1,113 @@
+//! The built-in pod network on a host whose pods an upstream kubelet runs: the bridge, the routes to other hosts, and a CNI
+//! configuration with which the container runtime attaches pods to that bridge. See docs/decisions/0043.
+
+use std::io;
+use std::time::Duration;
+
+use corten_base::shutdown::Shutdown;
+use corten_base::tasks::{TaskKind, spawn};
+use corten_base::ticks;
+use corten_client::Client;
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::options::ListOptions;
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::{Value, json};
+
+use super::build::{addresses, services};
+use crate::config::Config;
+use crate::host::mounts::ignore_absent;
+use crate::network::cni::OWN_CONFIG;
+use crate::network::{BridgeNetwork, NetworkConfig};
+use crate::supervisor::record::{read_json, write_atomic};
+use crate::traits::{NetworkError, PodNetwork};
+
+/// The file is compared this often, so that one that was removed comes back.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps the network until `stop`, and tells `report` again and again whether it works. All of it stays afterwards.
+/// In a cluster with a CNI provider, it only removes what is left of the network.
+pub async fn run_network(
+    config: Config,
+    client: Client,
+    report: impl Fn(Result<(), NetworkError>),
+    stop: Shutdown,
+) {
+    let name = config.resolved_node_name();
+    if config.cni {
+        let file = config.cni_conf_dir.join(OWN_CONFIG);
+        let removed = ignore_absent(std::fs::remove_file(&file))
+            .map_err(|cause| NetworkError::Write(file, cause));
+        return report(
+            removed.and(
+                services::bridge(&config, &name)
+                    .remove(services::cluster_cidrs(&config))
+                    .await,
+            ),
+        );
+    }
+    let network = services::repaired(services::bridge(&config, &name), &config, &stop);
+    if let Some(routes) = services::routes(&config, &client, &name, &addresses(&config), &stop) {
+        spawn("routes", TaskKind::Background, routes.run(stop.clone()));
+    }
+    let own = ListOptions::default().fields(&format!("metadata.name={name}"));
+    let nodes = Cache::<Node>::start(&client, CacheOptions::all().select(own), &stop);
+    let mut configured = Vec::new();
+    while !stop.is_triggered() {
+        let cidrs = nodes
+            .get("", &name)
+            .map(|it| corten_api::rules::ip::pod_cidrs(&it))
+            .unwrap_or_default();
+        report(configure(&config, &network, cidrs, &mut configured).await);
+        ticks::next(INTERVAL).await;
+    }
+}
+
+async fn configure(
+    config: &Config,
+    network: &BridgeNetwork,
+    cidrs: Vec<IpNet>,
+    configured: &mut Vec<IpNet>,
+) -> Result<(), NetworkError> {
+    if !cidrs.is_empty() {
+        if cidrs != *configured {
+            network.configure(&cidrs).await?;
+            *configured = cidrs;
+        }
+        write_list(config, network.config(), configured)
+            .map_err(|cause| NetworkError::Write(config.cni_conf_dir.join(OWN_CONFIG), cause))?;
+    }
+    network.ready()
+}
+
+fn write_list(
+    config: &Config,
+    NetworkConfig { bridge, mtu, .. }: &NetworkConfig,
+    cidrs: &[IpNet],
+) -> io::Result<()> {
+    let ranges: Vec<_> = cidrs.iter().map(|it| json!([{"subnet": it}])).collect();
+    // The leases outlast a reboot. Otherwise a pod could get an address that policies still know as another pod's.
+    let ipam =
+        json!({"type": "host-local", "ranges": ranges, "dataDir": config.data_dir.join("leases")});
+    // The proxy masquerades what leaves the cluster.
+    let plugins = [
+        json!({"type": "bridge", "bridge": bridge, "mtu": mtu, "isDefaultGateway": true, "hairpinMode": true, "ipam": ipam}),
+        json!({"type": "portmap", "capabilities": {"portMappings": true}}),
+    ];
+    let file = config.cni_conf_dir.join(OWN_CONFIG);
+    // A service mesh appends its own plugin.
+    let has_ours = |list: Value| {
+        list["plugins"]
+            .as_array()
+            .is_some_and(|it| it.starts_with(&plugins))
+    };
+    if read_json(&file).is_ok_and(has_ours) {
+        return Ok(());
+    }
+    let text = format!(
+        "{:#}\n",
+        json!({"cniVersion": "1.0.0", "name": "corten", "plugins": plugins})
+    );
+    std::fs::create_dir_all(&config.cni_conf_dir)?;
+    write_atomic(&file, text.as_bytes())
+}

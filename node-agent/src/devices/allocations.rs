@@ -1,0 +1,318 @@
+//! Which pod has which devices of device plugins, and what its containers need to use them.
+//!
+//! Invariant: a device belongs to one pod at a time. The choice is on disk before the plugin hears of it, and holds until
+//! the pod has ended.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::quantity;
+use corten_api::rules::resources::is_extended_resource;
+use corten_proto::plugins::device::{
+    AllocateRequest, DeviceIds, PreStartContainerRequest, PreferredAllocationRequest,
+    preferred_allocation_request,
+};
+use k8s_openapi::api::core::v1::{Container, Pod};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use super::edits::Edits;
+use super::plugins::Plugins;
+use super::{ThisBoot, save};
+use crate::container::spec::{ContainerKind, containers};
+use crate::host::mounts::ignore_absent;
+use crate::supervisor::record::read_json;
+use crate::traits::SetupError;
+
+/// In the pod's directory.
+const FILE: &str = "device-plugins.json";
+/// Short, because no other pod gets devices meanwhile.
+const PREFERENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The kubelet's value.
+const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One container's devices of one resource.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Allocation {
+    pub container: String,
+    pub resource: String,
+    pub ids: Vec<String>,
+    /// Paths and CDI files may be others after a reboot.
+    edits: Option<ThisBoot<Edits>>,
+    needs_pre_start: bool,
+}
+
+/// The allocations of all pods of this node.
+pub struct Allocations {
+    plugins: Arc<Plugins>,
+    /// By pod UID. A pod whose extended resources have no plugin has an empty list, so that it never gets devices later.
+    pods: Mutex<HashMap<String, Vec<Allocation>>>,
+    /// Held from looking at the free devices until they are taken.
+    choosing: tokio::sync::Mutex<()>,
+}
+
+/// The extended resources that a container asks for, with their amounts.
+fn requests(container: &Container) -> impl Iterator<Item = (&String, usize)> {
+    let limits = container
+        .resources
+        .as_ref()
+        .and_then(|it| it.limits.as_ref());
+    let names = limits
+        .into_iter()
+        .flat_map(BTreeMap::keys)
+        .filter(|it| is_extended_resource(it));
+    names.filter_map(move |name| {
+        Some((
+            name,
+            usize::try_from(quantity::of(limits, name)?)
+                .ok()
+                .filter(|it| *it > 0)?,
+        ))
+    })
+}
+
+impl Allocation {
+    fn edits(&self) -> Option<Edits> {
+        self.edits.clone()?.valid()
+    }
+}
+
+impl Allocations {
+    /// Reads those of the pods that have a directory in `pods_dir`.
+    pub(super) fn new(plugins: Arc<Plugins>, pods_dir: &Path) -> Self {
+        let dirs = std::fs::read_dir(pods_dir).into_iter().flatten().flatten();
+        let pods = dirs.filter_map(|it| {
+            Some((
+                it.file_name().into_string().ok()?,
+                read_json(&it.path().join(FILE)).ok()?,
+            ))
+        });
+        Self {
+            plugins,
+            pods: Mutex::new(pods.collect()),
+            choosing: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Those of one container.
+    pub fn of(&self, pod_uid: &str, container: &str) -> Vec<Allocation> {
+        let pods = self.pods.lock();
+        pods.get(pod_uid)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.container == container)
+            .cloned()
+            .collect()
+    }
+
+    /// Gives each container its devices. After one success it needs no plugin until a reboot.
+    pub async fn allocate(&self, pod: &Pod, pod_dir: &Path) -> Result<(), SetupError> {
+        if containers(pod)
+            .iter()
+            .all(|(_, it)| requests(it).next().is_none())
+        {
+            return Ok(());
+        }
+        let (uid, file) = (pod.metadata.uid(), pod_dir.join(FILE));
+        let known = self.pods.lock().get(uid).cloned();
+        let mut all = match known {
+            // Without edits no container has used them in this boot, so a card that was replaced does not hold the pod.
+            Some(all)
+                if all.iter().any(|it| it.edits().is_some())
+                    || all.iter().all(|it| self.is_healthy(it)) =>
+            {
+                all
+            }
+            _ => {
+                let _alone = self.choosing.lock().await;
+                let all = self.choose(pod).await?;
+                self.keep(uid, &file, &all).await?;
+                all
+            }
+        };
+        while let Some(next) = all.iter_mut().find(|it| it.edits().is_none()) {
+            let mut plugin = self.plugins.connection(&next.resource)?;
+            let request = AllocateRequest {
+                containers: vec![DeviceIds {
+                    ids: next.ids.clone(),
+                }],
+            };
+            let call = async {
+                let response = plugin.client.allocate(request).await?.into_inner();
+                response
+                    .containers
+                    .into_iter()
+                    .next()
+                    .ok_or_else(|| Status::unknown("the response is empty"))
+            };
+            let edits = call.await.map_err(failed(&next.resource, "Allocate"))?;
+            next.edits = Some(ThisBoot::new(edits.into()));
+            next.needs_pre_start = plugin.options.pre_start_required;
+            self.keep(uid, &file, &all).await?;
+        }
+        Ok(())
+    }
+
+    /// Frees the pod's devices. Plugins are not told: the protocol has no such call.
+    pub fn release(&self, pod_uid: &str, pod_dir: &Path) -> Result<(), SetupError> {
+        if self.pods.lock().contains_key(pod_uid) {
+            ignore_absent(std::fs::remove_file(pod_dir.join(FILE)))?;
+            self.pods.lock().remove(pod_uid);
+        }
+        Ok(())
+    }
+
+    /// Lets the plugins that ask for it prepare the devices for a start of the container. Returns what it needs.
+    pub(super) async fn before_start(
+        &self,
+        pod_uid: &str,
+        container: &str,
+    ) -> Result<Vec<Edits>, SetupError> {
+        let mut all = Vec::new();
+        for allocation in self.of(pod_uid, container) {
+            let resource = &allocation.resource;
+            all.push(
+                allocation.edits().ok_or_else(|| {
+                    SetupError::Pending(format!("{resource} is not allocated yet"))
+                })?,
+            );
+            if allocation.needs_pre_start {
+                let mut client = self.plugins.connection(resource)?.client;
+                let call = client.pre_start_container(PreStartContainerRequest {
+                    ids: allocation.ids,
+                });
+                within(PRE_START_TIMEOUT, call)
+                    .await
+                    .map_err(failed(resource, "PreStartContainer"))?;
+            }
+        }
+        Ok(all)
+    }
+
+    fn is_healthy(&self, allocation: &Allocation) -> bool {
+        let resource = self.plugins.get(&allocation.resource);
+        resource.is_some_and(|it| {
+            allocation
+                .ids
+                .iter()
+                .all(|id| it.healthy().any(|healthy| healthy == id))
+        })
+    }
+
+    async fn keep(&self, pod_uid: &str, file: &Path, all: &[Allocation]) -> Result<(), SetupError> {
+        // In this order, `release` finds a file whose write has failed half way.
+        self.pods.lock().insert(pod_uid.to_owned(), all.to_vec());
+        save(file, &all).await
+    }
+
+    /// All or nothing, so that two pods cannot hold each other's missing devices.
+    async fn choose(&self, pod: &Pod) -> Result<Vec<Allocation>, SetupError> {
+        let mut chosen: Vec<Allocation> = Vec::new();
+        // The devices of init containers, which have ended when the next container starts.
+        let mut reusable: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (kind, container) in containers(pod) {
+            for (name, count) in requests(&container) {
+                let Some(resource) = self.plugins.get(name) else {
+                    continue;
+                };
+                let mut free: BTreeSet<_> = resource.healthy().cloned().collect();
+                let others: Vec<_> = self
+                    .pods
+                    .lock()
+                    .iter()
+                    .filter(|it| it.0 != pod.metadata.uid())
+                    .flat_map(|it| it.1.clone())
+                    .collect();
+                for taken in others
+                    .iter()
+                    .chain(&chosen)
+                    .filter(|it| it.resource == *name)
+                {
+                    free.retain(|id| !taken.ids.contains(id));
+                }
+                let reusable = reusable.entry(name.clone()).or_default();
+                let ids = self
+                    .pick(
+                        name,
+                        count,
+                        reusable.iter().take(count).cloned().collect(),
+                        free,
+                    )
+                    .await?;
+                match kind {
+                    ContainerKind::Init => reusable.extend(ids.clone()),
+                    _ => reusable.retain(|id| !ids.contains(id)),
+                }
+                let (container, resource) = (container.name.clone(), name.clone());
+                chosen.push(Allocation {
+                    container,
+                    resource,
+                    ids,
+                    edits: None,
+                    needs_pre_start: false,
+                });
+            }
+        }
+        Ok(chosen)
+    }
+
+    /// Fills `ids` up to `count` from `free`, first with what the plugin prefers.
+    async fn pick(
+        &self,
+        name: &str,
+        count: usize,
+        mut ids: Vec<String>,
+        mut free: BTreeSet<String>,
+    ) -> Result<Vec<String>, SetupError> {
+        let mut plugin = self.plugins.connection(name)?;
+        let missing = count - ids.len();
+        if free.len() < missing {
+            let message = format!(
+                "the pod needs {missing} more of {name}, and the node has {} healthy and free",
+                free.len()
+            );
+            return Err(SetupError::Pending(message));
+        }
+        if missing > 0 && plugin.options.get_preferred_allocation_available {
+            let containers = vec![preferred_allocation_request::Container {
+                available: ids.iter().chain(&free).cloned().collect(),
+                must_include: ids.clone(),
+                size: i32::try_from(count).unwrap_or(i32::MAX),
+            }];
+            let call = plugin
+                .client
+                .get_preferred_allocation(PreferredAllocationRequest { containers });
+            let response = within(PREFERENCE_TIMEOUT, call)
+                .await
+                .map_err(failed(name, "GetPreferredAllocation"))?;
+            let preferred = response
+                .into_inner()
+                .containers
+                .into_iter()
+                .flat_map(|it| it.ids);
+            ids.extend(preferred.filter(|id| free.remove(id)).take(missing));
+        }
+        ids.extend(free.into_iter().take(count - ids.len()));
+        Ok(ids)
+    }
+}
+
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = tonic::Result<T>>,
+) -> tonic::Result<T> {
+    let late = || Status::deadline_exceeded(format!("no answer within {} s", limit.as_secs()));
+    tokio::time::timeout(limit, call)
+        .await
+        .map_err(|_| late())?
+}
+
+fn failed(resource: &str, method: &str) -> impl FnOnce(Status) -> SetupError {
+    SetupError::plugin(format!(
+        "the device plugin for {resource} failed ({method})"
+    ))
+}

@@ -1,0 +1,344 @@
+//! Device plugins: their registration, the devices that each lists, and the calls to them.
+//!
+//! Invariant: a resource that a plugin has once registered stays known, also across a reboot. A pod that asks for it
+//! then waits for the plugin, instead of starting without its devices.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use corten_api::names::qualified_name;
+use corten_api::rules::quantity;
+use corten_api::rules::resources::is_extended_resource;
+use corten_base::shutdown::{Shutdown, spawn_until};
+use corten_proto::plugins::device::device_plugin_client::DevicePluginClient;
+use corten_proto::plugins::device::registration_server::{Registration, RegistrationServer};
+use corten_proto::plugins::device::{self, DevicePluginOptions, Empty, RegisterRequest};
+use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tonic::service::Routes;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use super::save;
+use crate::plugins::{self, Handler, Plugin};
+use crate::supervisor::record::read_json;
+use crate::traits::SetupError;
+
+/// On the Node: those of its extended resources that come from plugins, separated by commas.
+pub const ANNOTATION: &str = "node.corten.dev/device-plugins";
+const VERSION: &str = "v1beta1";
+/// How long a registering plugin has to answer on its own socket; the kubelet's value.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the capacity of an absent plugin is shown; the kubelet's value.
+const CAPACITY_GRACE: Duration = Duration::from_secs(300);
+
+/// The resources of device plugins, by name.
+pub type Resources = BTreeMap<String, Resource>;
+
+/// One extended resource, such as `nvidia.com/gpu`.
+#[derive(Clone)]
+pub struct Resource {
+    /// By ID. Empty while the plugin is away.
+    pub devices: BTreeMap<String, device::Device>,
+    connection: Option<Connection>,
+    /// How many devices it had last, and when the plugin left.
+    last: (usize, Instant),
+}
+
+#[derive(Clone)]
+pub(super) struct Connection {
+    pub(super) client: DevicePluginClient<Channel>,
+    pub(super) options: DevicePluginOptions,
+}
+
+/// The registered device plugins.
+pub struct Plugins {
+    resources: watch::Sender<Resources>,
+    /// Stops the task that follows each resource's plugin. It is locked while that task changes its resource.
+    followers: Mutex<HashMap<String, Shutdown>>,
+    /// Holds the name and the device count of each resource.
+    dir: PathBuf,
+    stop: Shutdown,
+}
+
+/// Serves both ways to register: `kubelet.sock`, and `plugins_registry`.
+#[derive(Clone)]
+pub(super) struct Registrar {
+    pub(super) plugins: Arc<Plugins>,
+    /// Where the sockets are.
+    pub(super) dir: PathBuf,
+}
+
+impl Resource {
+    /// The IDs of the devices that may be given to a pod.
+    pub fn healthy(&self) -> impl Iterator<Item = &String> {
+        self.devices
+            .values()
+            .filter(|it| it.health == "Healthy")
+            .map(|it| &it.id)
+    }
+
+    /// For the Node's status. It counts the unhealthy devices too.
+    pub fn capacity(&self) -> usize {
+        match self.connection.is_some() || self.last.1.elapsed() < CAPACITY_GRACE {
+            true => self.last.0,
+            false => 0,
+        }
+    }
+
+    fn absent(count: usize) -> Self {
+        Self {
+            devices: BTreeMap::new(),
+            connection: None,
+            last: (count, Instant::now()),
+        }
+    }
+}
+
+impl Plugins {
+    /// Knows the resources that are recorded in `dir`, without their plugins.
+    pub(super) fn new(dir: PathBuf, stop: &Shutdown) -> Self {
+        let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+        let known = files.filter_map(|it| read_json::<(String, usize)>(&it.path()).ok());
+        Self {
+            resources: watch::Sender::new(
+                known
+                    .map(|(name, count)| (name, Resource::absent(count)))
+                    .collect(),
+            ),
+            followers: Mutex::default(),
+            dir,
+            stop: stop.clone(),
+        }
+    }
+
+    /// Knows the resources that plugins had on this Node before its host was installed anew.
+    pub fn expect_those_of(&self, node: &Node) {
+        for name in listed_in(node).filter(|it| self.get(it).is_none()) {
+            let count = quantity::of(
+                node.status.as_ref().and_then(|it| it.capacity.as_ref()),
+                name,
+            );
+            let count = count.and_then(|it| usize::try_from(it).ok()).unwrap_or(0);
+            self.resources.send_modify(|all| {
+                all.entry(name.to_owned())
+                    .or_insert_with(|| Resource::absent(count));
+            });
+        }
+    }
+
+    /// The resources now, and at each change.
+    pub fn subscribe(&self) -> watch::Receiver<Resources> {
+        self.resources.subscribe()
+    }
+
+    /// The resource, if it is or was a plugin's.
+    pub(super) fn get(&self, name: &str) -> Option<Resource> {
+        self.resources.borrow().get(name).cloned()
+    }
+
+    pub(super) fn connection(&self, name: &str) -> Result<Connection, SetupError> {
+        let connection = self
+            .resources
+            .borrow()
+            .get(name)
+            .and_then(|it| it.connection.clone());
+        connection.ok_or_else(|| {
+            SetupError::Pending(format!("the device plugin for {name} is not registered"))
+        })
+    }
+
+    /// Replaces the resource's plugin with the one at `channel`.
+    async fn register(
+        self: &Arc<Self>,
+        name: &str,
+        versions: &[String],
+        channel: Channel,
+    ) -> Result<(), SetupError> {
+        if !versions.iter().any(|it| it == VERSION) {
+            return Err(SetupError::Invalid(format!(
+                "the plugin offers {versions:?}, but only {VERSION} is supported"
+            )));
+        }
+        if !is_extended_resource(name) || !qualified_name(name).is_empty() {
+            return Err(SetupError::Invalid(format!(
+                "{name:?} is not the name of an extended resource, as vendor.com/gpu is"
+            )));
+        }
+        let mut client = DevicePluginClient::new(channel);
+        let options = options(&mut client)
+            .await
+            .map_err(SetupError::plugin(format!(
+                "the device plugin for {name} does not answer"
+            )))?;
+        let count = self.get(name).map_or(0, |it| it.last.0);
+        self.record(name, count).await?;
+        let replaced = Shutdown::new();
+        let mut followers = self.followers.lock();
+        if let Some(old) = followers.insert(name.to_owned(), replaced.clone()) {
+            old.trigger();
+        }
+        let connection = Some(Connection {
+            client: client.clone(),
+            options,
+        });
+        self.resources.send_modify(|all| {
+            all.entry(name.to_owned())
+                .or_insert_with(|| Resource::absent(0))
+                .connection = connection;
+        });
+        let (this, name) = (Arc::clone(self), name.to_owned());
+        tracing::info!(resource = name, "device plugin registered");
+        spawn_until("device-plugin", &self.stop, async move {
+            tokio::select! {
+                biased;
+                () = replaced.wait() => {}
+                // Cancel-safe: the next plugin sends all devices again.
+                ended = Box::pin(this.follow(&name, client, &replaced)) => {
+                    tracing::warn!(resource = name, error = ended.err().map(|it| it.to_string()), "the device plugin has left");
+                    this.change(&name, &replaced, |it| *it = Resource::absent(it.last.0));
+                }
+            }
+        });
+        Ok(())
+    }
+
+    async fn follow(
+        &self,
+        name: &str,
+        mut client: DevicePluginClient<Channel>,
+        replaced: &Shutdown,
+    ) -> tonic::Result<()> {
+        let mut lists = client.list_and_watch(Empty {}).await?.into_inner();
+        while let Some(list) = lists.message().await? {
+            let devices: BTreeMap<_, _> = list
+                .devices
+                .into_iter()
+                .map(|it| (it.id.clone(), it))
+                .collect();
+            if self.get(name).is_some_and(|it| it.last.0 != devices.len()) {
+                // The name is recorded already, and the count is only shown.
+                let _ = self.record(name, devices.len()).await;
+            }
+            self.change(name, replaced, |it| {
+                (it.last.0, it.devices) = (devices.len(), devices)
+            });
+        }
+        Ok(())
+    }
+
+    /// The end of an old plugin's stream must not take the devices of its successor.
+    fn change(&self, name: &str, replaced: &Shutdown, change: impl FnOnce(&mut Resource)) {
+        let _alone = self.followers.lock();
+        if !replaced.is_triggered() {
+            self.resources
+                .send_modify(|all| all.get_mut(name).map(change).unwrap_or_default());
+        }
+    }
+
+    async fn record(&self, name: &str, count: usize) -> Result<(), SetupError> {
+        // A name may be longer than a file's.
+        let file = hex::encode(<sha2::Sha256 as sha2::Digest>::digest(name));
+        save(&self.dir.join(file), &(name, count)).await
+    }
+}
+
+/// The resources in the Node's [`ANNOTATION`].
+pub fn listed_in(node: &Node) -> impl Iterator<Item = &str> {
+    let text = node
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|it| it.get(ANNOTATION));
+    text.into_iter()
+        .flat_map(|it| it.split(','))
+        .filter(|it| is_extended_resource(it))
+}
+
+/// A plugin may register a moment before it listens.
+async fn options(client: &mut DevicePluginClient<Channel>) -> tonic::Result<DevicePluginOptions> {
+    let deadline = tokio::time::Instant::now() + DIAL_TIMEOUT;
+    let mut last = Status::deadline_exceeded("no answer in time");
+    while let Ok(answer) =
+        tokio::time::timeout_at(deadline, client.get_device_plugin_options(Empty {})).await
+    {
+        match answer {
+            Err(status) if status.code() == tonic::Code::Unavailable => last = status,
+            other => return other.map(Response::into_inner),
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        if tokio::time::Instant::now() >= deadline {
+            break;
+        }
+    }
+    Err(last)
+}
+
+impl Registrar {
+    /// Removes all sockets and makes its own anew. Some plugins register again after the first, others after the second.
+    pub(super) fn start(&self) -> io::Result<()> {
+        for socket in plugins::sockets(&self.dir)
+            .into_iter()
+            .filter(|it| it.parent() == Some(&self.dir))
+        {
+            std::fs::remove_file(socket)?;
+        }
+        let listener = plugins::listen(&self.dir.join("kubelet.sock"))?;
+        let routes = Routes::new(RegistrationServer::new(self.clone()));
+        spawn_until(
+            "device-plugins",
+            &self.plugins.stop,
+            plugins::serve(listener, routes),
+        );
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Registration for Registrar {
+    async fn register(&self, request: Request<RegisterRequest>) -> tonic::Result<Response<Empty>> {
+        let RegisterRequest {
+            version,
+            endpoint,
+            resource_name,
+        } = request.into_inner();
+        let result = if Path::new(&endpoint).file_name() == Some(endpoint.as_ref()) {
+            self.plugins
+                .register(
+                    &resource_name,
+                    &[version],
+                    plugins::channel(&self.dir.join(endpoint)),
+                )
+                .await
+        } else {
+            Err(SetupError::Invalid(format!(
+                "the endpoint {endpoint:?} is not a file name"
+            )))
+        };
+        result.map(|()| Response::new(Empty {})).map_err(|error| {
+            tracing::warn!(%error, "cannot register a device plugin");
+            Status::unknown(error.to_string())
+        })
+    }
+}
+
+#[async_trait]
+impl Handler for Registrar {
+    fn kind(&self) -> &str {
+        "DevicePlugin"
+    }
+
+    async fn register(&self, plugin: &Plugin) -> Result<(), SetupError> {
+        self.plugins
+            .register(&plugin.name, &plugin.versions, plugin.channel.clone())
+            .await
+    }
+
+    /// It is the end of its stream that tells that a device plugin has left.
+    async fn deregister(&self, _: &Plugin) {}
+}

@@ -1,0 +1,138 @@
+//! The kubelet's pod resources service: which container has which device, for GPU exporters and Multus.
+//!
+//! Invariant: a pod is listed with its devices before its network is set up, because Multus asks during ADD.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use corten_api::rules::pod::is_terminal;
+use corten_proto::plugins::pod_resources::pod_resources_lister_server::{
+    PodResourcesLister, PodResourcesListerServer,
+};
+use corten_proto::plugins::pod_resources::{
+    AllocatableResponse, CdiDevice, ClaimResource, ContainerDevices, ContainerResources,
+    DynamicResource, Empty, GetRequest, GetResponse, ListResponse, NumaNode, PodResources,
+    TopologyInfo,
+};
+use k8s_openapi::api::core::v1::Container;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+
+use super::access::PodAccess;
+use crate::container::spec::{ContainerKind, containers};
+use crate::devices::{Devices, Resources, claimed};
+use crate::paths::Paths;
+use crate::traits::{PodRef, PodView};
+
+struct Lister {
+    pods: Arc<dyn PodAccess>,
+    devices: Arc<Devices>,
+    paths: Paths,
+}
+
+/// The service, for a socket that only root may open.
+pub fn routes(pods: Arc<dyn PodAccess>, devices: Arc<Devices>, paths: Paths) -> Routes {
+    Routes::new(PodResourcesListerServer::new(Lister {
+        pods,
+        devices,
+        paths,
+    }))
+}
+
+impl Lister {
+    /// Init containers are left out, as by the kubelet: later containers have their devices.
+    fn pod(&self, view: &PodView) -> PodResources {
+        let all = containers(&view.pod).into_iter();
+        let lasting =
+            all.filter(|(kind, _)| matches!(kind, ContainerKind::Sidecar | ContainerKind::App));
+        PodResources {
+            name: view.pod_ref.name.clone(),
+            namespace: view.pod_ref.namespace.clone(),
+            containers: lasting
+                .map(|(_, it)| self.container(&view.pod_ref, &it))
+                .collect(),
+        }
+    }
+
+    fn container(&self, pod: &PodRef, container: &Container) -> ContainerResources {
+        let resources = self.devices.plugins.subscribe().borrow().clone();
+        let allocations = self.devices.allocations.of(&pod.uid, &container.name);
+        let devices = allocations
+            .iter()
+            .flat_map(|it| it.ids.iter().map(|id| entry(&resources, &it.resource, id)));
+        let claimed = claimed(&self.paths.pod_dir(&pod.uid), container).unwrap_or_default();
+        let claims = claimed
+            .chunk_by(|a, b| a.claim == b.claim)
+            .map(|devices| DynamicResource {
+                claim_name: devices[0].claim.clone(),
+                claim_namespace: pod.namespace.clone(),
+                claim_resources: (devices.iter().cloned())
+                    .map(|it| ClaimResource {
+                        cdi_devices: it
+                            .cdi_ids
+                            .into_iter()
+                            .map(|name| CdiDevice { name })
+                            .collect(),
+                        driver_name: it.driver,
+                        pool_name: it.pool,
+                        device_name: it.name,
+                    })
+                    .collect(),
+            });
+        ContainerResources {
+            name: container.name.clone(),
+            devices: devices.collect(),
+            dynamic_resources: claims.collect(),
+        }
+    }
+}
+
+/// Each device has an entry of its own.
+fn entry(resources: &Resources, resource: &str, id: &str) -> ContainerDevices {
+    let topology = resources
+        .get(resource)
+        .and_then(|it| it.devices.get(id)?.topology.as_ref());
+    ContainerDevices {
+        resource_name: resource.to_owned(),
+        device_ids: vec![id.to_owned()],
+        topology: topology.map(|it| TopologyInfo {
+            nodes: it.nodes.iter().map(|it| NumaNode { id: it.id }).collect(),
+        }),
+    }
+}
+
+#[async_trait]
+impl PodResourcesLister for Lister {
+    async fn list(&self, _: Request<Empty>) -> tonic::Result<Response<ListResponse>> {
+        let views = self.pods.pods();
+        let pods = views
+            .iter()
+            .filter(|it| !is_terminal(&it.pod))
+            .map(|it| self.pod(it))
+            .collect();
+        Ok(Response::new(ListResponse { pods }))
+    }
+
+    async fn get_allocatable_resources(
+        &self,
+        _: Request<Empty>,
+    ) -> tonic::Result<Response<AllocatableResponse>> {
+        let all = self.devices.plugins.subscribe().borrow().clone();
+        let devices = all
+            .iter()
+            .flat_map(|(name, it)| it.healthy().map(|id| entry(&all, name, id)))
+            .collect();
+        Ok(Response::new(AllocatableResponse { devices }))
+    }
+
+    async fn get(&self, request: Request<GetRequest>) -> tonic::Result<Response<GetResponse>> {
+        let GetRequest { name, namespace } = request.into_inner();
+        let view = self.pods.find(&namespace, &name);
+        let view = view.ok_or_else(|| {
+            Status::unknown(format!("pod {name} in namespace {namespace} not found"))
+        })?;
+        Ok(Response::new(GetResponse {
+            pod: Some(self.pod(&view)),
+        }))
+    }
+}
