@@ -40,7 +40,7 @@ fix: setup-build ## Apply what rustfmt and clippy can fix by themselves
 
 setup-test: root setup-build ## Install the programs that `make test` needs
 	@xtask/setup/packages.sh run test
-	@xtask/setup/tools.sh cargo-nextest kubectl helm-4 etcd-3.6 etcdctl-3.5 etcdctl-3.6 etcdutl-3.6 h2spec
+	@xtask/setup/tools.sh cargo-nextest kubectl helm-4 etcd-3.6 etcdctl-3.5 etcdctl-3.6 etcdutl-3.6 h2spec nginx
 	@xtask/setup/gateway-api.sh >/dev/null
 
 # Otherwise make would expand the `$` of a regular expression.

@@ -40,6 +40,8 @@ install_for() {
         *" images::kubelet::"* | *" kubelet::a_kubelet_"* | *_a_kubelet | *::the_kubelet_*) $tools kubelet ;;
         *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
         *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DIST:-}" ] || make package ;;
+        *" gateway::"*) $tools gateway-{conformance,echo} coredns ;;
+        *" ecosystem::"*::*) xtask/setup/ecosystem.sh "$(cut -d: -f3 <<< "${1#* }")" ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
         *"::ecosystem::"*) . xtask/setup/go.sh ;;
         *"::upstream oracle::"*) $tools oracle cel-oracle ;;

@@ -1,17 +1,23 @@
 //! Gateway API status: reports what `api::rules::gateway` decides, and creates the GatewayClass `corten` once its kind
 //! exists. The proxies build the routes themselves. Invariant: other controllers' objects and entries stay unchanged.
 
+mod address;
 mod conditions;
+mod policies;
+mod routes;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use corten_api::rules::gateway::objects::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
+use corten_api::rules::gateway::objects::{
+    BackendTlsPolicy, Gateway, GatewayClass, GrpcRoute, HttpRoute, ReferenceGrant, TlsRoute,
+};
+use corten_api::rules::gateway::route::Route;
 use corten_api::rules::gateway::{self, GROUP, Rejection, Resolved, ResolvedListener, reject};
 use corten_api::rules::ingress::{
-    CLASS, CONTROLLER, KEY_PAIR_FIELD, NO_KEY_PAIR, key_pair, service_port,
+    CA_BUNDLE_FIELD, CLASS, CONTROLLER, KEY_PAIR_FIELD, NO_KEY_PAIR, key_pair,
 };
 use corten_base::tls::check_pair;
 use corten_client::cache::{Cache, Caches, MetaCache};
@@ -19,22 +25,33 @@ use corten_client::options::ListOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use corten_client::{ObjectName, Target};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Namespace, Node, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret, Service};
 use serde_json::{Value, json};
 
 use self::conditions::{Conditions, write_status};
-use crate::ingress::{addresses, affects_addresses, listening_nodes};
+use crate::ingress::{affects_addresses, listening_nodes};
 use crate::starter::Starter;
 
 const CLASS_DEFINITION: &str = "gatewayclasses.gateway.networking.k8s.io";
 /// The API's limit for `status.addresses`.
 const ADDRESSES_MAX: usize = 16;
+/// What the class reports, in the order that the API asks for. The conformance suite chooses its tests by these.
+const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway GatewayAddressEmpty \
+    GatewayHTTPListenerIsolation GatewayHTTPSListenerDetectMisdirectedRequests GatewayInfrastructure \
+    GatewayPort8080 GatewayStaticAddresses HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode \
+    HTTPRoute308RedirectStatusCode HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket \
+    HTTPRouteBackendRequestHeaderModification HTTPRouteBackendTimeout HTTPRouteCORS \
+    HTTPRouteDestinationPortMatching HTTPRouteHostRewrite HTTPRouteMethodMatching HTTPRouteNamedRouteRule \
+    HTTPRouteParentRefPort HTTPRoutePathRedirect HTTPRoutePathRewrite HTTPRoutePortRedirect \
+    HTTPRouteQueryParamMatching HTTPRouteRequestMirror HTTPRouteRequestMultipleMirrors \
+    HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification \
+    HTTPRouteSchemeRedirect ReferenceGrant TLSRoute TLSRouteModeMixed TLSRouteModeTerminate";
 
 struct GatewayStatus {
     definitions: MetaCache,
     classes: Cache<GatewayClass>,
     gateways: Cache<Gateway>,
-    routes: Cache<HttpRoute>,
+    routes: (Cache<HttpRoute>, Cache<GrpcRoute>, Cache<TlsRoute>),
     grants: Cache<ReferenceGrant>,
     nodes: Cache<Node>,
     referents: Referents,
@@ -46,6 +63,8 @@ struct Referents {
     namespaces: Cache<Namespace>,
     services: Cache<Service>,
     secrets: Cache<Secret>,
+    bundles: Cache<ConfigMap>,
+    policies: Cache<BackendTlsPolicy>,
 }
 
 /// One plan covers all objects, because Gateways compete for ports and count their routes.
@@ -53,14 +72,11 @@ struct View {
     is_class_missing: bool,
     classes: Vec<Arc<GatewayClass>>,
     gateways: Vec<Arc<Gateway>>,
-    routes: Vec<Arc<HttpRoute>>,
+    routes: Vec<Route>,
     grants: Vec<Arc<ReferenceGrant>>,
     nodes: Vec<Arc<Node>>,
     referents: Referents,
 }
-
-/// The number of attached routes, by the indexes of Gateway and listener.
-type Attached = HashMap<(usize, usize), usize>;
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     if !starter.config.ingress {
@@ -72,17 +88,21 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         "customresourcedefinitions",
     ));
     let secrets = caches.selected(ListOptions::default().fields(&format!("{KEY_PAIR_FIELD}=true")));
+    let bundles =
+        caches.selected(ListOptions::default().fields(&format!("{CA_BUNDLE_FIELD}=true")));
     let controller = GatewayStatus {
         definitions: definitions.clone(),
         classes: caches.of(),
         gateways: caches.of(),
-        routes: caches.of(),
+        routes: (caches.of(), caches.of(), caches.of()),
         grants: caches.of(),
         nodes: caches.of(),
         referents: Referents {
             namespaces: caches.of(),
             services: caches.of(),
             secrets: secrets.clone(),
+            bundles: bundles.clone(),
+            policies: caches.of(),
         },
     };
     let runner = starter
@@ -91,12 +111,18 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .watch(&caches.of::<GatewayClass>(), |_, _| key_if(true))
         .watch(&caches.of::<Gateway>(), |_, _| key_if(true))
         .watch(&caches.of::<HttpRoute>(), |_, _| key_if(true))
+        .watch(&caches.of::<GrpcRoute>(), |_, _| key_if(true))
+        .watch(&caches.of::<TlsRoute>(), |_, _| key_if(true))
+        .watch(&caches.of::<BackendTlsPolicy>(), |_, _| key_if(true))
+        .watch(&bundles, |this, _| {
+            key_if(!this.referents.policies.is_empty())
+        })
         .watch(&caches.of::<ReferenceGrant>(), |_, _| key_if(true))
         .watch(&caches.of::<Namespace>(), |this, _| {
-            key_if(!this.routes.is_empty())
+            key_if(!this.gateways.is_empty())
         })
         .watch(&caches.of::<Service>(), |this, _| {
-            key_if(!this.routes.is_empty())
+            key_if(!this.gateways.is_empty())
         })
         .watch(&secrets, |this, _| key_if(!this.gateways.is_empty()))
         .watch(&caches.of::<Node>(), |_, change| {
@@ -124,7 +150,11 @@ impl Controller for GatewayStatus {
             is_class_missing: is_defined && self.classes.get("", CLASS).is_none(),
             classes: self.classes.list(),
             gateways: self.gateways.list(),
-            routes: self.routes.list(),
+            routes: Route::all(
+                self.routes.0.list(),
+                self.routes.1.list(),
+                self.routes.2.list(),
+            ),
             grants: self.grants.list(),
             nodes: if self.gateways.is_empty() {
                 Vec::new()
@@ -156,18 +186,23 @@ impl View {
         for class in &self.classes {
             if let Some(accepted) = gateway::check_class(class) {
                 let conditions = Conditions::new(&class.metadata, &class.status, now);
-                let status = json!({"conditions": [conditions.of("Accepted", &accepted)]});
+                let features: Value = FEATURES.split(' ').map(|it| json!({"name": it})).collect();
+                let status = json!({"conditions": [conditions.of("Accepted", &accepted)], "supportedFeatures": features});
                 write_status(&mut plan, &**class, &class.status, status);
             }
         }
         let gateways = gateway::resolve(&self.classes, &self.gateways, &self.grants);
-        let mut attached = Attached::new();
-        for route in &self.routes {
-            let status = self.route_status(route, &gateways, &mut attached, now);
-            write_status(&mut plan, &**route, &route.status, status);
-        }
+        let attached = self.plan_routes(&mut plan, &gateways, now);
+        self.plan_policies(&mut plan, &gateways, &attached, now);
+        self.plan_services(&mut plan, &gateways);
         for (index, resolved) in gateways.iter().enumerate() {
-            let routes = |listener| attached.get(&(index, listener)).copied().unwrap_or(0);
+            let routes = |listener| {
+                attached
+                    .routes
+                    .get(&(index, listener))
+                    .copied()
+                    .unwrap_or(0)
+            };
             let status = self.gateway_status(resolved, routes, now);
             write_status(
                 &mut plan,
@@ -177,73 +212,6 @@ impl View {
             );
         }
         plan
-    }
-
-    fn route_status(
-        &self,
-        route: &HttpRoute,
-        gateways: &[Resolved<'_>],
-        attached: &mut Attached,
-        now: Timestamp,
-    ) -> Value {
-        let namespace = self
-            .referents
-            .namespaces
-            .get("", &ObjectName::of(route).namespace);
-        let labels = namespace
-            .as_ref()
-            .and_then(|it| it.metadata.labels.as_ref());
-        // Entries keep their places, so that two controllers do not reorder the list forever.
-        let mut entries = route.status["parents"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default();
-        let (mut current, mut listeners) = (Vec::new(), BTreeSet::new());
-        for parent in &route.spec.parent_refs {
-            let mut gateways = gateways.iter().enumerate();
-            let Some((index, accepted)) =
-                gateways.find_map(|(index, it)| Some((index, it.attach(route, parent, labels)?)))
-            else {
-                continue;
-            };
-            listeners.extend(accepted.iter().flatten().map(|listener| (index, *listener)));
-            let parent = json!(parent);
-            let at = entries
-                .iter()
-                .position(|it| it["controllerName"] == CONTROLLER && it["parentRef"] == parent);
-            let at = at.unwrap_or_else(|| {
-                entries.push(json!({"parentRef": parent, "controllerName": CONTROLLER}));
-                entries.len() - 1
-            });
-            let conditions = Conditions::new(&route.metadata, &entries[at], now);
-            let resolved = self.check_backends(route);
-            entries[at]["conditions"] = json!([
-                conditions.of("Accepted", &accepted),
-                conditions.of("ResolvedRefs", &resolved)
-            ]);
-            current.push(parent);
-        }
-        entries
-            .retain(|it| it["controllerName"] != CONTROLLER || current.contains(&it["parentRef"]));
-        for listener in listeners {
-            *attached.entry(listener).or_default() += 1;
-        }
-        json!({"parents": entries})
-    }
-
-    fn check_backends(&self, route: &HttpRoute) -> Result<(), Rejection> {
-        for backend in route.spec.rules.iter().flat_map(|rule| &rule.backend_refs) {
-            let (namespace, name) = gateway::service_of(route, &backend.reference, &self.grants)?;
-            let port = i32::from(backend.reference.port.unwrap_or(0));
-            let service = self.referents.services.get(namespace, name);
-            if service.is_none_or(|it| service_port(&it, Some(port), None).is_none()) {
-                return reject(
-                    "BackendNotFound",
-                    format!("no Service {namespace}/{name} has the TCP port {port}"),
-                );
-            }
-        }
-        Ok(())
     }
 
     fn gateway_status(
@@ -259,7 +227,7 @@ impl View {
         for (index, listener) in resolved.listeners.iter().enumerate() {
             let spec = listener.spec;
             let certificate = self.check_certificate(listener);
-            let open = addresses(&self.nodes, spec.port);
+            let open = crate::ingress::addresses(&self.nodes, resolved.node_port(spec));
             let programmed = match listener.accepted.clone().and(certificate.clone()) {
                 Err(error) => reject("Invalid", error.message),
                 Ok(()) if open.is_empty() => reject(
@@ -276,11 +244,12 @@ impl View {
                 .flatten()
                 .find(|it| it["name"] == spec.name);
             let conditions = Conditions::new(metadata, before.unwrap_or(&Value::Null), now);
-            let kind = spec
-                .takes_http_routes()
-                .then(|| json!({"group": GROUP, "kind": "HTTPRoute"}));
+            let kinds: Value = spec
+                .kinds()
+                .map(|it| json!({"group": GROUP, "kind": it.name()}))
+                .collect();
             listeners.push(json!({
-                "name": spec.name, "attachedRoutes": routes(index), "supportedKinds": kind.as_slice(),
+                "name": spec.name, "attachedRoutes": routes(index), "supportedKinds": kinds,
                 "conditions": [
                     conditions.of("Accepted", &listener.accepted),
                     conditions.of("Programmed", &programmed),
@@ -289,25 +258,15 @@ impl View {
             }));
         }
         let conditions = Conditions::new(metadata, status, now);
-        let valid = resolved
-            .listeners
-            .iter()
-            .filter(|it| it.accepted.is_ok())
-            .count();
-        let accepted = if resolved.accepted.is_ok() && valid < listeners.len() {
-            conditions.with(
-                "Accepted",
-                valid > 0,
-                "ListenersNotValid",
-                "see the listeners' conditions",
-            )
-        } else {
-            conditions.of("Accepted", &resolved.accepted)
-        };
-        let programmed = match (valid, published.len()) {
-            (0, _) => reject("Invalid", "no listener is accepted"),
-            (_, 0) => reject("Pending", "no listener is programmed"),
-            _ => Ok(()),
+        let accepted = accepted(resolved, &conditions);
+        let (own, is_open) = (self.own_addresses(resolved), !published.is_empty());
+        if let Some((addresses, _)) = &own {
+            published.clone_from(addresses);
+        }
+        let programmed = match own {
+            _ if accepted["status"] == "False" => reject("Invalid", "no listener is accepted"),
+            _ if !is_open => reject("Pending", "no listener is programmed"),
+            own => own.map_or(Ok(()), |(_, result)| result),
         };
         let published = published.iter().take(ADDRESSES_MAX);
         let published: Value = published
@@ -339,10 +298,31 @@ impl View {
     }
 }
 
+fn accepted(resolved: &Resolved<'_>, conditions: &Conditions<'_>) -> Value {
+    let valid = resolved
+        .listeners
+        .iter()
+        .filter(|it| it.accepted.is_ok())
+        .count();
+    if resolved.accepted.is_ok() && valid < resolved.listeners.len() {
+        conditions.with(
+            "Accepted",
+            valid > 0,
+            "ListenersNotValid",
+            "see the listeners' conditions",
+        )
+    } else {
+        conditions.of("Accepted", &resolved.accepted)
+    }
+}
+
 fn check_kinds(listener: &ResolvedListener<'_>) -> Result<(), Rejection> {
-    let mut kinds = listener.spec.allowed_routes.kinds.iter();
-    if kinds.all(|kind| kind.is(GROUP, "HTTPRoute")) {
+    let mut listed = listener.spec.allowed_routes.kinds.iter();
+    if listed.all(|it| listener.spec.kinds().any(|kind| it.is(GROUP, kind.name()))) {
         return Ok(());
     }
-    reject("InvalidRouteKinds", "only HTTPRoute is supported")
+    reject(
+        "InvalidRouteKinds",
+        "HTTP and HTTPS take HTTPRoute and GRPCRoute, and TLS takes TLSRoute",
+    )
 }

@@ -10,7 +10,8 @@
 //! deployment, disruption       and those that build on other controllers
 //! daemonset, statefulset
 //! certificates, rootca, quota
-//! gateway, loadbalancer
+//! gateway
+//! loadbalancer
 //! job, replicaset, autoscaler  controllers that stand alone
 //! endpoints, endpointslice
 //! ingress, servicecidr, node

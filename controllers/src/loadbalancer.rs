@@ -16,9 +16,10 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::host_port;
+use corten_api::rules::ingress::{GATEWAY_PORT, open_ports};
 use corten_api::rules::keys::LABEL_SERVICE_NAME;
 use corten_api::rules::keys::POOLS_CONFIG_MAP;
-use corten_api::rules::load_balancer::{ADDRESS, LEASE_LABEL, LEASE_NAMESPACE};
+use corten_api::rules::load_balancer::{ADDRESS, GATEWAY_LABEL, LEASE_LABEL, LEASE_NAMESPACE};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::options::ListOptions;
@@ -104,12 +105,38 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     starter.spawn(runner);
 }
 
+/// The addresses that the Service has been given, or why it has none.
+pub(crate) fn assigned(service: &Service) -> Result<BTreeSet<IpAddr>, &str> {
+    let addresses: BTreeSet<_> = request::addresses(service).collect();
+    if addresses.is_empty() {
+        return Err(
+            request::condition(service).map_or("no address is assigned yet", |it| &it.message)
+        );
+    }
+    Ok(addresses)
+}
+
 impl LoadBalancers {
     fn of_slice(&self, change: &Change<EndpointSlice>) -> Vec<()> {
         let slice = change.object();
         let namespace = slice.metadata.namespace();
         let service = service_name(slice).and_then(|name| self.services.get(namespace, name));
         key_if(service.is_some_and(|service| request::is_local(&service)))
+    }
+
+    /// The nodes that can serve the Service's address, if not all can.
+    fn candidates(&self, service: &Service) -> Option<BTreeSet<String>> {
+        if service.metadata.label(GATEWAY_LABEL).is_none() {
+            return request::is_local(service).then(|| self.endpoint_nodes(service));
+        }
+        let mut nodes = crate::ingress::listening_nodes(&self.nodes);
+        nodes.retain(|it| open_ports(it).contains(&GATEWAY_PORT));
+        Some(
+            nodes
+                .iter()
+                .map(|it| it.metadata.name().to_owned())
+                .collect(),
+        )
     }
 
     /// The nodes with ready endpoints of the Service; without any, those with terminating ones that still serve.
@@ -149,12 +176,7 @@ impl Controller for LoadBalancers {
         let ours = services
             .iter()
             .filter(|service| request::is_ours(service, self.require_class));
-        let request = |service: &Arc<Service>| {
-            Request::new(
-                service,
-                request::is_local(service).then(|| self.endpoint_nodes(service)),
-            )
-        };
+        let request = |service: &Arc<Service>| Request::new(service, self.candidates(service));
         let mut host_ports = BTreeMap::new();
         for pod in self.pods.by_index(RELEVANT, "") {
             let ports = host_port::of_pod(&pod).into_iter();

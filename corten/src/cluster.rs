@@ -281,6 +281,7 @@ impl HostSettings {
             cni: Some(!self.networks.plugin.is_built_in()),
             disable: self.networks.disable.iter().copied().collect(),
             ingress_dir: Some(self.run_dir.join("ingress")),
+            ingress_access_log: Some(self.pod_log_dir.with_file_name("corten-ingress/access.log")),
             ..corten_proxy::Config::default()
         }
     }

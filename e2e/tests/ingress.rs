@@ -5,6 +5,7 @@ mod access;
 mod gateway;
 mod grpc;
 mod lifecycle;
+mod settings;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -75,12 +76,13 @@ fn serve(name: &str, network: Network) {
         cluster,
         network,
     };
-    let scenarios: [fn(&Shop) -> Result<()>; 9] = [
+    let scenarios: [fn(&Shop) -> Result<()>; 10] = [
         three_services_share_a_host,
         certificates_rotate_and_faults_are_events,
         grpc::calls_streams_and_statuses_pass,
         lifecycle::no_request_fails,
         access::policies_hold_on_every_node,
+        settings::users_proxies_and_the_log_follow_their_objects,
         gateway::routes_follow_their_grants,
         access::only_ingress_nodes_read_only_certificates,
         access::an_installed_controller_wins,
@@ -157,13 +159,13 @@ fn certificates_rotate_and_faults_are_events(shop: &Shop) -> Result<()> {
     }
     shop.kubectl(r#"patch secret shop-cert -p {"stringData":{"tls.key":"none"}}"#)?;
     shop.kubectl(&format!(
-        "create ingress typo --rule={HOST}/cart*=web:80 --rule={HOST}/x=absent:80 --annotation=nginx.ingress.kubernetes.io/enable-cors=true"
+        "create ingress typo --rule={HOST}/cart*=web:80 --rule={HOST}/x=absent:80 --annotation=nginx.ingress.kubernetes.io/proxy-buffering=true"
     ))?;
     for part in [
         "Secret default/shop-cert",
         "older Ingress default/shop",
         "Service default/absent",
-        "enable-cors",
+        "proxy-buffering",
     ] {
         shop.wait_for_event(part)?;
     }

@@ -15,6 +15,7 @@ mod dual_stack;
 mod ecosystem;
 mod faults;
 mod first_hour;
+mod gateway;
 mod guides;
 mod images;
 mod ingress;

@@ -50,6 +50,9 @@ pub struct Config {
     /// Directory for the control socket of the ingress process. Without it, the node runs no ingress.
     #[arg(long)]
     pub ingress_dir: Option<std::path::PathBuf>,
+    /// The ingress's access log, if its settings ask for one [default: /var/log/corten-ingress/access.log]
+    #[arg(long, value_name = "FILE")]
+    pub ingress_access_log: Option<std::path::PathBuf>,
     /// Whether a CNI provider makes the pod network. It then masquerades pods, and may ignore the nodes' pod CIDRs.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub cni: Option<bool>,

@@ -1,4 +1,4 @@
-//! The built-in ingress: turns Ingresses and HTTPRoutes into routes for the ingress process, the crate `corten-ingress`.
+//! The built-in ingress: turns Ingresses and Gateways into routes for the ingress process, the crate `corten-ingress`.
 //!
 //! ```text
 //!  proxy (root, the node's identity)                        ingress process (nobody, no credentials)
@@ -10,8 +10,10 @@
 //! takes over its listening sockets. See docs/decisions/0019.
 
 mod index;
+mod inputs;
 mod routes;
 mod secrets;
+mod settings;
 mod sources;
 mod state;
 mod supervisor;

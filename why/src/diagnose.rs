@@ -4,6 +4,7 @@ mod survey;
 
 use std::sync::Arc;
 
+use corten_api::rules::gateway::route::Route;
 use corten_api::rules::pod::is_active;
 use corten_api::rules::{MetaExt, storage};
 use corten_client::Object;
@@ -246,7 +247,13 @@ fn by_kind(
             )))
         })
         .or_else(|| Some(ingress::findings(snapshot, &get(snapshot, object)?, true)))
-        .or_else(|| Some(ingress::route(snapshot, &*get(snapshot, object)?, true)))
+        .or_else(|| {
+            let route = get(snapshot, object)
+                .map(Route::Http)
+                .or_else(|| get(snapshot, object).map(Route::Grpc))
+                .or_else(|| get(snapshot, object).map(Route::Tls))?;
+            Some(ingress::route(snapshot, &route, true))
+        })
         .or_else(|| Some(of_claim(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(of_node(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(autoscaler::findings(snapshot, &*get(snapshot, object)?)))

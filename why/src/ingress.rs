@@ -1,14 +1,16 @@
-//! Why an Ingress or HTTPRoute gives 404 or 503, or has no valid certificate.
+//! Why an Ingress or a Gateway's route gives 404 or 503, or has no valid certificate.
 
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::gateway::GROUP;
-use corten_api::rules::gateway::objects::{Gateway, HttpRoute};
+use corten_api::rules::gateway::objects::Gateway;
+use corten_api::rules::gateway::route::Route;
 use corten_api::rules::ingress::{
-    CLASS_ANNOTATION, class_of, is_built_in, key_pair, precedence, secrets_of, service_port,
+    CLASS_ANNOTATION, SETTINGS, class_of, is_built_in, key_pair, precedence, secrets_of,
+    service_port,
 };
-use k8s_openapi::api::core::v1::{Secret, Service, ServicePort};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
 use serde_json::{Value, json};
 
@@ -53,7 +55,9 @@ pub(crate) fn findings(
             .unwrap_or_default();
         served.retain(|it| is_ours(it));
         served.sort_by(|a, b| precedence(&a.metadata).cmp(&precedence(&b.metadata)));
-        let warnings = corten_proxy::ingress::review(ingress, &served).into_iter();
+        let settings = snapshot.get::<ConfigMap>(SETTINGS.0, SETTINGS.1);
+        let warnings =
+            corten_proxy::ingress::review(ingress, &served, settings.as_deref()).into_iter();
         found = under(
             &object,
             "is not served as it is written",
@@ -125,6 +129,10 @@ fn warning(ingress: &Ingress, reason: &'static str, message: String) -> Cause {
                 object.json_patch(&patch),
             )
         }
+        ("HostNotAllowed", _) => cause.fix(
+            "Choose another host, or ask an administrator for this one.",
+            object.kubectl("edit", ""),
+        ),
         ("UnsupportedAnnotation", _) => {
             let key = message.split(' ').next().unwrap_or_default();
             let advice = match message.contains("503") {
@@ -299,10 +307,10 @@ fn certificate(snapshot: &Snapshot, namespace: &str, name: &str) -> Option<Cause
 }
 
 /// The controllers' verdicts on a route, then what is wrong with its backends.
-pub(crate) fn route(snapshot: &Snapshot, route: &HttpRoute, is_thorough: bool) -> Vec<Finding> {
-    let (object, namespace) = (ObjectRef::of(route), route.metadata.namespace());
+pub(crate) fn route(snapshot: &Snapshot, route: &Route, is_thorough: bool) -> Vec<Finding> {
+    let (object, namespace) = (reference(route), route.metadata().namespace());
     let mut causes = missing_gateways(snapshot, route);
-    let parents = || route.status["parents"].as_array().into_iter().flatten();
+    let parents = || route.status()["parents"].as_array().into_iter().flatten();
     let is_ours =
         parents().any(|it| it["controllerName"] == corten_api::rules::ingress::CONTROLLER);
     let conditions = parents().flat_map(|it| it["conditions"].as_array().into_iter().flatten());
@@ -323,7 +331,7 @@ pub(crate) fn route(snapshot: &Snapshot, route: &HttpRoute, is_thorough: bool) -
         port: None,
         is_thorough,
     };
-    for (rule, entry) in route.spec.rules.iter().enumerate() {
+    for (rule, entry) in route.spec().rules.iter().enumerate() {
         for (position, backend) in entry
             .backend_refs
             .iter()
@@ -351,9 +359,17 @@ pub(crate) fn route(snapshot: &Snapshot, route: &HttpRoute, is_thorough: bool) -
     found
 }
 
-fn missing_gateways(snapshot: &Snapshot, route: &HttpRoute) -> Vec<Cause> {
-    let object = ObjectRef::of(route);
-    let parents = route.spec.parent_refs.iter();
+fn reference(route: &Route) -> ObjectRef {
+    match route {
+        Route::Http(it) => ObjectRef::of(&**it),
+        Route::Grpc(it) => ObjectRef::of(&**it),
+        Route::Tls(it) => ObjectRef::of(&**it),
+    }
+}
+
+fn missing_gateways(snapshot: &Snapshot, route: &Route) -> Vec<Cause> {
+    let object = reference(route);
+    let parents = route.spec().parent_refs.iter();
     let missing = parents
         .filter(|it| it.is(GROUP, "Gateway"))
         .filter_map(|parent| {

@@ -25,7 +25,7 @@ go_build() {
     case "$name" in
         kubectl* | kube-*) flags+=" -X $v.gitVersion=v1.$version -X $v.gitMajor=1 -X $v.gitMinor=$minor" ;;
         flanneld) cgo=1 ;;
-        oracle-autoscaler) command=(test -c -vet=off) ;;
+        gateway-conformance | oracle-autoscaler) command=(test -c -vet=off) ;;
     esac
     (cd "$module" && CGO_ENABLED=$cgo GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
 }
@@ -50,6 +50,15 @@ cargo_build() {
     else
         cargo install -q --locked --debug --force --root "$CORTEN_CACHE" --version "$1" "$name"
     fi
+}
+
+# Installing the package would start a server on port 80, which the ingress needs.
+unpack_nginx() {
+    local dir
+    dir="$(mktemp -d)"
+    chown _apt "$dir"
+    (cd "$dir" && apt-get update -qq && apt-get download -qq nginx && dpkg-deb -x nginx_*.deb files && install files/usr/sbin/nginx "$bin/")
+    rm -r "$dir"
 }
 
 python_clients() {
@@ -90,6 +99,8 @@ for name in "$@"; do
         flanneld) go_tool flannel github.com/flannel-io/flannel ;;
         flannel-manifest) once "$(digest "$tools/flannel")" go_file flannel github.com/flannel-io/flannel Documentation/kube-flannel.yml ;;
         flannel-plugin) go_tool flannel-plugin github.com/containernetworking/plugins/plugins/meta/flannel ;;
+        gateway-conformance) go_tool "$name" . ;;
+        gateway-echo) go_tool gateway-conformance sigs.k8s.io/gateway-api/conformance/echo-basic ;;
         generic-device-plugin) go_tool "$name" "github.com/squat/$name" ;;
         generic-device-plugin-manifest) once "$(digest "$tools/${name%-*}")" go_file "${name%-*}" "github.com/squat/${name%-*}" "manifests/${name%-*}.yaml" ;;
         go-clients) go_tool clients . ;;
@@ -106,8 +117,11 @@ for name in "$@"; do
         kustomize) go_tool kustomize sigs.k8s.io/kustomize/kustomize/v5 ;;
         local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;
         metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;
+        nginx) once debian unpack_nginx ;;
         oracle-autoscaler) go_tool oracle ./autoscaler ;;
+        prometheus-static) once 2.34.0 conda_build 2.34.0 prometheus prometheus ;;
         python-clients) once "$(digest "$tools/python")" python_clients ;;
+        rclone) once 1.73.3 conda_build 1.73.3 ;;
         snapshot-controller) go_tool "$name" $csi/external-snapshotter/v8/cmd/snapshot-controller ;;
         snapshot-manifests) once "$(digest "$tools/snapshot-controller")" snapshot_manifests ;;
         traefik) once 3.7.1 conda_build 3.7.1 ;;

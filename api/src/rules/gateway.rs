@@ -1,36 +1,28 @@
 //! The Gateway API: which listeners are valid, which routes attach to them, and which references are permitted.
 //!
 //! The proxy builds routes from these rules, a controller reports them as conditions, and the API server authorizes
-//! reads of Secrets by them. All Gateways share the nodes' addresses, so a port has one protocol in the whole cluster.
+//! reads of Secrets by them. Gateways without an address of their own share the nodes', where a port has TLS or has not.
 
+pub mod backend_tls;
 pub mod objects;
+pub mod route;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use self::objects::{Gateway, GatewayClass, HttpRoute, Listener, Reference, ReferenceGrant, Rule};
-use super::ingress::{CONTROLLER, HTTP_PORT, HTTPS_PORT, precedence};
+use self::objects::{Gateway, GatewayClass, Listener, Reference, ReferenceGrant};
+use self::route::{Route, RouteKind};
+use super::ingress::{CONTROLLER, GATEWAY_PORT, HTTP_PORT, HTTPS_PORT, precedence};
+use super::load_balancer::POOL;
 use super::node::is_reserved_port;
 use super::selector::{LabelMap, selects};
 use crate::rules::MetaExt;
 
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
-const FILTERS: [&str; 4] = [
-    "RequestHeaderModifier",
-    "ResponseHeaderModifier",
-    "RequestRedirect",
-    "URLRewrite",
-];
-/// Headers that delimit messages. Connections are shared, so no route may change these.
-const FRAMING: [&str; 4] = [
-    "connection",
-    "content-length",
-    "transfer-encoding",
-    "upgrade",
-];
 
 /// Why a condition is false.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +38,8 @@ pub struct Rejection {
 pub struct Resolved<'a> {
     /// The object.
     pub gateway: &'a Gateway,
+    /// The pool of its own address. `None` if it shares the addresses of the nodes.
+    pub pool: Option<String>,
     /// An error if the Gateway is refused as a whole.
     pub accepted: Result<(), Rejection>,
     /// In the order of the spec.
@@ -85,28 +79,35 @@ pub fn resolve<'a>(
     gateways: &'a [Arc<Gateway>],
     grants: &[Arc<ReferenceGrant>],
 ) -> Vec<Resolved<'a>> {
-    let mut ours: Vec<&Gateway> = gateways.iter().map(Arc::as_ref).collect();
-    ours.retain(|gateway| {
-        let name = Some(&gateway.spec.gateway_class_name);
-        classes
+    let with_class = |gateway: &'a Arc<Gateway>| {
+        let class = classes
             .iter()
-            .any(|class| class.metadata.name.as_ref() == name && check_class(class) == Some(Ok(())))
-    });
-    ours.sort_by_key(|&gateway| precedence(&gateway.metadata));
-    let mut protocols = BTreeMap::from([(HTTP_PORT, "HTTP"), (HTTPS_PORT, "HTTPS")]);
+            .find(|it| it.metadata.name() == gateway.spec.gateway_class_name)?;
+        (check_class(class) == Some(Ok(()))).then_some((&**gateway, class))
+    };
+    let mut ours: Vec<_> = gateways.iter().filter_map(with_class).collect();
+    ours.sort_by_key(|&(gateway, _)| precedence(&gateway.metadata));
+    let mut shared = BTreeMap::from([(HTTP_PORT, false), (HTTPS_PORT, true)]);
     let mut resolved = Vec::new();
-    for gateway in ours {
+    for (gateway, class) in ours {
+        let (pool, mut own) = (pool_of(gateway, class), BTreeMap::new());
+        let ports = if pool.is_some() {
+            &mut own
+        } else {
+            &mut shared
+        };
         let accepted = check_gateway(gateway);
         let listeners = gateway.spec.listeners.iter().map(|spec| ResolvedListener {
             spec,
             accepted: accepted
                 .clone()
-                .and_then(|()| claim_port(spec, &mut protocols)),
+                .and_then(|()| claim_port(spec, ports, pool.is_none())),
             secret: secret_of(gateway, spec, grants),
         });
         let listeners = listeners.collect();
         resolved.push(Resolved {
             gateway,
+            pool,
             accepted,
             listeners,
         });
@@ -115,6 +116,25 @@ pub fn resolve<'a>(
 }
 
 impl<'a> Resolved<'a> {
+    /// The port of the nodes that receives the listener's connections.
+    pub fn node_port(&self, listener: &Listener) -> u16 {
+        self.pool.as_ref().map_or(listener.port, |_| GATEWAY_PORT)
+    }
+
+    /// The addresses in its status if they are its own; else one `None`.
+    pub fn addresses(&self) -> Vec<Option<IpAddr>> {
+        if self.pool.is_none() {
+            return vec![None];
+        }
+        let all = self.gateway.status["addresses"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        all.filter_map(|it| it["value"].as_str()?.parse().ok())
+            .map(Some)
+            .collect()
+    }
+
     /// Namespace and name of each Secret that the ingress needs, and may read, for this Gateway.
     pub fn secrets(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let accepted = self
@@ -128,13 +148,13 @@ impl<'a> Resolved<'a> {
     /// `labels` are those of the route's namespace.
     pub fn attach(
         &self,
-        route: &HttpRoute,
+        route: &Route,
         parent: &Reference,
         labels: Option<&LabelMap>,
     ) -> Option<Result<Vec<usize>, Rejection>> {
         let (own, from) = (
             namespace(&self.gateway.metadata),
-            namespace(&route.metadata),
+            namespace(route.metadata()),
         );
         let is_named = parent.is(GROUP, "Gateway")
             && parent.namespace.as_deref().unwrap_or(from) == own
@@ -151,7 +171,7 @@ impl<'a> Resolved<'a> {
         };
         let allowed = |listener: &Listener| {
             let namespaces = &listener.allowed_routes.namespaces;
-            listener.takes_http_routes()
+            listener.kinds().any(|it| it == route.kind())
                 && match namespaces.from.as_str() {
                     "All" => true,
                     "Selector" => {
@@ -171,7 +191,7 @@ impl<'a> Resolved<'a> {
             (
                 &allowed,
                 "NotAllowedByListeners",
-                "no listener allows HTTPRoutes from this namespace",
+                "no listener allows this kind of route from this namespace",
             ),
             (
                 &intersects,
@@ -184,31 +204,38 @@ impl<'a> Resolved<'a> {
                 return Some(reject(reason, message));
             }
         }
-        Some(
-            route
-                .spec
-                .rules
-                .iter()
-                .try_for_each(check_rule)
-                .map(|()| indexes),
-        )
+        Some(route.check().map(|()| indexes))
     }
 }
 
 impl Listener {
-    /// Whether its protocol and `allowedRoutes.kinds` admit HTTPRoutes.
-    pub fn takes_http_routes(&self) -> bool {
-        let kinds = &self.allowed_routes.kinds;
-        matches!(self.protocol.as_str(), "HTTP" | "HTTPS")
-            && (kinds.is_empty() || kinds.iter().any(|kind| kind.is(GROUP, "HTTPRoute")))
+    /// The kinds of routes that its protocol and `allowedRoutes.kinds` admit.
+    pub fn kinds(&self) -> impl Iterator<Item = RouteKind> {
+        let listed = &self.allowed_routes.kinds;
+        let possible: &[_] = match self.protocol.as_str() {
+            "HTTP" | "HTTPS" => &[RouteKind::Http, RouteKind::Grpc],
+            "TLS" => &[RouteKind::Tls],
+            _ => &[],
+        };
+        possible
+            .iter()
+            .copied()
+            .filter(|kind| listed.is_empty() || listed.iter().any(|it| it.is(GROUP, kind.name())))
+    }
+
+    /// Whether clients begin with a TLS handshake.
+    pub fn has_tls(&self) -> bool {
+        matches!(self.protocol.as_str(), "HTTPS" | "TLS")
+    }
+
+    /// Whether that handshake is with the ingress, and not with a backend.
+    pub fn terminates_tls(&self) -> bool {
+        self.has_tls() && self.tls.mode != "Passthrough"
     }
 
     /// The route's host names that intersect the listener's, as (the route's name, the intersection).
-    pub fn hostnames<'a>(
-        &'a self,
-        route: &'a HttpRoute,
-    ) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let names = &route.spec.hostnames;
+    pub fn hostnames<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let names = &route.spec().hostnames;
         let names = names
             .iter()
             .map(String::as_str)
@@ -241,7 +268,7 @@ pub fn covers(pattern: &str, name: &str) -> bool {
 
 /// Namespace and name of a backend's Service, which may not exist. Fails for other kinds, or without a needed grant.
 pub fn service_of<'a>(
-    route: &'a HttpRoute,
+    route: &'a Route,
     backend: &'a Reference,
     grants: &[Arc<ReferenceGrant>],
 ) -> Result<(&'a str, &'a str), Rejection> {
@@ -251,7 +278,11 @@ pub fn service_of<'a>(
             format!("the backend {} is not a Service", backend.name),
         );
     }
-    permit(("HTTPRoute", &route.metadata), ("Service", backend), grants)
+    permit(
+        (route.kind().name(), route.metadata()),
+        ("Service", backend),
+        grants,
+    )
 }
 
 fn secret_of<'a>(
@@ -260,7 +291,7 @@ fn secret_of<'a>(
     grants: &[Arc<ReferenceGrant>],
 ) -> Result<Option<(&'a str, &'a str)>, Rejection> {
     match listener.tls.certificate_refs.first() {
-        _ if listener.protocol != "HTTPS" => Ok(None),
+        _ if !listener.terminates_tls() => Ok(None),
         Some(secret) if secret.is("", "Secret") => {
             permit(("Gateway", &gateway.metadata), ("Secret", secret), grants).map(Some)
         }
@@ -300,11 +331,11 @@ fn check_gateway(gateway: &Gateway) -> Result<(), Rejection> {
     if spec
         .addresses
         .iter()
-        .any(|address| !address["value"].is_null())
+        .any(|it| !matches!(it.r#type.as_str(), "" | "IPAddress"))
     {
         return reject(
             "UnsupportedAddress",
-            "a Gateway has the addresses of the nodes",
+            "an address must have the type IPAddress",
         );
     }
     if !spec.infrastructure["parametersRef"].is_null() {
@@ -319,95 +350,43 @@ fn check_gateway(gateway: &Gateway) -> Result<(), Rejection> {
     }
 }
 
-fn claim_port<'a>(
-    listener: &'a Listener,
-    protocols: &mut BTreeMap<u16, &'a str>,
+fn pool_of(gateway: &Gateway, class: &GatewayClass) -> Option<String> {
+    let spec = &gateway.spec;
+    let asks_for_address = spec.addresses.iter().any(|it| !it.value.is_empty());
+    spec.infrastructure["annotations"][POOL]
+        .as_str()
+        .or(class.metadata.annotation(POOL))
+        .or(asks_for_address.then_some("default"))
+        .map(str::to_owned)
+}
+
+/// `ports` says for each port that is in use whether it has TLS.
+fn claim_port(
+    listener: &Listener,
+    ports: &mut BTreeMap<u16, bool>,
+    is_on_nodes: bool,
 ) -> Result<(), Rejection> {
-    let (port, protocol) = (listener.port, listener.protocol.as_str());
-    if !matches!(protocol, "HTTP" | "HTTPS") {
-        return reject("UnsupportedProtocol", "the protocol must be HTTP or HTTPS");
+    let port = listener.port;
+    if listener.protocol != "HTTP" && !listener.has_tls() {
+        return reject(
+            "UnsupportedProtocol",
+            "the protocol must be HTTP, HTTPS or TLS",
+        );
     }
     // Cluster DNS could not bind its address beside a listener on all addresses.
-    if is_reserved_port(port) || port == 53 {
+    if port == GATEWAY_PORT || is_on_nodes && (is_reserved_port(port) || port == 53) {
         return reject(
             "PortUnavailable",
             format!("port {port} is reserved on nodes"),
         );
     }
-    match *protocols.entry(port).or_insert(protocol) {
-        same if same == protocol => Ok(()),
-        other => reject(
-            "PortUnavailable",
-            format!("port {port} is used for {other}"),
-        ),
+    match *ports.entry(port).or_insert(listener.has_tls()) {
+        same if same == listener.has_tls() => Ok(()),
+        true => reject("PortUnavailable", format!("port {port} is used for TLS")),
+        false => reject("PortUnavailable", format!("port {port} is used for HTTP")),
     }
-}
-
-fn check_rule(rule: &Rule) -> Result<(), Rejection> {
-    let unsupported = |what: &str| reject("UnsupportedValue", format!("{what} is not supported"));
-    if rule.retry.is_some() {
-        return unsupported("retry");
-    }
-    if rule.session_persistence.is_some() {
-        return unsupported("sessionPersistence");
-    }
-    let mut fields = rule
-        .matches
-        .iter()
-        .flat_map(|it| it.headers.iter().chain(&it.query_params).chain([&it.path]));
-    if fields.any(|field| field.r#type == "RegularExpression") {
-        return unsupported("a match by regular expression");
-    }
-    if rule
-        .backend_refs
-        .iter()
-        .any(|backend| !backend.filters.is_empty())
-    {
-        return unsupported("a filter of a single backend");
-    }
-    for filter in &rule.filters {
-        if !FILTERS.contains(&filter.r#type.as_str()) {
-            return unsupported(&format!("the filter {}", filter.r#type));
-        }
-        let headers = filter
-            .request_header_modifier
-            .iter()
-            .chain(&filter.response_header_modifier);
-        let mut names = headers.flat_map(|it| {
-            it.set
-                .iter()
-                .chain(&it.add)
-                .map(|field| &field.name)
-                .chain(&it.remove)
-        });
-        if let Some(name) =
-            names.find(|name| FRAMING.iter().any(|it| name.eq_ignore_ascii_case(it)))
-        {
-            return unsupported(&format!("a change of the header {name}"));
-        }
-    }
-    Ok(())
 }
 
 fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_rule_is_refused_if_a_field_would_be_ignored() {
-        let check = |rule| check_rule(&serde_json::from_value(rule).expect("a rule"));
-        assert!(check(json!({"timeouts": {"request": "1s"}})).is_ok());
-        for rule in [
-            json!({"retry": {"attempts": 2}}),
-            json!({"sessionPersistence": {}}),
-        ] {
-            assert!(check(rule).is_err_and(|rejection| rejection.reason == "UnsupportedValue"));
-        }
-    }
 }

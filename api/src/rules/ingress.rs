@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{Node, Secret, Service, ServicePort};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -18,6 +18,12 @@ pub const NO_KEY_PAIR: &str = "not found, or neither of type kubernetes.io/tls n
 pub const HTPASSWD_FIELD: &str = "corten.dev/htpasswd";
 /// The key of a Secret that has the users for basic authentication, in the format of Apache's `htpasswd`.
 pub const HTPASSWD_KEY: &str = "auth";
+/// A selectable field of ConfigMaps: `true` for one that has the key [`CA_BUNDLE_KEY`].
+pub const CA_BUNDLE_FIELD: &str = "corten.dev/caBundle";
+/// The key of a ConfigMap that has root certificates, in PEM.
+pub const CA_BUNDLE_KEY: &str = "ca.crt";
+/// Namespace and name of the ConfigMap with the settings that hold for all routes.
+pub const SETTINGS: (&str, &str) = ("kube-system", "corten-ingress");
 /// The annotation that preceded `spec.ingressClassName`.
 pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 /// Marks a default IngressClass, with the value `true`.
@@ -30,6 +36,28 @@ pub const PORTS_ANNOTATION: &str = "corten.dev/ingress-ports";
 pub const HTTP_PORT: u16 = 80;
 /// The port of Ingresses with TLS.
 pub const HTTPS_PORT: u16 = 443;
+/// The port to which a node redirects connections for the Gateways that have an address of their own.
+pub const GATEWAY_PORT: u16 = 10264;
+/// The memory for a compiled regular expression, and as much for each thread's cache of it.
+const REGEX_BYTES_MAX: usize = 256 << 10;
+
+/// Compiles a route's regular expression. It has RE2's syntax and matches bytes, in linear time. The error is one line.
+pub fn regex(text: &str) -> Result<regex::bytes::Regex, String> {
+    regex::bytes::RegexBuilder::new(text)
+        .unicode(false)
+        .dot_matches_new_line(true)
+        .size_limit(REGEX_BYTES_MAX)
+        .dfa_size_limit(REGEX_BYTES_MAX)
+        .build()
+        .map_err(|error| {
+            error
+                .to_string()
+                .rsplit("error: ")
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        })
+}
 
 /// The name of the Ingress's class. The annotation wins, as it does in other controllers.
 pub fn class_of(ingress: &Ingress) -> Option<&str> {
@@ -88,6 +116,14 @@ pub fn key_pair(secret: &Secret) -> [&[u8]; 2] {
         let part = secret.data.as_ref().and_then(|data| data.get(key));
         part.map_or(&[][..], |bytes| bytes.0.as_slice())
     })
+}
+
+/// The root certificates of a ConfigMap, in PEM; empty if it has none.
+pub fn ca_bundle(map: &ConfigMap) -> &str {
+    map.data
+        .as_ref()
+        .and_then(|it| it.get(CA_BUNDLE_KEY))
+        .map_or("", String::as_str)
 }
 
 /// Whether the node has [`NODE_LABEL`].

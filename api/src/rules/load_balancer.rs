@@ -13,3 +13,9 @@ pub const ADDRESS: &str = "corten.dev/address";
 pub const CANDIDATES: &str = "corten.dev/candidates";
 /// The label of nodes that take no load balancer traffic, whatever its value. Upstream's.
 pub const EXCLUDED_NODE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// The `loadBalancerClass` for an address from a pool.
+pub const CLASS_L2: &str = "corten.dev/l2";
+/// Annotation of a Service, Gateway or GatewayClass: the name of the pool.
+pub const POOL: &str = "corten.dev/pool";
+/// The label of a Service that only holds a Gateway's address. The ingress gets its connections.
+pub const GATEWAY_LABEL: &str = "corten.dev/gateway";

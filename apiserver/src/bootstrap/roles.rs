@@ -218,7 +218,7 @@ const BINDINGS: &[(&str, &[&str])] = &[
 const INGRESS: &str = "\
 list watch | core | namespaces
 list watch | networking.k8s.io | ingresses ingressclasses networkpolicies
-list watch | gateway.networking.k8s.io | gatewayclasses gateways httproutes referencegrants";
+list watch | gateway.networking.k8s.io | backendtlspolicies gatewayclasses gateways grpcroutes httproutes referencegrants tlsroutes";
 
 const ADMIN: &str = "\
 create | authorization.k8s.io | localsubjectaccessreviews

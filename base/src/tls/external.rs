@@ -15,7 +15,7 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use x509_parser::certificate::{BasicExtension, X509Certificate};
-use x509_parser::extensions::ExtendedKeyUsage;
+use x509_parser::extensions::{ExtendedKeyUsage, GeneralName};
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
@@ -59,6 +59,20 @@ pub enum Identity {
 
 /// A client configuration that offers HTTP/1.1. The error says which certificate or key is unusable.
 pub fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
+    config_for_names(trust, identity, &[])
+}
+
+/// Reads the host's root certificates now, for a process that is about to lose access to their files.
+pub fn load_system_roots() {
+    LazyLock::force(&SYSTEM_ROOTS);
+}
+
+/// As [`config`]. If there are `names`, the server's certificate must have one of these DNS names or URIs, whatever the SNI.
+pub fn config_for_names(
+    trust: &Trust,
+    identity: Option<&Identity>,
+    names: &[String],
+) -> Result<ClientConfig, String> {
     super::install_provider();
     let verifying = |bundle| {
         let builder = ClientConfig::builder();
@@ -66,6 +80,7 @@ pub fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig
         let verifier = Arc::new(Verifier {
             bundle,
             system: !matches!(trust, Trust::Bundle(_)),
+            names: names.to_vec(),
             algorithms,
         });
         builder
@@ -137,6 +152,19 @@ fn is_authority(der: &[u8]) -> bool {
     })
 }
 
+/// Whether a subject alternative name is exactly this URI or DNS name, which may be a wildcard.
+fn has_name(der: &[u8], name: &str) -> bool {
+    parse_x509_certificate(der).is_ok_and(|(_, certificate)| {
+        let extension = certificate.subject_alternative_name().ok().flatten();
+        let wanted = if name.contains(':') {
+            GeneralName::URI(name)
+        } else {
+            GeneralName::DNSName(name)
+        };
+        extension.is_some_and(|it| it.value.general_names.contains(&wanted))
+    })
+}
+
 /// Verifies like Go, where WebPKI alone refuses certificates that webhooks use, or trusts too much.
 #[derive(Debug)]
 struct Verifier {
@@ -144,6 +172,8 @@ struct Verifier {
     bundle: Vec<CertificateDer<'static>>,
     /// Whether the system's roots count too.
     system: bool,
+    /// They replace the name that was dialled.
+    names: Vec<String>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -172,6 +202,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let pinned = self.bundle.iter().any(|known| known[..] == leaf[..])
             && parse_x509_certificate(leaf).is_ok_and(|(_, parsed)| is_for_servers(&parsed));
+        let has_literal_name = self.names.iter().any(|it| has_name(leaf, it));
         let mut originals = Originals::default();
         let leaf = originals.mask(leaf, true);
         let leaf = ParsedCertificate::try_from(&leaf)?;
@@ -191,7 +222,15 @@ impl ServerCertVerifier for Verifier {
                 all.iter().map(|it| it as _).collect();
             verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &chain, now, &all)?;
         }
-        verify_server_name(&leaf, name)?;
+        let mut hosts = self
+            .names
+            .iter()
+            .filter_map(|it| ServerName::try_from(it.as_str()).ok());
+        if self.names.is_empty() {
+            verify_server_name(&leaf, name)?;
+        } else if !has_literal_name && !hosts.any(|it| verify_server_name(&leaf, &it).is_ok()) {
+            return Err(rustls::CertificateError::NotValidForName.into());
+        }
         Ok(ServerCertVerified::assertion())
     }
 

@@ -18,9 +18,11 @@ use crate::view::{self, Health, Page};
 const HEADINGS: [&str; 5] = ["Ingress", "Service", "Workload", "Pods", "Claims"];
 const PODS: usize = 3;
 /// The resources of the map, with their columns. ReplicaSets only connect.
-const RESOURCES: [(&str, Option<usize>); 11] = [
+const RESOURCES: [(&str, Option<usize>); 13] = [
     ("ingresses.networking.k8s.io", Some(0)),
     ("httproutes.gateway.networking.k8s.io", Some(0)),
+    ("grpcroutes.gateway.networking.k8s.io", Some(0)),
+    ("tlsroutes.gateway.networking.k8s.io", Some(0)),
     ("services", Some(1)),
     ("deployments.apps", Some(2)),
     ("statefulsets.apps", Some(2)),

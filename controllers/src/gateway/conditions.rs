@@ -3,6 +3,7 @@
 use corten_api::meta::format_time;
 use corten_api::rules::conditions;
 use corten_api::rules::gateway::Rejection;
+use corten_api::rules::ingress::CONTROLLER;
 use corten_client::Object;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -43,6 +44,37 @@ impl<'a> Conditions<'a> {
         let before = corten_api::json::Value::from(self.before);
         conditions::succeed(before.as_array().into_iter().flatten(), new).into()
     }
+}
+
+/// The list `present` with one entry of ours for each of `wanted`: its reference, in the field `key`, and the results for
+/// Accepted and ResolvedRefs. Entries keep their places, so that two controllers do not reorder the list forever.
+pub(super) fn entries(
+    meta: &ObjectMeta,
+    present: &Value,
+    key: &str,
+    wanted: &[(Value, [Result<(), Rejection>; 2])],
+    now: Timestamp,
+) -> Vec<Value> {
+    let mut entries = present.as_array().cloned().unwrap_or_default();
+    entries.retain(|it| {
+        it["controllerName"] != CONTROLLER
+            || wanted.iter().any(|(reference, _)| *reference == it[key])
+    });
+    for (reference, [accepted, resolved]) in wanted {
+        let at = entries
+            .iter()
+            .position(|it| it["controllerName"] == CONTROLLER && it[key] == *reference);
+        let at = at.unwrap_or_else(|| {
+            entries.push(json!({key: reference, "controllerName": CONTROLLER}));
+            entries.len() - 1
+        });
+        let conditions = Conditions::new(meta, &entries[at], now);
+        entries[at]["conditions"] = json!([
+            conditions.of("Accepted", accepted),
+            conditions.of("ResolvedRefs", resolved)
+        ]);
+    }
+    entries
 }
 
 /// Patches the lists in `wanted` into the status, if one differs. An absent list counts as empty.

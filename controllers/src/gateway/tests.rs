@@ -22,7 +22,7 @@ fn view(listener: &Value, route: Value) -> View {
             "g",
             json!({"gatewayClassName": "c", "listeners": [listener]}),
         )],
-        routes: vec![object("r", route)],
+        routes: vec![Route::Http(object("r", route))],
         grants: Vec::new(),
         nodes: vec![from_value(node).unwrap()],
         referents: Referents {
@@ -32,6 +32,8 @@ fn view(listener: &Value, route: Value) -> View {
                 CacheOptions::all(),
             ),
             secrets: Cache::fixed([], CacheOptions::all()),
+            bundles: Cache::fixed([], CacheOptions::all()),
+            policies: Cache::fixed([], CacheOptions::all()),
         },
     }
 }
@@ -49,7 +51,7 @@ fn settle(view: &mut View) {
         *match target.name.as_str() {
             "c" => &mut Arc::make_mut(&mut view.classes[0]).status,
             "g" => &mut Arc::make_mut(&mut view.gateways[0]).status,
-            _ => &mut Arc::make_mut(&mut view.routes[0]).status,
+            _ => route_status(view),
         } = patch["status"].take();
     }
     assert!(
@@ -57,6 +59,13 @@ fn settle(view: &mut View) {
             .actions
             .is_empty()
     );
+}
+
+fn route_status(view: &mut View) -> &mut Value {
+    let Route::Http(route) = &mut view.routes[0] else {
+        panic!("not an HTTPRoute")
+    };
+    &mut Arc::make_mut(route).status
 }
 
 fn reasons(holder: &Value) -> String {
@@ -119,7 +128,7 @@ fn a_listener_says_why_it_is_not_served() {
             status["addresses"][0]["value"] == "192.0.2.1",
             of_gateway.is_empty()
         );
-        assert!(view.routes[0].status.is_null());
+        assert!(view.routes[0].status().is_null());
     }
 }
 
@@ -175,9 +184,9 @@ fn a_route_says_why_it_is_not_served_and_keeps_the_entries_of_others() {
             json!({"controllerName": CONTROLLER}),
             json!({"controllerName": "other"}),
         );
-        Arc::make_mut(&mut view.routes[0]).status = json!({"parents": [stale, foreign]});
+        *route_status(&mut view) = json!({"parents": [stale, foreign]});
         settle(&mut view);
-        let parents = &view.routes[0].status["parents"];
+        let parents = &view.routes[0].status()["parents"];
         assert_eq!(
             (&parents[0], reasons(&parents[1]).as_str()),
             (&foreign, expected)

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::Family;
-use corten_api::rules::load_balancer::EXCLUDED_NODE;
+use corten_api::rules::load_balancer::{CLASS_L2, EXCLUDED_NODE, POOL};
 use corten_api::rules::{ingress, node};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::Node;
 
 use super::pool::Pool;
-use super::request::{self, CLASS_L2, CLASS_NODE, POOL, Port, Request};
+use super::request::{self, CLASS_NODE, Port, Request};
 use super::{POOLS_CONFIG_MAP, View};
 
 /// Nodes in one status. Clients need only a few, and every node gets a rule for each address and port.

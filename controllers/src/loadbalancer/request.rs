@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips};
+use corten_api::rules::load_balancer::CLASS_L2;
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
@@ -13,10 +14,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// The class for the nodes' own addresses.
 pub(super) const CLASS_NODE: &str = "corten.dev/node";
-/// The class for an address from a pool.
-pub(super) const CLASS_L2: &str = "corten.dev/l2";
-/// Annotation: the name of the pool.
-pub(super) const POOL: &str = "corten.dev/pool";
 /// Annotation: Services of one namespace with the same value may share a pool address.
 const SHARING_KEY: &str = "corten.dev/shared-address";
 /// The condition that says why a Service is pending, or lists the addresses that this controller gave it.
@@ -35,7 +32,7 @@ pub(super) struct Request {
     pub(super) families: Vec<Family>,
     /// The addresses in its status.
     pub(super) current: Vec<IpAddr>,
-    /// With `externalTrafficPolicy: Local`, the nodes that have endpoints.
+    /// With `externalTrafficPolicy: Local`, the nodes that have endpoints. For a Gateway, those with an ingress.
     pub(super) local: Option<BTreeSet<String>>,
 }
 

@@ -1,8 +1,8 @@
 //! The Gateway API, installed into a running cluster and removed again.
 
-use std::process::Command;
+use std::net::IpAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use corten_e2e::cluster::step;
 
 use super::access::read_as;
@@ -48,24 +48,14 @@ spec:
 
 pub(crate) fn routes_follow_their_grants(shop: &Shop) -> Result<()> {
     step("the Gateway API works once its definitions are installed");
-    let script = Command::new(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../xtask/setup/gateway-api.sh"
-    ))
-    .output()?;
-    ensure!(
-        script.status.success(),
-        "{}",
-        String::from_utf8_lossy(&script.stderr)
-    );
-    let dir = String::from_utf8(script.stdout)?;
+    let dir = crate::gateway::definitions()?;
     let files = [
         "gatewayclasses",
         "gateways",
         "httproutes",
         "referencegrants",
     ]
-    .map(|kind| format!("-f {}/gateway.networking.k8s.io_{kind}.yaml", dir.trim()));
+    .map(|kind| format!("-f {dir}/gateway.networking.k8s.io_{kind}.yaml"));
     shop.kubectl(&format!("create {}", files.join(" ")))?;
     shop.kubectl("wait crd --all --for condition=Established --timeout 90s")?;
     shop.issue("default", "edge-cert")?;
@@ -98,7 +88,44 @@ pub(crate) fn routes_follow_their_grants(shop: &Shop) -> Result<()> {
             expect(expected, || shop.fetch(node, 8443, path))?;
         }
     }
+    moves_to_its_own_address(shop)?;
     shop.kubectl("delete crd gateways.gateway.networking.k8s.io --wait=false")?;
     expect("refused", || shop.fetch(shop.nodes[0], 8443, "/"))?;
     expect("Forbidden", || read_as(shop, "h1", "default", "edge-cert"))
+}
+
+fn moves_to_its_own_address(shop: &Shop) -> Result<()> {
+    step("with a pool, the Gateway leaves the nodes' addresses for its own, in both IP families");
+    let published =
+        || shop.kubectl("-n edge get gateway edge -o jsonpath={.status.addresses[*].value}");
+    let own = published()?
+        .split(' ')
+        .map(|it| {
+            Ok(match it.parse()? {
+                IpAddr::V4(ip) => IpAddr::V4((ip.to_bits() & !255 | 150).into()),
+                IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() & !255 | 150).into()),
+            })
+        })
+        .collect::<Result<std::collections::BTreeSet<_>>>()?;
+    let texts = Vec::from_iter(own.iter().map(IpAddr::to_string));
+    shop.kubectl(&format!(
+        "-n kube-system create configmap load-balancer-pools --from-literal=edge={}",
+        texts.join(",")
+    ))?;
+    shop.kubectl("annotate gatewayclass corten corten.dev/pool=edge")?;
+    expect(&texts.join(" "), published)?;
+    for address in own {
+        expect("web", || shop.fetch(address, 8443, "/"))?;
+        expect("refused", || shop.fetch(address, 443, "/"))?;
+        for host in ["h1", "h2"] {
+            let curl = format!("curl -sSm20 {}", shop.request(address, 8443, "/"));
+            expect("web\n", || {
+                shop.cluster.on(host, &Vec::from_iter(curl.split(' ')))
+            })?;
+        }
+    }
+    expect("refused", || shop.fetch(shop.nodes[0], 8443, "/"))?;
+    shop.kubectl("annotate gatewayclass corten corten.dev/pool-")?;
+    expect("", || shop.kubectl("-n edge get services -o name"))?;
+    expect("web", || shop.fetch(shop.nodes[0], 8443, "/"))
 }

@@ -5,8 +5,7 @@
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
-use std::net::TcpListener;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 use rustix::net::{
@@ -24,8 +23,10 @@ pub const CURRENT: &str = "control.sock";
 pub const NEXT: &str = "next.sock";
 /// Linux passes at most 253 descriptors in one message.
 pub const PORTS_MAX: usize = 250;
+/// The size at which the proxy rotates the access log.
+pub const ACCESS_LOG_BYTES: u64 = 100 << 20;
 
-/// Has one attached socket for each port, in their order.
+/// Has one attached socket for each port, in their order, and then the access log if there is one.
 #[derive(Serialize, Deserialize)]
 pub struct Request {
     pub ports: Ports,
@@ -38,6 +39,8 @@ pub struct Counters {
     pub responses: [u64; 5],
     /// Open connections of clients.
     pub connections: u32,
+    /// Lines that the access log has lost since the last request.
+    pub lines_dropped: u64,
 }
 
 pub fn send(
@@ -49,7 +52,7 @@ pub fn send(
     let length = u32::try_from(body.len())
         .map_err(io::Error::other)?
         .to_be_bytes();
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORTS_MAX))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORTS_MAX + 1))];
     let mut attached = SendAncillaryBuffer::new(&mut space);
     if !sockets.is_empty() && !attached.push(SendAncillaryMessage::ScmRights(sockets)) {
         return Err(io::Error::other("too many sockets"));
@@ -70,9 +73,9 @@ pub fn send(
 pub fn receive<T: DeserializeOwned>(
     mut stream: &UnixStream,
     bytes_max: u32,
-) -> io::Result<(T, Vec<TcpListener>)> {
+) -> io::Result<(T, Vec<OwnedFd>)> {
     let mut length = [0; 4];
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORTS_MAX))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORTS_MAX + 1))];
     let mut attached = RecvAncillaryBuffer::new(&mut space);
     let received = rustix::io::retry_on_intr(|| {
         recvmsg(
@@ -85,7 +88,7 @@ pub fn receive<T: DeserializeOwned>(
     let mut sockets = Vec::new();
     for message in attached.drain() {
         if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-            sockets.extend(descriptors.map(TcpListener::from));
+            sockets.extend(descriptors);
         }
     }
     stream.read_exact(&mut length[received.bytes..])?;

@@ -5,6 +5,10 @@
 use std::borrow::Cow;
 
 use corten_api::rules::gateway::objects::PathFilter;
+use regex::bytes::Regex;
+
+/// The whole match, and `$1` to `$9`.
+const GROUPS_MAX: usize = 10;
 
 /// The path as routes see it.
 pub(crate) fn decode(path: &str) -> Cow<'_, [u8]> {
@@ -36,19 +40,33 @@ pub(crate) fn rewrite(path: &str, matched: usize, filter: &PathFilter) -> Option
     })
 }
 
-/// Whether the first query parameter with this name has this value.
-pub(crate) fn has_parameter(query: &str, name: &str, value: &str) -> bool {
-    let equals = |encoded: &str, plain: &str| {
-        unescaped(&encoded.replace('+', " "))
-            .map(|(_, byte)| byte)
-            .eq(plain.bytes())
-    };
+/// What the groups of `regex` capture in the decoded path, each as the client has encoded it.
+pub(crate) fn groups<'a>(path: &'a str, regex: &Regex) -> Vec<&'a str> {
+    let offsets: Vec<_> = merged(path)
+        .map(|(offset, _)| offset)
+        .chain([path.len()])
+        .collect();
+    let decoded = decode(path);
+    let captures = regex.captures(&decoded);
+    let all = captures.iter().flat_map(|it| it.iter().take(GROUPS_MAX));
+    all.map(|group| {
+        group
+            .and_then(|it| path.get(offsets[it.start()]..offsets[it.end()]))
+            .unwrap_or_default()
+    })
+    .collect()
+}
+
+/// The decoded value of the first query parameter with this name.
+pub(crate) fn parameter(query: &str, name: &str) -> Option<Vec<u8>> {
+    let decode =
+        |text: &str| Vec::from_iter(unescaped(&text.replace('+', " ")).map(|(_, byte)| byte));
     let mut pairs = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs
-        .find(|pair| equals(pair.0, name))
-        .is_some_and(|pair| equals(pair.1, value))
+        .find(|pair| decode(pair.0) == name.as_bytes())
+        .map(|pair| decode(pair.1))
 }
 
 fn merged(path: &str) -> impl Iterator<Item = (usize, u8)> {

@@ -2,19 +2,27 @@
 //!
 //! Invariant: it holds no credentials of the cluster and sees no file, and it keeps serving while the proxy is away.
 
+mod access;
+mod access_log;
 mod backend;
 mod body;
 mod connection;
+mod exchange;
+mod external_auth;
+mod filters;
 mod forward;
 mod headers;
+mod mirror;
+mod origin;
+mod preamble;
+mod rate_limit;
 mod table;
 mod tls;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
-use std::net::TcpListener;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -83,6 +91,10 @@ struct State {
     /// One permit for each connection of a client.
     permits: Arc<Semaphore>,
     responses: [AtomicU64; 5],
+    access_log: access_log::AccessLog,
+    passwords: access::Passwords,
+    clients: rate_limit::Clients,
+    mirrors: mirror::Budget,
 }
 
 /// Runs the ingress process; the first of `args` is the word `ingress`. Call it before any thread is started.
@@ -100,6 +112,7 @@ fn run(args: Args) -> Result<(), Failure> {
     let control = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+    corten_base::tls::external::load_system_roots();
     drop_privileges(&args.dir).map_err(|error| format!("cannot drop privileges: {error}"))?;
     let _guard = telemetry::init(&args.telemetry, "corten-ingress")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -128,6 +141,7 @@ fn run(args: Args) -> Result<(), Failure> {
         .any(|name| inode(name) == Some(args.inode))
     {
         std::thread::sleep(POLL);
+        server.flush_access_log();
     }
     server.drain();
     tracing::info!(
@@ -138,7 +152,9 @@ fn run(args: Args) -> Result<(), Failure> {
     loop {
         std::thread::sleep(POLL);
         let limit = inode(CURRENT).map_or(DRAIN_REMOVED, |_| DRAIN_REPLACED);
-        if server.connections() == 0 || began.elapsed() > limit {
+        let is_done = server.connections() == 0 || began.elapsed() > limit;
+        server.flush_access_log();
+        if is_done {
             // Dropping the runtime would wait for the control thread.
             std::process::exit(0);
         }
@@ -167,6 +183,10 @@ impl Server {
             table: ArcSwap::default(),
             permits: Arc::new(Semaphore::new(connections_max as usize)),
             responses: Default::default(),
+            access_log: Default::default(),
+            passwords: Default::default(),
+            clients: Default::default(),
+            mirrors: Default::default(),
         });
         let weak = Arc::downgrade(&state);
         spawn("idle-connections", TaskKind::Critical, async move {
@@ -208,13 +228,14 @@ impl Server {
                     .each_ref()
                     .map(|count| count.swap(0, Ordering::Relaxed)),
                 connections: self.connections(),
+                lines_dropped: self.state.access_log.take_dropped(),
             };
             control::send(stream, &counters, &[])?;
         }
     }
 
     /// Swaps the table, then opens and closes listeners.
-    pub fn apply(&self, request: Request, sockets: Vec<TcpListener>) -> io::Result<()> {
+    pub fn apply(&self, request: Request, files: Vec<OwnedFd>) -> io::Result<()> {
         let mut listeners = self.listeners.lock();
         let listeners = listeners
             .as_mut()
@@ -224,12 +245,19 @@ impl Server {
             self.state.table.store(Arc::new(table));
         }
         listeners.retain(|port, listener| request.ports.get(port) == Some(&listener.has_tls()));
-        for ((port, tls), socket) in request.ports.into_iter().zip(sockets) {
+        let mut files = files.into_iter();
+        for ((port, tls), socket) in request.ports.into_iter().zip(&mut files) {
             if let std::collections::btree_map::Entry::Vacant(entry) = listeners.entry(port) {
-                entry.insert(Listener::start(&self.state, port, tls, socket)?);
+                entry.insert(Listener::start(&self.state, port, tls, socket.into())?);
             }
         }
+        self.state.access_log.set_file(files.next().map(Into::into));
         Ok(())
+    }
+
+    /// Writes the buffered lines. It blocks.
+    pub fn flush_access_log(&self) {
+        self.state.access_log.flush();
     }
 
     /// Stops accepting, and closes each connection when no request would be lost.

@@ -4,26 +4,31 @@
 //!
 //! Invariant: the result depends only on the objects, so all nodes route alike.
 
+mod access;
 mod annotations;
 pub(super) mod backends;
 mod gateways;
 mod guards;
 mod ingresses;
+mod paths;
+mod rules;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corten_api::rules::gateway;
+use corten_api::rules::gateway::route::{Route as GatewayRoute, RouteKind};
+use corten_api::rules::{MetaExt, gateway};
 use corten_client::ObjectName;
-use corten_ingress::model::{Certificates, Host, HostKey, Ports, Route};
+use corten_ingress::model::{Frontend, Host, HostKey, Ports, Route, Settings, Source};
 use imbl::OrdMap;
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use self::backends::ServiceRef;
 use super::index::Index;
+use super::inputs::{Content, Inputs};
 use super::sources::Sources;
 
 #[derive(Default)]
@@ -34,9 +39,9 @@ pub(super) struct Routes {
     pub(super) services: BTreeMap<String, ServiceRef>,
     pub(super) parts: BTreeMap<PartKey, Part>,
     pub(super) needs: Index<PartKey, Need>,
-    /// The namespaces that each HTTPRoute names for its backends.
+    /// The namespaces that each route names for its backends.
     pub(super) backend_namespaces: Index<PartKey, String>,
-    /// The Gateways that each HTTPRoute names, whether they exist or not.
+    /// The Gateways that each route names, whether they exist or not.
     parents: Index<PartKey, ObjectName>,
     /// The state of each Gateway that its routes were built from.
     gateways: BTreeMap<ObjectName, gateways::Version>,
@@ -53,7 +58,10 @@ pub(super) enum PartKey {
     Ingress(ObjectName),
     /// The listeners of all Gateways, because they compete for ports.
     Gateways,
-    HttpRoute(ObjectName),
+    Route(RouteKind, ObjectName),
+    TlsPolicy(ObjectName),
+    /// Only for the warnings about it.
+    Settings,
     Pattern(String),
 }
 
@@ -68,15 +76,17 @@ pub(super) struct Part {
     parents: Vec<ObjectName>,
     backend_namespaces: Vec<String>,
     services: Vec<(String, ServiceRef)>,
-    /// The hosts of each pattern that it touches, by port.
-    hosts: BTreeMap<String, BTreeMap<u16, Unsorted>>,
+    /// The hosts of each pattern that it touches, by frontend.
+    hosts: BTreeMap<String, BTreeMap<Frontend, Unsorted>>,
     created: Option<Time>,
+    /// Whether it is an Ingress whose default backend may serve any host.
+    has_default: bool,
     /// The routes of an Ingress depend on other Ingresses, so they are built with each pattern.
     ingress: Option<Arc<Ingress>>,
 }
 
 /// A host with its routes and their ranks. A route of higher rank wins, whatever its path.
-type Unsorted = (Host, Vec<(usize, Route)>);
+type Unsorted = (Host, Vec<(usize, Arc<Route>)>);
 
 /// The result of [`Routes::update`].
 #[derive(Default)]
@@ -92,7 +102,7 @@ pub(super) type Owner = Arc<ObjectReference>;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
     Port(u16),
-    Secret(ObjectName),
+    Content(Content, ObjectName),
     /// A key of [`Routes::services`].
     Service(String),
 }
@@ -110,7 +120,7 @@ const RANK_DEFAULT: usize = 0;
 impl Routes {
     /// The keys of all objects that are in the table or may belong there.
     pub(super) fn all_objects(&self, sources: &Sources) -> BTreeSet<PartKey> {
-        let mut keys = BTreeSet::from([PartKey::Gateways]);
+        let mut keys = BTreeSet::from([PartKey::Gateways, PartKey::Settings]);
         keys.extend(
             self.parts
                 .keys()
@@ -124,12 +134,12 @@ impl Routes {
                 .iter()
                 .map(|it| PartKey::Ingress(ObjectName::of(&**it))),
         );
+        keys.extend(sources.routes(None).iter().map(PartKey::of));
+        let policies = sources.tls_policies.list();
         keys.extend(
-            sources
-                .routes
-                .list()
+            policies
                 .iter()
-                .map(|it| PartKey::HttpRoute(ObjectName::of(&**it))),
+                .map(|it| PartKey::TlsPolicy(ObjectName::of(&**it))),
         );
         keys
     }
@@ -139,7 +149,7 @@ impl Routes {
         &mut self,
         mut objects: BTreeSet<PartKey>,
         sources: Option<&Sources>,
-        certificates: &Certificates,
+        inputs: &Inputs,
     ) -> Rebuilt {
         let needs_gateways = objects
             .iter()
@@ -159,60 +169,68 @@ impl Routes {
             objects.extend(self.set_gateways(&gateways));
         }
         let old_default = self.oldest_default().cloned();
+        // Its users can change while the object stays the same.
+        let is_default_stale = old_default
+            .as_ref()
+            .is_some_and(|it| objects.contains(&PartKey::Ingress(ObjectName::of(&**it))));
         let (mut rebuilt, mut patterns) = (Rebuilt::default(), BTreeSet::new());
         for key in objects {
             let part = sources.and_then(|sources| match &key {
-                PartKey::Ingress(name) => ingresses::part(&sources.ingress(name)?, certificates),
-                PartKey::Gateways => Some(gateways::listeners(&gateways)),
-                PartKey::HttpRoute(name) => {
-                    let route = sources.routes.get_named(name)?;
-                    let namespace = sources.namespaces.get("", &name.namespace);
-                    let labels = namespace
-                        .as_ref()
-                        .and_then(|it| it.metadata.labels.as_ref());
-                    Some(gateways::route(&route, labels, &gateways, &grants))
+                PartKey::Ingress(name) => ingresses::part(&sources.ingress(name)?, inputs),
+                PartKey::Gateways => Some(gateways::listeners(&gateways, &inputs.settings)),
+                PartKey::Route(kind, name) => Some(gateways::route(
+                    &sources.route(*kind, name)?,
+                    sources,
+                    &gateways,
+                    &grants,
+                    &inputs.settings,
+                )),
+                PartKey::TlsPolicy(name) => {
+                    Some(gateways::policy(&*sources.tls_policies.get_named(name)?))
                 }
+                PartKey::Settings => Some(settings(sources.settings.list().first()?)),
                 PartKey::Pattern(_) => None,
             });
             patterns.extend(self.set_patterns(&key, part.as_ref()));
-            let default = part.as_ref().and_then(|it| {
-                it.ingress
-                    .as_ref()?
-                    .spec
-                    .as_ref()?
-                    .default_backend
-                    .as_ref()
-                    .map(|_| it.created.clone())
-            });
+            let default = part
+                .as_ref()
+                .filter(|it| it.has_default)
+                .map(|it| it.created.clone());
             self.defaults.set(&key, default);
             self.replace(key, part, &mut rebuilt);
         }
-        if old_default.as_ref().map(Arc::as_ptr) != self.oldest_default().map(Arc::as_ptr) {
+        if is_default_stale
+            || old_default.as_ref().map(Arc::as_ptr) != self.oldest_default().map(Arc::as_ptr)
+        {
             patterns.extend(self.patterns.by_value().keys().cloned());
             patterns.insert(String::new());
         }
         for pattern in patterns {
-            let mut part = self.merge(&pattern, certificates);
-            let hosts = std::mem::take(&mut part.hosts)
-                .remove(&pattern)
-                .unwrap_or_default();
-            let part = (!hosts.is_empty()).then_some(part);
-            for key in self
-                .host_keys
-                .set(&pattern, hosts.keys().map(|port| (*port, pattern.clone())))
-            {
-                self.hosts.remove(&key);
-            }
-            for (port, host) in hosts {
-                self.hosts
-                    .insert((port, pattern.clone()), Arc::new(sorted(host)));
-            }
-            self.replace(PartKey::Pattern(pattern), part, &mut rebuilt);
+            self.rebuild(pattern, inputs, &mut rebuilt);
         }
         rebuilt
     }
 
-    /// Returns the HTTPRoutes of the Gateways that have changed.
+    fn rebuild(&mut self, pattern: String, inputs: &Inputs, rebuilt: &mut Rebuilt) {
+        let mut part = self.merge(&pattern, inputs);
+        let hosts = std::mem::take(&mut part.hosts)
+            .remove(&pattern)
+            .unwrap_or_default();
+        let part = (!hosts.is_empty() || !part.warnings.is_empty()).then_some(part);
+        for key in self.host_keys.set(
+            &pattern,
+            hosts.keys().map(|frontend| (*frontend, pattern.clone())),
+        ) {
+            self.hosts.remove(&key);
+        }
+        for (frontend, host) in hosts {
+            self.hosts
+                .insert((frontend, pattern.clone()), Arc::new(sorted(host)));
+        }
+        self.replace(PartKey::Pattern(pattern), part, rebuilt);
+    }
+
+    /// Returns the routes of the Gateways that have changed.
     fn set_gateways(&mut self, resolved: &[gateway::Resolved<'_>]) -> Vec<PartKey> {
         let new = resolved
             .iter()
@@ -245,7 +263,7 @@ impl Routes {
         self.parts.get(key)?.ingress.as_ref()
     }
 
-    fn merge(&self, pattern: &String, certificates: &Certificates) -> Part {
+    fn merge(&self, pattern: &String, inputs: &Inputs) -> Part {
         let mut parts: Vec<&Part> = self
             .patterns
             .keys_of(pattern)
@@ -261,15 +279,16 @@ impl Routes {
             pattern,
             &ingresses,
             self.oldest_default().map(Arc::as_ref),
-            certificates,
+            inputs,
         );
-        for (port, (host, routes)) in parts
+        for (frontend, (host, routes)) in parts
             .iter()
             .filter_map(|it| it.hosts.get(pattern))
             .flatten()
         {
-            let (into, all_routes) = merged.entry(*port, pattern);
+            let (into, all_routes) = merged.entry(*frontend, pattern);
             into.is_exclusive |= host.is_exclusive;
+            into.is_listener |= host.is_listener;
             if into.certificate.is_none() {
                 into.certificate.clone_from(&host.certificate);
             }
@@ -288,7 +307,7 @@ impl Routes {
             match &need {
                 Need::Port(port) => drop(self.ports.remove(port)),
                 Need::Service(key) => drop(self.services.remove(key)),
-                Need::Secret(_) => {}
+                Need::Content(..) => {}
             }
             rebuilt.needs.insert(need);
         }
@@ -307,21 +326,30 @@ impl Routes {
     }
 }
 
+impl PartKey {
+    pub(super) fn of(route: &GatewayRoute) -> Self {
+        Self::Route(
+            route.kind(),
+            ObjectName::new(route.metadata().namespace(), route.metadata().name()),
+        )
+    }
+}
+
 impl Part {
-    fn entry(&mut self, port: u16, pattern: &str) -> &mut Unsorted {
+    fn entry(&mut self, frontend: Frontend, pattern: &str) -> &mut Unsorted {
         self.hosts
             .entry(pattern.to_owned())
             .or_default()
-            .entry(port)
+            .entry(frontend)
             .or_default()
     }
 
-    fn host(&mut self, port: u16, pattern: &str) -> &mut Host {
-        &mut self.entry(port, pattern).0
+    fn host(&mut self, frontend: Frontend, pattern: &str) -> &mut Host {
+        &mut self.entry(frontend, pattern).0
     }
 
-    fn route(&mut self, port: u16, pattern: &str, rank: usize, route: Route) {
-        self.entry(port, pattern).1.push((rank, route));
+    fn route(&mut self, frontend: Frontend, pattern: &str, rank: usize, route: Arc<Route>) {
+        self.entry(frontend, pattern).1.push((rank, route));
     }
 
     fn port(&mut self, owner: &Owner, port: u16, tls: bool) {
@@ -341,6 +369,17 @@ impl Part {
         self.needs.push((owner.cloned(), need));
     }
 
+    /// Whether the owner's namespace may have routes for the host pattern. If not, it is warned.
+    fn may_use(&mut self, owner: &Owner, settings: &Settings, pattern: &str) -> bool {
+        let namespace = owner.namespace.as_deref().unwrap_or_default();
+        let is_allowed = settings.allows(pattern, namespace);
+        if !is_allowed {
+            let host = if pattern.is_empty() { "*" } else { pattern };
+            self.warn(owner, "HostNotAllowed", format!("{host} is not served: the setting host-owners does not give it to the namespace {namespace}"));
+        }
+        is_allowed
+    }
+
     fn warn(&mut self, owner: &Owner, reason: &'static str, message: String) {
         self.warnings.push(Warning {
             owner: Arc::clone(owner),
@@ -352,37 +391,68 @@ impl Part {
 
 /// What keeps `ingress` from being served as it is written, apart from its Services and Secrets: the reasons and messages
 /// of its warning events. `served` are the Ingresses of the built-in classes, itself included, oldest first.
-pub fn review(ingress: &Arc<Ingress>, served: &[Arc<Ingress>]) -> Vec<(&'static str, String)> {
-    let certificates = Certificates::new();
+pub fn review(
+    ingress: &Arc<Ingress>,
+    served: &[Arc<Ingress>],
+    settings: Option<&ConfigMap>,
+) -> Vec<(&'static str, String)> {
+    let inputs = Inputs {
+        settings: Arc::new(super::settings::parse(settings).0),
+        ..Inputs::default()
+    };
     let Some(Part {
         mut warnings,
         hosts,
         ..
-    }) = ingresses::part(ingress, &certificates)
+    }) = ingresses::part(ingress, &inputs)
     else {
         return Vec::new();
     };
     for host in hosts.keys() {
         let rivals = served.iter().filter(|other| {
             ingresses::hosts(other).any(|it| it == host)
-                && ingresses::part(other, &certificates).is_some_and(|it| it.ingress.is_some())
+                && ingresses::part(other, &inputs).is_some_and(|it| it.hosts.contains_key(host))
         });
         let rivals = Vec::from_iter(rivals.map(Arc::as_ref));
-        warnings.extend(ingresses::merge(host, &rivals, None, &certificates).warnings);
+        warnings.extend(ingresses::merge(host, &rivals, None, &inputs).warnings);
     }
     let own = corten_client::object::reference(&**ingress);
     let warnings = warnings.into_iter().filter(|it| *it.owner == own);
     warnings.map(|it| (it.reason, it.message)).collect()
 }
 
+fn settings(map: &ConfigMap) -> Part {
+    let (mut part, owner) = (
+        Part::default(),
+        Arc::new(corten_client::object::reference(map)),
+    );
+    for error in super::settings::parse(Some(map)).1 {
+        part.warn(&owner, "InvalidIngressSettings", error);
+    }
+    part
+}
+
+fn source_of(owner: &Owner) -> Arc<Source> {
+    let [kind, namespace, name] =
+        [&owner.kind, &owner.namespace, &owner.name].map(|it| it.clone().unwrap_or_default());
+    Arc::new(Source {
+        kind,
+        namespace,
+        name,
+    })
+}
+
 fn sorted((mut host, mut routes): Unsorted) -> Host {
     // An exact path that matches is never shorter than a prefix that does, so this order serves both APIs.
     // The sort is stable, and older objects were added first.
-    routes.sort_by_key(|(rank, Route { matches: it, .. })| {
+    routes.sort_by_cached_key(|(rank, route)| {
+        let it = &route.matches;
         Reverse((
             *rank,
             it.is_exact,
             it.path.len(),
+            // The order of ingress-nginx for regular expressions of one length.
+            it.path.clone(),
             it.method.is_some(),
             it.headers.len(),
             it.query.len(),

@@ -1,23 +1,26 @@
-//! The TLS Secrets that routes name. Each has its own watch, because a node may not list Secrets.
+//! The Secrets and CA bundles that routes name. Each has its own watch, because a node may not list them.
 //!
-//! Invariant: when a Secret becomes invalid or is deleted, its last valid certificate stays.
+//! Invariant: when a key pair becomes invalid or is deleted, the last valid one stays. Users and CA bundles go at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use corten_api::rules::ingress::{KEY_PAIR_FIELD, NO_KEY_PAIR, key_pair};
-use corten_base::shutdown::Shutdown;
-use corten_base::tasks::{TaskKind, spawn};
+use corten_api::rules::ingress::{
+    CA_BUNDLE_FIELD, HTPASSWD_FIELD, HTPASSWD_KEY, KEY_PAIR_FIELD, NO_KEY_PAIR, ca_bundle, key_pair,
+};
+use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tls::check_pair;
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::options::ListOptions;
-use corten_client::{Client, ClientConfig, ObjectName};
-use corten_ingress::model::{Certificate, Certificates};
-use k8s_openapi::api::core::v1::Secret;
+use corten_client::{Client, ClientConfig, Object, ObjectName};
+use corten_ingress::htpasswd::Users;
+use corten_ingress::model::Certificate;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
 
+use super::inputs::{Content, Inputs};
 use super::sources::{Key, Queue};
 
 /// The API server allows 250 streams on a connection.
@@ -27,21 +30,22 @@ pub(super) struct Secrets {
     config: ClientConfig,
     /// The reference count tells how many watches use a connection.
     clients: Vec<Arc<Client>>,
-    watched: BTreeMap<ObjectName, Watched>,
+    watched: BTreeMap<(Content, ObjectName), Watched>,
     /// The Secrets whose watch is yet to be started.
-    pending: BTreeSet<ObjectName>,
-    pub(super) certificates: Certificates,
+    pending: BTreeSet<(Content, ObjectName)>,
+
     queue: Arc<Queue>,
 }
 
 struct Watched {
-    cache: Cache<Secret>,
+    cache: Source,
     stop: Shutdown,
     _client: Arc<Client>,
-    /// The version that was parsed last.
-    seen: Option<Arc<Secret>>,
-    valid: Option<Arc<Certificate>>,
-    failure: Option<String>,
+}
+
+enum Source {
+    Secret(Cache<Secret>),
+    ConfigMap(Cache<ConfigMap>),
 }
 
 impl Secrets {
@@ -51,48 +55,104 @@ impl Secrets {
             clients: Vec::new(),
             watched: BTreeMap::new(),
             pending: BTreeSet::new(),
-            certificates: Certificates::new(),
+
             queue,
         }
     }
 
     /// Starts or stops the watch of each Secret, by whether it is needed. After an error, the next call tries again.
-    pub(super) fn watch(&mut self, changes: Vec<(ObjectName, bool)>) -> corten_client::Result<()> {
-        for (name, is_needed) in changes {
+    pub(super) fn watch(
+        &mut self,
+        changes: Vec<((Content, ObjectName), bool)>,
+        inputs: &mut Inputs,
+    ) -> corten_client::Result<()> {
+        for (key, is_needed) in changes {
             if !is_needed {
-                self.pending.remove(&name);
-                self.watched.remove(&name);
-                self.certificates.remove(&name.to_string());
+                self.pending.remove(&key);
+                self.watched.remove(&key);
+                match key {
+                    (Content::KeyPair, name) => drop(inputs.certificates.remove(&name.to_string())),
+                    (Content::Users, name) => drop(inputs.users.remove(&name)),
+                    (Content::CaBundle, name) => drop(inputs.ca_bundles.remove(&name)),
+                }
                 self.clients.retain(|client| Arc::strong_count(client) > 1);
-            } else if !self.watched.contains_key(&name) {
-                self.pending.insert(name);
+            } else if !self.watched.contains_key(&key) {
+                self.pending.insert(key);
             }
         }
-        while let Some(name) = self.pending.first().cloned() {
-            let watched = Watched::start(self.client()?, &name, Arc::clone(&self.queue));
-            self.pending.remove(&name);
-            self.watched.insert(name, watched);
+        while let Some(key) = self.pending.first().cloned() {
+            let (client, stop) = (self.client()?, Shutdown::new());
+            let cache = match key.0 {
+                Content::KeyPair => {
+                    Source::Secret(self.follow(&client, &key, KEY_PAIR_FIELD, &stop))
+                }
+                Content::Users => Source::Secret(self.follow(&client, &key, HTPASSWD_FIELD, &stop)),
+                Content::CaBundle => {
+                    Source::ConfigMap(self.follow(&client, &key, CA_BUNDLE_FIELD, &stop))
+                }
+            };
+            self.pending.remove(&key);
+            self.watched.insert(
+                key,
+                Watched {
+                    cache,
+                    stop,
+                    _client: client,
+                },
+            );
         }
         Ok(())
     }
 
     pub(super) async fn wait_synced(&self) {
-        for (name, watched) in &self.watched {
-            watched.cache.wait_synced().await;
+        for ((content, name), watched) in &self.watched {
+            match &watched.cache {
+                Source::Secret(cache) => cache.wait_synced().await,
+                Source::ConfigMap(cache) => cache.wait_synced().await,
+            }
             // The watch's own task may not have run yet.
-            self.queue.add(Key::Secret(name.clone()));
+            self.queue.add(Key::Content(*content, name.clone()));
         }
     }
 
-    /// Reads the Secret into `certificates`. Returns what is wrong with its present version.
-    pub(super) fn refresh(&mut self, name: &ObjectName) -> Option<&str> {
-        let watched = self.watched.get_mut(name)?;
-        watched.refresh(name);
-        if let Some(valid) = &watched.valid {
-            self.certificates
-                .insert(name.to_string(), Arc::clone(valid));
+    /// Reads the object into `inputs`. Returns what is wrong with a Secret's present version.
+    pub(super) fn refresh(
+        &self,
+        content: Content,
+        name: &ObjectName,
+        inputs: &mut Inputs,
+    ) -> Option<String> {
+        let secret = match &self.watched.get(&(content, name.clone()))?.cache {
+            Source::Secret(cache) => cache.is_synced().then(|| cache.get_named(name))?,
+            Source::ConfigMap(cache) => {
+                let pem = cache.get_named(name).map(|it| ca_bundle(&it).to_owned());
+                inputs
+                    .ca_bundles
+                    .insert(name.clone(), pem.unwrap_or_default());
+                return None;
+            }
+        };
+        match (content, secret) {
+            (Content::Users, None) => {
+                inputs.users.remove(name);
+                Some(format!(
+                    "not found, or not Opaque with only the key {HTPASSWD_KEY}; all requests get 503"
+                ))
+            }
+            (Content::Users, Some(secret)) => {
+                let file = secret.data.as_ref().and_then(|it| it.get(HTPASSWD_KEY));
+                let (users, error) = Users::parse(file.map_or(&[], |it| &it.0));
+                inputs.users.insert(name.clone(), Arc::new(users));
+                error
+            }
+            (_, None) => Some(NO_KEY_PAIR.to_owned()),
+            (_, Some(secret)) => {
+                let [chain, key] = key_pair(&secret);
+                parse(chain, key)
+                    .map(|it| inputs.certificates.insert(name.to_string(), Arc::new(it)))
+                    .err()
+            }
         }
-        watched.failure.as_deref()
     }
 
     fn client(&mut self) -> corten_client::Result<Arc<Client>> {
@@ -107,65 +167,37 @@ impl Secrets {
         self.clients.push(Arc::clone(&client));
         Ok(client)
     }
-}
 
-impl Watched {
-    fn start(client: Arc<Client>, name: &ObjectName, queue: Arc<Queue>) -> Self {
-        let fields = format!("metadata.name={},{KEY_PAIR_FIELD}=true", name.name);
+    fn follow<K: Object>(
+        &self,
+        client: &Client,
+        (content, name): &(Content, ObjectName),
+        field: &str,
+        stop: &Shutdown,
+    ) -> Cache<K> {
+        let fields = format!("metadata.name={},{field}=true", name.name);
         let options =
             CacheOptions::all().select(ListOptions::namespace(&name.namespace).fields(&fields));
-        let stop = Shutdown::new();
         let cache = Cache::start(
-            &client,
-            options.strip(|it: &mut Secret| it.metadata.annotations = None),
-            &stop,
+            client,
+            options.strip(|it: &mut K| it.metadata_mut().annotations = None),
+            stop,
         );
-        let (source, stopped) = (cache.clone(), stop.clone());
-        let key = Key::Secret(name.clone());
-        spawn("ingress-secret", TaskKind::Critical, async move {
-            let notify = async {
-                source.wait_synced().await;
-                let mut changes = source.subscribe();
-                // An absent Secret causes no change, but must be reported.
+        let (source, queue, key) = (
+            cache.clone(),
+            Arc::clone(&self.queue),
+            Key::Content(*content, name.clone()),
+        );
+        spawn_until("ingress-secret", stop, async move {
+            source.wait_synced().await;
+            let mut changes = source.subscribe();
+            // An absent Secret causes no change, but must be reported.
+            queue.add(key.clone());
+            while changes.next().await.is_some() {
                 queue.add(key.clone());
-                while changes.next().await.is_some() {
-                    queue.add(key.clone());
-                }
-            };
-            tokio::select! {
-                biased;
-                () = stopped.wait() => {}
-                () = notify => {}
             }
         });
-        Self {
-            cache,
-            stop,
-            _client: client,
-            seen: None,
-            valid: None,
-            failure: None,
-        }
-    }
-
-    fn refresh(&mut self, name: &ObjectName) {
-        let is_synced = self.cache.is_synced();
-        let Some(secret) = self.cache.get_named(name) else {
-            self.failure = is_synced.then(|| NO_KEY_PAIR.to_owned());
-            return;
-        };
-        if !self
-            .seen
-            .as_ref()
-            .is_some_and(|seen| Arc::ptr_eq(seen, &secret))
-        {
-            let [chain, key] = key_pair(&secret);
-            match parse(chain, key) {
-                Ok(certificate) => (self.valid, self.failure) = (Some(Arc::new(certificate)), None),
-                Err(failure) => self.failure = Some(failure),
-            }
-            self.seen = Some(secret);
-        }
+        cache
     }
 }
 

@@ -4,37 +4,44 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::gateway::objects::{Gateway, GatewayClass, HttpRoute, ReferenceGrant};
-use corten_api::rules::ingress::{class_of, is_built_in, is_labelled, open_ports};
+use corten_api::rules::gateway::objects::{
+    BackendTlsPolicy, Gateway, GatewayClass, GrpcRoute, HttpRoute, ReferenceGrant, TlsRoute,
+};
+use corten_api::rules::gateway::route::{Route, RouteKind};
+use corten_api::rules::ingress::{SETTINGS, class_of, is_built_in, is_labelled, open_ports};
 use corten_api::rules::ip::pod_cidrs;
 use corten_api::rules::node::{external_addresses, is_ready};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::{Cache, CacheOptions, Change};
+use corten_client::options::ListOptions;
 use corten_client::{Object, ObjectName};
-use k8s_openapi::api::core::v1::{Namespace, Node, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Shared;
+use super::inputs::Content;
 use crate::services::sync::service_of;
 
 /// What has changed.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     IngressClasses,
+    Settings,
     /// A Gateway or its class. All are checked together, because they compete for ports.
     Gateways,
     /// The ReferenceGrants of a namespace.
     Grants(String),
     Ingress(ObjectName),
-    HttpRoute(ObjectName),
+    Route(RouteKind, ObjectName),
+    TlsPolicy(ObjectName),
     Namespace(String),
     Node(String),
-    Secret(ObjectName),
-    /// A Service or one of its EndpointSlices.
+    Content(Content, ObjectName),
+    /// A Service or one of its EndpointSlices. Without a namespace, a host outside the cluster.
     Service(ObjectName),
     Policies,
 }
@@ -53,7 +60,11 @@ pub(super) struct Sources {
     pub(super) ingresses: Cache<Ingress>,
     pub(super) gateway_classes: Cache<GatewayClass>,
     pub(super) gateways: Cache<Gateway>,
-    pub(super) routes: Cache<HttpRoute>,
+    pub(super) http_routes: Cache<HttpRoute>,
+    pub(super) grpc_routes: Cache<GrpcRoute>,
+    pub(super) tls_routes: Cache<TlsRoute>,
+    pub(super) tls_policies: Cache<BackendTlsPolicy>,
+    pub(super) settings: Cache<ConfigMap>,
     pub(super) grants: Cache<ReferenceGrant>,
     pub(super) services: Cache<Service>,
     pub(super) slices: Cache<EndpointSlice>,
@@ -62,6 +73,8 @@ pub(super) struct Sources {
 impl Sources {
     pub(super) fn start(shared: &Shared, shutdown: &Shutdown) -> Self {
         let client = &shared.client;
+        let settings =
+            ListOptions::namespace(SETTINGS.0).fields(&format!("metadata.name={}", SETTINGS.1));
         Self {
             services: shared.services.clone(),
             slices: shared.slices.clone(),
@@ -75,7 +88,11 @@ impl Sources {
             ),
             gateway_classes: Cache::start(client, CacheOptions::all(), shutdown),
             gateways: Cache::start(client, CacheOptions::all(), shutdown),
-            routes: Cache::start(client, CacheOptions::all(), shutdown),
+            http_routes: Cache::start(client, CacheOptions::all(), shutdown),
+            grpc_routes: Cache::start(client, CacheOptions::all(), shutdown),
+            tls_routes: Cache::start(client, CacheOptions::all(), shutdown),
+            tls_policies: Cache::start(client, CacheOptions::all(), shutdown),
+            settings: Cache::start(client, CacheOptions::all().select(settings), shutdown),
             grants: Cache::start(client, CacheOptions::all(), shutdown),
         }
     }
@@ -109,24 +126,12 @@ impl Sources {
             })
             .await;
         queue
-            .follow(&self.routes, generation, |it| {
-                Some(Key::HttpRoute(ObjectName::of(it)))
-            })
+            .follow(&self.settings, version, |_| Some(Key::Settings))
             .await;
         queue
             .follow(&self.classes, is_built_in, |_| Some(Key::IngressClasses))
             .await;
-        queue
-            .follow(&self.gateway_classes, generation, |_| Some(Key::Gateways))
-            .await;
-        queue
-            .follow(&self.gateways, generation, |_| Some(Key::Gateways))
-            .await;
-        queue
-            .follow(&self.grants, generation, |it| {
-                Some(Key::Grants(it.metadata.namespace().to_owned()))
-            })
-            .await;
+        self.subscribe_to_gateways(queue).await;
         queue
             .follow(&self.services, version, |it| {
                 Some(Key::Service(ObjectName::of(it)))
@@ -139,6 +144,61 @@ impl Sources {
                 Some(Key::Service(ObjectName::new(namespace, name)))
             })
             .await;
+    }
+
+    async fn subscribe_to_gateways(&self, queue: &Arc<Queue>) {
+        queue
+            .follow(&self.gateway_classes, version, |_| Some(Key::Gateways))
+            .await;
+        let gateway = |it: &Gateway| (generation(it), it.status["addresses"].clone());
+        queue
+            .follow(&self.gateways, gateway, |_| Some(Key::Gateways))
+            .await;
+        queue
+            .follow(&self.grants, generation, |it| {
+                Some(Key::Grants(it.metadata.namespace().to_owned()))
+            })
+            .await;
+        queue
+            .follow(&self.http_routes, generation, |it| {
+                Some(Key::Route(RouteKind::Http, ObjectName::of(it)))
+            })
+            .await;
+        queue
+            .follow(&self.grpc_routes, generation, |it| {
+                Some(Key::Route(RouteKind::Grpc, ObjectName::of(it)))
+            })
+            .await;
+        queue
+            .follow(&self.tls_routes, generation, |it| {
+                Some(Key::Route(RouteKind::Tls, ObjectName::of(it)))
+            })
+            .await;
+        queue
+            .follow(&self.tls_policies, generation, |it| {
+                Some(Key::TlsPolicy(ObjectName::of(it)))
+            })
+            .await;
+    }
+
+    pub(super) fn route(&self, kind: RouteKind, name: &ObjectName) -> Option<Route> {
+        match kind {
+            RouteKind::Http => self.http_routes.get_named(name).map(Route::Http),
+            RouteKind::Grpc => self.grpc_routes.get_named(name).map(Route::Grpc),
+            RouteKind::Tls => self.tls_routes.get_named(name).map(Route::Tls),
+        }
+    }
+
+    /// The routes of a namespace, or of all.
+    pub(super) fn routes(&self, namespace: Option<&str>) -> Vec<Route> {
+        fn list<K: Object>(cache: &Cache<K>, namespace: Option<&str>) -> Vec<Arc<K>> {
+            namespace.map_or_else(|| cache.list(), |it| cache.list_namespace(it))
+        }
+        Route::all(
+            list(&self.http_routes, namespace),
+            list(&self.grpc_routes, namespace),
+            list(&self.tls_routes, namespace),
+        )
     }
 
     /// The Ingress, if its class is the built-in ingress's.

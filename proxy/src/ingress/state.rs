@@ -8,15 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use corten_api::rules::ingress::SETTINGS;
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
-use corten_ingress::model::{Backend, Certificates, Config, Ports};
+use corten_ingress::model::{Backend, Config, Ports};
 use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Service;
 
 use self::nodes::Nodes;
 use super::index::Index;
-use super::routes::backends::PodNetwork;
+use super::inputs::{Content, Inputs};
+use super::routes::backends::{PodNetwork, Use};
 use super::routes::{Need, PartKey, Routes, Warning};
 use super::sources::{Key, Sources};
 use crate::services::sync::BY_SERVICE;
@@ -50,7 +52,7 @@ pub(super) struct State {
 /// What an update reads.
 pub(super) struct View<'a> {
     pub(super) sources: &'a Sources,
-    pub(super) certificates: &'a Certificates,
+    pub(super) inputs: &'a Inputs,
     /// See [`PodNetwork::admits`].
     pub(super) admits: &'a dyn Fn(IpAddr, SocketAddr) -> bool,
 }
@@ -70,12 +72,12 @@ impl State {
         &mut self,
         keys: BTreeSet<Key>,
         view: &View<'_>,
-    ) -> Vec<(ObjectName, bool)> {
+    ) -> Vec<((Content, ObjectName), bool)> {
         let (objects, mut backends) = self.invalidate(keys, view.sources);
         let rebuilt = self.routes.update(
             objects,
             self.nodes.serves().then_some(view.sources),
-            view.certificates,
+            view.inputs,
         );
         self.dirty.extend(rebuilt.parts);
         let mut secrets = Vec::new();
@@ -86,7 +88,7 @@ impl State {
             }
             match need {
                 Need::Service(key) => drop(backends.insert(key)),
-                Need::Secret(name) => secrets.push((name, is_needed)),
+                Need::Content(content, name) => secrets.push(((content, name), is_needed)),
                 Need::Port(_) => {}
             }
         }
@@ -100,18 +102,24 @@ impl State {
         secrets
     }
 
-    pub(super) fn set_secret_error(&mut self, name: &ObjectName, error: Option<&str>) {
+    pub(super) fn set_secret_error(
+        &mut self,
+        content: Content,
+        name: &ObjectName,
+        error: Option<String>,
+    ) {
         self.set_unmet(
-            Need::Secret(name.clone()),
+            Need::Content(content, name.clone()),
             error.map(|it| format!("Secret {name}: {it}")),
         );
     }
 
-    pub(super) fn config(&self, certificates: &Certificates) -> Config {
+    pub(super) fn config(&self, inputs: &Inputs) -> Config {
         Config {
             hosts: self.routes.hosts.clone(),
             backends: self.backends.clone(),
-            certificates: certificates.clone(),
+            certificates: inputs.certificates.clone(),
+            settings: Arc::clone(&inputs.settings),
         }
     }
 
@@ -171,25 +179,29 @@ impl State {
             (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for key in keys {
             match key {
-                Key::IngressClasses => objects.extend(self.routes.all_objects(sources)),
+                Key::IngressClasses | Key::Settings => {
+                    objects.extend(self.routes.all_objects(sources))
+                }
                 Key::Gateways => objects.extend([PartKey::Gateways]),
                 Key::Grants(namespace) => {
                     let routes = self.routes.backend_namespaces.keys_of(&namespace);
                     objects.extend(routes.cloned().chain([PartKey::Gateways]));
                 }
                 Key::Ingress(name) => objects.extend([PartKey::Ingress(name)]),
-                Key::HttpRoute(name) => objects.extend([PartKey::HttpRoute(name)]),
+                Key::Route(kind, name) => objects.extend([PartKey::Route(kind, name)]),
                 Key::Namespace(name) => {
-                    let routes = sources.routes.list_namespace(&name);
-                    objects.extend(
-                        routes
-                            .iter()
-                            .map(|it| PartKey::HttpRoute(ObjectName::of(&**it))),
-                    );
+                    objects.extend(sources.routes(Some(&name)).iter().map(PartKey::of))
                 }
-                Key::Secret(name) => {
+                Key::TlsPolicy(name) => {
+                    backends.extend(self.backend_keys(&format!("{}/", name.namespace)));
+                    objects.insert(PartKey::TlsPolicy(name));
+                }
+                Key::Content(Content::CaBundle, name) => {
+                    backends.extend(self.backend_keys(&format!("{}/", name.namespace)))
+                }
+                Key::Content(content, name) => {
                     // The hosts of a Gateway do not depend on its certificates.
-                    let users = self.routes.needs.keys_of(&Need::Secret(name));
+                    let users = self.routes.needs.keys_of(&Need::Content(content, name));
                     objects.extend(users.filter(|it| **it != PartKey::Gateways).cloned());
                 }
                 Key::Service(name) => {
@@ -198,12 +210,7 @@ impl State {
                         &name,
                         service.as_deref().and_then(published).unwrap_or_default(),
                     );
-                    let keys = self
-                        .routes
-                        .services
-                        .range(format!("{name}:")..)
-                        .take_while(|(_, it)| it.name == name);
-                    backends.extend(keys.map(|(key, _)| key.clone()));
+                    backends.extend(self.backend_keys(&format!("{name}:")));
                 }
                 Key::Node(name) => ranges.extend(
                     self.nodes
@@ -235,6 +242,12 @@ impl State {
         (objects, backends)
     }
 
+    fn backend_keys(&self, prefix: &str) -> impl Iterator<Item = String> {
+        let from = self.routes.services.range(prefix.to_owned()..);
+        from.map(|(key, _)| key.clone())
+            .take_while(move |key| key.starts_with(prefix))
+    }
+
     fn resolve(&mut self, key: String, view: &View<'_>) {
         self.backends.remove(&key);
         let Some(reference) = self.routes.services.get(&key) else {
@@ -253,15 +266,26 @@ impl State {
             all: &self.nodes.cidrs,
             admits: view.admits,
         };
-        let backend = view
-            .sources
-            .services
-            .get_named(name)
-            .and_then(|it| reference.resolve(&it, &slices, &network));
-        let message = backend.is_none().then(|| {
-            format!("Service {name} is missing, has no TCP port {port}, or is an ExternalName")
-        });
-        if backend.is_some() || !reference.must_exist {
+        let (backend, problem) = if matches!(reference.used_by, Use::AuthHost { .. }) {
+            let problem = format!(
+                "{} has no address, or is not among the auth-hosts of the ConfigMap {}/{}",
+                name.name, SETTINGS.0, SETTINGS.1
+            );
+            (reference.resolve_host(view.inputs), problem)
+        } else {
+            let backend = view.sources.services.get_named(name).and_then(|service| {
+                let mut backend = reference.resolve(&service, &slices, &network)?;
+                let policies = view.sources.tls_policies.list_namespace(&name.namespace);
+                reference.apply_policy(&mut backend, &service, &policies, view.inputs);
+                Some(backend)
+            });
+            (
+                backend,
+                format!("Service {name} is missing, has no TCP port {port}, or is an ExternalName"),
+            )
+        };
+        let message = backend.is_none().then_some(problem);
+        if backend.is_some() || matches!(reference.used_by, Use::Ingress(_)) {
             self.backends
                 .insert(key.clone(), Arc::new(backend.unwrap_or_default()));
         }
@@ -288,7 +312,8 @@ impl State {
                 owner: owner.clone()?,
                 reason: match need {
                     Need::Port(_) => PORT_UNAVAILABLE,
-                    Need::Secret(_) => "InvalidCertificate",
+                    Need::Content(Content::Users, _) => "InvalidAuthSecret",
+                    Need::Content(..) => "InvalidCertificate",
                     Need::Service(_) => "BackendNotFound",
                 },
             })

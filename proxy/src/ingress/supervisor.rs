@@ -3,19 +3,21 @@
 //! Invariant: proxy and process both hold each listening socket, so no client is refused while one of them restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use corten_ingress::control::{self, CURRENT, Counters, NEXT, PORTS_MAX, Request};
+use corten_ingress::control::{
+    self, ACCESS_LOG_BYTES, CURRENT, Counters, NEXT, PORTS_MAX, Request,
+};
 use corten_ingress::model::{Config, Ports};
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
@@ -30,6 +32,9 @@ const BACKLOG: i32 = 4096;
 
 pub(super) struct Supervisor {
     dir: PathBuf,
+    access_log: PathBuf,
+    /// Whether the last attempt to open it has failed.
+    is_log_broken: bool,
     threads: NonZeroUsize,
     sockets: BTreeMap<u16, TcpListener>,
     link: Option<Link>,
@@ -54,9 +59,11 @@ struct Link {
 }
 
 impl Supervisor {
-    pub(super) fn new(dir: PathBuf, threads: NonZeroUsize) -> Self {
+    pub(super) fn new(dir: PathBuf, access_log: PathBuf, threads: NonZeroUsize) -> Self {
         Self {
             dir,
+            access_log,
+            is_log_broken: false,
             threads,
             sockets: BTreeMap::new(),
             link: None,
@@ -102,7 +109,16 @@ impl Supervisor {
                 .collect(),
             update: config.since(link.sent.as_ref()),
         };
-        let sockets: Vec<_> = self.sockets.values().map(AsFd::as_fd).collect();
+        let log = config
+            .settings
+            .access_log
+            .then(|| open_log(&self.access_log));
+        if let (Some(Err(error)), false) = (&log, self.is_log_broken) {
+            tracing::error!(%error, path = %self.access_log.display(), "cannot open the access log");
+        }
+        self.is_log_broken = matches!(log, Some(Err(_)));
+        let mut sockets: Vec<_> = self.sockets.values().map(AsFd::as_fd).collect();
+        sockets.extend(log.iter().flatten().map(AsFd::as_fd));
         control::send(&link.stream, &request, &sockets)?;
         applied.counters = control::receive(&link.stream, RESPONSE_BYTES_MAX)?.0;
         if is_new {
@@ -140,7 +156,7 @@ impl Supervisor {
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.set_write_timeout(Some(TIMEOUT))?;
         let (identity, sockets) = control::receive::<String>(&stream, RESPONSE_BYTES_MAX)?;
-        for socket in sockets {
+        for socket in sockets.into_iter().map(TcpListener::from) {
             self.sockets
                 .entry(socket.local_addr()?.port())
                 .or_insert(socket);
@@ -202,6 +218,22 @@ fn listen(port: u16) -> io::Result<TcpListener> {
     net::bind(&socket, &address)?;
     net::listen(&socket, BACKLOG)?;
     Ok(socket.into())
+}
+
+/// Rotates the file if it is full. The process gets it anew with each heartbeat, so logrotate needs no signal either.
+fn open_log(path: &Path) -> io::Result<File> {
+    match fs::metadata(path) {
+        Ok(file) if file.len() >= ACCESS_LOG_BYTES => {
+            fs::rename(path, path.with_added_extension("1"))?
+        }
+        Ok(_) => {}
+        Err(_) => fs::create_dir_all(path.parent().unwrap_or(path))?,
+    }
+    File::options()
+        .append(true)
+        .create(true)
+        .mode(0o640)
+        .open(path)
 }
 
 fn remove(path: &Path) -> io::Result<()> {

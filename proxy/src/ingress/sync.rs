@@ -3,7 +3,8 @@
 //!
 //! Invariant: a running ingress process is left alone until all caches are synced.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,12 +13,12 @@ use std::time::Duration;
 use corten_api::rules::ingress::{PORTS_ANNOTATION, open_ports};
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::{Shutdown, spawn_until};
-use corten_base::tasks::{TaskKind, spawn};
 use corten_base::ticks;
-use corten_client::Client;
 use corten_client::cache::Cache;
 use corten_client::events::{EventKind, Recorder};
 use corten_client::options::Patch;
+use corten_client::{Client, ObjectName};
+use corten_ingress::model::Settings;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
@@ -26,7 +27,9 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::inputs::Inputs;
 use super::secrets::Secrets;
+use super::settings;
 use super::sources::{Key, Queue, Sources};
 use super::state::{State, View};
 use super::supervisor::{Applied, Supervisor};
@@ -55,6 +58,9 @@ pub(crate) struct Shared {
 struct Sync {
     shared: Shared,
     secrets: Secrets,
+    inputs: Inputs,
+    settings: watch::Sender<Arc<Settings>>,
+    auth_hosts: watch::Receiver<BTreeMap<String, Vec<IpAddr>>>,
     supervisor: Arc<Mutex<Supervisor>>,
     queue: Arc<Queue>,
     state: State,
@@ -63,6 +69,7 @@ struct Sync {
     recorder: Recorder,
     responses: Family<[(&'static str, &'static str); 1], Counter>,
     connections: Gauge,
+    lines_dropped: Counter,
 }
 
 /// Runs the node's ingress until `shutdown`, which leaves its process serving. Does nothing without `ingress_dir`.
@@ -87,9 +94,18 @@ pub(crate) fn start(
         .ingress_threads
         .unwrap_or(cores.min(THREADS_DEFAULT_MAX));
     let queue = Arc::default();
+    let access_log = config
+        .ingress_access_log
+        .clone()
+        .unwrap_or_else(|| "/var/log/corten-ingress/access.log".into());
+    let (resolved, auth_hosts) = watch::channel(BTreeMap::new());
     let sync = Sync {
+        inputs: Inputs::default(),
+        settings: watch::Sender::default(),
+        auth_hosts,
+        lines_dropped: Counter::default(),
         secrets: Secrets::new(config.client.clone(), Arc::clone(&queue)),
-        supervisor: Arc::new(Mutex::new(Supervisor::new(dir, threads))),
+        supervisor: Arc::new(Mutex::new(Supervisor::new(dir, access_log, threads))),
         queue,
         state: State::new(&shared.node, !config.has_cni()),
         failure: Arc::default(),
@@ -109,33 +125,42 @@ pub(crate) fn start(
             sync.responses.clone(),
         );
         registry.register(
+            "corten_ingress_access_log_dropped",
+            "Lines that could not be written to the access log",
+            sync.lines_dropped.clone(),
+        );
+        registry.register(
             "corten_ingress_connections",
             "Open connections of clients",
             sync.connections.clone(),
         );
     });
-    let shutdown = shutdown.clone();
-    spawn("ingress", TaskKind::Critical, async move {
-        tokio::select! {
-            biased;
-            () = shutdown.wait() => {}
-            () = Box::pin(sync.run(&shutdown)) => {}
-        }
+    let stop = shutdown.clone();
+    spawn_until("ingress", shutdown, async move {
+        Box::pin(sync.run(resolved, &stop)).await
     });
 }
 
 impl Sync {
-    async fn run(mut self, shutdown: &Shutdown) {
+    async fn run(
+        mut self,
+        resolved: watch::Sender<BTreeMap<String, Vec<IpAddr>>>,
+        shutdown: &Shutdown,
+    ) {
         let sources = Sources::start(&self.shared, shutdown);
         sources.subscribe(&self.queue).await;
         if let Some(policies) = &self.shared.policies {
             policies.wait_synced().await;
         }
         self.update(&sources);
-        if timeout(SECRETS_TIMEOUT, self.secrets.wait_synced())
-            .await
-            .is_err()
-        {
+        spawn_until(
+            "ingress-resolver",
+            shutdown,
+            settings::resolve_auth_hosts(self.settings.subscribe(), resolved),
+        );
+        let complete =
+            async { tokio::join!(self.secrets.wait_synced(), self.auth_hosts.changed()) };
+        if timeout(SECRETS_TIMEOUT, complete).await.is_err() {
             tracing::warn!("the ingress starts without some of its certificates");
         }
         // The process of an earlier proxy may still run.
@@ -167,6 +192,7 @@ impl Sync {
                 biased;
                 // All are cancel-safe.
                 Ok(()) = self.shared.policy_changes.changed() => self.queue.add(Key::Policies),
+                Ok(()) = self.auth_hosts.changed() => {}
                 () = self.queue.wait() => {}
                 () = ticks::next(HEARTBEAT), if !(is_idle && is_published) => {}
             }
@@ -174,16 +200,30 @@ impl Sync {
     }
 
     fn update(&mut self, sources: &Sources) {
-        let keys = self.queue.take();
+        let mut keys = self.queue.take();
         for key in &keys {
-            if let Key::Secret(name) = key {
-                self.state
-                    .set_secret_error(name, self.secrets.refresh(name));
+            if let Key::Content(content, name) = key {
+                let error = self.secrets.refresh(*content, name, &mut self.inputs);
+                self.state.set_secret_error(*content, name, error);
             }
+        }
+        if keys.contains(&Key::Settings) {
+            self.inputs.settings =
+                Arc::new(settings::parse(sources.settings.list().pop().as_deref()).0);
+            self.settings
+                .send_replace(Arc::clone(&self.inputs.settings));
+        }
+        let before = std::mem::replace(
+            &mut self.inputs.auth_hosts,
+            self.auth_hosts.borrow().clone(),
+        );
+        if before != self.inputs.auth_hosts {
+            let names = before.keys().chain(self.inputs.auth_hosts.keys());
+            keys.extend(names.map(|it| Key::Service(ObjectName::new("", it))));
         }
         let view = View {
             sources,
-            certificates: &self.secrets.certificates,
+            inputs: &self.inputs,
             admits: &|from, to| {
                 self.shared
                     .policies
@@ -192,7 +232,7 @@ impl Sync {
             },
         };
         let secrets = self.state.update(keys, &view);
-        if let Err(error) = self.secrets.watch(secrets) {
+        if let Err(error) = self.secrets.watch(secrets, &mut self.inputs) {
             tracing::error!(%error, "cannot watch the ingress's Secrets");
         }
     }
@@ -207,7 +247,7 @@ impl Sync {
         }
         let (supervisor, config) = (
             Arc::clone(&self.supervisor),
-            self.state.config(&self.secrets.certificates),
+            self.state.config(&self.inputs),
         );
         tokio::task::spawn_blocking(move || supervisor.lock().apply(&ports, &config)).await?
     }
@@ -222,6 +262,7 @@ impl Sync {
                 .get_or_create(&[("code", class)])
                 .inc_by(count);
         }
+        self.lines_dropped.inc_by(applied.counters.lines_dropped);
         self.connections.set(applied.counters.connections.into());
         let Shared { client, node, .. } = &self.shared;
         if sources

@@ -1,9 +1,11 @@
 //! The ingress from objects to responses: real routes, server and backends on loopback, without the API server.
 
+mod access;
 mod changes;
 mod connections;
 mod gateways;
 mod ingresses;
+mod nginx;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,7 +19,7 @@ use corten_client::Object;
 use corten_client::cache::{Cache, CacheOptions};
 use corten_ingress::Server;
 use corten_ingress::control;
-use corten_ingress::model::{Certificates, Config};
+use corten_ingress::model::Config;
 use http::{HeaderMap, Request, Response};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -31,6 +33,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::index::Index;
+use super::inputs::{Content, Inputs};
 use super::routes::backends::PodNetwork;
 use super::routes::{Need, Routes};
 use super::secrets;
@@ -42,7 +45,8 @@ struct Fixture {
     server: Server,
     sockets: [TcpListener; 2],
     objects: Vec<Value>,
-    certificates: Certificates,
+    inputs: Inputs,
+    log: tempfile::NamedTempFile,
     /// The endpoints of each Service, with their conditions.
     services: BTreeMap<&'static str, Vec<(SocketAddr, Value)>>,
     is_denied: bool,
@@ -55,7 +59,8 @@ impl Fixture {
             server: Server::start(1000),
             sockets: [bind(), bind()],
             objects: Vec::new(),
-            certificates: Certificates::new(),
+            inputs: Inputs::default(),
+            log: tempfile::NamedTempFile::new().unwrap(),
             services: ["a", "b", "c"]
                 .map(|name| (name, vec![(backend(name), json!({}))]))
                 .into(),
@@ -71,6 +76,15 @@ impl Fixture {
         self.objects.push(object);
     }
 
+    /// Replaces the settings, and returns what is wrong with them.
+    fn configure(&mut self, data: Value) -> Vec<String> {
+        let (settings, errors) =
+            super::settings::parse(Some(&typed(json!({"metadata": {}, "data": data}))));
+        self.inputs.settings = Arc::new(settings);
+        self.apply();
+        errors
+    }
+
     /// Gives the Secret a new certificate, and returns that in DER.
     fn issue(&mut self, secret: &str, names: &[&str]) -> Vec<u8> {
         let made = rcgen::generate_simple_self_signed(Vec::from_iter(
@@ -81,7 +95,8 @@ impl Fixture {
             made.cert.pem().as_bytes(),
             made.signing_key.serialize_pem().as_bytes(),
         );
-        self.certificates
+        self.inputs
+            .certificates
             .insert(format!("default/{secret}"), Arc::new(parsed.unwrap()));
         self.apply();
         made.cert.der().to_vec()
@@ -89,11 +104,7 @@ impl Fixture {
 
     fn apply(&mut self) -> Routes {
         let (sources, mut routes) = (sources(&self.objects), Routes::default());
-        routes.update(
-            routes.all_objects(&sources),
-            Some(&sources),
-            &self.certificates,
-        );
+        routes.update(routes.all_objects(&sources), Some(&sources), &self.inputs);
         let loopback = "127.0.0.0/24".parse().unwrap();
         let mut all = Index::default();
         all.set(&String::new(), [loopback]);
@@ -123,9 +134,10 @@ impl Fixture {
             ))
         });
         let config = Config {
+            settings: Arc::clone(&self.inputs.settings),
             hosts: routes.hosts.clone(),
             backends: backends.collect(),
-            certificates: self.certificates.clone(),
+            certificates: self.inputs.certificates.clone(),
         };
         let request = control::Request {
             ports: [(80, false), (443, true)].into(),
@@ -134,7 +146,8 @@ impl Fixture {
         let sockets = self
             .sockets
             .iter()
-            .map(|socket| socket.try_clone().unwrap())
+            .map(|socket| socket.try_clone().unwrap().into())
+            .chain([self.log.as_file().try_clone().unwrap().into()])
             .collect();
         self.server.apply(typed(json!(request)), sockets).unwrap();
         self.sent = Some(config);
@@ -202,7 +215,11 @@ fn sources(objects: &[Value]) -> Sources {
         ingresses: cache(&all, "Ingress"),
         gateway_classes: cache(&all, "GatewayClass"),
         gateways: cache(&all, "Gateway"),
-        routes: cache(&all, "HTTPRoute"),
+        http_routes: cache(&all, "HTTPRoute"),
+        grpc_routes: cache(&all, "GRPCRoute"),
+        tls_routes: cache(&all, "TLSRoute"),
+        tls_policies: cache(&all, "BackendTLSPolicy"),
+        settings: cache(&all, "ConfigMap"),
         grants: cache(&all, "ReferenceGrant"),
         services: cache(&all, "Service"),
         slices: cache(&all, "EndpointSlice").with_index(BY_SERVICE, service_of),
@@ -310,7 +327,27 @@ async fn echo(
     name: &'static str,
     mut request: Request<Incoming>,
 ) -> hyper::Result<Response<BoxBody<Bytes, Infallible>>> {
-    let response = Response::builder().header("seen", format!("{name} {}", request.uri()));
+    let mut response = Response::builder().header("seen", format!("{name} {}", request.uri()));
+    // As an authentication service, it gives the status that the client asks for.
+    if request.uri().path() == "/verify" {
+        let status = request
+            .headers()
+            .get("verdict")
+            .map_or("401", |it| it.to_str().unwrap());
+        response = response
+            .status(status)
+            .header("x-user", "ann")
+            .header("set-cookie", "s=1")
+            .header("www-authenticate", "Bearer");
+        response = response.header(
+            "x-asked",
+            format!(
+                "{} {:?}",
+                request.method(),
+                request.headers().get("x-original-url")
+            ),
+        );
+    }
     if let Some(protocol) = request.headers().get("upgrade").cloned() {
         let upgrade = hyper::upgrade::on(&mut request);
         spawn("echo", TaskKind::Connection, async move {

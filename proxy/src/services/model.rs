@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips, source_ranges};
 use corten_api::rules::keys::LABEL_HEADLESS;
+use corten_api::rules::load_balancer::GATEWAY_LABEL;
 use corten_api::validation::addresses::meant_ip;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
@@ -110,6 +111,8 @@ pub struct ServicePort {
     pub port: u16,
     /// Load balancer addresses at which packets arrive untranslated: all but those with `ipMode: Proxy`.
     pub balancer_ips: Vec<IpAddr>,
+    /// Whether `balancer_ips` are a Gateway's, so that the ingress gets their connections.
+    pub is_gateway: bool,
     /// `spec.externalIPs`.
     pub external_ips: Vec<IpAddr>,
     /// The port on every node, if any.
@@ -216,6 +219,7 @@ pub fn service_ports(
             cluster_ip,
             port: u16::try_from(port.port).ok()?,
             balancer_ips: balancer_ips(service, family),
+            is_gateway: service.metadata.label(GATEWAY_LABEL).is_some(),
             external_ips: external_ips.clone(),
             node_port: given(port.node_port),
             health_port: given(spec.health_check_node_port),

@@ -13,6 +13,7 @@ mod render;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use corten_api::rules::ingress::GATEWAY_PORT;
 use corten_api::rules::ip::Family;
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
@@ -161,7 +162,7 @@ fn add_addresses(
         {
             continue;
         }
-        if port.cluster().is_empty() {
+        if port.cluster().is_empty() && !port.is_gateway {
             rules.closed.insert(key);
         } else {
             rules.services.insert(key, chain.to_owned());
@@ -176,11 +177,17 @@ fn add_external(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope
         return;
     }
     let chain = format!("ext-{id}");
-    if port.cluster().is_empty() {
+    if port.cluster().is_empty() && !port.is_gateway {
         rules.closed_nodeports.extend(node_key);
         return add_addresses(rules, &port.balancer_ips, port, scope, &chain);
     }
-    let body = if port.external_local {
+    let body = if port.is_gateway {
+        // Nodes that do not hold the address route to the one that does.
+        let ip = scope.family().nft();
+        vec![format!(
+            "fib daddr type local meta l4proto tcp dnat to {ip} daddr : {GATEWAY_PORT}"
+        )]
+    } else if port.external_local {
         local_only(rules, id, port, scope)
     } else {
         let opening = vec!["jump mark-masquerade".to_owned()];

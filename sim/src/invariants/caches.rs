@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use corten_api::selector::{FieldSelector, LabelSelector};
+use corten_api::strategy::Fields;
 use corten_client::cache::Contents;
 use corten_client::{ObjectName, Revision};
 
@@ -41,11 +42,15 @@ fn selected(cache: &Contents, history: &History) -> BTreeMap<ObjectName, Revisio
     let fields = FieldSelector::parse(&select.field_selector).expect("a selector");
     let prefix = format!("{}/", resource.storage_prefix);
     let objects = history.under(&prefix).filter_map(|(key, object)| {
-        let field = |path: &str| Some(text(path.split('.').fold(object, |it, name| &it[name])));
+        let has_fields = || {
+            let object = object.into();
+            let all = Fields::of(resource.strategy, &object);
+            fields.matches(|name| all.get(name))
+        };
         let [namespace, name] = ["namespace", "name"].map(|it| text(&object["metadata"][it]));
         let is_selected = ["", namespace].contains(&&*select.namespace)
             && (labels.is_everything() || labels.matches_object(&object.into()))
-            && fields.matches(field);
+            && (select.field_selector.is_empty() || has_fields());
         is_selected.then(|| {
             (
                 ObjectName::new(namespace, name),

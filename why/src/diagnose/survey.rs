@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corten_api::rules::gateway::objects::HttpRoute;
+use corten_api::rules::gateway::route::Route;
 use corten_client::Object;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{
@@ -29,7 +29,11 @@ fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error
     let claims = snapshot.list::<PersistentVolumeClaim>(namespace);
     let services = snapshot.list::<Service>(namespace);
     let ingresses = snapshot.list::<Ingress>(namespace);
-    let routes = snapshot.list::<HttpRoute>(namespace);
+    let routes = Route::all(
+        snapshot.list(namespace).unwrap_or_default(),
+        snapshot.list(namespace).unwrap_or_default(),
+        snapshot.list(namespace).unwrap_or_default(),
+    );
     let autoscalers = snapshot.list::<HorizontalPodAutoscaler>(namespace);
     snapshot.list::<NetworkPolicy>(namespace);
     let is_cluster = namespace.is_empty();
@@ -63,7 +67,11 @@ fn run_rules(snapshot: &Snapshot, namespace: &str) -> Result<Vec<Finding>, Error
         ingress::findings(snapshot, it, false)
     }));
     found.extend(each(&ingresses, |it| deleted(snapshot, &**it)));
-    found.extend(each(&routes, |it| ingress::route(snapshot, it, false)));
+    found.extend(
+        routes
+            .iter()
+            .flat_map(|it| ingress::route(snapshot, it, false)),
+    );
     found.extend(each(&autoscalers, |it| autoscaler::findings(snapshot, it)));
     found.retain(|it| it.cause.severity == Severity::Problem);
     Ok(found)

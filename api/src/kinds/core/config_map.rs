@@ -5,8 +5,9 @@ use jiff::Timestamp;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};
+use crate::rules::ingress::{CA_BUNDLE_FIELD, CA_BUNDLE_KEY};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
+use crate::strategy::{Column, Fields, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
 
 /// `configmaps` of the core group.
@@ -71,6 +72,11 @@ impl Strategy for ConfigMap {
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         validate_immutable(new, old, &["data", "binaryData"], errors);
+    }
+
+    fn add_fields<'a>(&self, object: &'a Value, fields: &mut Fields<'a>) {
+        let is_bundle = object.at("data").has(CA_BUNDLE_KEY);
+        fields.add(CA_BUNDLE_FIELD, if is_bundle { "true" } else { "false" });
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {

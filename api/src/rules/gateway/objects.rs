@@ -13,7 +13,10 @@ use crate::rules::custom_kind::custom_kind;
 
 custom_kind! { GatewayClass, GatewayClassSpec, "gateway.networking.k8s.io", "GatewayClass", "v1", "gatewayclasses", ClusterResourceScope }
 custom_kind! { Gateway, GatewaySpec, "gateway.networking.k8s.io", "Gateway", "v1", "gateways", NamespaceResourceScope }
-custom_kind! { HttpRoute, HttpRouteSpec, "gateway.networking.k8s.io", "HTTPRoute", "v1", "httproutes", NamespaceResourceScope }
+custom_kind! { HttpRoute, RouteSpec, "gateway.networking.k8s.io", "HTTPRoute", "v1", "httproutes", NamespaceResourceScope }
+custom_kind! { GrpcRoute, RouteSpec, "gateway.networking.k8s.io", "GRPCRoute", "v1", "grpcroutes", NamespaceResourceScope }
+custom_kind! { TlsRoute, RouteSpec, "gateway.networking.k8s.io", "TLSRoute", "v1", "tlsroutes", NamespaceResourceScope }
+custom_kind! { BackendTlsPolicy, BackendTlsPolicySpec, "gateway.networking.k8s.io", "BackendTLSPolicy", "v1", "backendtlspolicies", NamespaceResourceScope }
 // Older releases of the definitions have no v1 of this kind.
 custom_kind! { ReferenceGrant, ReferenceGrantSpec, "gateway.networking.k8s.io", "ReferenceGrant", "v1beta1", "referencegrants", NamespaceResourceScope }
 
@@ -35,9 +38,9 @@ pub struct GatewaySpec {
     pub gateway_class_name: String,
     /// One to 64, with unique names.
     pub listeners: Vec<Listener>,
-    /// Requested addresses. Not supported.
-    pub addresses: Vec<Value>,
-    /// Its `parametersRef` is not supported.
+    /// Requested addresses, with type and value.
+    pub addresses: Vec<Field>,
+    /// `labels` and `annotations` for its Service. `parametersRef` is not supported.
     pub infrastructure: Value,
     /// Client certificates. Not supported.
     pub tls: Option<Value>,
@@ -53,9 +56,9 @@ pub struct Listener {
     pub hostname: String,
     /// The TCP port.
     pub port: u16,
-    /// `HTTP` and `HTTPS` are supported.
+    /// `HTTP`, `HTTPS` and `TLS` are supported.
     pub protocol: String,
-    /// Used with `HTTPS`.
+    /// Used with `HTTPS` and `TLS`.
     pub tls: ListenerTls,
     /// Which routes may attach.
     pub allowed_routes: AllowedRoutes,
@@ -65,6 +68,8 @@ pub struct Listener {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerTls {
+    /// `Passthrough`, or by default `Terminate`.
+    pub mode: String,
     /// Secrets; the first is used.
     pub certificate_refs: Vec<Reference>,
 }
@@ -104,7 +109,7 @@ pub struct Reference {
     pub namespace: Option<String>,
     /// Empty in a grant: every name.
     pub name: String,
-    /// A listener of a parent.
+    /// A listener of a parent, or the name of a Service's port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
     /// A port of a parent or of a Service.
@@ -115,7 +120,7 @@ pub struct Reference {
 /// The rules of a route, and where they apply.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct HttpRouteSpec {
+pub struct RouteSpec {
     /// Gateways.
     pub parent_refs: Vec<Reference>,
     /// Exact or `*.suffix`; empty for those of the listener.
@@ -148,12 +153,34 @@ pub struct Rule {
 pub struct Match {
     /// By default the prefix `/`.
     pub path: Field,
-    /// In upper case.
-    pub method: Option<String>,
+    /// Its form depends on the kind of the route.
+    pub method: Option<Method>,
     /// The case of names is ignored.
     pub headers: Vec<Field>,
     /// The case of names counts.
     pub query_params: Vec<Field>,
+}
+
+/// The method of a match.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Method {
+    /// In upper case.
+    Http(String),
+    /// That of a GRPCRoute.
+    Grpc(GrpcMethod),
+}
+
+/// The two segments of a gRPC call's path.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GrpcMethod {
+    /// `RegularExpression`, or by default `Exact`.
+    pub r#type: String,
+    /// With its package; empty for any.
+    pub service: String,
+    /// Empty for any.
+    pub method: String,
 }
 
 /// A path, header or query parameter.
@@ -177,8 +204,8 @@ pub struct BackendRef {
     pub reference: Reference,
     /// By default 1.
     pub weight: Option<u32>,
-    /// Not supported.
-    pub filters: Vec<Value>,
+    /// Applied after those of the rule.
+    pub filters: Vec<Filter>,
 }
 
 /// A change of a request or response.
@@ -195,6 +222,40 @@ pub struct Filter {
     pub request_redirect: Option<UrlFilter>,
     /// Has only host name and path.
     pub url_rewrite: Option<UrlFilter>,
+    /// A rule may have several.
+    pub request_mirror: Option<MirrorFilter>,
+    /// Responds to preflight requests in place of a backend.
+    pub cors: Option<CorsFilter>,
+}
+
+/// Sends a copy of requests to a Service, and ignores its responses.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MirrorFilter {
+    /// The Service and its port.
+    pub backend_ref: Reference,
+    /// By default 100.
+    pub percent: Option<u32>,
+    /// `numerator` and `denominator`, in place of `percent`.
+    pub fraction: BTreeMap<String, u32>,
+}
+
+/// Cross-origin resource sharing. In each list, `*` stands for all.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct CorsFilter {
+    /// As in `https://*.example.org:8443`.
+    pub allow_origins: Vec<String>,
+    /// Whether scripts may send cookies.
+    pub allow_credentials: bool,
+    /// In upper case.
+    pub allow_methods: Vec<String>,
+    /// Headers of requests.
+    pub allow_headers: Vec<String>,
+    /// Headers of responses.
+    pub expose_headers: Vec<String>,
+    /// Seconds for which a browser may keep the response to a preflight request.
+    pub max_age: u32,
 }
 
 /// Changes of headers.
@@ -243,4 +304,29 @@ pub struct ReferenceGrantSpec {
     pub from: Vec<Reference>,
     /// Groups, kinds and optional names of the targets.
     pub to: Vec<Reference>,
+}
+
+/// Asks for verified TLS to some Services of its namespace.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BackendTlsPolicySpec {
+    /// Services, or single ports of them.
+    pub target_refs: Vec<Reference>,
+    /// What their certificates must be.
+    pub validation: Validation,
+}
+
+/// How a backend's certificate is verified.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Validation {
+    /// ConfigMaps with the key `ca.crt`.
+    pub ca_certificate_refs: Vec<Reference>,
+    /// `System`, in place of `ca_certificate_refs`.
+    #[serde(rename = "wellKnownCACertificates")]
+    pub well_known_ca_certificates: String,
+    /// The SNI. The certificate must have it, unless there are `subject_alt_names`.
+    pub hostname: String,
+    /// Each has `hostname` or `uri`. The certificate must have one.
+    pub subject_alt_names: Vec<BTreeMap<String, String>>,
 }

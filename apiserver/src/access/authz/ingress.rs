@@ -1,4 +1,4 @@
-//! Lets the nodes that run the ingress read its certificates and htpasswd files.
+//! Lets the nodes that run the ingress read its settings, certificates, CA bundles and htpasswd files.
 //!
 //! Invariant: a node can only list or watch one named Secret that an Ingress or Gateway of the built-in ingress uses,
 //! and only with a field selector for these. So naming any other Secret in an Ingress discloses nothing.
@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::json::Get;
-use corten_api::rules::gateway::objects::{Gateway, GatewayClass, ReferenceGrant};
+use corten_api::rules::gateway::objects::{
+    BackendTlsPolicy, Gateway, GatewayClass, ReferenceGrant,
+};
 use corten_api::rules::keys::SECRET_TYPE_TLS;
 use corten_api::rules::{gateway, ingress};
 use corten_api::selector::FieldSelector;
@@ -23,13 +25,14 @@ use super::Attributes;
 use super::live::key_of;
 use crate::objects::{Change, FOLLOW_QUEUE, Objects, Resource};
 
-const FOLLOWED: [(&str, &str); 6] = [
+const FOLLOWED: [(&str, &str); 7] = [
     ("", "nodes"),
     ("networking.k8s.io", "ingressclasses"),
     ("networking.k8s.io", "ingresses"),
     (gateway::GROUP, "gatewayclasses"),
     (gateway::GROUP, "gateways"),
     (gateway::GROUP, "referencegrants"),
+    (gateway::GROUP, "backendtlspolicies"),
 ];
 /// How often to look for a resource whose CustomResourceDefinition is not installed.
 const RETRY: Duration = Duration::from_secs(1);
@@ -49,6 +52,7 @@ pub(super) struct Certificates {
     gateway_classes: ByName<Arc<GatewayClass>>,
     gateways: ByName<Arc<Gateway>>,
     grants: ByName<Arc<ReferenceGrant>>,
+    tls_policies: ByName<BackendTlsPolicy>,
 }
 
 /// Keeps `index` current until `shutdown`.
@@ -108,41 +112,54 @@ impl Certificates {
             }),
             "gatewayclasses" => update(&mut self.gateway_classes, change, typed),
             "gateways" => update(&mut self.gateways, change, typed),
+            "backendtlspolicies" => update(&mut self.tls_policies, change, typed),
             _ => update(&mut self.grants, change, typed),
         }
     }
 
-    /// Whether this is a node's read of a Secret that its ingress needs.
+    /// Whether this is a node's read of a Secret or ConfigMap that its ingress needs.
     pub(super) fn allows(&self, asked: &Attributes<'_>) -> bool {
-        let is_narrow = |text| {
-            FieldSelector::parse(text).is_ok_and(|it| {
-                // Proxies of older releases select by type.
-                it.required_value(ingress::KEY_PAIR_FIELD) == Some("true")
-                    || it.required_value(ingress::HTPASSWD_FIELD) == Some("true")
-                    || it.required_value("type") == Some(SECRET_TYPE_TLS)
-            })
-        };
-        let runs_ingress = |node: &str| {
-            let labelled = &self.labelled_nodes;
-            self.listed.contains("nodes") && (labelled.is_empty() || has(labelled, node))
-        };
-        (asked.group, asked.resource, asked.subresource) == ("", "secrets", "")
+        let is_read = (asked.group, asked.subresource) == ("", "")
             && matches!(asked.verb, "list" | "watch")
-            && !asked.name.is_empty()
-            && asked.user.node_name().is_some_and(runs_ingress)
-            && asked.field_selector.is_some_and(is_narrow)
-            && (self.ingress_uses(asked.namespace, asked.name)
-                || self.gateway_uses(asked.namespace, asked.name))
+            && !asked.name.is_empty();
+        let Some(node) = asked.user.node_name().filter(|_| is_read) else {
+            return false;
+        };
+        let selects = |field, value| {
+            let selector = asked
+                .field_selector
+                .and_then(|it| FieldSelector::parse(it).ok());
+            selector.is_some_and(|it| it.required_value(field) == Some(value))
+        };
+        let (namespace, name, labelled) = (asked.namespace, asked.name, &self.labelled_nodes);
+        match asked.resource {
+            "configmaps" if (namespace, name) == ingress::SETTINGS => true,
+            _ if !(self.listed.contains("nodes")
+                && (labelled.is_empty() || has(labelled, node))) =>
+            {
+                false
+            }
+            "configmaps" => {
+                let mut used =
+                    within(&self.tls_policies, namespace).flat_map(BackendTlsPolicy::config_maps);
+                used.any(|it| it == Ok(name)) && selects(ingress::CA_BUNDLE_FIELD, "true")
+            }
+            "secrets" => {
+                // Proxies of older releases select by type.
+                let is_narrow = selects(ingress::KEY_PAIR_FIELD, "true")
+                    || selects(ingress::HTPASSWD_FIELD, "true")
+                    || selects("type", SECRET_TYPE_TLS);
+                is_narrow
+                    && (self.ingress_uses(namespace, name) || self.gateway_uses(namespace, name))
+            }
+            _ => false,
+        }
     }
 
     fn ingress_uses(&self, namespace: &str, name: &str) -> bool {
-        let from = self
-            .ingresses
-            .range((namespace.to_owned(), String::new())..);
-        from.take_while(|(key, _)| key.0 == namespace)
-            .any(|(_, (class, secrets))| {
-                secrets.iter().any(|it| it == name) && has(&self.built_in_classes, class)
-            })
+        within(&self.ingresses, namespace).any(|(class, secrets)| {
+            secrets.iter().any(|it| it == name) && has(&self.built_in_classes, class)
+        })
     }
 
     fn gateway_uses(&self, namespace: &str, name: &str) -> bool {
@@ -178,6 +195,12 @@ fn typed<T: DeserializeOwned>(object: &Value) -> Option<T> {
 
 fn has(cluster_scoped: &ByName<()>, name: &str) -> bool {
     cluster_scoped.contains_key(&(String::new(), name.to_owned()))
+}
+
+fn within<'a, T>(map: &'a ByName<T>, namespace: &str) -> impl Iterator<Item = &'a T> {
+    let from = map.range((namespace.to_owned(), String::new())..);
+    from.take_while(move |(key, _)| key.0 == namespace)
+        .map(|(_, value)| value)
 }
 
 fn values<T: Clone>(map: &ByName<T>) -> Vec<T> {

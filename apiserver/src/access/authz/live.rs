@@ -250,8 +250,10 @@ impl Authorizer for ClusterAuthorizer {
         if let Decision::Allow(_) | Decision::Deny(_) = by_node {
             return by_node;
         }
-        if attributes.resource == "secrets" && self.certificates.read().allows(attributes) {
-            return Decision::Allow("a certificate of the node's ingress".to_owned());
+        if matches!(attributes.resource, "secrets" | "configmaps")
+            && self.certificates.read().allows(attributes)
+        {
+            return Decision::Allow("an object of the node's ingress".to_owned());
         }
         match rbac::authorize(&self.policy.load(), attributes) {
             Decision::NoOpinion(reason) => {

@@ -3,6 +3,7 @@
 //! Invariant: an endpoint's connections close once it has left the table and their requests have ended.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use corten_base::process::Failure;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_base::tls::unverified_client_config;
+use corten_base::tls::external::{self, Trust};
 use http::{Request, Response, StatusCode};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -18,6 +19,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, timeout};
@@ -25,7 +27,7 @@ use tokio_rustls::TlsConnector;
 
 use super::body::RequestBody;
 use super::connection::{HEADER_BYTES_MAX, set_options};
-use crate::model::{self, Protocol};
+use crate::model::{self, Protocol, Verification};
 
 /// Shorter than the 5 s after which Node.js and Apache close, so that a request rarely meets a closing connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -36,6 +38,11 @@ const STREAMS_MAX: u32 = 100;
 /// Bytes that one response may have in transit. The connection's window fits all, so a slow client stalls no other.
 const STREAM_WINDOW: u32 = 256 << 10;
 
+/// A connection with or without TLS.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
 pub(super) struct Backend {
     pub(super) protocol: Protocol,
     endpoints: Vec<Arc<Endpoint>>,
@@ -45,6 +52,7 @@ pub(super) struct Backend {
 struct Endpoint {
     spec: model::Endpoint,
     protocol: Protocol,
+    verification: Option<Arc<Verification>>,
     /// Idle HTTP/1.1 connections, or all HTTP/2 connections, with the time of their last use.
     pool: Mutex<Vec<(Instant, Sender)>>,
     denied: Shutdown,
@@ -70,14 +78,17 @@ impl Backend {
             if spec.denied.contains(&endpoint.spec.address) {
                 endpoint.denied.trigger();
             }
-            known.insert((endpoint.spec, endpoint.protocol), Arc::clone(endpoint));
+            if endpoint.verification.as_deref() == spec.verification.as_ref() {
+                known.insert((endpoint.spec, endpoint.protocol), Arc::clone(endpoint));
+            }
         }
-        let protocol = spec.protocol;
+        let (protocol, verification) = (spec.protocol, spec.verification.clone().map(Arc::new));
         let endpoints = spec.endpoints.iter().map(|&spec| {
             let new = || {
                 Arc::new(Endpoint {
                     spec,
                     protocol,
+                    verification: verification.clone(),
                     pool: Mutex::default(),
                     denied: Shutdown::new(),
                 })
@@ -119,7 +130,9 @@ impl Backend {
             index += 1;
         }
         // Boxed: handshakes need large futures, and most requests need none.
-        let mut lease = Box::pin(self.connect(index, connect)).await?;
+        let (stream, mut lease) = Box::pin(self.connect(index, connect)).await?;
+        let sender = Box::pin(lease.endpoint.handshake(stream)).await;
+        lease.sender = Some(sender.map_err(|_| StatusCode::BAD_GATEWAY)?);
         let response = lease
             .send(request)
             .await
@@ -127,8 +140,25 @@ impl Backend {
         Ok((response, lease))
     }
 
+    pub(super) fn has_endpoints(&self) -> bool {
+        !self.endpoints.is_empty()
+    }
+
+    /// Opens a connection to the next endpoint, for another protocol than HTTP.
+    pub(super) async fn open(&self, limit: Duration) -> Option<(Box<dyn Stream>, Lease)> {
+        let index = self
+            .next
+            .fetch_add(1, Ordering::Relaxed)
+            .checked_rem(self.endpoints.len())?;
+        self.connect(index, limit).await.ok()
+    }
+
     /// Connects to the endpoint at `index`, or else to the one after it.
-    async fn connect(&self, index: usize, limit: Duration) -> Result<Lease, StatusCode> {
+    async fn connect(
+        &self,
+        index: usize,
+        limit: Duration,
+    ) -> Result<(Box<dyn Stream>, Lease), StatusCode> {
         let mut status = StatusCode::BAD_GATEWAY;
         for endpoint in self
             .endpoints
@@ -138,7 +168,15 @@ impl Backend {
             .take(self.endpoints.len().min(2))
         {
             status = match timeout(limit, endpoint.connect()).await {
-                Ok(Ok(sender)) => return Ok(endpoint.lease(sender)),
+                Ok(Ok(stream)) => {
+                    return Ok((
+                        stream,
+                        Lease {
+                            endpoint: Arc::clone(endpoint),
+                            sender: None,
+                        },
+                    ));
+                }
                 Ok(Err(error)) => {
                     tracing::debug!(endpoint = %endpoint.spec.address, %error, "cannot connect");
                     StatusCode::BAD_GATEWAY
@@ -191,7 +229,7 @@ impl Endpoint {
         }
     }
 
-    async fn connect(&self) -> Result<Sender, Failure> {
+    async fn connect(&self) -> Result<Box<dyn Stream>, Failure> {
         let model::Endpoint { address, source } = self.spec;
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()?
@@ -206,22 +244,28 @@ impl Endpoint {
         }
         let stream = socket.connect(address).await?;
         if !self.protocol.tls {
-            return self.handshake(stream).await;
+            return Ok(Box::new(stream));
         }
-        let mut config = Arc::unwrap_or_clone(unverified_client_config()?);
-        config
-            .alpn_protocols
-            .extend(self.protocol.http2.then(|| b"h2".to_vec()));
-        let stream = TlsConnector::from(Arc::new(config))
-            .connect(address.ip().into(), stream)
-            .await?;
-        self.handshake(Box::new(stream)).await
+        let (trust, name, names) = match &self.verification {
+            Some(it) => (
+                it.roots
+                    .clone()
+                    .map_or(Trust::System, |pem| Trust::Bundle(pem.into())),
+                ServerName::try_from(it.server_name.clone())?,
+                &it.names[..],
+            ),
+            None => (Trust::Any, address.ip().into(), &[][..]),
+        };
+        let mut config = external::config_for_names(&trust, None, names)?;
+        config.alpn_protocols = Vec::from_iter(self.protocol.http2.then(|| b"h2".to_vec()));
+        Ok(Box::new(
+            TlsConnector::from(Arc::new(config))
+                .connect(name, stream)
+                .await?,
+        ))
     }
 
-    async fn handshake(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) -> Result<Sender, Failure> {
+    async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Sender, Failure> {
         let stream = TokioIo::new(stream);
         if !self.protocol.http2 {
             let (sender, connection) = http1::Builder::new()
@@ -260,6 +304,10 @@ impl Sender {
 }
 
 impl Lease {
+    pub(super) fn address(&self) -> SocketAddr {
+        self.endpoint.spec.address
+    }
+
     /// Fires when a NetworkPolicy no longer admits the ingress to the endpoint.
     pub(super) fn denied(&self) -> &Shutdown {
         &self.endpoint.denied
@@ -269,7 +317,11 @@ impl Lease {
         &mut self,
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
-        match self.sender.as_mut().expect("only the destructor takes it") {
+        match self
+            .sender
+            .as_mut()
+            .expect("it is set before the first request")
+        {
             Sender::Http1(sender) => sender.try_send_request(request).await,
             Sender::Http2(shared) => {
                 let result = http2::SendRequest::clone(shared)

@@ -14,13 +14,18 @@ use tokio::time::Instant;
 
 use super::backend::Lease;
 use super::connection::InFlight;
+use super::mirror;
 use crate::model::Limits;
 
 type NextFrame = Poll<Option<Result<Frame<Bytes>, Failure>>>;
 
-/// `None` is the empty body.
 #[derive(Default)]
-pub(super) struct RequestBody(Option<(Incoming, Arc<Mutex<Upload>>)>);
+pub(super) enum RequestBody {
+    #[default]
+    Empty,
+    Client(Incoming, Arc<Mutex<Upload>>, Vec<mirror::Feed>),
+    Mirror(mirror::Copy),
+}
 
 /// The progress of a request's body, for the task that waits for the response.
 pub(super) struct Upload {
@@ -42,18 +47,30 @@ pub(super) enum Content {
     Backend(Incoming, Lease),
 }
 
+impl Default for Content {
+    fn default() -> Self {
+        Self::Text(Bytes::new())
+    }
+}
+
 impl RequestBody {
-    pub(super) fn new(body: Incoming, limits: Limits) -> Self {
-        let upload = || Upload {
+    pub(super) fn new(body: Incoming, limits: Limits, mirrors: Vec<mirror::Feed>) -> Self {
+        if body.is_end_stream() {
+            return Self::Empty;
+        }
+        let upload = Upload {
             limits,
             deadline: Instant::now() + limits.send,
             error: None,
         };
-        Self((!body.is_end_stream()).then(|| (body, Arc::new(Mutex::new(upload())))))
+        Self::Client(body, Arc::new(Mutex::new(upload)), mirrors)
     }
 
     pub(super) fn upload(&self) -> Option<Arc<Mutex<Upload>>> {
-        self.0.as_ref().map(|(_, upload)| Arc::clone(upload))
+        match self {
+            Self::Client(_, upload, _) => Some(Arc::clone(upload)),
+            _ => None,
+        }
     }
 }
 
@@ -62,8 +79,10 @@ impl Body for RequestBody {
     type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
-        let Some((body, upload)) = &mut self.0 else {
-            return Poll::Ready(None);
+        let (body, upload, mirrors) = match &mut *self {
+            Self::Empty => return Poll::Ready(None),
+            Self::Mirror(copy) => return copy.poll_data(cx).map_ok(Frame::data),
+            Self::Client(body, upload, mirrors) => (body, upload, mirrors),
         };
         let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
         let mut upload = upload.lock();
@@ -81,6 +100,10 @@ impl Body for RequestBody {
         };
         upload.limits.body_bytes = left;
         let is_complete = frame.is_none() || body.is_end_stream();
+        mirrors.retain(|it| {
+            it.send(frame.as_ref().and_then(Frame::data_ref), is_complete)
+                .is_some()
+        });
         upload.deadline = Instant::now()
             + if is_complete {
                 upload.limits.read
@@ -91,13 +114,19 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|(body, _)| body.is_end_stream())
+        match self {
+            Self::Empty => true,
+            Self::Client(body, ..) => body.is_end_stream(),
+            Self::Mirror(_) => false,
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0
-            .as_ref()
-            .map_or(SizeHint::with_exact(0), |(body, _)| body.size_hint())
+        match self {
+            Self::Empty => SizeHint::with_exact(0),
+            Self::Client(body, ..) => body.size_hint(),
+            Self::Mirror(_) => SizeHint::default(),
+        }
     }
 }
 
@@ -115,6 +144,9 @@ impl Body for ResponseBody {
             }
             Content::Backend(body, _) => Pin::new(body).poll_frame(cx).map_err(Into::into),
         };
+        if let (Some(entry), Poll::Ready(Some(Ok(frame)))) = (&mut self.in_flight.entry, &frame) {
+            entry.bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
+        }
         self.in_flight.set_blocked(frame.is_ready());
         frame
     }

@@ -12,20 +12,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use corten_api::rules::ingress::GATEWAY_PORT;
 use corten_base::tasks::{TaskKind, spawn};
 use http::HeaderValue;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use rustix::net::sockopt;
+use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::StartHandshake;
 
-use super::{State, forward, tls};
+use super::access_log::Entry;
+use super::backend::Stream;
+use super::origin::is_within;
+use super::rate_limit::Slot;
+use super::{State, exchange, forward, preamble, tls};
+use crate::model::{Action, Frontend};
 
 /// The limit for the headers of a request or response. It also bounds an HTTP/1.1 connection's buffers.
 pub(super) const HEADER_BYTES_MAX: u32 = 64 << 10;
@@ -51,16 +58,18 @@ pub(super) struct Listener {
 
 pub(super) struct Port {
     pub(super) state: Arc<State>,
-    pub(super) number: u16,
-    pub(super) number_header: HeaderValue,
+    number: u16,
     pub(super) is_draining: AtomicBool,
-    tls: Option<TlsAcceptor>,
+    tls: Option<ServerConfig>,
     http: auto::Builder<TokioExecutor>,
 }
 
 /// One connection. It counts as open while a request or tunnel holds this.
 pub(super) struct Client {
     pub(super) port: Arc<Port>,
+    pub(super) frontend: Frontend,
+    pub(super) port_header: HeaderValue,
+    /// The peer, or the client that its PROXY protocol header names.
     pub(super) address: IpAddr,
     pub(super) address_header: HeaderValue,
     pub(super) server_name: Option<String>,
@@ -79,6 +88,8 @@ pub(super) struct Client {
 /// A request, until its response has been sent.
 pub(super) struct InFlight {
     pub(super) client: Arc<Client>,
+    pub(super) entry: Option<Box<Entry>>,
+    pub(super) slot: Option<Slot>,
     is_blocked: bool,
 }
 
@@ -108,10 +119,10 @@ impl Listener {
         let port = Arc::new(Port {
             state: Arc::clone(state),
             number,
-            number_header: number.into(),
+
             is_draining: AtomicBool::new(false),
             tls: tls
-                .then(|| tls::acceptor(state, number))
+                .then(tls::fallback)
                 .transpose()
                 .map_err(io::Error::other)?,
             http,
@@ -133,12 +144,6 @@ impl Drop for Listener {
     fn drop(&mut self) {
         self.task.abort();
         self.port.is_draining.store(true, Relaxed);
-    }
-}
-
-impl Port {
-    pub(super) fn scheme(&self) -> &'static str {
-        if self.tls.is_some() { "https" } else { "http" }
     }
 }
 
@@ -184,42 +189,119 @@ async fn accept(socket: Arc<TcpListener>, port: Arc<Port>) {
         let Ok(permit) = Arc::clone(&port.state.permits).acquire_owned().await else {
             return;
         };
-        let address = peer.ip().to_canonical();
-        let client = Client {
-            port: Arc::clone(&port),
-            address,
-            address_header: address.to_string().try_into().expect("an address is ASCII"),
-            server_name: None,
-            started: AtomicU64::new(0),
-            finished: AtomicU64::new(0),
-            blocked: AtomicU64::new(0),
-            has_progress: AtomicBool::new(false),
-            is_http2: AtomicBool::new(false),
-            awaits_headers: AtomicBool::new(true),
-            _permit: permit,
-        };
         // Boxed, or the wrappers of `spawn` would each hold a copy of the future.
-        match port.tls.clone() {
-            Some(tls) => spawn(
-                "client",
-                TaskKind::Connection,
-                Box::pin(serve_tls(tls, stream, client)),
-            ),
-            None => spawn(
-                "client",
-                TaskKind::Connection,
-                Box::pin(serve(stream, client)),
-            ),
-        };
+        let connection = Box::pin(start(
+            Arc::clone(&port),
+            stream,
+            peer.ip().to_canonical(),
+            permit,
+        ));
+        spawn("client", TaskKind::Connection, connection);
     }
 }
 
-async fn serve_tls(tls: TlsAcceptor, stream: TcpStream, mut client: Client) {
-    let handshake = timeout(HEADER_TIMEOUT, tls.accept(stream));
-    if let Some(stream) = handshake.await.ok().and_then(Result::ok).map(Box::new) {
-        client.server_name = stream.get_ref().1.server_name().map(str::to_owned);
-        serve(stream, client).await;
+async fn start(
+    port: Arc<Port>,
+    mut stream: TcpStream,
+    mut address: IpAddr,
+    permit: OwnedSemaphorePermit,
+) -> Option<()> {
+    let frontend = if port.number == GATEWAY_PORT {
+        let to = preamble::original_destination(&stream, address)?;
+        let both = [false, true].map(|tls| Frontend {
+            address: Some(to.ip()),
+            port: to.port(),
+            tls,
+        });
+        both.into_iter()
+            .find(|it| port.state.table.load().serves(*it))?
+    } else {
+        Frontend {
+            address: None,
+            port: port.number,
+            tls: port.tls.is_some(),
+        }
+    };
+    if is_within(
+        &port.state.table.load().settings.proxy_protocol_from,
+        address,
+    ) {
+        address = timeout(HEADER_TIMEOUT, preamble::proxy_header(&mut stream, address))
+            .await
+            .ok()??;
     }
+    let mut client = Client {
+        port,
+        frontend,
+        port_header: frontend.port.into(),
+        address,
+        address_header: address.to_string().try_into().ok()?,
+        server_name: None,
+        started: AtomicU64::new(0),
+        finished: AtomicU64::new(0),
+        blocked: AtomicU64::new(0),
+        has_progress: AtomicBool::new(false),
+        is_http2: AtomicBool::new(false),
+        awaits_headers: AtomicBool::new(true),
+        _permit: permit,
+    };
+    if !frontend.tls {
+        serve(stream, client).await;
+        return Some(());
+    }
+    match Box::pin(timeout(HEADER_TIMEOUT, handshake(stream, &mut client)))
+        .await
+        .ok()??
+    {
+        (stream, None) => serve(stream, client).await,
+        (stream, Some(tunnel)) => drop(Box::pin(tunnel.run(stream, &client)).await),
+    }
+    Some(())
+}
+
+/// Reads the SNI, and completes the handshake unless a backend does. Without a tunnel, the stream is for HTTP.
+async fn handshake(
+    mut stream: TcpStream,
+    client: &mut Client,
+) -> Option<(Box<dyn Stream>, Option<exchange::Tunnel>)> {
+    let (hello, read) = preamble::client_hello(&mut stream).await?;
+    client.server_name = hello
+        .client_hello()
+        .server_name()
+        .map(|it| it.trim_end_matches('.').to_owned());
+    let name = client.server_name.as_deref().unwrap_or_default();
+    let (table, mut config, mut tunnel) = (
+        client.port.state.table.load_full(),
+        client.port.tls.clone()?,
+        None,
+    );
+    if let Some(route) = table.tunnel(client.frontend, name)
+        && let Action::Tunnel {
+            targets,
+            terminates_tls,
+        } = &route.action
+    {
+        let backend = Arc::clone(table.backends.get(&forward::pick(targets)?.backend)?);
+        let new = tunnel.insert(exchange::Tunnel {
+            backend,
+            source: route.source.clone(),
+            read: Vec::new(),
+        });
+        if !terminates_tls {
+            new.read = read;
+            return Some((Box::new(stream), tunnel));
+        }
+        config.alpn_protocols.clear();
+    }
+    if let Some(pair) = table.certificate(client.frontend, name) {
+        config.cert_resolver = pair.key.clone();
+    }
+    drop(table);
+    let stream = StartHandshake::from_parts(hello, stream)
+        .into_stream(Arc::new(config))
+        .await
+        .ok()?;
+    Some((Box::new(stream), tunnel))
 }
 
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: Client) {
@@ -232,6 +314,8 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, cli
         forward::respond(
             InFlight {
                 client: Arc::clone(&client),
+                entry: None,
+                slot: None,
                 is_blocked: false,
             },
             request,

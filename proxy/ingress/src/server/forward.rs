@@ -1,293 +1,360 @@
-//! The path of one request: checks, route, then a redirect or the exchange with a backend.
+//! The path of one request: checks, route, rate limits, access, filters, and then the exchange with a backend.
 
 use std::convert::Infallible;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
-use bytes::Bytes;
-use corten_api::rules::gateway::objects::UrlFilter;
-use corten_base::tasks::{TaskKind, spawn};
-use http::header::{CONNECTION, CONTENT_TYPE, HOST, LOCATION, UPGRADE};
+use http::header::{
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, CONNECTION, CONTENT_TYPE, HOST,
+    LOCATION,
+};
 use http::request::Parts;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+};
 use http_body::Body;
 use hyper::body::Incoming;
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use tokio::io::copy_bidirectional_with_sizes;
-use tokio::time::{Instant, timeout_at};
 
-use super::backend::{Backend, Lease};
+use super::access_log::Entry;
+use super::backend::Backend;
 use super::body::{Content, RequestBody, ResponseBody};
-use super::connection::{Client, InFlight};
-use super::headers;
-use super::table::Table;
-use crate::model::{Action, Forward, Protocol};
+use super::connection::InFlight;
+use super::exchange::Exchange;
+use super::origin::Origin;
+use super::{access, filters, headers};
+use crate::model::{Action, Filters, Forward, Route, Target};
 use crate::path;
+use crate::template::Template;
 
-/// The buffer for each direction of a WebSocket. Most are idle, so it is small.
-const TUNNEL_BUFFER_BYTES: usize = 4 << 10;
 const MALFORMED: StatusCode = StatusCode::BAD_REQUEST;
-const MISCONFIGURED: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
+pub(super) const MISCONFIGURED: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
 
-enum Decision {
-    Redirect(u16, String),
-    Forward(Exchange),
-}
+/// A response of the ingress itself.
+pub(super) struct Reply(
+    pub(super) StatusCode,
+    pub(super) Vec<(HeaderName, HeaderValue)>,
+);
 
-/// What a request keeps of the table, which may be replaced meanwhile.
-struct Exchange {
-    forward: Arc<Forward>,
-    backend: Arc<Backend>,
-    upgrade: Option<OnUpgrade>,
+/// A request whose route forwards.
+struct Routed<'a> {
+    origin: &'a Origin<'a>,
+    route: &'a Route,
+    forward: &'a Forward,
+    target: Option<&'a Target>,
 }
 
 pub(super) async fn respond(
     mut in_flight: InFlight,
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Infallible> {
-    let client = &in_flight.client;
-    let (mut head, body) = request.into_parts();
-    let is_http1 = head.version != Version::HTTP_2;
-    let is_head = head.method == Method::HEAD;
-    let result = match decide(client, &mut head) {
-        Ok(Decision::Forward(exchange)) => exchange.run(head, body).await,
-        Ok(Decision::Redirect(status, location)) => {
-            let response = Response::builder()
-                .status(status)
-                .header(LOCATION, location);
-            response
-                .body(Content::Text(Bytes::new()))
-                .map_err(|_| MISCONFIGURED)
-        }
-        Err(status) => Err(status),
-    };
-    let closes = matches!(result, Err(MALFORMED)) || client.port.is_draining.load(Relaxed);
-    let mut response = result.unwrap_or_else(|status| refusal(status, is_head));
-    if closes && is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    let (head, body) = request.into_parts();
+    let (is_http1, is_head) = (head.version != Version::HTTP_2, head.method == Method::HEAD);
+    in_flight.entry = Entry::begin(&in_flight.client, Some(&head));
+    // Boxed, because an idle HTTP/1.1 connection keeps the memory of this future.
+    let result = Box::pin(serve(&mut in_flight, head, body)).await;
+    let (mut response, port) = (
+        result.unwrap_or_else(Reply::into_response),
+        &in_flight.client.port,
+    );
+    let (status, is_own) = (
+        response.status(),
+        matches!(response.body(), Content::Text(_)),
+    );
+    if is_own && is_head {
+        *response.body_mut() = Content::default();
+    }
+    let closes = (is_own && status == MALFORMED) || port.is_draining.load(Relaxed);
+    if closes && is_http1 && status != StatusCode::SWITCHING_PROTOCOLS {
         response
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    let class = usize::from(response.status().as_u16() / 100).min(5);
-    client.port.state.responses[class - 1].fetch_add(1, Relaxed);
+    port.state.responses[usize::from(status.as_u16() / 100).min(5) - 1].fetch_add(1, Relaxed);
+    if let Some(entry) = &mut in_flight.entry {
+        entry.status = Some(status.as_u16());
+    }
     in_flight.set_blocked(true);
     Ok(response.map(|content| ResponseBody { content, in_flight }))
 }
 
-/// Routes a request. If it is to be forwarded, `head` becomes the head for the backend.
-fn decide(client: &Client, head: &mut Parts) -> Result<Decision, StatusCode> {
+async fn serve(
+    in_flight: &mut InFlight,
+    mut head: Parts,
+    body: Incoming,
+) -> Result<Response<Content>, Reply> {
     if head.method == Method::CONNECT {
-        return Err(StatusCode::METHOD_NOT_ALLOWED);
+        return Err(StatusCode::METHOD_NOT_ALLOWED.into());
     }
-    let authority = headers::authority(head).ok_or(MALFORMED)?;
-    let host = headers::host(&authority).ok_or(MALFORMED)?;
-    let path = path::decode(head.uri.path());
+    let authority = headers::authority(&head).ok_or(MALFORMED)?;
+    let (client, host) = (
+        Arc::clone(&in_flight.client),
+        headers::host(&authority).ok_or(MALFORMED)?,
+    );
+    let mut origin = Origin::new(&client, &authority, &host);
+    let route = route(in_flight, &mut origin, &head)?;
+    let forward = match &route.action {
+        Action::Forward(forward) => forward,
+        Action::Location(status, url) => {
+            return Err(Reply::redirect(
+                *status,
+                expand(url, &route, &origin, &head),
+            ));
+        }
+        Action::Refuse(status) => return Err(status_code(*status).into()),
+        Action::Tunnel { .. } => return Err(StatusCode::MISDIRECTED_REQUEST.into()),
+    };
+    let routed = Routed {
+        origin: &origin,
+        route: &route,
+        forward,
+        target: pick(&forward.targets),
+    };
+    let mut added = HeaderMap::new();
+    let result = match routed.prepare(&mut head, body, &mut added).await {
+        Ok((exchange, body)) => exchange
+            .run(head, body, in_flight)
+            .await
+            .map_err(Reply::from),
+        Err(reply) => Err(reply),
+    };
+    let mut response = result.unwrap_or_else(Reply::into_response);
+    routed.finish(response.headers_mut(), &added);
+    Ok(response)
+}
+
+/// Finds the route, and makes the checks that hold for every action.
+fn route(
+    in_flight: &mut InFlight,
+    origin: &mut Origin<'_>,
+    head: &Parts,
+) -> Result<Arc<Route>, Reply> {
+    let (client, path) = (origin.client, path::decode(head.uri.path()));
+    let table = client.port.state.table.load();
+    origin.follow_proxies(&head.headers, &table.settings.trusted_proxies);
+    let route = table.route(client.frontend, origin.host, &path, head);
+    if let Some(entry) = &mut in_flight.entry {
+        (entry.client, entry.host) = (origin.address, Some(origin.host.to_owned()));
+        entry.route = route.and_then(|it| it.source.clone());
+    }
     if !path.starts_with(b"/")
         || path::has_dot_segment(&path)
         || !headers::has_plain_framing(&head.headers)
     {
-        return Err(MALFORMED);
+        return Err(MALFORMED.into());
     }
-    let table = client.port.state.table.load();
-    if is_misdirected(&table, client, &host) {
-        return Err(StatusCode::MISDIRECTED_REQUEST);
-    }
-    let route = table
-        .route(client.port.number, &host, &path, head)
-        .ok_or(StatusCode::NOT_FOUND)?;
-    if route
-        .allowed
-        .as_ref()
-        .is_some_and(|ranges| !ranges.iter().any(|range| range.contains(&client.address)))
-    {
-        return Err(StatusCode::FORBIDDEN);
-    }
-    let rewritten = |filter: &UrlFilter| {
-        let mut target = path::rewrite(head.uri.path(), route.matches.path.len(), &filter.path)?;
-        target.extend(head.uri.query().into_iter().flat_map(|query| ["?", query]));
-        Some(target)
-    };
-    let forward = match &route.action {
-        Action::Forward(forward) => Arc::clone(forward),
-        Action::Refuse(status) => {
-            return Err(StatusCode::from_u16(*status).unwrap_or(MISCONFIGURED));
-        }
-        Action::Location(status, url) => return Ok(Decision::Redirect(*status, url.clone())),
-        Action::Redirect(filter) => {
-            let target =
-                rewritten(filter).or_else(|| head.uri.path_and_query().map(ToString::to_string));
-            let url = origin(filter, client, &host) + &target.unwrap_or_default();
-            return Ok(Decision::Redirect(filter.status_code.unwrap_or(302), url));
-        }
-    };
-    let backend = Arc::clone(
-        pick(&forward)
-            .and_then(|key| table.backends.get(key))
-            .ok_or(MISCONFIGURED)?,
-    );
-    if let Some(target) = rewritten(&forward.rewrite) {
-        head.uri = target.try_into().map_err(|_| MISCONFIGURED)?;
-    }
-    let upgrade = headers::upgrade(head).filter(|_| !backend.protocol.http2);
-    headers::forward_request(head, client, &authority);
-    let host = forward.rewrite.hostname.as_ref();
-    let host = host.and_then(|name| name.try_into().ok());
-    head.headers.insert(HOST, host.unwrap_or(authority));
-    headers::modify(&mut head.headers, &forward.request_headers);
-    set_target(head, backend.protocol).ok_or(MALFORMED)?;
-    let upgrade = upgrade.and_then(|protocol| {
-        headers::set_upgrade(&mut head.headers, protocol);
-        head.extensions.remove()
-    });
-    Ok(Decision::Forward(Exchange {
-        forward,
-        backend,
-        upgrade,
-    }))
-}
-
-/// Browsers reuse a connection for all names of its certificate. For other names, a new handshake would get another.
-fn is_misdirected(table: &Table, client: &Client, host: &str) -> bool {
-    let certificate = |name| table.certificate(client.port.number, name);
-    let presented = client
+    if client
         .server_name
-        .as_deref()
-        .filter(|name| *name != host)
-        .and_then(certificate);
-    presented.is_some_and(|it| {
-        !it.covers(host) && !certificate(host).is_some_and(|own| Arc::ptr_eq(own, it))
-    })
+        .as_ref()
+        .is_some_and(|it| table.is_misdirected(client.frontend, it, origin.host))
+    {
+        return Err(StatusCode::MISDIRECTED_REQUEST.into());
+    }
+    let route = route.ok_or(StatusCode::NOT_FOUND)?;
+    if let Some(access) = &route.access {
+        access::by_address(access, origin)?;
+    }
+    if route.requires_tls && !origin.has_tls {
+        return Err(Reply::redirect(
+            308,
+            format!("https://{}{}", origin.host, origin.values(head).target),
+        ));
+    }
+    if let Some((access, source)) = route.access.as_ref().zip(route.source.as_ref()) {
+        let slot =
+            client
+                .port
+                .state
+                .clients
+                .admit(source, origin.address, &access.rate, Instant::now());
+        in_flight.slot =
+            slot.map_err(|_| status_code(table.settings.rate_limit_status.unwrap_or(503)))?;
+    }
+    Ok(Arc::clone(route))
 }
 
-/// Scheme, host and port of a redirect.
-fn origin(filter: &UrlFilter, client: &Client, host: &str) -> String {
-    let scheme = filter.scheme.as_deref().unwrap_or(client.port.scheme());
-    let host = filter.hostname.as_deref().unwrap_or(host);
-    match (
-        scheme,
-        filter
-            .port
-            .or(filter.scheme.is_none().then_some(client.port.number)),
-    ) {
-        (_, None) | ("http", Some(80)) | ("https", Some(443)) => format!("{scheme}://{host}"),
-        (_, Some(port)) => format!("{scheme}://{host}:{port}"),
+impl Routed<'_> {
+    fn filters(&self) -> impl Iterator<Item = &Filters> {
+        [
+            self.forward.filters.as_deref(),
+            self.target.and_then(|it| it.filters.as_deref()),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// Turns `head` into the head for the backend. `added` collects headers for whichever response follows.
+    async fn prepare(
+        &self,
+        head: &mut Parts,
+        body: Incoming,
+        added: &mut HeaderMap,
+    ) -> Result<(Exchange, RequestBody), Reply> {
+        let (origin, matches, limits) = (self.origin, &self.route.matches, self.forward.limits);
+        // Before authentication, because a preflight request has no credentials.
+        if let Some(cors) = self.filters().filter_map(|it| it.cors.as_ref()).last() {
+            filters::cors(cors, head, added);
+            if filters::is_preflight(head) {
+                return Err(StatusCode::NO_CONTENT.into());
+            }
+        }
+        if let Some(filter) = self.filters().find_map(|it| it.redirect.as_ref()) {
+            return Err(Reply::redirect(
+                filter.status_code.unwrap_or(302),
+                filters::location(filter, matches, origin, head),
+            ));
+        }
+        if body.size_hint().lower() > limits.body_bytes {
+            return Err(StatusCode::PAYLOAD_TOO_LARGE.into());
+        }
+        let upgrade = headers::upgrade(head);
+        headers::forward_request(head, origin);
+        if let Some(access) = &self.route.access {
+            Box::pin(access::check(access, origin, head, added)).await?;
+        }
+        let backend = self.backend(&head.headers)?;
+        rewrite(self.route, self.forward, origin, head)?;
+        if let Some(target) = self
+            .filters()
+            .filter_map(|it| filters::rewritten(&it.rewrite, matches, &head.uri))
+            .last()
+        {
+            head.uri = target.try_into().map_err(|_| MISCONFIGURED)?;
+        }
+        for filters in self.filters() {
+            if let Some(host) = &filters.rewrite.hostname {
+                head.headers
+                    .insert(HOST, host.try_into().map_err(|_| MISCONFIGURED)?);
+            }
+            headers::modify(&mut head.headers, &filters.request_headers);
+        }
+        let state = &origin.client.port.state;
+        let mirrors = self
+            .filters()
+            .flat_map(|it| &it.mirrors)
+            .filter(|it| filters::draw(it.share));
+        let feeds = Vec::from_iter(mirrors.filter_map(|it| {
+            let backend = Arc::clone(state.table.load().backends.get(&it.backend)?);
+            state.mirrors.start(backend, head, body.size_hint().exact())
+        }));
+        Ok((
+            Exchange {
+                backend,
+                limits,
+                upgrade,
+            },
+            RequestBody::new(body, limits, feeds),
+        ))
+    }
+
+    fn backend(&self, headers: &HeaderMap) -> Result<Arc<Backend>, StatusCode> {
+        let table = self.origin.client.port.state.table.load();
+        let canary = self
+            .forward
+            .canary
+            .as_ref()
+            .filter(|it| filters::is_for_canary(it, headers));
+        let canary = canary
+            .and_then(|it| table.backends.get(&it.backend))
+            .filter(|it| it.has_endpoints());
+        let backend = canary.or_else(|| table.backends.get(&self.target?.backend));
+        backend.cloned().ok_or(if self.forward.is_grpc {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else {
+            MISCONFIGURED
+        })
+    }
+
+    fn finish(&self, response: &mut HeaderMap, added: &HeaderMap) {
+        if self.filters().any(|it| it.cors.is_some()) {
+            response.remove(ACCESS_CONTROL_ALLOW_ORIGIN);
+            response.remove(ACCESS_CONTROL_ALLOW_CREDENTIALS);
+        }
+        for (name, value) in added {
+            response.append(name, value.clone());
+        }
+        for filters in self.filters() {
+            headers::modify(response, &filters.response_headers);
+        }
     }
 }
 
-/// Draws a backend by weight. `None` if all weights are zero.
-fn pick(forward: &Forward) -> Option<&String> {
-    let total: u64 = forward
-        .backends
-        .iter()
-        .map(|(weight, _)| u64::from(*weight))
-        .sum();
+/// Applies an Ingress's `rewrite-target`. As in nginx, the query is kept unless that ends with `?`.
+pub(super) fn rewrite(
+    route: &Route,
+    forward: &Forward,
+    origin: &Origin<'_>,
+    head: &mut Parts,
+) -> Result<(), StatusCode> {
+    let Some(template) = &forward.rewrite else {
+        return Ok(());
+    };
+    let mut target = expand(template, route, origin, head);
+    if template.as_str().ends_with('?') {
+        target.pop();
+    } else if let Some(query) = head.uri.query() {
+        target.push(if target.contains('?') { '&' } else { '?' });
+        target += query;
+    }
+    if !target.starts_with('/') {
+        target.insert(0, '/');
+    }
+    // A group may begin or end within a segment.
+    let is_plain = |it: &Uri| !path::has_dot_segment(&path::decode(it.path()));
+    head.uri = target.parse().ok().filter(is_plain).ok_or(MALFORMED)?;
+    Ok(())
+}
+
+fn expand(template: &Template, route: &Route, origin: &Origin<'_>, head: &Parts) -> String {
+    let mut values = origin.values(head);
+    if let Some(regex) = route.matches.regex.as_ref().and_then(|it| it.compiled()) {
+        values.groups = path::groups(head.uri.path(), regex);
+    }
+    template.expand(&values)
+}
+
+/// Draws a target by weight. `None` if all weights are zero.
+pub(super) fn pick(targets: &[Target]) -> Option<&Target> {
+    let total: u64 = targets.iter().map(|it| u64::from(it.weight)).sum();
     let drawn = if total > 1 {
         rand::random_range(0..total)
     } else {
         0
     };
     let mut sum = 0;
-    forward.backends.iter().find_map(|(weight, key)| {
-        sum += u64::from(*weight);
-        (drawn < sum).then_some(key)
+    targets.iter().find(|it| {
+        sum += u64::from(it.weight);
+        drawn < sum
     })
 }
 
-/// HTTP/2 has the host in the target, HTTP/1.1 in a header.
-fn set_target(head: &mut Parts, protocol: Protocol) -> Option<()> {
-    head.version = Version::HTTP_11;
-    if protocol.http2 {
-        let uri = Uri::builder().scheme(if protocol.tls { "https" } else { "http" });
-        let uri = uri.authority(head.headers.remove(HOST)?.as_bytes());
-        head.uri = uri
-            .path_and_query(head.uri.path_and_query()?.clone())
-            .build()
-            .ok()?;
-    } else if head.uri.authority().is_some() {
-        head.uri = head.uri.path_and_query()?.to_string().try_into().ok()?;
-    }
-    Some(())
+fn status_code(number: u16) -> StatusCode {
+    StatusCode::from_u16(number).unwrap_or(MISCONFIGURED)
 }
 
-impl Exchange {
-    async fn run(self, mut head: Parts, body: Incoming) -> Result<Response<Content>, StatusCode> {
-        let limits = self.forward.limits;
-        let body = RequestBody::new(body, limits);
-        if body.size_hint().lower() > limits.body_bytes {
-            return Err(StatusCode::PAYLOAD_TOO_LARGE);
+impl Reply {
+    pub(super) fn redirect(status: u16, url: String) -> Self {
+        url.try_into().map_or(MISCONFIGURED.into(), |url| {
+            Self(status_code(status), vec![(LOCATION, url)])
+        })
+    }
+
+    fn into_response(self) -> Response<Content> {
+        let (Self(status, headers), mut response) = (self, Response::<Content>::default());
+        *response.status_mut() = status;
+        response.headers_mut().extend(headers);
+        if status.as_u16() >= 400 {
+            *response.body_mut() = Content::Text(format!("{status}\n").into());
+            response
+                .headers_mut()
+                .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         }
-        headers::set_framing(
-            &mut head.headers,
-            body.size_hint().exact(),
-            self.backend.protocol.http2,
-        );
-        let upload = body.upload();
-        let mut sending = pin!(
-            self.backend
-                .send(Request::from_parts(head, body), limits.connect)
-        );
-        // The deadline of an upload moves with each frame, and may come closer with the last.
-        let step = upload
-            .as_ref()
-            .map_or(limits.read, |_| limits.read.min(limits.send));
-        let mut deadline = Instant::now() + step;
-        let (mut response, lease) = loop {
-            if let Ok(result) = timeout_at(deadline, &mut sending).await {
-                break result
-                    .map_err(|status| upload.and_then(|it| it.lock().error).unwrap_or(status))?;
-            }
-            let moved = upload
-                .as_ref()
-                .map(|it| it.lock().deadline)
-                .filter(|moved| *moved > deadline);
-            deadline = moved
-                .ok_or(StatusCode::GATEWAY_TIMEOUT)?
-                .min(deadline + step);
-        };
-        *response.version_mut() = Version::HTTP_11;
-        let switched = (response.status() == StatusCode::SWITCHING_PROTOCOLS)
-            .then(|| response.headers_mut().remove(UPGRADE));
-        headers::forward_response(response.headers_mut());
-        headers::modify(response.headers_mut(), &self.forward.response_headers);
-        let Some(protocol) = switched else {
-            return Ok(response.map(|body| Content::Backend(body, lease)));
-        };
-        let (client, protocol) = self.upgrade.zip(protocol).ok_or(StatusCode::BAD_GATEWAY)?;
-        headers::set_upgrade(response.headers_mut(), protocol);
-        let backend = hyper::upgrade::on(&mut response);
-        spawn(
-            "tunnel",
-            TaskKind::Connection,
-            Box::pin(tunnel(client, backend, lease)),
-        );
-        Ok(response.map(|_| Content::Text(Bytes::new())))
+        response
     }
 }
 
-async fn tunnel(client: OnUpgrade, backend: OnUpgrade, lease: Lease) -> hyper::Result<()> {
-    let denied = lease.denied().clone();
-    drop(lease);
-    let (mut client, mut backend) = (TokioIo::new(client.await?), TokioIo::new(backend.await?));
-    tokio::select! {
-        biased;
-        () = denied.wait() => {}
-        _ = copy_bidirectional_with_sizes(&mut client, &mut backend, TUNNEL_BUFFER_BYTES, TUNNEL_BUFFER_BYTES) => {}
+impl From<StatusCode> for Reply {
+    fn from(status: StatusCode) -> Self {
+        Self(status, Vec::new())
     }
-    Ok(())
-}
-
-fn refusal(status: StatusCode, is_head: bool) -> Response<Content> {
-    let text = if is_head {
-        String::new()
-    } else {
-        format!("{status}\n")
-    };
-    let mut response = Response::new(Content::Text(text.into()));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-    response
 }

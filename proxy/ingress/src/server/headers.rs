@@ -9,7 +9,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODI
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 
-use super::connection::Client;
+use super::origin::Origin;
 
 /// The longest DNS name, with a final dot and a port.
 const AUTHORITY_BYTES_MAX: usize = 260;
@@ -86,8 +86,8 @@ pub(super) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(UPGRADE, protocol);
 }
 
-/// Turns the headers of a client into those for a backend, except `Host` and the framing.
-pub(super) fn forward_request(request: &mut Parts, client: &Client, authority: &HeaderValue) {
+/// Turns the headers of a client into those for a backend, except the framing.
+pub(super) fn forward_request(request: &mut Parts, origin: &Origin<'_>) {
     let headers = &mut request.headers;
     // gRPC servers insist on this one.
     let takes_trailers = tokens(headers, TE).any(|token| token.eq_ignore_ascii_case("trailers"));
@@ -115,23 +115,31 @@ pub(super) fn forward_request(request: &mut Parts, client: &Client, authority: &
             headers.insert(COOKIE, joined);
         }
     }
-    let scheme = HeaderValue::from_static(client.port.scheme());
+    let (client, scheme) = (origin.client, HeaderValue::from_static(origin.scheme()));
+    let (address, port) = if (origin.address, origin.port) == (client.address, client.frontend.port)
+    {
+        (client.address_header.clone(), client.port_header.clone())
+    } else {
+        (
+            origin
+                .address
+                .to_string()
+                .try_into()
+                .expect("an address is ASCII"),
+            origin.port.into(),
+        )
+    };
+    headers.insert(HOST, origin.authority.clone());
     headers.insert(
         const { HeaderName::from_static("x-forwarded-for") },
-        client.address_header.clone(),
+        address.clone(),
     );
-    headers.insert(
-        const { HeaderName::from_static("x-real-ip") },
-        client.address_header.clone(),
-    );
+    headers.insert(const { HeaderName::from_static("x-real-ip") }, address);
     headers.insert(
         const { HeaderName::from_static("x-forwarded-host") },
-        authority.clone(),
+        origin.authority.clone(),
     );
-    headers.insert(
-        const { HeaderName::from_static("x-forwarded-port") },
-        client.port.number_header.clone(),
-    );
+    headers.insert(const { HeaderName::from_static("x-forwarded-port") }, port);
     headers.insert(
         const { HeaderName::from_static("x-forwarded-proto") },
         scheme,

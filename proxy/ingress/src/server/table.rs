@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use corten_api::rules::gateway::objects::Field;
 use http::request::Parts;
 use imbl::HashMap;
 
 use super::backend::Backend;
 use super::tls::KeyPair;
-use crate::model::{Host, Match, Route, Update};
-use crate::path::has_parameter;
+use crate::model::{Action, Frontend, Host, Match, Route, Settings, Text, Update};
+use crate::path::parameter;
 
 #[derive(Clone, Default)]
 pub(super) struct Table {
-    ports: std::collections::BTreeMap<u16, Hosts>,
+    pub(super) settings: Arc<Settings>,
+    frontends: std::collections::BTreeMap<Frontend, Hosts>,
     pub(super) backends: HashMap<String, Arc<Backend>>,
     certificates: HashMap<String, Arc<KeyPair>>,
 }
@@ -33,12 +33,18 @@ impl Table {
         } else {
             self.clone()
         };
-        for ((port, pattern), host) in update.hosts {
-            let hosts = new.ports.entry(port).or_default();
+        for ((frontend, pattern), host) in update.hosts {
+            let hosts = new.frontends.entry(frontend).or_default();
             match pattern.strip_prefix('*') {
                 Some(parent) => set(&mut hosts.by_parent, parent.to_owned(), host),
                 None => set(&mut hosts.by_pattern, pattern, host),
             }
+            if hosts.by_parent.is_empty() && hosts.by_pattern.is_empty() {
+                new.frontends.remove(&frontend);
+            }
+        }
+        if let Some(settings) = update.settings {
+            new.settings = settings;
         }
         for (key, spec) in update.backends {
             let backend = spec.map(|spec| {
@@ -58,7 +64,7 @@ impl Table {
         if update.is_complete {
             // A restarted proxy does not know the last valid version of a Secret that is now broken.
             let hosts = new
-                .ports
+                .frontends
                 .values()
                 .flat_map(|it| it.by_pattern.values().chain(it.by_parent.values()));
             for (key, pair) in
@@ -75,27 +81,80 @@ impl Table {
     /// The route for a request. `host` is in lower case and `path` is decoded.
     pub(super) fn route(
         &self,
-        port: u16,
+        frontend: Frontend,
         host: &str,
         path: &[u8],
         request: &Parts,
-    ) -> Option<&Route> {
-        for host in self.ports.get(&port)?.matching(host) {
-            let route = host
-                .routes
-                .iter()
-                .find(|route| holds(&route.matches, path, request));
-            if route.is_some() || host.is_exclusive {
-                return route;
-            }
-        }
-        None
+    ) -> Option<&Arc<Route>> {
+        self.routes(frontend, host)
+            .find(|it| !is_tunnel(it) && holds(&it.matches, path, request))
     }
 
-    pub(super) fn certificate(&self, port: u16, name: &str) -> Option<&Arc<KeyPair>> {
-        self.ports
-            .get(&port)?
-            .matching(name)
+    /// The route for a connection with this SNI, unless it is for HTTP.
+    pub(super) fn tunnel(&self, frontend: Frontend, name: &str) -> Option<&Arc<Route>> {
+        self.routes(frontend, name)
+            .next()
+            .filter(|it| is_tunnel(it))
+    }
+
+    /// The routes that may serve a host, the best first.
+    fn routes<'a>(
+        &'a self,
+        frontend: Frontend,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Arc<Route>> {
+        let (owners, mut is_last) = (self.settings.owners(name), false);
+        // The proxy refuses other namespaces' routes for the name itself, but their wildcards cover it too.
+        let is_allowed = move |route: &Arc<Route>| {
+            owners
+                .zip(route.source.as_ref())
+                .is_none_or(|(owners, it)| owners.contains(&it.namespace))
+        };
+        self.hosts(frontend, name)
+            .filter(move |host| {
+                owners.is_none() || host.is_listener || host.routes.iter().any(is_allowed)
+            })
+            .take_while(move |host| !std::mem::replace(&mut is_last, host.is_exclusive))
+            .flat_map(|host| &host.routes)
+            .filter(move |route| is_allowed(route))
+    }
+
+    fn hosts<'a>(&'a self, frontend: Frontend, name: &str) -> impl Iterator<Item = &'a Arc<Host>> {
+        self.frontends
+            .get(&frontend)
+            .into_iter()
+            .flat_map(move |it| it.matching(name))
+    }
+
+    pub(super) fn serves(&self, frontend: Frontend) -> bool {
+        self.frontends.contains_key(&frontend)
+    }
+
+    /// Browsers reuse a connection for all names of its certificate. For other names, and for those of another listener,
+    /// a new handshake would have another result.
+    pub(super) fn is_misdirected(&self, frontend: Frontend, server_name: &str, host: &str) -> bool {
+        if server_name == host {
+            return false;
+        }
+        let listener = |name| {
+            self.hosts(frontend, name)
+                .find(|it| it.is_exclusive)
+                .filter(|it| it.is_listener)
+        };
+        self.tunnel(frontend, host).is_some()
+            || listener(server_name)
+                .zip(listener(host))
+                .is_some_and(|(a, b)| !Arc::ptr_eq(a, b))
+            || self.certificate(frontend, server_name).is_some_and(|it| {
+                !it.covers(host)
+                    && !self
+                        .certificate(frontend, host)
+                        .is_some_and(|own| Arc::ptr_eq(own, it))
+            })
+    }
+
+    pub(super) fn certificate(&self, frontend: Frontend, name: &str) -> Option<&Arc<KeyPair>> {
+        self.hosts(frontend, name)
             .find_map(|host| self.certificates.get(host.certificate.as_ref()?))
     }
 
@@ -124,17 +183,27 @@ impl Hosts {
     }
 }
 
+fn is_tunnel(route: &Route) -> bool {
+    matches!(route.action, Action::Tunnel { .. })
+}
+
 fn holds(matches: &Match, path: &[u8], request: &Parts) -> bool {
-    let has_header = |it: &Field| {
+    let has_header = |(name, text): &(String, Text)| {
         request
             .headers
-            .get(&it.name)
-            .is_some_and(|value| *value == *it.value)
+            .get(name)
+            .is_some_and(|it| text.matches(it.as_bytes()))
     };
-    let has_query =
-        |it: &Field| has_parameter(request.uri.query().unwrap_or_default(), &it.name, &it.value);
-    path.strip_prefix(matches.path.as_bytes())
-        .is_some_and(|rest| rest.is_empty() || (!matches.is_exact && rest[0] == b'/'))
+    let has_query = |(name, text): &(String, Text)| {
+        parameter(request.uri.query().unwrap_or_default(), name).is_some_and(|it| text.matches(&it))
+    };
+    let has_path = match &matches.regex {
+        Some(regex) => regex.matches(path),
+        None => path
+            .strip_prefix(matches.path.as_bytes())
+            .is_some_and(|rest| rest.is_empty() || (!matches.is_exact && rest[0] == b'/')),
+    };
+    has_path
         && matches
             .method
             .as_ref()

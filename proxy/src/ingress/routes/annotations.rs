@@ -4,187 +4,209 @@
 
 use std::time::Duration;
 
-use corten_api::rules::gateway::objects::PathFilter;
-use corten_api::validation::addresses::{meant_ip, sloppy_range};
-use corten_ingress::model::{Limits, Protocol};
-use http::Uri;
-use ipnet::IpNet;
+use corten_api::rules::MetaExt;
+use corten_api::rules::gateway::objects::{CorsFilter, Field};
+use corten_api::rules::ingress::{htpasswd_secret, regex};
+use corten_client::ObjectName;
+use corten_ingress::htpasswd;
+use corten_ingress::model::{Canary, Filters, Limits, Pattern, Protocol, Text};
+use corten_ingress::template::Template;
+use http::uri::Authority;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::access::{AccessAnnotations, items};
 use super::guards::is_guard;
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Lists keys, separated by commas, that are to have no effect.
 const IGNORE: &str = "ingress.corten.dev/ignore-annotations";
-/// The ends of regular expressions that stand for "the rest of the path", each with the group that captures it.
-const REST_PATTERNS: [(&str, &str); 6] = [
-    ("(/|$)(.*)", "/$2"),
-    ("/()(.*)", "/$2"),
-    ("/?(.*)", "/$1"),
-    ("/(.*)", "/$1"),
-    ("/?.*", NO_GROUP),
-    ("/.*", NO_GROUP),
+/// Each route has a copy of its annotations and users, on every node.
+const COPIED_BYTES_MAX: usize = 16 << 20;
+/// The defaults of ingress-nginx.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("cors-allow-origin", "*"),
+    (
+        "cors-allow-methods",
+        "GET, PUT, POST, DELETE, PATCH, OPTIONS",
+    ),
+    (
+        "cors-allow-headers",
+        "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization",
+    ),
+    ("cors-allow-credentials", "true"),
+    ("cors-max-age", "1728000"),
 ];
-/// Each alternative is a route with a copy of the path, on every node.
-const ALTERNATIVES_MAX: usize = 32;
-/// No valid target ends with this.
-const NO_GROUP: &str = "#";
-/// A path with one of these is a regular expression.
-const OPERATORS: [char; 10] = ['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'];
 
 #[derive(Default)]
 pub(super) struct Annotations<'a> {
     pub(super) ssl_redirect: Option<bool>,
     pub(super) force_ssl_redirect: bool,
-    pub(super) permanent_redirect: Option<&'a str>,
-    pub(super) app_root: Option<&'a str>,
-    rewrite_target: Option<&'a str>,
+    /// With its status code.
+    pub(super) redirect: Option<(u16, Template)>,
+    pub(super) app_root: Option<Template>,
+    rewrite_target: Option<Template>,
     use_regex: bool,
     pub(super) protocol: Option<Protocol>,
     pub(super) limits: Limits,
-    pub(super) allowed: Option<Vec<IpNet>>,
+    pub(super) access: AccessAnnotations<'a>,
+    pub(super) filters: Filters,
+    has_cors: bool,
+    cors: CorsFilter,
     /// Whether all requests get 503.
     pub(super) is_closed: bool,
-    /// It is meant to get only some of another Ingress's requests, and gets none.
+    /// Whether it only gets some of another Ingress's requests, under that one's annotations.
     pub(super) is_canary: bool,
+    pub(super) canary: Canary,
     /// Messages about annotations that are unknown or invalid.
     pub(super) errors: Vec<String>,
 }
 
 impl<'a> Annotations<'a> {
-    pub(super) fn parse(meta: &'a ObjectMeta) -> Self {
+    /// `routes` is the number of the Ingress's rules and paths.
+    pub(super) fn parse(meta: &'a ObjectMeta, routes: usize) -> Self {
         let mut parsed = Self::default();
-        let ignored = meta
-            .annotations
-            .as_ref()
-            .and_then(|it| it.get(IGNORE))
-            .map_or("", String::as_str);
+        for (name, value) in DEFAULTS {
+            parsed.set(name, value, meta);
+        }
+        let mut bytes = 0;
+        let ignored = meta.annotation(IGNORE).unwrap_or_default();
         for (key, value) in meta.annotations.iter().flatten() {
-            match key.strip_prefix(PREFIX) {
-                _ if ignored.split(',').any(|it| it.trim() == key) => {}
-                Some(name) if parsed.set(name, value.trim()).is_none() => {
-                    parsed.errors.push(format!("{key} has an invalid value"))
+            let (name, value) = (key.strip_prefix(PREFIX), value.trim());
+            if items(ignored).any(|it| it == key) {
+                continue;
+            }
+            match name.map_or(Some(false), |name| parsed.set(name, value, meta)) {
+                Some(true) => bytes += value.len(),
+                Some(false) if is_guard(key, value) => parsed.close(key, "is not supported"),
+                Some(false) => parsed
+                    .errors
+                    .extend(name.map(|_| format!("{key} is not supported and is ignored"))),
+                // Without the last two, a path would cover less than it is meant to.
+                None if ["/auth-", "-source-range", "/use-regex", "/rewrite-target"]
+                    .iter()
+                    .any(|it| key.contains(it)) =>
+                {
+                    parsed.close(key, "has an invalid or unsupported value")
                 }
-                None if is_guard(key, value.trim()) => parsed.close(key),
-                _ => {}
+                None => parsed.errors.push(format!("{key} has an invalid value")),
             }
         }
+        if routes * (bytes + usize::from(parsed.access.is_basic) * htpasswd::FILE_BYTES_MAX)
+            > COPIED_BYTES_MAX
+        {
+            let errors = vec!["its annotations and users are too large for so many paths, so all requests get 503; split it".to_owned()];
+            return Self {
+                is_closed: true,
+                is_canary: parsed.is_canary,
+                errors,
+                ..Self::default()
+            };
+        }
+        match (parsed.access.is_basic, &parsed.access.secret) {
+            _ if parsed.is_closed => {}
+            (true, None) => parsed.close(&format!("{PREFIX}auth-type"), "needs auth-secret"),
+            (false, Some(_)) => parsed.close(&format!("{PREFIX}auth-secret"), "needs auth-type"),
+            _ => {}
+        }
+        // ingress-nginx responds with a literal `*`, with which browsers allow no credentials.
+        parsed.cors.allow_credentials &= !parsed.cors.allow_origins.iter().any(|it| it == "*");
+        parsed.filters.cors = parsed.has_cors.then(|| std::mem::take(&mut parsed.cors));
+        parsed.canary.share.1 = parsed.canary.share.1.max(100);
         parsed
     }
 
-    /// The paths that a rule's path stands for: `/api` and `/auth` for `/(api|auth)`, and mostly just itself.
-    pub(super) fn alternatives(&self, path: &str) -> Vec<String> {
-        // As a regular expression, a restricted path covers more than its words as prefixes do.
-        if self.closed_prefix(path).is_some() || path.matches('|').count() >= ALTERNATIVES_MAX {
-            return vec![path.to_owned()];
-        }
-        // A rewrite refers to groups by number.
-        let group = path
-            .split_once('(')
-            .filter(|_| self.use_regex && self.rewrite_target.is_none());
-        match group.and_then(|(before, rest)| Some((before, rest.split_once(')')?))) {
-            Some((before, (words, after)))
-                if words
-                    .split('|')
-                    .all(|it| !it.is_empty() && !it.contains(OPERATORS))
-                    && !after.starts_with(['?', '*', '{']) =>
-            {
-                words
-                    .split('|')
-                    .map(|it| format!("{before}{it}{after}"))
-                    .collect()
-            }
-            _ => vec![path.to_owned()],
-        }
+    /// ingress-nginx does not rewrite a path that equals the target.
+    pub(super) fn rewrite(&self, path: &str) -> Option<&Template> {
+        self.rewrite_target
+            .as_ref()
+            .filter(|it| it.as_str() != path)
     }
 
-    /// The literal part of a rule's path, and its rewrite. Fails for other regular expressions than [`REST_PATTERNS`].
-    pub(super) fn path<'p>(&self, path: &'p str) -> Result<(&'p str, PathFilter), String> {
-        let mut filter = PathFilter::default();
-        // Other controllers have wildcards without these annotations, and a guard must cover what they match.
-        if !self.use_regex && self.rewrite_target.is_none() && !self.is_closed {
-            return Ok((path, filter));
-        }
-        let split = REST_PATTERNS
-            .iter()
-            .find_map(|(end, group)| Some((path.strip_suffix(end)?, *group)));
-        let literal = split.map_or(path, |(literal, _)| literal);
-        let prefix = split.and_then(|(_, group)| self.rewrite_target?.strip_suffix(group));
-        if literal.contains(OPERATORS)
-            || prefix
-                .or(self.rewrite_target)
-                .is_some_and(|target| target.contains('$'))
-        {
-            return Err(format!(
-                "the path {path} is not served: of regular expressions, only (/|$)(.*) with /$2 is supported"
-            ));
-        }
-        match prefix {
-            Some(prefix) => filter.replace_prefix_match = Some(prefix.to_owned()),
-            None => filter.replace_full_path = self.rewrite_target.map(str::to_owned),
-        }
-        Ok((literal, filter))
+    pub(super) fn uses_regex(&self, path: &str) -> bool {
+        self.use_regex || self.rewrite(path).is_some()
     }
 
-    /// If access is restricted, the literal start of a path that is not served. It must be closed, or its requests would
-    /// take a shorter path without the restriction.
-    pub(super) fn closed_prefix<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let start = path.split(OPERATORS).next()?.trim_end_matches('.');
-        (self.is_closed || self.allowed.is_some()).then_some(start)
+    pub(super) fn is_restricted(&self) -> bool {
+        self.is_closed || self.access.is_restricted()
     }
 
-    fn close(&mut self, key: &str) {
+    fn close(&mut self, key: &str, why: &str) {
         self.is_closed = true;
-        self.errors.push(format!("{key} is not supported, so all requests get 503; to serve them without it, list it in {IGNORE}"));
+        self.errors.push(format!(
+            "{key} {why}, so all requests get 503; to serve them without it, list it in {IGNORE}"
+        ));
     }
 
-    /// `None` if the value is invalid.
-    fn set(&mut self, name: &str, value: &'a str) -> Option<()> {
+    /// Whether the annotation is known. `None` if its value is invalid. They come in the order of their names.
+    fn set(&mut self, name: &str, value: &'a str, meta: &ObjectMeta) -> Option<bool> {
         let flag = || value.to_ascii_lowercase().parse::<bool>().ok();
-        let url = || value.parse::<Uri>().ok().map(|_| value);
-        let path = || url().filter(|path| path.starts_with('/'));
+        let url = || Template::parse(value).filter(|_| !value.is_empty());
+        let list = || items(value).map(str::to_owned).collect();
         match name {
             "ssl-redirect" => self.ssl_redirect = Some(flag()?),
             "force-ssl-redirect" => self.force_ssl_redirect = flag()?,
             "use-regex" => self.use_regex = flag()?,
-            "permanent-redirect" => {
-                self.permanent_redirect = Some(url().filter(|url| !url.contains('$'))?)
+            "permanent-redirect" => self.redirect = Some((301, url()?)),
+            "temporal-redirect" => self.redirect = Some((302, url()?)),
+            "permanent-redirect-code" | "temporal-redirect-code" => {
+                self.redirect.as_mut()?.0 =
+                    value.parse().ok().filter(|it| (300..=308).contains(it))?
             }
-            "app-root" => self.app_root = Some(path().filter(|path| *path != "/")?),
-            "rewrite-target" => {
-                self.rewrite_target = Some(path().filter(|path| !path.contains(['?', '#']))?)
+            "app-root" => {
+                self.app_root = Some(url().filter(|_| value.starts_with('/') && value != "/")?)
+            }
+            "rewrite-target" if value.is_empty() => {}
+            "rewrite-target" => self.rewrite_target = Some(url()?),
+            "upstream-vhost" => {
+                self.filters.rewrite.hostname = Some(
+                    value
+                        .parse::<Authority>()
+                        .ok()
+                        .filter(|_| !value.contains('$'))?
+                        .to_string(),
+                )
+            }
+            "x-forwarded-prefix" if !value.contains('$') => {
+                self.filters.request_headers.set.push(Field {
+                    name: name.to_owned(),
+                    value: value.to_owned(),
+                    ..Field::default()
+                });
             }
             "backend-protocol" => self.protocol = Some(protocol(value)?),
             "proxy-body-size" => self.limits.body_bytes = bytes(value)?,
             "proxy-connect-timeout" => self.limits.connect = seconds(value)?,
             "proxy-send-timeout" => self.limits.send = seconds(value)?,
             "proxy-read-timeout" => self.limits.read = seconds(value)?,
-            "whitelist-source-range" | "allowlist-source-range" => {
-                self.allowed = Some(Vec::new());
-                let range = |text| sloppy_range(text).or_else(|| meant_ip(text).map(IpNet::from));
-                self.allowed = Some(
-                    value
-                        .split(',')
-                        .map(str::trim)
-                        .map(range)
-                        .collect::<Option<_>>()?,
-                );
+            "enable-cors" => self.has_cors = flag()?,
+            "cors-allow-origin" => self.cors.allow_origins = list(),
+            "cors-allow-methods" => self.cors.allow_methods = list(),
+            "cors-allow-headers" => self.cors.allow_headers = list(),
+            "cors-expose-headers" => self.cors.expose_headers = list(),
+            "cors-allow-credentials" => self.cors.allow_credentials = flag()?,
+            "cors-max-age" => self.cors.max_age = value.parse().ok()?,
+            "canary" => self.is_canary = flag() != Some(false),
+            "canary-by-header" => self.canary.header = Some(value.to_owned()),
+            "canary-by-header-pattern" | "canary-by-header-value" if value.is_empty() => {}
+            "canary-by-header-pattern" => {
+                self.canary.header_value = Some(
+                    regex(value)
+                        .ok()
+                        .map(|_| Text::Regex(Pattern::new(value.to_owned())))?,
+                )
             }
-            "canary" => {
-                self.is_canary = flag() != Some(false);
-                self.errors.extend(self.is_canary.then(|| {
-                    format!("{PREFIX}canary is not supported, so this Ingress gets no requests")
-                }));
+            "canary-by-header-value" => {
+                self.canary.header_value = Some(Text::Exact(value.to_owned()))
             }
-            "auth-type" | "auth-url" | "auth-tls-secret" => self.close(&format!("{PREFIX}{name}")),
-            _ if is_guard(&format!("{PREFIX}{name}"), value) => {
-                self.close(&format!("{PREFIX}{name}"))
+            "canary-by-cookie" => self.canary.cookie = Some(value.to_owned()),
+            "canary-weight" => self.canary.share.0 = value.parse().ok()?,
+            "canary-weight-total" => self.canary.share.1 = value.parse().ok()?,
+            "auth-secret" => {
+                self.access.secret = Some(ObjectName::new(meta.namespace(), htpasswd_secret(meta)?))
             }
-            _ => self
-                .errors
-                .push(format!("{PREFIX}{name} is not supported and is ignored")),
+            _ => return self.access.set(name, value),
         }
-        Some(())
+        Some(true)
     }
 }
 

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use corten_api::rules::gateway::backend_tls::policy_for;
+use corten_api::rules::gateway::objects::BackendTlsPolicy;
+use corten_api::rules::gateway::route::RouteKind;
 use corten_api::rules::ingress::service_port;
 use corten_api::rules::ip::nth;
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
-use corten_ingress::model::{Backend, Endpoint, Protocol};
+use corten_ingress::model::{Backend, Endpoint, Protocol, Verification};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{EndpointConditions, EndpointSlice};
@@ -16,15 +19,27 @@ use k8s_openapi::api::networking::v1::ServiceBackendPort;
 
 use super::annotations::protocol;
 use crate::ingress::index::Index;
+use crate::ingress::inputs::Inputs;
 
 /// A port of a Service, as a route uses it.
 pub(crate) struct ServiceRef {
     pub(crate) name: ObjectName,
     pub(super) port: ServiceBackendPort,
-    /// Overrides the port's `appProtocol`.
-    pub(super) protocol: Option<Protocol>,
-    /// Whether a missing Service or port gives 500, as the Gateway API requires, instead of 503.
-    pub(crate) must_exist: bool,
+    pub(crate) used_by: Use,
+}
+
+/// Who connects. It decides the protocol, and whether a missing Service gives 503 or, as the Gateway API requires, 500.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Use {
+    /// With a protocol that overrides the port's `appProtocol`.
+    Ingress(Option<Protocol>),
+    Route(RouteKind),
+    /// A TLSRoute that leaves TLS to the backend.
+    Passthrough,
+    /// An authentication service outside the cluster. The name is its host's, and has no namespace.
+    AuthHost {
+        tls: bool,
+    },
 }
 
 /// This node's place in the pod network.
@@ -37,17 +52,21 @@ pub(crate) struct PodNetwork<'a> {
 }
 
 impl ServiceRef {
+    pub(super) fn numbered(name: ObjectName, port: Option<u16>, used_by: Use) -> Self {
+        let port = ServiceBackendPort {
+            name: None,
+            number: port.map(i32::from),
+        };
+        Self {
+            name,
+            port,
+            used_by,
+        }
+    }
+
     /// It starts with the Service's name and a colon, so that a range holds all keys of a Service.
     pub(super) fn key(&self) -> String {
-        let protocol = self
-            .protocol
-            .map_or(0, |it| 1 + u8::from(it.http2) + 2 * u8::from(it.tls));
-        format!(
-            "{}:{}:{protocol}:{}",
-            self.name,
-            self.port_name(),
-            self.must_exist
-        )
+        format!("{}:{}:{:?}", self.name, self.port_name(), self.used_by)
     }
 
     pub(crate) fn port_name(&self) -> String {
@@ -99,13 +118,89 @@ impl ServiceRef {
                 source: network.source(address.ip()),
             })
             .collect();
+        let named = port
+            .app_protocol
+            .as_deref()
+            .and_then(protocol)
+            .unwrap_or_default();
         Some(Backend {
-            protocol: self
-                .protocol
-                .or_else(|| protocol(port.app_protocol.as_ref()?))
-                .unwrap_or_default(),
+            protocol: match self.used_by {
+                Use::Ingress(Some(protocol)) => protocol,
+                Use::Route(RouteKind::Grpc) => Protocol {
+                    http2: true,
+                    ..named
+                },
+                Use::Route(RouteKind::Tls) | Use::Passthrough => Protocol::default(),
+                _ => named,
+            },
+            verification: None,
             endpoints: endpoints.into_iter().collect(),
             denied,
+        })
+    }
+
+    /// Asks for verified TLS if one of the namespace's `policies` does. Without a usable root, no handshake succeeds.
+    pub(in crate::ingress) fn apply_policy(
+        &self,
+        backend: &mut Backend,
+        service: &Service,
+        policies: &[Arc<BackendTlsPolicy>],
+        inputs: &Inputs,
+    ) {
+        let port = service_port(service, self.port.number, None).and_then(|it| it.name.as_deref());
+        let (Use::Route(_), Some(policy)) =
+            (self.used_by, policy_for(policies, &self.name.name, port))
+        else {
+            return;
+        };
+        let bundle = |name| {
+            inputs
+                .ca_bundles
+                .get(&ObjectName::new(&self.name.namespace, name))
+        };
+        let bundles = policy
+            .config_maps()
+            .flatten()
+            .filter_map(bundle)
+            .flat_map(|pem| [pem, "\n"]);
+        let names = policy.spec.validation.subject_alt_names.iter();
+        backend.protocol.tls = true;
+        backend.verification = Some(Verification {
+            server_name: policy.spec.validation.hostname.clone(),
+            roots: (!policy.trusts_system()).then(|| bundles.collect()),
+            names: names
+                .filter_map(|it| it.get("hostname").or(it.get("uri")))
+                .cloned()
+                .collect(),
+        });
+    }
+
+    /// The backend for [`Use::AuthHost`]. `None` if the name is not allowed, or not resolved.
+    pub(in crate::ingress) fn resolve_host(&self, inputs: &Inputs) -> Option<Backend> {
+        let (addresses, port) = (
+            inputs.auth_hosts.get(&self.name.name)?,
+            self.port.number?.try_into().ok()?,
+        );
+        // The resolver puts a family first that the host can reach.
+        let usable = addresses
+            .iter()
+            .filter(|it| it.is_ipv6() == addresses[0].is_ipv6());
+        Some(Backend {
+            protocol: Protocol {
+                http2: false,
+                tls: self.used_by == Use::AuthHost { tls: true },
+            },
+            verification: Some(Verification {
+                server_name: self.name.name.clone(),
+                ..Verification::default()
+            }),
+            endpoints: usable
+                .map(|ip| Endpoint {
+                    address: (*ip, port).into(),
+                    source: None,
+                })
+                .collect(),
+            denied: Vec::new(),
         })
     }
 }

@@ -1,114 +1,196 @@
-//! The routes of Gateways and their HTTPRoutes. Listeners with the same port and host name are merged.
+//! Gateways, and where their routes apply. Listeners with the same address, port and host name are merged.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::gateway::objects::{
-    self, Field, HttpRoute, Listener, Reference, ReferenceGrant, Rule,
-};
-use corten_api::rules::gateway::{self, Resolved, ResolvedListener, covers};
-use corten_api::rules::selector::LabelMap;
+use corten_api::rules::gateway::objects::{BackendTlsPolicy, Listener, Reference, ReferenceGrant};
+use corten_api::rules::gateway::route::{Route as GatewayRoute, RouteKind};
+use corten_api::rules::gateway::{Resolved, ResolvedListener, covers};
+use corten_api::rules::ingress::HTTPS_PORT;
 use corten_client::ObjectName;
 use corten_client::object::reference;
-use corten_ingress::model::{Action, Forward, Limits, Match, Route};
-use jiff::SignedDuration;
-use k8s_openapi::api::networking::v1::ServiceBackendPort;
+use corten_ingress::model::{Action, Frontend, Match, Route, Settings, Source};
 
-use super::backends::ServiceRef;
-use super::{Need, Part, rank};
+use super::backends::Use;
+use super::rules::{self, Builder};
+use super::{Need, Part, RANK_DEFAULT, rank, source_of};
+use crate::ingress::inputs::Content;
+use crate::ingress::sources::Sources;
 
-/// All that routes depend on in a Gateway: its UID, its generation, and whether each listener is served.
-pub(super) type Version = (Option<String>, Option<i64>, Vec<bool>);
+/// All that routes depend on in a Gateway: its UID, generation and addresses, and whether each listener is served.
+pub(super) type Version = (Option<String>, Option<i64>, Vec<Option<IpAddr>>, Vec<bool>);
 
 pub(super) fn version(resolved: &Resolved<'_>) -> Version {
     let metadata = &resolved.gateway.metadata;
     let served = resolved.listeners.iter().map(is_served).collect();
-    (metadata.uid.clone(), metadata.generation, served)
+    (
+        metadata.uid.clone(),
+        metadata.generation,
+        resolved.addresses(),
+        served,
+    )
 }
 
-pub(super) fn listeners(gateways: &[Resolved<'_>]) -> Part {
+pub(super) fn listeners(gateways: &[Resolved<'_>], settings: &Settings) -> Part {
     let mut part = Part::default();
     for resolved in gateways {
         for (namespace, name) in resolved.secrets() {
-            part.need(None, Need::Secret(ObjectName::new(namespace, name)));
+            part.need(
+                None,
+                Need::Content(Content::KeyPair, ObjectName::new(namespace, name)),
+            );
         }
         let owner = Arc::new(reference(resolved.gateway));
         for listener in resolved.listeners.iter().filter(|it| is_served(it)) {
-            let spec = listener.spec;
-            part.port(&owner, spec.port, spec.protocol == "HTTPS");
-            let host = part.host(spec.port, pattern(&spec.hostname));
-            host.is_exclusive = true;
-            if let Ok(Some((namespace, name))) = listener.secret {
-                host.certificate
-                    .get_or_insert(format!("{namespace}/{name}"));
+            let (spec, pattern) = (listener.spec, pattern(&listener.spec.hostname));
+            // The port for Gateways with their own addresses has connections with and without TLS.
+            part.port(
+                &owner,
+                resolved.node_port(spec),
+                spec.has_tls() || resolved.pool.is_some(),
+            );
+            if resolved.pool.is_none()
+                && !pattern.is_empty()
+                && !part.may_use(&owner, settings, &spec.hostname)
+            {
+                continue;
+            }
+            for frontend in frontends(resolved, spec) {
+                let host = part.host(frontend, pattern);
+                (host.is_exclusive, host.is_listener) = (true, true);
+                if let Ok(Some((namespace, name))) = listener.secret {
+                    host.certificate
+                        .get_or_insert(format!("{namespace}/{name}"));
+                }
+                if spec.protocol == "TLS" {
+                    let closed = Action::Tunnel {
+                        targets: Vec::new(),
+                        terminates_tls: false,
+                    };
+                    let closed = open_route(None, Match::default(), closed);
+                    // Where nothing speaks HTTP, other names are closed too, rather than given a 404.
+                    let has_http = (frontend.address, frontend.port) == (None, HTTPS_PORT)
+                        || resolved
+                            .listeners
+                            .iter()
+                            .any(|it| it.spec.port == spec.port && it.spec.protocol == "HTTPS");
+                    for pattern in [pattern].into_iter().chain((!has_http).then_some("")) {
+                        part.route(frontend, pattern, RANK_DEFAULT, Arc::clone(&closed));
+                    }
+                }
             }
         }
     }
     part
 }
 
-/// `labels` are those of the route's namespace.
+pub(super) fn policy(policy: &BackendTlsPolicy) -> Part {
+    let mut part = Part::default();
+    for name in policy.config_maps().flatten() {
+        part.need(
+            None,
+            Need::Content(
+                Content::CaBundle,
+                ObjectName::new(policy.metadata.namespace(), name),
+            ),
+        );
+    }
+    part
+}
+
 pub(super) fn route(
-    route: &HttpRoute,
-    labels: Option<&LabelMap>,
+    route: &GatewayRoute,
+    sources: &Sources,
     gateways: &[Resolved<'_>],
     grants: &[Arc<ReferenceGrant>],
+    settings: &Settings,
 ) -> Part {
+    let (meta, spec) = (route.metadata(), route.spec());
     let parent = |it: &Reference| {
-        let namespace = it.namespace.as_deref();
         ObjectName::new(
-            namespace.unwrap_or(route.metadata.namespace()),
-            it.name.as_str(),
+            it.namespace.as_deref().unwrap_or(meta.namespace()),
+            &it.name,
         )
     };
-    let backends = route.spec.rules.iter().flat_map(|it| &it.backend_refs);
     let mut part = Part {
-        created: route.metadata.creation_timestamp.clone(),
-        parents: route.spec.parent_refs.iter().map(parent).collect(),
-        backend_namespaces: backends
-            .filter_map(|it| it.reference.namespace.clone())
+        created: meta.creation_timestamp.clone(),
+        parents: spec.parent_refs.iter().map(parent).collect(),
+        backend_namespaces: route
+            .backends()
+            .filter_map(|it| it.namespace.clone())
             .collect(),
         ..Part::default()
     };
-    let mut places = BTreeSet::new();
+    let owner = Arc::new(match route {
+        GatewayRoute::Http(it) => reference(&**it),
+        GatewayRoute::Grpc(it) => reference(&**it),
+        GatewayRoute::Tls(it) => reference(&**it),
+    });
+    let namespace = sources.namespaces.get("", meta.namespace());
+    let labels = namespace
+        .as_ref()
+        .and_then(|it| it.metadata.labels.as_ref());
+    let mut places = BTreeMap::<_, BTreeSet<_>>::new();
     for resolved in gateways {
-        let attached = route
-            .spec
+        let attached = spec
             .parent_refs
             .iter()
             .filter_map(|parent| resolved.attach(route, parent, labels)?.ok());
-        for listener in attached
-            .flatten()
-            .map(|index| &resolved.listeners[index])
-            .filter(|it| is_served(it))
-        {
-            let names = listener
-                .spec
-                .hostnames(route)
-                .filter(|(_, name)| !is_shadowed(resolved, listener.spec, name));
-            places.extend(names.map(|(own, name)| (listener.spec.port, pattern(name), rank(own))));
+        let listeners = attached.flatten().map(|index| &resolved.listeners[index]);
+        for listener in listeners.filter(|it| is_served(it)).map(|it| it.spec) {
+            let is_passthrough = route.kind() == RouteKind::Tls && !listener.terminates_tls();
+            for (own, name) in listener.hostnames(route) {
+                if !is_shadowed(resolved, listener, name) && part.may_use(&owner, settings, name) {
+                    let all =
+                        frontends(resolved, listener).map(|it| (it, pattern(name), rank(own)));
+                    places.entry(is_passthrough).or_default().extend(all);
+                }
+            }
         }
     }
-    for rule in route.spec.rules.iter().filter(|_| !places.is_empty()) {
-        let action = action(&mut part, grants, route, rule);
-        for matches in rule
-            .matches
-            .iter()
-            .map(matches)
-            .chain(rule.matches.is_empty().then(Match::default))
-        {
-            let route = Route {
-                matches,
-                allowed: None,
-                action: action.clone(),
-            };
-            for &(port, pattern, rank) in &places {
-                part.route(port, pattern, rank, route.clone());
+    for (is_passthrough, places) in places {
+        let used_by = if is_passthrough {
+            Use::Passthrough
+        } else {
+            Use::Route(route.kind())
+        };
+        for rule in &spec.rules {
+            let action = Builder {
+                part: &mut part,
+                grants,
+                route,
+                used_by,
+            }
+            .action(rule);
+            for matches in rules::matches(rule) {
+                let route = open_route(Some(source_of(&owner)), matches, action.clone());
+                for &(frontend, pattern, rank) in &places {
+                    part.route(frontend, pattern, rank, Arc::clone(&route));
+                }
             }
         }
     }
     part
+}
+
+fn open_route(source: Option<Arc<Source>>, matches: Match, action: Action) -> Arc<Route> {
+    Arc::new(Route {
+        source,
+        matches,
+        requires_tls: false,
+        access: None,
+        action,
+    })
+}
+
+fn frontends(gateway: &Resolved<'_>, listener: &Listener) -> impl Iterator<Item = Frontend> {
+    gateway.addresses().into_iter().map(|address| Frontend {
+        address,
+        port: listener.port,
+        tls: listener.has_tls(),
+    })
 }
 
 fn is_served(listener: &ResolvedListener<'_>) -> bool {
@@ -130,76 +212,4 @@ fn is_shadowed(gateway: &Resolved<'_>, listener: &Listener, name: &str) -> bool 
 /// The Gateway API's wildcard stands for one or more labels.
 fn pattern(hostname: &str) -> &str {
     hostname.trim_start_matches('*')
-}
-
-fn matches(spec: &objects::Match) -> Match {
-    // Of names that differ only in case, the first counts.
-    let mut seen = BTreeSet::new();
-    let is_first = |field: &&Field| seen.insert(field.name.to_ascii_lowercase());
-    Match {
-        method: spec.method.clone(),
-        headers: spec.headers.iter().filter(is_first).cloned().collect(),
-        query: spec.query_params.clone(),
-        ..Match::path(&spec.path.value, spec.path.r#type == "Exact")
-    }
-}
-
-fn action(
-    part: &mut Part,
-    grants: &[Arc<ReferenceGrant>],
-    route: &HttpRoute,
-    rule: &Rule,
-) -> Action {
-    let filters = || rule.filters.iter();
-    if let Some(redirect) = filters().find_map(|it| it.request_redirect.clone()) {
-        return Action::Redirect(redirect);
-    }
-    let backends = rule.backend_refs.iter().map(|backend| {
-        let service = gateway::service_of(route, &backend.reference, grants);
-        let key = service.map(|(namespace, name)| {
-            part.service(
-                None,
-                ServiceRef {
-                    name: ObjectName::new(namespace, name),
-                    port: ServiceBackendPort {
-                        name: None,
-                        number: backend.reference.port.map(i32::from),
-                    },
-                    protocol: None,
-                    must_exist: true,
-                },
-            )
-        });
-        (backend.weight.unwrap_or(1), key.unwrap_or_default())
-    });
-    let timeouts = rule
-        .timeouts
-        .values()
-        .filter_map(|text| text.parse::<SignedDuration>().ok());
-    let timeout = timeouts
-        .map(|it| {
-            if it.is_zero() {
-                Limits::TIMEOUT_MAX
-            } else {
-                it.unsigned_abs().min(Limits::TIMEOUT_MAX)
-            }
-        })
-        .min();
-    Action::Forward(Arc::new(Forward {
-        backends: backends.collect(),
-        rewrite: filters()
-            .find_map(|it| it.url_rewrite.clone())
-            .unwrap_or_default(),
-        request_headers: filters()
-            .find_map(|it| it.request_header_modifier.clone())
-            .unwrap_or_default(),
-        response_headers: filters()
-            .find_map(|it| it.response_header_modifier.clone())
-            .unwrap_or_default(),
-        limits: timeout.map_or_else(Limits::default, |read| Limits {
-            read,
-            send: read,
-            ..Limits::default()
-        }),
-    }))
 }

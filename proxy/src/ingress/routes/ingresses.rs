@@ -1,23 +1,37 @@
 //! The routes of Ingresses. Rules for one host are merged; of two equal ones, the older Ingress's wins.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use corten_api::rules::gateway::objects::{PathFilter, UrlFilter};
 use corten_api::rules::ingress::{HTTP_PORT, HTTPS_PORT, secrets_of};
 use corten_client::ObjectName;
 use corten_client::object::reference;
-use corten_ingress::model::{Action, Certificates, Forward, Match, Route, name_matches};
+use corten_ingress::model::{
+    Access, Action, Canary, Certificates, Filters, Forward, Frontend, Match, Route, Target,
+    name_matches,
+};
+use corten_ingress::template::Template;
 use k8s_openapi::api::networking::v1::{
-    Ingress, IngressBackend, IngressRule, IngressSpec, IngressTLS,
+    HTTPIngressPath, Ingress, IngressBackend, IngressSpec, IngressTLS,
 };
 
 use super::annotations::Annotations;
-use super::backends::ServiceRef;
-use super::{Need, Owner, Part, RANK_DEFAULT, rank};
+use super::backends::{ServiceRef, Use};
+use super::{Need, Owner, Part, RANK_DEFAULT, paths, rank, source_of};
+use crate::ingress::inputs::{Content, Inputs};
 
 /// A certificate authority fetches this over plain HTTP, before the host has its certificate.
 const ACME_PATH: &str = "/.well-known/acme-challenge";
+const HTTP: Frontend = Frontend {
+    address: None,
+    port: HTTP_PORT,
+    tls: false,
+};
+const HTTPS: Frontend = Frontend {
+    address: None,
+    port: HTTPS_PORT,
+    tls: true,
+};
 
 /// One Ingress, parsed.
 struct Source<'a> {
@@ -31,6 +45,11 @@ struct Source<'a> {
 struct Merge<'a> {
     part: Part,
     host: &'a str,
+    inputs: &'a Inputs,
+    /// Whether a path of the host is a regular expression.
+    has_regex: bool,
+    /// The paths of canaries that have not met their main path yet.
+    canaries: Vec<(&'a Source<'a>, &'a HTTPIngressPath)>,
     /// Whether an Ingress has asked TLS for the host.
     is_secured: bool,
     /// Who has each path and path type.
@@ -38,34 +57,45 @@ struct Merge<'a> {
 }
 
 /// What does not depend on other Ingresses, and the host patterns that it touches.
-pub(super) fn part(ingress: &Arc<Ingress>, certificates: &Certificates) -> Option<Part> {
+pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
     let (source, mut part) = (Source::new(ingress)?, Part::default());
-    for error in &source.annotations.errors {
-        part.warn(&source.owner, "UnsupportedAnnotation", error.clone());
+    let (owner, annotations) = (&source.owner, &source.annotations);
+    for error in &annotations.errors {
+        part.warn(owner, "UnsupportedAnnotation", error.clone());
     }
-    let is_served = !source.annotations.is_canary;
-    for name in secrets_of(ingress) {
-        part.need(
-            is_served.then_some(&source.owner),
-            Need::Secret(ObjectName::new(&source.name.namespace, name)),
-        );
-    }
-    if is_served {
-        part.port(&source.owner, HTTP_PORT, false);
-        part.port(&source.owner, HTTPS_PORT, true);
-        let names = source
-            .spec
-            .tls
-            .iter()
-            .flatten()
-            .flat_map(|tls| source.tls_names(tls, certificates));
-        for pattern in source.hosts().map(str::to_owned).chain(names.cloned()) {
-            part.hosts.entry(pattern).or_default();
+    let mut patterns = Vec::from_iter(source.hosts());
+    if !annotations.is_canary {
+        for name in secrets_of(ingress) {
+            part.need(
+                Some(owner),
+                Need::Content(
+                    Content::KeyPair,
+                    ObjectName::new(&source.name.namespace, name),
+                ),
+            );
         }
-        part.created
-            .clone_from(&ingress.metadata.creation_timestamp);
-        part.ingress = Some(Arc::clone(ingress));
+        if let Some(name) = &annotations.access.secret {
+            part.need(Some(owner), Need::Content(Content::Users, name.clone()));
+        }
+        part.port(owner, HTTP_PORT, false);
+        part.port(owner, HTTPS_PORT, true);
+        let entries = source.spec.tls.iter().flatten();
+        patterns.extend(
+            entries
+                .flat_map(|tls| source.tls_names(tls, &inputs.certificates))
+                .map(String::as_str),
+        );
+        part.has_default = source.spec.default_backend.is_some()
+            && inputs.settings.allows("", &source.name.namespace);
     }
+    for pattern in BTreeSet::from_iter(patterns) {
+        if part.may_use(owner, &inputs.settings, pattern) {
+            part.hosts.entry(pattern.to_owned()).or_default();
+        }
+    }
+    part.created
+        .clone_from(&ingress.metadata.creation_timestamp);
+    part.ingress = Some(Arc::clone(ingress));
     Some(part)
 }
 
@@ -74,24 +104,37 @@ pub(super) fn merge(
     host: &str,
     ingresses: &[&Ingress],
     oldest_default: Option<&Ingress>,
-    certificates: &Certificates,
+    inputs: &Inputs,
 ) -> Part {
-    let sources: Vec<_> = ingresses.iter().copied().filter_map(Source::new).collect();
+    let all = ingresses.iter().copied().filter_map(Source::new);
+    let (canaries, sources): (Vec<_>, Vec<_>) = all.partition(|it| it.annotations.is_canary);
     let mut merge = Merge {
         part: Part::default(),
         host,
+        inputs,
+        has_regex: sources.iter().any(|it| {
+            it.paths(host)
+                .any(|entry| it.annotations.uses_regex(paths::written(entry)))
+        }),
+        canaries: canaries
+            .iter()
+            .flat_map(|it| it.paths(host).map(move |entry| (it, entry)))
+            .collect(),
         is_secured: false,
         taken: HashMap::new(),
     };
-    merge.add_certificate(&sources, certificates);
-    for source in &sources {
-        for rule in source.spec.rules.iter().flatten() {
-            if rule.host.as_deref().unwrap_or_default() == host {
-                merge.add_rule(source, rule);
-            }
-        }
+    merge.add_certificate(&sources, &inputs.certificates);
+    for source in sources.iter().filter(|it| it.hosts().any(|it| it == host)) {
+        merge.add_rules(source);
     }
     merge.add_default_backend(&sources, oldest_default);
+    for (source, entry) in merge.canaries {
+        let why = format!(
+            "{host}{} gets no requests: no Ingress of its namespace has this path, or it has an older canary",
+            paths::written(entry)
+        );
+        merge.part.warn(&source.owner, "UnusedCanary", why);
+    }
     merge.part
 }
 
@@ -107,11 +150,15 @@ fn hosts_of(spec: &IngressSpec) -> impl Iterator<Item = &str> {
 
 impl<'a> Source<'a> {
     fn new(ingress: &'a Ingress) -> Option<Self> {
+        let rules = ingress.spec.as_ref()?.rules.iter().flatten();
+        let routes = rules
+            .map(|it| 1 + it.http.as_ref().map_or(0, |it| it.paths.len()))
+            .sum();
         Some(Self {
             name: ObjectName::of(ingress),
             owner: Arc::new(reference(ingress)),
             spec: ingress.spec.as_ref()?,
-            annotations: Annotations::parse(&ingress.metadata),
+            annotations: Annotations::parse(&ingress.metadata, routes),
         })
     }
 
@@ -126,6 +173,16 @@ impl<'a> Source<'a> {
         named
             .or_else(|| Some(&certificates.get(&self.secret(tls)?)?.names))
             .map_or(&[], Vec::as_slice)
+    }
+
+    fn paths(&self, host: &'a str) -> impl Iterator<Item = &'a HTTPIngressPath> + use<'a> {
+        let rules = self
+            .spec
+            .rules
+            .iter()
+            .flatten()
+            .filter(move |it| it.host.as_deref().unwrap_or_default() == host);
+        rules.flat_map(|it| &it.http).flat_map(|it| &it.paths)
     }
 
     fn hosts(&self) -> impl Iterator<Item = &'a str> {
@@ -153,58 +210,69 @@ impl<'a> Merge<'a> {
         }
         // A usable Secret wins, then one that was named for the host, then the older Ingress's.
         if let Some((_, key)) = offers.into_iter().min_by_key(|(order, _)| *order) {
-            self.part.host(HTTPS_PORT, self.host).certificate = Some(key);
+            self.part.host(HTTPS, self.host).certificate = Some(key);
         }
     }
 
-    fn add_rule(&mut self, source: &'a Source<'a>, rule: &'a IngressRule) {
-        let host = self.host;
-        for port in [HTTP_PORT, HTTPS_PORT] {
-            self.part.host(port, host).is_exclusive = true;
+    fn add_rules(&mut self, source: &'a Source<'a>) {
+        let (host, annotations) = (self.host, &source.annotations);
+        for frontend in [HTTP, HTTPS] {
+            self.part.host(frontend, host).is_exclusive = true;
         }
-        if let Some(root) = source.annotations.app_root {
+        if let Some(root) = annotations.app_root.clone() {
             self.add_route(
                 source,
                 rank(host),
                 Match::path("/", true),
-                Action::Location(302, root.to_owned()),
+                Action::Location(302, root),
             );
         }
-        let paths = rule
-            .http
-            .iter()
-            .flat_map(|http| &http.paths)
-            .flat_map(|entry| {
-                let all = source
-                    .annotations
-                    .alternatives(entry.path.as_deref().unwrap_or("/"));
-                all.into_iter().map(move |path| (entry, path))
-            });
-        for (entry, written) in paths {
-            let (path, rewrite) = match source.annotations.path(&written) {
-                Ok(parsed) => parsed,
+        for entry in source.paths(host) {
+            let written = paths::written(entry);
+            let matches = match paths::parse(entry, annotations, self.has_regex) {
+                Ok(matches) => matches,
                 Err(why) => {
                     self.part.warn(&source.owner, "UnsupportedPath", why);
-                    if let Some(prefix) = source.annotations.closed_prefix(&written) {
-                        let matches = Match::path(prefix, false);
-                        self.add_route(source, rank(host), matches, Action::Refuse(503));
+                    if annotations.is_restricted() {
+                        self.add_route(
+                            source,
+                            rank(host),
+                            paths::cover(written),
+                            Action::Refuse(503),
+                        );
                     }
                     continue;
                 }
             };
-            let matches = Match::path(path, entry.path_type == "Exact");
+            let literal = Match::path(written, entry.path_type == "Exact");
             let winner = *self
                 .taken
-                .entry((matches.path.clone(), matches.is_exact))
+                .entry((literal.path, literal.is_exact))
                 .or_insert(&source.name);
             if *winner == source.name {
-                let action = self.action(source, &entry.backend, rewrite);
+                let canary = self.canary(source, entry);
+                let action =
+                    self.action(source, &entry.backend, annotations.rewrite(written), canary);
                 self.add_route(source, rank(host), matches, action);
             } else {
                 let why = format!("{host}{written} is served by the older Ingress {winner}");
                 self.part.warn(&source.owner, "PathConflict", why);
             }
         }
+    }
+
+    /// A canary of another namespace could take all requests, so it counts only if the settings give the host to both.
+    fn canary(&mut self, main: &Source<'_>, entry: &HTTPIngressPath) -> Option<Canary> {
+        let is_shared = self.inputs.settings.owners(self.host).is_some();
+        let at = self.canaries.iter().position(|(source, it)| {
+            (&it.path, &it.path_type) == (&entry.path, &entry.path_type)
+                && (is_shared || source.name.namespace == main.name.namespace)
+        })?;
+        let (source, entry) = self.canaries.remove(at);
+        Some(Canary {
+            backend: self.backend(source, &entry.backend, &main.annotations)?,
+            ..source.annotations.canary.clone()
+        })
     }
 
     /// Each host gets the default backend of one of its own Ingresses, or else the oldest of all.
@@ -220,7 +288,7 @@ impl<'a> Merge<'a> {
         if let Some(source) = offer
             && let Some(backend) = &source.spec.default_backend
         {
-            let action = self.action(source, backend, PathFilter::default());
+            let action = self.action(source, backend, None, None);
             self.add_route(source, RANK_DEFAULT, Match::default(), action);
         }
     }
@@ -229,60 +297,91 @@ impl<'a> Merge<'a> {
         &mut self,
         source: &Source<'_>,
         backend: &IngressBackend,
-        path: PathFilter,
+        rewrite: Option<&Template>,
+        canary: Option<Canary>,
     ) -> Action {
         let annotations = &source.annotations;
         if annotations.is_closed {
             return Action::Refuse(503);
         }
-        if let Some(url) = annotations.permanent_redirect {
-            return Action::Location(301, url.to_owned());
+        // nginx redirects to a rewrite's target if that is a URL.
+        let url = rewrite.filter(|it| {
+            ["http://", "https://", "$scheme"]
+                .iter()
+                .any(|start| it.as_str().starts_with(start))
+        });
+        let url = url.map(|it| match it.as_str().strip_suffix('?') {
+            Some(url) => url.to_owned(),
+            None if it.as_str().contains('?') => it.as_str().to_owned(),
+            None => format!("{}$is_args$args", it.as_str()),
+        });
+        if let Some((status, url)) = annotations
+            .redirect
+            .clone()
+            .or_else(|| Some((302, Template::parse(&url?)?)))
+        {
+            return Action::Location(status, url);
         }
+        let Some(backend) = self.backend(source, backend, annotations) else {
+            return Action::Refuse(503);
+        };
+        Action::Forward(Arc::new(Forward {
+            targets: vec![Target {
+                weight: 1,
+                backend,
+                filters: None,
+            }],
+            is_grpc: false,
+            canary,
+            rewrite: rewrite.cloned(),
+            filters: (annotations.filters != Filters::default())
+                .then(|| annotations.filters.clone().into()),
+            limits: annotations.limits,
+        }))
+    }
+
+    fn backend(
+        &mut self,
+        source: &Source<'_>,
+        backend: &IngressBackend,
+        annotations: &Annotations<'_>,
+    ) -> Option<String> {
         let Some(service) = &backend.service else {
             self.part.warn(
                 &source.owner,
                 "UnsupportedBackend",
                 "a backend must be a Service".to_owned(),
             );
-            return Action::Refuse(503);
+            return None;
         };
-        let key = self.part.service(
-            Some(&source.owner),
-            ServiceRef {
-                name: ObjectName::new(&source.name.namespace, &service.name),
-                port: service.port.clone().unwrap_or_default(),
-                protocol: annotations.protocol,
-                must_exist: false,
-            },
-        );
-        Action::Forward(Arc::new(Forward {
-            backends: vec![(1, key)],
-            rewrite: UrlFilter {
-                path,
-                ..UrlFilter::default()
-            },
-            limits: annotations.limits,
-            ..Forward::default()
-        }))
+        let service = ServiceRef {
+            name: ObjectName::new(&source.name.namespace, &service.name),
+            port: service.port.clone().unwrap_or_default(),
+            used_by: Use::Ingress(annotations.protocol),
+        };
+        Some(self.part.service(Some(&source.owner), service))
     }
 
     fn add_route(&mut self, source: &Source<'_>, rank: usize, matches: Match, action: Action) {
-        let annotations = &source.annotations;
-        let mut route = Route {
-            matches,
-            allowed: annotations.allowed.clone(),
-            action,
+        let (annotations, is_acme) = (&source.annotations, matches.path.starts_with(ACME_PATH));
+        let access = match is_acme {
+            true => Some(annotations.access.without_auth()),
+            false => annotations
+                .access
+                .build(&mut self.part, &source.owner, self.inputs),
         };
-        self.part.route(HTTPS_PORT, self.host, rank, route.clone());
-        let redirects = annotations.force_ssl_redirect
+        let requires_tls = annotations.force_ssl_redirect
             || (self.is_secured && annotations.ssl_redirect != Some(false));
-        if redirects && !route.matches.path.starts_with(ACME_PATH) {
-            route.action = Action::Redirect(UrlFilter {
-                scheme: Some("https".to_owned()),
-                status_code: Some(308),
-                ..UrlFilter::default()
-            });
+        let route = Arc::new(Route {
+            source: Some(source_of(&source.owner)),
+            matches,
+            requires_tls: requires_tls && !is_acme,
+            action: access.as_ref().map_or(Action::Refuse(503), |_| action),
+            access: access.filter(|it| *it != Access::default()).map(Arc::new),
+        });
+        for frontend in [HTTP, HTTPS] {
+            self.part
+                .route(frontend, self.host, rank, Arc::clone(&route));
         }
-        self.part.route(HTTP_PORT, self.host, rank, route);
     }
 }

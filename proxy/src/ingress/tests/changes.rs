@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corten_api::rules::gateway::route::RouteKind;
 use corten_client::ObjectName;
 use corten_ingress::model::Certificate;
 use proptest::collection::vec;
@@ -47,9 +48,9 @@ impl Cluster {
         let name = ObjectName::new("n0", format!("n{id}"));
         let key = match kind {
             "Ingress" => Key::Ingress(name),
-            "HTTPRoute" => Key::HttpRoute(name),
+            "HTTPRoute" => Key::Route(RouteKind::Http, name),
             "Service" | "EndpointSlice" => Key::Service(name),
-            "Secret" => Key::Secret(name),
+            "Secret" => Key::Content(Content::KeyPair, name),
             "Node" => Key::Node(name.name),
             "Namespace" => Key::Namespace(name.name),
             "NetworkPolicy" => Key::Policies,
@@ -73,7 +74,7 @@ impl Cluster {
             "/corten",
             json!({"controllerName": "corten.dev/ingress"}),
         ));
-        let mut certificates = Certificates::new();
+        let mut inputs = Inputs::default();
         for ((_, id), secret) in self
             .objects
             .iter()
@@ -84,11 +85,13 @@ impl Cluster {
                 key: String::new(),
                 names: typed(secret["spec"].clone()),
             };
-            certificates.insert(format!("n0/n{id}"), Arc::new(certificate));
+            inputs
+                .certificates
+                .insert(format!("n0/n{id}"), Arc::new(certificate));
         }
         let view = View {
             sources: &sources(&objects),
-            certificates: &certificates,
+            inputs: &inputs,
             admits: &|_, _| self.objects.contains_key(&("NetworkPolicy", 0)),
         };
         state.update(keys, &view);
@@ -103,7 +106,7 @@ impl Cluster {
                 .filter(|it| !before.contains_key(it))
                 .count()
         );
-        state.config(&certificates)
+        state.config(&inputs)
     }
 
     fn sync(&mut self, state: &mut State) -> Config {

@@ -154,7 +154,7 @@ async fn another_namespace_needs_a_grant() {
         !needs
             .by_value()
             .keys()
-            .any(|it| matches!(it, Need::Secret(_)))
+            .any(|it| matches!(it, Need::Content(..)))
     );
     assert_ne!(presented(&fixture.connect_tls("x").await), certificate);
     fixture.add(grant(
@@ -220,4 +220,96 @@ async fn filters_redirect_rewrite_and_change_headers() {
         response.contains("a=1\na=2\nhost=inner\ns=2\n") && response.contains("\ns: 2\r"),
         "{response}"
     );
+}
+
+#[tokio::test]
+async fn a_regular_expression_must_match_the_whole_value() {
+    let regex = |name, value| json!({"type": "RegularExpression", "name": name, "value": value});
+    let rules = json!([
+        rule(json!({"path": regex("", "/a|/v[0-9]+")}), "a"),
+        rule(
+            json!({"headers": [regex("h", "x+")], "queryParams": [regex("q", "[0-9]")]}),
+            "b"
+        ),
+    ]);
+    let cases = "GET x /v12 -> a /v12\nGET x /ab -> 404\nGET x /V1 -> 404\nGET x /?q=1 h:xx -> b /?q=1\nGET x /?q=12 h:x -> 404";
+    gateway(&[""], [route("r", "", &[], rules)])
+        .check(cases)
+        .await;
+}
+
+#[tokio::test]
+async fn a_grpc_route_ranks_the_service_before_the_method() {
+    let method = |service, method, to| {
+        rule(
+            json!({"method": {"service": service, "method": method}}),
+            to,
+        )
+    };
+    let rules = json!([
+        method("", "Get", "a"),
+        method("p.S", "", "b"),
+        method("p.S", "Put", "c"),
+        method("p.None", "", "absent")
+    ]);
+    let mut route = route("r", "", &[], rules);
+    route["kind"] = json!("GRPCRoute");
+    let cases = "
+        POST x /p.T/Get -> a http://x/p.T/Get
+        POST x /p.S/Get -> b http://x/p.S/Get
+        POST x /p.S/Put -> c http://x/p.S/Put
+        POST x /p.T/Put -> 404
+        POST x /p.None/Put -> 503";
+    gateway(&[""], [route]).check(cases).await;
+}
+
+#[tokio::test]
+async fn a_mirror_gets_the_body_and_is_not_waited_for() {
+    let mut rule = rule(json!({}), "a");
+    rule["filters"] = json!([{"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "b", "port": 80}}}]);
+    let mut fixture = gateway(&[""], [route("r", "", &[], json!([rule]))]);
+    let silent = tokio::net::TcpListener::from_std(bind()).unwrap();
+    fixture
+        .services
+        .insert("b", vec![(silent.local_addr().unwrap(), json!({}))]);
+    fixture.apply();
+    assert!(
+        fixture
+            .raw("POST /p HTTP/1.0\r\nContent-Length: 5\r\n\r\nhello")
+            .await
+            .ends_with("hello")
+    );
+    let (mut stream, mut seen) = (soon(silent.accept()).await.unwrap().0, Vec::new());
+    while !seen.ends_with(b"\r\n\r\nhello") {
+        assert!(soon(stream.read_buf(&mut seen)).await.unwrap() > 0);
+    }
+    assert!(seen.starts_with(b"POST /p "));
+}
+
+#[tokio::test]
+async fn a_port_passes_some_names_through_and_terminates_others() {
+    let mut inner = ingress("i", &["db.test / Prefix c"], &[]);
+    inner["spec"]["tls"] = json!([{"secretName": "s"}]);
+    let mut inner = Fixture::new([inner]);
+    let certificate = inner.issue("s", &["db.test"]);
+    let mut route = route("r", "tls", &["db.test"], json!([rule(json!({}), "b")]));
+    route["kind"] = json!("TLSRoute");
+    let mut outer = gateway(&[], [route, ingress("i", &["web.test / Prefix a"], &[])]);
+    outer.objects[1]["spec"]["listeners"] =
+        json!([{"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}}]);
+    outer.services.insert(
+        "b",
+        vec![(inner.sockets[1].local_addr().unwrap(), json!({}))],
+    );
+    outer.apply();
+    for (name, host, expected) in [
+        ("db.test", "db.test", "c /"),
+        ("web.test", "web.test", "a /"),
+        ("web.test", "db.test", "421"),
+    ] {
+        let stream = outer.connect_tls(name).await;
+        assert_eq!(presented(&stream) == certificate, name == "db.test");
+        let request = format!("GET / HTTP/1.0\r\nHost: {host}\r\n\r\n");
+        assert_eq!(outcome(&exchange(stream, &request).await), expected);
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn warnings(fixture: &mut Fixture) -> Vec<String> {
+pub(super) fn warnings(fixture: &mut Fixture) -> Vec<String> {
     let all = fixture
         .apply()
         .parts
@@ -92,12 +92,15 @@ async fn terminating_endpoints_serve_only_while_none_is_ready() {
 
 #[tokio::test]
 async fn a_restricted_path_that_is_not_supported_stays_closed() {
-    let restricted = [("use-regex", "true"), ("auth-type", "basic")];
+    let restricted = [
+        ("use-regex", "true"),
+        ("allowlist-source-range", "10.0.0.0/8,127.0.0.1"),
+    ];
     let fixture = Fixture::new([
         ingress("open", &["x / Prefix a"], &[]),
         ingress(
             "admin",
-            &["x /admin/[0-9]+ ImplementationSpecific a"],
+            &["x /admin/(?!open) ImplementationSpecific a"],
             &restricted,
         ),
     ]);
@@ -112,7 +115,7 @@ async fn annotations_rewrite_redirect_and_restrict() {
     let annotated = [
         ("strip", "/api(/|$)(.*)", "rewrite-target", "/v1/$2"),
         ("full", "/api", "rewrite-target", "/"),
-        ("regex", "/[ab]", "use-regex", "true"),
+        ("regex", "/(?=a)", "use-regex", "true"),
         ("moved", "/", "permanent-redirect", "https://new.test/x"),
         ("root", "/", "app-root", "/app"),
         ("forced", "/", "force-ssl-redirect", "true"),
@@ -126,7 +129,7 @@ async fn annotations_rewrite_redirect_and_restrict() {
         ("typo", "/", "whitelist-source-range", "127.0.0.0/88"),
         ("auth", "/", "auth-type", "basic"),
         ("small", "/", "proxy-body-size", "1k"),
-        ("unknown", "/", "enable-cors", "true"),
+        ("unknown", "/", "proxy-buffering", "true"),
     ];
     let mut fixture = Fixture::new(annotated.map(|(host, path, key, value)| {
         ingress(
@@ -146,7 +149,7 @@ async fn annotations_rewrite_redirect_and_restrict() {
         GET forced:80 /y?q -> 308 https://forced/y?q
         GET inside / -> a /
         GET outside / X-Forwarded-For:10.0.0.1 -> 403
-        GET typo / -> 403
+        GET typo / -> 503
         GET auth / -> 503
         POST small / Content-Length:1025 -> 413
         GET unknown / -> a /";
@@ -234,7 +237,7 @@ async fn a_rotation_never_shows_the_fallback_certificate() {
         old = new;
     }
     // The Secret is deleted, and then the proxy restarts.
-    fixture.certificates.clear();
+    fixture.inputs.certificates.clear();
     fixture.sent = None;
     fixture.apply();
     assert_eq!(presented(&handshake(address, "a.x.test").await), old);
@@ -270,8 +273,12 @@ async fn a_guard_covers_what_another_controllers_wildcard_matches() {
 }
 
 #[tokio::test]
-async fn a_canary_gets_no_requests_and_dot_star_is_the_rest_of_the_path() {
-    let canary = ingress("a-canary", &["x / Prefix c"], &[("canary", "true")]);
+async fn a_canary_without_weight_gets_no_requests_and_dot_star_is_the_rest_of_the_path() {
+    let canary = ingress(
+        "a-canary",
+        &["x /.* ImplementationSpecific c"],
+        &[("canary", "true")],
+    );
     let rules = [
         "x /.* ImplementationSpecific a",
         "x /api/.* ImplementationSpecific b",
@@ -282,4 +289,51 @@ async fn a_canary_gets_no_requests_and_dot_star_is_the_rest_of_the_path() {
     Fixture::new([canary, ingress("main", &rules, &[("use-regex", "true")])])
         .check(cases)
         .await;
+}
+
+#[tokio::test]
+async fn a_canary_is_chosen_by_header_then_cookie_then_weight() {
+    let canary = |name, path: &str, more: &[_]| {
+        let always = [
+            ("canary", "true"),
+            ("canary-by-header", "H"),
+            ("canary-by-cookie", "c"),
+        ];
+        ingress(
+            name,
+            &[&format!("x {path} Prefix b")],
+            &[&always, more].concat(),
+        )
+    };
+    let all = [("canary-weight", "100")];
+    let mut fixture = Fixture::new([
+        ingress(
+            "main",
+            &[
+                "x /0 Prefix a",
+                "x /100 Prefix a",
+                "x /re Prefix a",
+                "x /own Prefix a",
+            ],
+            &[],
+        ),
+        canary("none", "/0", &[]),
+        canary("all", "/100", &all),
+        canary("regex", "/re", &[("canary-by-header-pattern", "^v[12]")]),
+        canary("other/foreign", "/own", &all),
+    ]);
+    assert_eq!(warnings(&mut fixture), ["foreign UnusedCanary"]);
+    let cases = "
+        GET x /0 -> a /0
+        GET x /0 h:always cookie:c=never -> b /0
+        GET x /0 h:other cookie:cc=never;c=always -> b /0
+        GET x /100 -> b /100
+        GET x /100 h:never -> a /100
+        GET x /re h:v2.1 -> b /re
+        GET x /re h:always -> a /re
+        GET x /own -> a /own";
+    fixture.check(cases).await;
+    fixture.services.insert("b", Vec::new());
+    fixture.apply();
+    fixture.check("GET x /100 -> a /100").await;
 }

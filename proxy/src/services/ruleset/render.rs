@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 use std::net::IpAddr;
 
+use corten_api::rules::ingress::GATEWAY_PORT;
 use corten_api::rules::ip::Family;
 
 use super::{IGNORE, MASQUERADE_MARK, NodePortKey, Ruleset, Scope, ServiceKey};
@@ -106,6 +107,7 @@ fn hooks(ip: &str, scope: &Scope) -> String {
   }}
   chain filter-input {{
     type filter hook input priority -5; policy accept;
+    ct state new tcp dport {GATEWAY_PORT} accept
     ct state new {ip} daddr @announced meta l4proto {{ tcp, udp, sctp }} goto refuse
     ct state new jump closed-ports
   }}

@@ -34,6 +34,7 @@ fn port(last: u8, endpoints: &[u8]) -> ServicePort {
         cluster_ip: IpAddr::from([10, 96, 0, last]),
         port: 80,
         balancer_ips: Vec::new(),
+        is_gateway: false,
         external_ips: Vec::new(),
         node_port: None,
         health_port: None,

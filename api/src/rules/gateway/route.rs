@@ -1,0 +1,211 @@
+//! The three kinds of routes as one type. Invariant: a route with a field that would be ignored is refused.
+
+use std::sync::Arc;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::Value;
+
+use super::objects::{Filter, GrpcRoute, HttpRoute, Method, Reference, RouteSpec, Rule, TlsRoute};
+use super::{Rejection, reject};
+use crate::rules::ingress::regex;
+
+/// The type of a match by regular expression.
+pub const REGEX: &str = "RegularExpression";
+const FILTERS: [&str; 6] = [
+    "RequestHeaderModifier",
+    "ResponseHeaderModifier",
+    "RequestRedirect",
+    "URLRewrite",
+    "RequestMirror",
+    "CORS",
+];
+/// Headers that delimit messages. Connections are shared, so no route may change these.
+const FRAMING: [&str; 4] = [
+    "connection",
+    "content-length",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// A route of any kind.
+#[derive(Clone, Debug)]
+pub enum Route {
+    /// An HTTPRoute.
+    Http(Arc<HttpRoute>),
+    /// A GRPCRoute.
+    Grpc(Arc<GrpcRoute>),
+    /// A TLSRoute.
+    Tls(Arc<TlsRoute>),
+}
+
+/// The kind of a [`Route`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RouteKind {
+    /// HTTPRoute.
+    Http,
+    /// GRPCRoute.
+    Grpc,
+    /// TLSRoute.
+    Tls,
+}
+
+impl Route {
+    /// The routes of three lists.
+    pub fn all(
+        http: Vec<Arc<HttpRoute>>,
+        grpc: Vec<Arc<GrpcRoute>>,
+        tls: Vec<Arc<TlsRoute>>,
+    ) -> Vec<Self> {
+        let all = http.into_iter().map(Self::Http);
+        all.chain(grpc.into_iter().map(Self::Grpc))
+            .chain(tls.into_iter().map(Self::Tls))
+            .collect()
+    }
+
+    /// Its kind.
+    pub fn kind(&self) -> RouteKind {
+        match self {
+            Self::Http(_) => RouteKind::Http,
+            Self::Grpc(_) => RouteKind::Grpc,
+            Self::Tls(_) => RouteKind::Tls,
+        }
+    }
+
+    /// Standard metadata.
+    pub fn metadata(&self) -> &ObjectMeta {
+        match self {
+            Self::Http(it) => &it.metadata,
+            Self::Grpc(it) => &it.metadata,
+            Self::Tls(it) => &it.metadata,
+        }
+    }
+
+    /// A TLSRoute's rules have only backends.
+    pub fn spec(&self) -> &RouteSpec {
+        match self {
+            Self::Http(it) => &it.spec,
+            Self::Grpc(it) => &it.spec,
+            Self::Tls(it) => &it.spec,
+        }
+    }
+
+    /// With the entries of all controllers.
+    pub fn status(&self) -> &Value {
+        match self {
+            Self::Http(it) => &it.status,
+            Self::Grpc(it) => &it.status,
+            Self::Tls(it) => &it.status,
+        }
+    }
+
+    /// All backends that it names, mirrors included.
+    pub fn backends(&self) -> impl Iterator<Item = &Reference> {
+        self.spec().rules.iter().flat_map(|rule| {
+            let mirrors =
+                filters(rule).filter_map(|it| Some(&it.request_mirror.as_ref()?.backend_ref));
+            rule.backend_refs
+                .iter()
+                .map(|it| &it.reference)
+                .chain(mirrors)
+        })
+    }
+
+    pub(super) fn check(&self) -> Result<(), Rejection> {
+        self.spec().rules.iter().try_for_each(check_rule)
+    }
+}
+
+impl RouteKind {
+    /// As the API spells it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Http => "HTTPRoute",
+            Self::Grpc => "GRPCRoute",
+            Self::Tls => "TLSRoute",
+        }
+    }
+}
+
+fn filters(rule: &Rule) -> impl Iterator<Item = &Filter> {
+    rule.filters
+        .iter()
+        .chain(rule.backend_refs.iter().flat_map(|it| &it.filters))
+}
+
+fn expressions(rule: &Rule) -> impl Iterator<Item = &String> {
+    rule.matches.iter().flat_map(|it| {
+        let fields = it.headers.iter().chain(&it.query_params).chain([&it.path]);
+        let method = match &it.method {
+            Some(Method::Grpc(it)) if it.r#type == REGEX => vec![&it.service, &it.method],
+            _ => Vec::new(),
+        };
+        fields
+            .filter(|it| it.r#type == REGEX)
+            .map(|it| &it.value)
+            .chain(method)
+    })
+}
+
+fn check_rule(rule: &Rule) -> Result<(), Rejection> {
+    let unsupported = |what: &str| reject("UnsupportedValue", format!("{what} is not supported"));
+    if rule.retry.is_some() {
+        return unsupported("retry");
+    }
+    if rule.session_persistence.is_some() {
+        return unsupported("sessionPersistence");
+    }
+    for text in expressions(rule) {
+        regex(text).or_else(|why| {
+            reject(
+                "UnsupportedValue",
+                format!("the regular expression {text}: {why}"),
+            )
+        })?;
+    }
+    for filter in filters(rule) {
+        if !FILTERS.contains(&filter.r#type.as_str()) {
+            return unsupported(&format!("the filter {}", filter.r#type));
+        }
+        let headers = filter
+            .request_header_modifier
+            .iter()
+            .chain(&filter.response_header_modifier);
+        let mut names = headers.flat_map(|it| {
+            it.set
+                .iter()
+                .chain(&it.add)
+                .map(|field| &field.name)
+                .chain(&it.remove)
+        });
+        if let Some(name) = names.find(|name| is_framing(name)) {
+            return unsupported(&format!("a change of the header {name}"));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the header delimits messages, so that no route may set it.
+pub fn is_framing(name: &str) -> bool {
+    FRAMING.iter().any(|it| name.eq_ignore_ascii_case(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_rule_is_refused_if_a_field_would_be_ignored() {
+        let check = |rule| check_rule(&serde_json::from_value(rule).expect("a rule"));
+        assert!(check(json!({"timeouts": {"request": "1s"}})).is_ok());
+        for rule in [
+            json!({"retry": {"attempts": 2}}),
+            json!({"sessionPersistence": {}}),
+            json!({"matches": [{"method": {"type": REGEX, "service": "("}}]}),
+            json!({"backendRefs": [{"filters": [{"type": "ExtensionRef"}]}]}),
+        ] {
+            assert!(check(rule).is_err_and(|rejection| rejection.reason == "UnsupportedValue"));
+        }
+    }
+}

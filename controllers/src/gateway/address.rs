@@ -1,0 +1,132 @@
+//! A Gateway's own address. A LoadBalancer Service without endpoints holds it, so pools and failover work as for Services.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::gateway::objects::Gateway;
+use corten_api::rules::gateway::{Rejection, Resolved, reject};
+use corten_api::rules::load_balancer::{CLASS_L2, GATEWAY_LABEL, POOL};
+use corten_client::Target;
+use corten_client::object::controller_reference;
+use corten_client::runner::{Action, Plan};
+use k8s_openapi::api::core::v1::Service;
+use serde_json::{Value, json};
+
+use super::View;
+
+/// The Gateway API's label for what is made for a Gateway.
+const NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
+const LABEL_BYTES_MAX: usize = 63;
+
+impl View {
+    pub(super) fn plan_services(&self, plan: &mut Plan, gateways: &[Resolved<'_>]) {
+        for gateway in self
+            .gateways
+            .iter()
+            .filter(|it| it.metadata.deletion_timestamp.is_none())
+        {
+            let resolved = gateways
+                .iter()
+                .find(|it| std::ptr::eq(it.gateway, &**gateway));
+            let action = match (self.service(gateway), resolved.and_then(wanted)) {
+                (None, Some(object)) => Action::Create {
+                    target: Target::of::<Service>().in_namespace(gateway.metadata.namespace()),
+                    object,
+                },
+                (Some(service), Some(wanted)) if !contains(&json!(&*service), &wanted) => {
+                    Action::merge(&*service, wanted)
+                }
+                // A mistake in the Gateway must not cost it its address.
+                (Some(service), None) if resolved.is_none_or(|it| it.pool.is_none()) => {
+                    Action::delete(&*service)
+                }
+                _ => continue,
+            };
+            plan.begin_group();
+            plan.push(action);
+        }
+    }
+
+    /// The addresses that it has, and whether they are what it asks for. `None` if it has those of the nodes.
+    /// The proxies serve the addresses in its status, so these stay there whatever the conditions say.
+    pub(super) fn own_addresses(
+        &self,
+        resolved: &Resolved<'_>,
+    ) -> Option<(BTreeSet<IpAddr>, Result<(), Rejection>)> {
+        resolved.pool.as_ref()?;
+        let (service, requested) = (
+            self.service(resolved.gateway),
+            BTreeSet::from_iter(requested(resolved.gateway)),
+        );
+        let assigned = service.as_deref().map_or(
+            Err("its Service has not been created; a quota may forbid it"),
+            crate::loadbalancer::assigned,
+        );
+        let result = match &assigned {
+            Ok(addresses) if requested.is_subset(addresses) => Ok(()),
+            Ok(_) => reject("AddressNotUsable", "only the first address can be chosen"),
+            Err(why) if requested.is_empty() => reject("AddressNotAssigned", *why),
+            Err(why) => reject("AddressNotUsable", *why),
+        };
+        Some((assigned.unwrap_or_default(), result))
+    }
+
+    fn service(&self, gateway: &Gateway) -> Option<Arc<Service>> {
+        self.referents
+            .services
+            .get(gateway.metadata.namespace(), &service_name(gateway))
+    }
+}
+
+/// A Gateway's own name may have dots, or be too long for a Service.
+fn service_name(gateway: &Gateway) -> String {
+    format!("gateway-{}", gateway.metadata.uid())
+}
+
+fn requested(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {
+    gateway
+        .spec
+        .addresses
+        .iter()
+        .filter_map(|it| it.value.parse().ok())
+}
+
+fn wanted(resolved: &Resolved<'_>) -> Option<Value> {
+    let (gateway, pool) = (resolved.gateway, resolved.pool.as_ref()?);
+    let accepted = resolved.listeners.iter().filter(|it| it.accepted.is_ok());
+    let ports = BTreeSet::from_iter(accepted.map(|it| it.spec.port));
+    ports.first()?;
+    let port =
+        |it| json!({"name": format!("tcp-{it}"), "protocol": "TCP", "port": it, "targetPort": it});
+    let [mut labels, mut annotations] =
+        ["labels", "annotations"].map(|it| json!(gateway.spec.infrastructure[it].as_object()));
+    labels[GATEWAY_LABEL] = json!("");
+    if gateway.metadata.name().len() <= LABEL_BYTES_MAX {
+        labels[NAME_LABEL] = json!(gateway.metadata.name);
+    }
+    annotations[POOL] = json!(pool);
+    Some(json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {
+            "name": service_name(gateway), "labels": labels, "annotations": annotations,
+            "ownerReferences": [controller_reference(gateway)],
+        },
+        "spec": {
+            "type": "LoadBalancer", "loadBalancerClass": CLASS_L2, "loadBalancerIP": requested(gateway).next(),
+            "allocateLoadBalancerNodePorts": false, "ipFamilyPolicy": "PreferDualStack",
+            "ports": Value::from_iter(ports.iter().map(port)),
+        },
+    }))
+}
+
+/// Whether the merge patch would change nothing.
+fn contains(object: &Value, patch: &Value) -> bool {
+    match patch.as_object() {
+        Some(fields) => fields
+            .iter()
+            .all(|(key, value)| contains(&object[key], value)),
+        None => object == patch,
+    }
+}

@@ -1,0 +1,106 @@
+//! The status of BackendTLSPolicies: one entry for each Gateway of ours that uses one of their Services.
+
+use std::collections::BTreeSet;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::gateway::backend_tls::policy_for;
+use corten_api::rules::gateway::objects::BackendTlsPolicy;
+use corten_api::rules::gateway::{GROUP, Rejection, Resolved, reject};
+use corten_api::rules::ingress::{ca_bundle, service_port};
+use corten_base::tls::external::{self, Trust};
+use corten_client::runner::Plan;
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::View;
+use super::conditions::{entries, write_status};
+use super::routes::Attached;
+
+/// The API's limit for `status.ancestors`.
+const ANCESTORS_MAX: usize = 16;
+
+impl View {
+    pub(super) fn plan_policies(
+        &self,
+        plan: &mut Plan,
+        gateways: &[Resolved<'_>],
+        attached: &Attached<'_>,
+        now: Timestamp,
+    ) {
+        for policy in self.referents.policies.list() {
+            let users = policy.services().filter_map(|it| {
+                attached
+                    .services
+                    .get(&(policy.metadata.namespace(), &it.name))
+            });
+            let wanted = BTreeSet::from_iter(users.flatten()).into_iter().map(|index| {
+                let meta = &gateways[*index].gateway.metadata;
+                let ancestor = json!({"group": GROUP, "kind": "Gateway", "namespace": meta.namespace, "name": meta.name});
+                (ancestor, self.check_policy(&policy))
+            });
+            let mut ancestors = entries(
+                &policy.metadata,
+                &policy.status["ancestors"],
+                "ancestorRef",
+                &Vec::from_iter(wanted),
+                now,
+            );
+            ancestors.truncate(ANCESTORS_MAX);
+            write_status(
+                plan,
+                &*policy,
+                &policy.status,
+                json!({"ancestors": ancestors}),
+            );
+        }
+    }
+
+    /// The results for Accepted and ResolvedRefs.
+    fn check_policy(&self, policy: &BackendTlsPolicy) -> [Result<(), Rejection>; 2] {
+        let bundles = Vec::from_iter(policy.config_maps().map(|name| {
+            let name = name?;
+            let map = self
+                .referents
+                .bundles
+                .get(policy.metadata.namespace(), name);
+            let trust = Trust::Bundle(map.as_deref().map_or("", ca_bundle).into());
+            external::config(&trust, None).map(drop).or_else(|_| {
+                reject(
+                    "InvalidCACertificateRef",
+                    format!("no ConfigMap {name} has a certificate in ca.crt"),
+                )
+            })
+        }));
+        let accepted = if policy.trusts_system() || bundles.iter().any(Result::is_ok) {
+            self.check_targets(policy)
+        } else if bundles.is_empty() {
+            reject("Invalid", "wellKnownCACertificates must be System")
+        } else {
+            reject("NoValidCACertificate", "its Services get no requests")
+        };
+        [accepted, bundles.into_iter().collect()]
+    }
+
+    fn check_targets(&self, policy: &BackendTlsPolicy) -> Result<(), Rejection> {
+        let namespace = policy.metadata.namespace();
+        let rivals = self.referents.policies.list_namespace(namespace);
+        for target in policy.services() {
+            let (name, port) = (&target.name, target.section_name.as_deref());
+            let service = self.referents.services.get(namespace, name);
+            if service.is_none_or(|it| port.is_some() && service_port(&it, None, port).is_none()) {
+                return reject(
+                    "TargetNotFound",
+                    format!("the Service {name} or its port does not exist"),
+                );
+            }
+            let winner = policy_for(&rivals, name, port).map(|it| it.metadata.name());
+            if let Some(winner) = winner.filter(|it| *it != policy.metadata.name()) {
+                return reject(
+                    "Conflicted",
+                    format!("the older policy {winner} holds for {name}"),
+                );
+            }
+        }
+        Ok(())
+    }
+}

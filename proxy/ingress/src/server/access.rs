@@ -1,0 +1,172 @@
+//! Source ranges and authentication, in nginx's order. Invariant: a check that cannot be made refuses the request.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use quick_cache::sync::Cache;
+use tokio::sync::Semaphore;
+
+use super::external_auth;
+use super::forward::Reply;
+use super::origin::{Origin, is_within};
+use crate::htpasswd::Hash;
+use crate::model::{Access, BasicAuth};
+
+/// Correct passwords that need no hashing again.
+const VERIFIED_MAX: usize = 4096;
+/// The time of MD5-crypt grows with the password.
+const CREDENTIALS_BYTES_MAX: usize = 1024;
+/// A request that waits longer for its turn gets 503.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Passwords {
+    /// With the SHA-256 of the password.
+    verified: Cache<(Hash, Vec<u8>), ()>,
+    /// One permit, so that guessing takes at most one core.
+    hashing: Arc<Semaphore>,
+    /// One permit for each namespace, to wait for that one.
+    queues: Cache<String, Arc<Semaphore>>,
+}
+
+impl Default for Passwords {
+    fn default() -> Self {
+        Self {
+            verified: Cache::new(VERIFIED_MAX),
+            queues: Cache::new(VERIFIED_MAX),
+            hashing: Arc::new(Semaphore::new(1)),
+        }
+    }
+}
+
+/// Whether the client's address is enough. An error if authentication cannot help it either.
+pub(super) fn by_address(access: &Access, origin: &Origin<'_>) -> Result<bool, StatusCode> {
+    let has_auth = access.basic.is_some() || access.external.is_some();
+    match access
+        .allowed
+        .as_ref()
+        .map(|it| is_within(it, origin.address))
+    {
+        _ if is_within(&access.denied, origin.address) => Err(StatusCode::FORBIDDEN),
+        Some(is_allowed) if access.satisfy_any && has_auth => Ok(is_allowed),
+        Some(false) => Err(StatusCode::FORBIDDEN),
+        _ => Ok(!has_auth),
+    }
+}
+
+/// Admits the request or refuses it. Adds the cookies of an authentication service to `response`.
+pub(super) async fn check(
+    access: &Access,
+    origin: &Origin<'_>,
+    head: &mut Parts,
+    response: &mut HeaderMap,
+) -> Result<(), Reply> {
+    let (mut is_admitted, mut granted, mut refusal) =
+        (by_address(access, origin)?, HeaderMap::new(), None);
+    if let Some(basic) = access.basic.as_ref().filter(|_| !is_admitted) {
+        match origin
+            .client
+            .port
+            .state
+            .passwords
+            .check(basic, &head.headers)
+            .await
+        {
+            Ok(()) => is_admitted = access.satisfy_any,
+            Err(reply) if access.satisfy_any && access.external.is_some() => refusal = Some(reply),
+            Err(reply) => return Err(reply),
+        }
+    }
+    if let Some(external) = &access.external {
+        if !is_admitted {
+            let result = external_auth::check(external, origin, head, response).await;
+            granted = result.map_err(|reply| {
+                refusal
+                    .filter(|_| external.sign_in.is_none())
+                    .unwrap_or(reply)
+            })?;
+        }
+        // The backend believes these, and some servers do not tell `_` from `-`.
+        let is_listed = |name: &str| {
+            external
+                .response_headers
+                .iter()
+                .any(|it| it.replace('_', "-") == name.replace('_', "-"))
+        };
+        for name in Vec::from_iter(
+            head.headers
+                .keys()
+                .filter(|it| is_listed(it.as_str()))
+                .cloned(),
+        ) {
+            head.headers.remove(name);
+        }
+    }
+    if access.basic.is_some() {
+        head.headers.remove(AUTHORIZATION);
+    }
+    head.headers.extend(granted);
+    Ok(())
+}
+
+impl Passwords {
+    async fn check(&self, basic: &BasicAuth, headers: &HeaderMap) -> Result<(), Reply> {
+        let challenge = || {
+            let value = HeaderValue::try_from(format!("Basic realm={:?}", basic.realm));
+            Reply(
+                StatusCode::UNAUTHORIZED,
+                value.map(|it| (WWW_AUTHENTICATE, it)).into_iter().collect(),
+            )
+        };
+        let (user, password) = credentials(headers).ok_or_else(challenge)?;
+        let hash = basic.users.get(&user).ok_or_else(challenge)?.clone();
+        let key = (hash.clone(), digest(&SHA256, &password).as_ref().to_vec());
+        if self.verified.get(&key).is_some() {
+            return Ok(());
+        }
+        let Ok(queue) = self.queues.get_or_insert_with(&basic.namespace, || {
+            Ok::<_, Infallible>(Arc::new(Semaphore::new(1)))
+        });
+        let turn = tokio::time::timeout(QUEUE_TIMEOUT, async {
+            (
+                queue.acquire_owned().await,
+                Arc::clone(&self.hashing).acquire_owned().await,
+            )
+        });
+        let permit = turn.await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+        // A browser sends many requests at once.
+        if self.verified.get(&key).is_some() {
+            return Ok(());
+        }
+        let Ok((true, _permit)) =
+            tokio::task::spawn_blocking(move || (hash.verify(&password), permit)).await
+        else {
+            return Err(challenge());
+        };
+        self.verified.insert(key, ());
+        Ok(())
+    }
+}
+
+fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
+    let value = headers
+        .get(AUTHORIZATION)
+        .filter(|it| it.len() <= CREDENTIALS_BYTES_MAX)?;
+    let (_, encoded) = value
+        .to_str()
+        .ok()?
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
+    let mut fields = decoded.splitn(2, |it| *it == b':');
+    Some((
+        str::from_utf8(fields.next()?).ok()?.to_owned(),
+        fields.next()?.to_vec(),
+    ))
+}

@@ -1,0 +1,147 @@
+//! The access log: one line of JSON when a response or a tunnel ends.
+//!
+//! Invariant: no request waits for the disk. Lines that do not fit are dropped and counted.
+
+use std::fs::File;
+use std::io::Write;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use arc_swap::ArcSwapOption;
+use http::header::{REFERER, USER_AGENT};
+use http::request::Parts;
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use super::State;
+use super::connection::Client;
+use crate::control::ACCESS_LOG_BYTES;
+use crate::model::Source;
+
+/// Enough for 80,000 requests a second.
+const BUFFER_BYTES_MAX: usize = 8 << 20;
+/// Of a field that the client chooses.
+const FIELD_BYTES_MAX: usize = 2048;
+/// nginx's status for a client that has left before the response.
+const CLIENT_CLOSED: u16 = 499;
+
+#[derive(Default)]
+pub(super) struct AccessLog {
+    file: ArcSwapOption<File>,
+    buffer: Mutex<Vec<u8>>,
+    dropped: AtomicU64,
+}
+
+/// It is logged when it is dropped.
+#[derive(Serialize)]
+pub(super) struct Entry {
+    #[serde(skip)]
+    state: Arc<State>,
+    #[serde(skip)]
+    began: Instant,
+    time: String,
+    pub(super) client: IpAddr,
+    pub(super) host: Option<String>,
+    port: u16,
+    #[serde(flatten)]
+    request: Option<Request>,
+    pub(super) status: Option<u16>,
+    /// Of the response's body.
+    pub(super) bytes: u64,
+    seconds: f64,
+    pub(super) route: Option<Arc<Source>>,
+    pub(super) endpoint: Option<SocketAddr>,
+}
+
+#[derive(Serialize)]
+struct Request {
+    method: String,
+    target: Option<String>,
+    protocol: String,
+    referer: Option<String>,
+    user_agent: Option<String>,
+}
+
+impl AccessLog {
+    pub(super) fn set_file(&self, file: Option<File>) {
+        self.file.store(file.map(Arc::new));
+    }
+
+    pub(super) fn take_dropped(&self) -> u64 {
+        self.dropped.swap(0, Relaxed)
+    }
+
+    pub(super) fn flush(&self) {
+        let lines = std::mem::take(&mut *self.buffer.lock());
+        if lines.is_empty() {
+            return;
+        }
+        // Nobody rotates the file while the proxy is away.
+        let file = self.file.load_full().filter(|it| {
+            it.metadata()
+                .is_ok_and(|it| it.len() < 2 * ACCESS_LOG_BYTES)
+        });
+        if file.is_none_or(|mut it| it.write_all(&lines).is_err()) {
+            self.dropped.fetch_add(
+                lines.split_inclusive(|it| *it == b'\n').count() as u64,
+                Relaxed,
+            );
+        }
+    }
+}
+
+impl Entry {
+    /// `None` if the log is off. A tunnel has no `head`.
+    pub(super) fn begin(client: &Client, head: Option<&Parts>) -> Option<Box<Self>> {
+        let state = &client.port.state;
+        let text = |bytes: &[u8]| {
+            String::from_utf8_lossy(&bytes[..bytes.len().min(FIELD_BYTES_MAX)]).into_owned()
+        };
+        let request = |head: &Parts| Request {
+            method: text(head.method.as_str().as_bytes()),
+            target: head
+                .uri
+                .path_and_query()
+                .map(|it| text(it.as_str().as_bytes())),
+            protocol: format!("{:?}", head.version),
+            referer: head.headers.get(REFERER).map(|it| text(it.as_bytes())),
+            user_agent: head.headers.get(USER_AGENT).map(|it| text(it.as_bytes())),
+        };
+        state.table.load().settings.access_log.then(|| {
+            Box::new(Self {
+                state: Arc::clone(state),
+                began: Instant::now(),
+                time: format!("{:.3}", jiff::Timestamp::now()),
+                client: client.address,
+                host: client.server_name.clone(),
+                port: client.frontend.port,
+                request: head.map(request),
+                status: head.map(|_| CLIENT_CLOSED),
+                bytes: 0,
+                seconds: 0.0,
+                route: None,
+                endpoint: None,
+            })
+        })
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        self.seconds = (self.began.elapsed().as_secs_f64() * 1e4).round() / 1e4;
+        let (log, line) = (
+            &self.state.access_log,
+            serde_json::to_vec(self).unwrap_or_default(),
+        );
+        let mut buffer = log.buffer.lock();
+        if buffer.len() < BUFFER_BYTES_MAX {
+            buffer.extend(line);
+            buffer.push(b'\n');
+        } else {
+            log.dropped.fetch_add(1, Relaxed);
+        }
+    }
+}

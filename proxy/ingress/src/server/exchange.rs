@@ -1,0 +1,161 @@
+//! The exchange with a backend: a request and its response, a WebSocket, or a whole connection.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use corten_base::tasks::{TaskKind, spawn};
+use http::header::{HOST, UPGRADE};
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
+use http_body::Body;
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncWriteExt, copy_bidirectional_with_sizes};
+use tokio::time::{Instant, timeout_at};
+
+use super::access_log::Entry;
+use super::backend::{Backend, Lease, Stream};
+use super::body::{Content, RequestBody};
+use super::connection::{Client, InFlight};
+use super::headers;
+use crate::model::{Limits, Source};
+
+/// The buffer for each direction of a WebSocket. Most are idle, so it is small.
+const WEBSOCKET_BUFFER_BYTES: usize = 4 << 10;
+/// That of a TLSRoute holds one record.
+const TUNNEL_BUFFER_BYTES: usize = 17 << 10;
+
+/// What a request keeps of the table, which may be replaced meanwhile.
+pub(super) struct Exchange {
+    pub(super) backend: Arc<Backend>,
+    pub(super) limits: Limits,
+    /// The protocol that the client wants to switch to.
+    pub(super) upgrade: Option<HeaderValue>,
+}
+
+/// A connection that a TLSRoute takes.
+pub(super) struct Tunnel {
+    pub(super) backend: Arc<Backend>,
+    pub(super) source: Option<Arc<Source>>,
+    /// What the client has sent to the backend already.
+    pub(super) read: Vec<u8>,
+}
+
+/// Gives a request the form of the backend's protocol. `length` is that of the body, if it is known.
+pub(super) fn request_for(
+    backend: &Backend,
+    mut head: Parts,
+    body: RequestBody,
+    length: Option<u64>,
+) -> Option<Request<RequestBody>> {
+    let protocol = backend.protocol;
+    headers::set_framing(&mut head.headers, length, protocol.http2);
+    head.version = Version::HTTP_11;
+    // HTTP/2 has the host in the target, HTTP/1.1 in a header.
+    if protocol.http2 {
+        let uri = Uri::builder().scheme(if protocol.tls { "https" } else { "http" });
+        let uri = uri.authority(head.headers.remove(HOST)?.as_bytes());
+        head.uri = uri
+            .path_and_query(head.uri.path_and_query()?.clone())
+            .build()
+            .ok()?;
+    } else if head.uri.authority().is_some() {
+        head.uri = head.uri.path_and_query()?.to_string().try_into().ok()?;
+    }
+    Some(Request::from_parts(head, body))
+}
+
+impl Exchange {
+    pub(super) async fn run(
+        self,
+        mut head: Parts,
+        body: RequestBody,
+        in_flight: &mut InFlight,
+    ) -> Result<Response<Content>, StatusCode> {
+        let (limits, upload, length) = (self.limits, body.upload(), body.size_hint().exact());
+        let upgrade = self
+            .upgrade
+            .filter(|_| !self.backend.protocol.http2)
+            .and_then(|protocol| {
+                headers::set_upgrade(&mut head.headers, protocol);
+                head.extensions.remove::<OnUpgrade>()
+            });
+        let request =
+            request_for(&self.backend, head, body, length).ok_or(StatusCode::BAD_REQUEST)?;
+        let mut sending = pin!(self.backend.send(request, limits.connect));
+        // The deadline of an upload moves with each frame, and may come closer with the last.
+        let step = upload
+            .as_ref()
+            .map_or(limits.read, |_| limits.read.min(limits.send));
+        let mut deadline = Instant::now() + step;
+        let (mut response, lease) = loop {
+            if let Ok(result) = timeout_at(deadline, &mut sending).await {
+                break result
+                    .map_err(|status| upload.and_then(|it| it.lock().error).unwrap_or(status))?;
+            }
+            let moved = upload
+                .as_ref()
+                .map(|it| it.lock().deadline)
+                .filter(|moved| *moved > deadline);
+            deadline = moved
+                .ok_or(StatusCode::GATEWAY_TIMEOUT)?
+                .min(deadline + step);
+        };
+        if let Some(entry) = &mut in_flight.entry {
+            entry.endpoint = Some(lease.address());
+        }
+        *response.version_mut() = Version::HTTP_11;
+        let switched = (response.status() == StatusCode::SWITCHING_PROTOCOLS)
+            .then(|| response.headers_mut().remove(UPGRADE));
+        headers::forward_response(response.headers_mut());
+        let Some(protocol) = switched else {
+            return Ok(response.map(|body| Content::Backend(body, lease)));
+        };
+        let (client, protocol) = upgrade.zip(protocol).ok_or(StatusCode::BAD_GATEWAY)?;
+        headers::set_upgrade(response.headers_mut(), protocol);
+        let (backend, slot) = (hyper::upgrade::on(&mut response), in_flight.slot.take());
+        let tunnel = async move {
+            let _slot = slot;
+            let (client, backend) = (
+                TokioIo::new(client.await.ok()?),
+                TokioIo::new(backend.await.ok()?),
+            );
+            relay(client, backend, lease, WEBSOCKET_BUFFER_BYTES).await
+        };
+        spawn("tunnel", TaskKind::Connection, Box::pin(tunnel));
+        Ok(response.map(|_| Content::default()))
+    }
+}
+
+impl Tunnel {
+    pub(super) async fn run(self, stream: Box<dyn Stream>, client: &Client) -> Option<()> {
+        let mut entry = Entry::begin(client, None);
+        let opened = self.backend.open(Limits::default().connect).await;
+        drop(self.backend);
+        if let Some(entry) = &mut entry {
+            (entry.route, entry.endpoint) =
+                (self.source, opened.as_ref().map(|(_, it)| it.address()));
+        }
+        let (mut backend, lease) = opened?;
+        backend.write_all(&self.read).await.ok()?;
+        let bytes = relay(stream, backend, lease, TUNNEL_BUFFER_BYTES).await?;
+        entry?.bytes = bytes;
+        Some(())
+    }
+}
+
+/// Returns the bytes that the client got, if both sides have closed in order.
+async fn relay(
+    mut client: impl Stream,
+    mut backend: impl Stream,
+    lease: Lease,
+    buffer_bytes: usize,
+) -> Option<u64> {
+    let denied = lease.denied().clone();
+    drop(lease);
+    tokio::select! {
+        biased;
+        () = denied.wait() => None,
+        copied = copy_bidirectional_with_sizes(&mut client, &mut backend, buffer_bytes, buffer_bytes) => Some(copied.ok()?.1),
+    }
+}

@@ -1,0 +1,127 @@
+//! Asks an authentication service about a request, with the headers that ingress-nginx sends.
+//!
+//! Invariant: only 2xx admits. 401 and 403 reach the client, and all else gives 500.
+
+use std::sync::Arc;
+
+use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE, WWW_AUTHENTICATE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, Request, StatusCode};
+
+use super::backend::Backend;
+use super::body::RequestBody;
+use super::exchange::request_for;
+use super::forward::{MISCONFIGURED, Reply, pick, rewrite};
+use super::origin::Origin;
+use crate::model::{Action, AuthBackend, ExternalAuth, Limits};
+use crate::path;
+
+/// Returns the headers for the backend, and adds the service's cookies to `response`.
+pub(super) async fn check(
+    auth: &ExternalAuth,
+    origin: &Origin<'_>,
+    head: &Parts,
+    response: &mut HeaderMap,
+) -> Result<HeaderMap, Reply> {
+    let ((backend, request), limits) = (
+        subrequest(auth, origin, head).ok_or(MISCONFIGURED)?,
+        Limits::default(),
+    );
+    let Ok(Ok((verdict, _lease))) =
+        tokio::time::timeout(limits.read, backend.send(request, limits.connect)).await
+    else {
+        return Err(MISCONFIGURED.into());
+    };
+    let all = |name: HeaderName| {
+        verdict
+            .headers()
+            .get_all(&name)
+            .into_iter()
+            .map(move |it| (name.clone(), it.clone()))
+    };
+    response.extend(all(SET_COOKIE));
+    match (verdict.status(), &auth.sign_in) {
+        (status, _) if status.is_success() => Ok(auth
+            .response_headers
+            .iter()
+            .flat_map(|it| it.parse())
+            .flat_map(all)
+            .collect()),
+        (StatusCode::UNAUTHORIZED, Some(url)) => {
+            Err(Reply::redirect(302, url.expand(&origin.values(head))))
+        }
+        (status @ StatusCode::UNAUTHORIZED, None) => {
+            Err(Reply(status, all(WWW_AUTHENTICATE).collect()))
+        }
+        (status @ StatusCode::FORBIDDEN, _) => Err(status.into()),
+        _ => Err(MISCONFIGURED.into()),
+    }
+}
+
+fn subrequest(
+    auth: &ExternalAuth,
+    origin: &Origin<'_>,
+    original: &Parts,
+) -> Option<(Arc<Backend>, Request<RequestBody>)> {
+    let (values, mut head) = (origin.values(original), original.clone());
+    head.method = auth.method.parse().ok()?;
+    head.uri = auth.target.expand(&values).parse().ok()?;
+    head.headers.remove(CONTENT_LENGTH);
+    let url = format!("{}://{}{}", values.scheme, values.authority, values.target);
+    let redirect = auth.request_redirect.as_ref().map(|it| it.expand(&values));
+    for (name, value) in [
+        ("x-original-url", url.as_str()),
+        ("x-original-uri", values.target),
+        ("x-original-method", values.method),
+        ("x-forwarded-method", values.method),
+        ("x-scheme", values.scheme),
+        (
+            "x-auth-request-redirect",
+            redirect.as_deref().unwrap_or(values.target),
+        ),
+    ] {
+        head.headers.insert(name, value.try_into().ok()?);
+    }
+    // nginx drops these, and some servers would take them for the headers above.
+    for name in original
+        .headers
+        .keys()
+        .filter(|it| it.as_str().contains('_'))
+    {
+        head.headers.remove(name);
+    }
+    let table = origin.client.port.state.table.load();
+    let key = match &auth.backend {
+        AuthBackend::Fixed { host, key } => {
+            head.headers.insert(HOST, host.try_into().ok()?);
+            key
+        }
+        AuthBackend::SameHost => {
+            let route = table.route(
+                origin.client.frontend,
+                origin.host,
+                &path::decode(head.uri.path()),
+                &head,
+            )?;
+            // Without the service's own route, the request would reach an application that may say 200 to anything.
+            let is_catch_all = route
+                .matches
+                .regex
+                .as_ref()
+                .map_or(route.matches.path.is_empty(), |it| it.matches(b"/"));
+            let is_open = route
+                .access
+                .as_ref()
+                .is_none_or(|it| super::access::by_address(it, origin) == Ok(true));
+            let (Action::Forward(forward), false, true) = (&route.action, is_catch_all, is_open)
+            else {
+                return None;
+            };
+            rewrite(route, forward, origin, &mut head).ok()?;
+            &pick(&forward.targets)?.backend
+        }
+    };
+    let backend = Arc::clone(table.backends.get(key)?);
+    let request = request_for(&backend, head, RequestBody::Empty, Some(0))?;
+    Some((backend, request))
+}

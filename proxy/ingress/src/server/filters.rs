@@ -1,0 +1,153 @@
+//! The filters of the Gateway API that compute something: redirects, rewrites and CORS. And the choice of a canary.
+
+use corten_api::rules::gateway::objects::{CorsFilter, UrlFilter};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Uri, header};
+
+use super::origin::Origin;
+use crate::model::{Canary, Match};
+use crate::path;
+
+/// The new path with the old query. `None` if the filter leaves the path alone.
+pub(super) fn rewritten(filter: &UrlFilter, matches: &Match, uri: &Uri) -> Option<String> {
+    let mut target = path::rewrite(uri.path(), matches.path.len(), &filter.path)?;
+    target.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+    Some(target)
+}
+
+/// The URL of a redirect.
+pub(super) fn location(
+    filter: &UrlFilter,
+    matches: &Match,
+    origin: &Origin<'_>,
+    head: &Parts,
+) -> String {
+    let scheme = filter.scheme.as_deref().unwrap_or(origin.scheme());
+    let host = filter.hostname.as_deref().unwrap_or(origin.host);
+    let target = rewritten(filter, matches, &head.uri)
+        .unwrap_or_else(|| origin.values(head).target.to_owned());
+    match (
+        scheme,
+        filter
+            .port
+            .or(filter.scheme.is_none().then_some(origin.port)),
+    ) {
+        (_, None) | ("http", Some(80)) | ("https", Some(443)) => {
+            format!("{scheme}://{host}{target}")
+        }
+        (_, Some(port)) => format!("{scheme}://{host}:{port}{target}"),
+    }
+}
+
+pub(super) fn is_preflight(head: &Parts) -> bool {
+    head.method == Method::OPTIONS
+        && [header::ORIGIN, header::ACCESS_CONTROL_REQUEST_METHOD]
+            .iter()
+            .all(|it| head.headers.contains_key(it))
+}
+
+/// Adds the headers of the Fetch standard to `response`, if the request's origin is allowed.
+pub(super) fn cors(filter: &CorsFilter, head: &Parts, response: &mut HeaderMap) {
+    response.append(header::VARY, HeaderValue::from_static("Origin"));
+    let is_allowed = |origin: &&HeaderValue| {
+        origin
+            .to_str()
+            .is_ok_and(|origin| filter.allow_origins.iter().any(|it| is_origin(it, origin)))
+    };
+    let Some(origin) = head.headers.get(header::ORIGIN).filter(is_allowed) else {
+        return;
+    };
+    let joined = |list: &[String]| {
+        HeaderValue::try_from(list.join(", "))
+            .ok()
+            .filter(|it| !it.is_empty())
+    };
+    // With credentials, browsers take `*` for a name.
+    let allowed = |list: &[String], asked| match list.iter().any(|it| it == "*") {
+        true => head.headers.get(asked).cloned(),
+        false => joined(list),
+    };
+    let always = [
+        (header::ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin.clone())),
+        (
+            header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+            filter
+                .allow_credentials
+                .then(|| HeaderValue::from_static("true")),
+        ),
+        (
+            header::ACCESS_CONTROL_EXPOSE_HEADERS,
+            joined(&filter.expose_headers),
+        ),
+    ];
+    let preflight = is_preflight(head).then(|| {
+        [
+            (
+                header::ACCESS_CONTROL_ALLOW_METHODS,
+                allowed(&filter.allow_methods, header::ACCESS_CONTROL_REQUEST_METHOD),
+            ),
+            (
+                header::ACCESS_CONTROL_ALLOW_HEADERS,
+                allowed(
+                    &filter.allow_headers,
+                    header::ACCESS_CONTROL_REQUEST_HEADERS,
+                ),
+            ),
+            (header::ACCESS_CONTROL_MAX_AGE, Some(filter.max_age.into())),
+        ]
+    });
+    let all = always.into_iter().chain(preflight.into_iter().flatten());
+    response.extend(all.filter_map(|(name, value)| Some((name, value?))));
+}
+
+/// Whether the request goes to the canary, by the rules of ingress-nginx.
+pub(super) fn is_for_canary(canary: &Canary, headers: &HeaderMap) -> bool {
+    let choice = |value: &[u8]| match value {
+        b"always" => Some(true),
+        b"never" => Some(false),
+        _ => None,
+    };
+    let by_header = || {
+        let value = headers.get(canary.header.as_ref()?)?.as_bytes();
+        canary
+            .header_value
+            .as_ref()
+            .map_or_else(|| choice(value), |it| it.matches(value).then_some(true))
+    };
+    let by_cookie = || {
+        let name = canary.cookie.as_ref()?.as_bytes();
+        let mut cookies = headers
+            .get_all(header::COOKIE)
+            .iter()
+            .flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
+        choice(cookies.find_map(|it| it.trim_ascii().strip_prefix(name)?.strip_prefix(b"="))?)
+    };
+    by_header()
+        .or_else(by_cookie)
+        .unwrap_or_else(|| draw(canary.share))
+}
+
+/// True for this share of calls.
+pub(super) fn draw((numerator, denominator): (u32, u32)) -> bool {
+    rand::random_range(0..denominator.max(1)) < numerator
+}
+
+fn is_origin(pattern: &str, origin: &str) -> bool {
+    // Browsers leave the default port out.
+    let default_port = if pattern.starts_with("https:") {
+        ":443"
+    } else {
+        ":80"
+    };
+    let pattern = pattern
+        .strip_suffix(default_port)
+        .unwrap_or(pattern)
+        .to_ascii_lowercase();
+    let Some((start, end)) = pattern.split_once('*') else {
+        return pattern == origin;
+    };
+    let labels = origin
+        .strip_prefix(start)
+        .and_then(|it| it.strip_suffix(end));
+    pattern == "*" || labels.is_some_and(|it| !it.is_empty() && !it.contains([':', '/']))
+}

@@ -1,0 +1,91 @@
+//! URLs and paths with variables of nginx, such as `https://$host/login?rd=$escaped_request_uri` and `/v1/$2`.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
+
+/// All but the unreserved characters of RFC 3986.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+/// Each can expand to a whole request target.
+const VARIABLES_MAX: usize = 16;
+
+/// A text in which every variable is known.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Template(String);
+
+/// The values of the variables for one request.
+#[derive(Default)]
+pub(crate) struct Values<'a> {
+    pub(crate) scheme: &'a str,
+    pub(crate) host: &'a str,
+    pub(crate) authority: &'a str,
+    pub(crate) method: &'a str,
+    /// Path and query.
+    pub(crate) target: &'a str,
+    /// By their numbers, as the client has encoded them.
+    pub(crate) groups: Vec<&'a str>,
+}
+
+impl Template {
+    /// `None` if it has an unknown variable or too many, or a character that no URL has.
+    pub fn parse(text: &str) -> Option<Self> {
+        expand(text, &Values::default()).filter(|_| text.matches('$').count() <= VARIABLES_MAX)?;
+        text.bytes()
+            .all(|it| it.is_ascii_graphic())
+            .then(|| Self(text.to_owned()))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub(crate) fn expand(&self, values: &Values<'_>) -> String {
+        expand(&self.0, values).unwrap_or_default()
+    }
+}
+
+fn expand(text: &str, values: &Values<'_>) -> Option<String> {
+    let mut pieces = text.split('$');
+    let mut out = pieces.next()?.to_owned();
+    let (path, query) = values.target.split_once('?').unwrap_or((values.target, ""));
+    for piece in pieces {
+        let (name, rest) = match piece.bytes().next()? {
+            b'{' => piece[1..].split_once('}')?,
+            b'1'..=b'9' => piece.split_at(1),
+            _ => piece.split_at(
+                piece
+                    .find(|it: char| !it.is_ascii_alphanumeric() && it != '_')
+                    .unwrap_or(piece.len()),
+            ),
+        };
+        match name {
+            "scheme" | "pass_access_scheme" => out += values.scheme,
+            "host" => out += values.host,
+            "http_host" | "best_http_host" => out += values.authority,
+            "request_method" => out += values.method,
+            "request_uri" => out += values.target,
+            "escaped_request_uri" => out.extend(utf8_percent_encode(values.target, RESERVED)),
+            "uri" => out += path,
+            "args" | "query_string" => out += query,
+            "is_args" => out.extend((!query.is_empty()).then_some('?')),
+            number => {
+                let group = values
+                    .groups
+                    .get(number.parse::<usize>().ok()?)
+                    .unwrap_or(&"");
+                // These have a meaning in a query, and none in a path.
+                if out.contains('?') {
+                    out += &group.replace('&', "%26").replace('+', "%2B");
+                } else {
+                    out += group;
+                }
+            }
+        }
+        out += rest;
+    }
+    Some(out)
+}

@@ -1,0 +1,209 @@
+//! The annotations of ingress-nginx that decide who may send a request.
+
+use std::sync::Arc;
+
+use corten_api::rules::gateway::route::is_framing;
+use corten_client::ObjectName;
+use corten_ingress::model::{Access, AuthBackend, BasicAuth, ExternalAuth, Protocol, RateLimit};
+use corten_ingress::template::Template;
+use http::uri::Authority;
+use http::{HeaderName, Method};
+
+use super::backends::{ServiceRef, Use};
+use super::{Owner, Part};
+use crate::ingress::inputs::Inputs;
+use crate::ingress::settings::range;
+
+/// The default of ingress-nginx.
+const BURST_MULTIPLIER: u32 = 5;
+/// What Authentik and Authelia ask for.
+const SNIPPETS: [&str; 2] = [
+    "proxy_set_header X-Forwarded-Host $http_host;",
+    "proxy_set_header X-Forwarded-Method $request_method;",
+];
+
+#[derive(Default)]
+pub(super) struct AccessAnnotations<'a> {
+    /// Without authentication, which depends on other objects.
+    plain: Access,
+    pub(super) is_basic: bool,
+    pub(super) secret: Option<ObjectName>,
+    realm: &'a str,
+    url: Option<AuthUrl>,
+    method: Option<Method>,
+    sign_in: Option<Template>,
+    sign_in_parameter: Option<&'a str>,
+    request_redirect: Option<Template>,
+    response_headers: Vec<String>,
+}
+
+struct AuthUrl {
+    tls: bool,
+    /// `None` for that of the request.
+    authority: Option<Authority>,
+    target: Template,
+}
+
+impl<'a> AccessAnnotations<'a> {
+    /// Whether the annotation is one of these. `None` if its value is invalid.
+    pub(super) fn set(&mut self, name: &str, value: &'a str) -> Option<bool> {
+        let ranges = || items(value).map(range).collect::<Option<Vec<_>>>();
+        let rate = &mut self.plain.rate;
+        match name {
+            "whitelist-source-range" | "allowlist-source-range" => {
+                self.plain.allowed = Some(ranges()?)
+            }
+            "denylist-source-range" => self.plain.denied = ranges()?,
+            "satisfy" => {
+                self.plain.satisfy_any =
+                    ["all", "any"].contains(&value).then_some(value == "any")?
+            }
+            "limit-rps" => rate.per_second = value.parse().ok()?,
+            "limit-rpm" => rate.per_minute = value.parse().ok()?,
+            "limit-connections" => rate.concurrent = value.parse().ok()?,
+            "limit-burst-multiplier" => rate.burst_multiplier = value.parse().ok()?,
+            "limit-whitelist" | "limit-allowlist" => rate.exempt = ranges()?,
+            "auth-type" => self.is_basic = (value == "basic").then_some(true)?,
+            "auth-secret-type" => (value == "auth-file").then_some(())?,
+            "auth-realm" => self.realm = value,
+            "auth-url" => self.url = Some(AuthUrl::parse(value)?),
+            "auth-method" => self.method = Some(value.parse().ok()?),
+            "auth-signin" => self.sign_in = Some(Template::parse(value)?),
+            "auth-signin-redirect-param" => {
+                self.sign_in_parameter = Template::parse(value).map(|_| Some(value))?
+            }
+            "auth-request-redirect" => self.request_redirect = Some(Template::parse(value)?),
+            "auth-response-headers" => {
+                let header = |it: &str| {
+                    it.parse::<HeaderName>()
+                        .ok()
+                        .filter(|name| !is_framing(it) && name != "host")
+                };
+                self.response_headers = items(value)
+                    .map(|it| Some(header(it)?.to_string()))
+                    .collect::<Option<_>>()?;
+            }
+            // These ask for what is always done.
+            "auth-always-set-cookie"
+            | "auth-keepalive"
+            | "auth-keepalive-requests"
+            | "auth-keepalive-timeout" => {}
+            "auth-snippet" if value.lines().all(|it| SNIPPETS.contains(&it.trim())) => {}
+            _ => return Some(false),
+        }
+        Some(true)
+    }
+
+    pub(super) fn is_restricted(&self) -> bool {
+        self.plain.allowed.is_some()
+            || !self.plain.denied.is_empty()
+            || self.is_basic
+            || self.url.is_some()
+    }
+
+    /// Source ranges and rate limits alone.
+    pub(super) fn without_auth(&self) -> Access {
+        let mut access = self.plain.clone();
+        if access.rate != RateLimit::default() && access.rate.burst_multiplier == 0 {
+            access.rate.burst_multiplier = BURST_MULTIPLIER;
+        }
+        access
+    }
+
+    /// `None` while the Secret with the users is missing.
+    pub(super) fn build(&self, part: &mut Part, owner: &Owner, inputs: &Inputs) -> Option<Access> {
+        let mut access = self.without_auth();
+        if self.is_basic {
+            let users = Arc::clone(inputs.users.get(self.secret.as_ref()?)?);
+            access.basic = Some(BasicAuth {
+                namespace: owner.namespace.clone().unwrap_or_default(),
+                realm: self.realm.to_owned(),
+                users,
+            });
+        }
+        access.external = self.url.as_ref().map(|url| ExternalAuth {
+            backend: url.backend(part, owner, inputs),
+            target: url.target.clone(),
+            method: self.method.clone().unwrap_or_default().to_string(),
+            sign_in: self.sign_in(),
+            request_redirect: self.request_redirect.clone(),
+            response_headers: self.response_headers.clone(),
+        });
+        Some(access)
+    }
+
+    /// With a parameter for the way back, unless it has one.
+    fn sign_in(&self) -> Option<Template> {
+        let (url, name) = (
+            self.sign_in.as_ref()?.as_str(),
+            self.sign_in_parameter.unwrap_or("rd"),
+        );
+        if url
+            .split(['?', '&'])
+            .skip(1)
+            .any(|it| it.split('=').next() == Some(name))
+        {
+            return self.sign_in.clone();
+        }
+        let separator = if url.contains('?') { '&' } else { '?' };
+        Template::parse(&format!(
+            "{url}{separator}{name}=$scheme://$http_host$escaped_request_uri"
+        ))
+    }
+}
+
+impl AuthUrl {
+    fn parse(text: &str) -> Option<Self> {
+        let (scheme, rest) = text
+            .split_once("://")
+            .filter(|(it, _)| ["http", "https"].contains(it))?;
+        let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let authority = match host {
+            "$host" | "$http_host" | "$best_http_host" => None,
+            _ if host.contains(['$', '@']) => return None,
+            _ => Some(host.to_ascii_lowercase().parse().ok()?),
+        };
+        let target = Template::parse(&format!("/{}", target.trim_start_matches('/')))?;
+        Some(Self {
+            tls: scheme == "https",
+            authority,
+            target,
+        })
+    }
+
+    fn backend(&self, part: &mut Part, owner: &Owner, inputs: &Inputs) -> AuthBackend {
+        let Some(authority) = &self.authority else {
+            return AuthBackend::SameHost;
+        };
+        let (host, tls) = (authority.host(), self.tls);
+        let is_listed = |name: &str| inputs.settings.auth_hosts.contains(name);
+        // The subrequest passes the guards and policies of another namespace, which matters where hosts have owners.
+        let may_reach = |name, namespace| {
+            inputs.settings.host_owners.is_empty()
+                || owner.namespace.as_deref() == Some(namespace)
+                || is_listed(&format!("{name}.{namespace}.svc"))
+        };
+        let (name, used_by) = match Vec::from_iter(host.split('.'))[..] {
+            [name, namespace, "svc", ..]
+                if (host.ends_with(".svc") || !is_listed(host)) && may_reach(name, namespace) =>
+            {
+                (
+                    ObjectName::new(namespace, name),
+                    Use::Ingress(Some(Protocol { http2: false, tls })),
+                )
+            }
+            _ => (ObjectName::new("", host), Use::AuthHost { tls }),
+        };
+        let port = authority.port_u16().unwrap_or(if tls { 443 } else { 80 });
+        let key = part.service(Some(owner), ServiceRef::numbered(name, Some(port), used_by));
+        AuthBackend::Fixed {
+            host: host.to_owned(),
+            key,
+        }
+    }
+}
+
+/// The items of a list with commas.
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|it| !it.is_empty())
+}

@@ -1,0 +1,115 @@
+//! Reads the ConfigMap `kube-system/corten-ingress`, and resolves the host names in it.
+//!
+//! Invariant: an invalid entry is reported and left out; the others hold.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corten_api::validation::addresses::{meant_ip, sloppy_range};
+use corten_api::validation::names::subdomain;
+use corten_ingress::model::Settings;
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::ConfigMap;
+use tokio::sync::watch;
+
+/// As long as ingress-nginx keeps an answer.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Returns the settings, and a message for each invalid entry.
+pub(super) fn parse(map: Option<&ConfigMap>) -> (Settings, Vec<String>) {
+    let (mut settings, mut errors) = (Settings::default(), Vec::new());
+    for (key, value) in map.iter().flat_map(|it| it.data.iter().flatten()) {
+        let lines = value.lines().filter_map(|it| it.split('#').next());
+        let entries = lines.flat_map(|line| line.split(|it| it == ',' && key != "host-owners"));
+        for entry in entries.map(str::trim).filter(|it| !it.is_empty()) {
+            if let Err(why) = set(&mut settings, key, entry) {
+                errors.push(format!("{key}: {entry:.100} is ignored: {why}"));
+            }
+        }
+    }
+    (settings, errors)
+}
+
+/// An address or a CIDR.
+pub(super) fn range(text: &str) -> Option<IpNet> {
+    sloppy_range(text).or_else(|| meant_ip(text).map(IpNet::from))
+}
+
+fn set(settings: &mut Settings, key: &str, entry: &str) -> Result<(), &'static str> {
+    let range = || range(entry).ok_or("it is no address or CIDR");
+    let name = |text: &str| {
+        Some(text.to_ascii_lowercase())
+            .filter(|it| subdomain(it, false).is_empty())
+            .ok_or("it is no host name")
+    };
+    match key {
+        "access-log" => settings.access_log = entry.parse().or(Err("it must be true or false"))?,
+        "proxy-protocol-from" => settings.proxy_protocol_from.push(range()?),
+        "trusted-proxies" => settings.trusted_proxies.push(range()?),
+        "rate-limit-status" => {
+            let status = entry.parse().ok().filter(|it| (400..600).contains(it));
+            settings.rate_limit_status = Some(status.ok_or("it must be from 400 to 599")?);
+        }
+        "auth-hosts" => drop(
+            settings
+                .auth_hosts
+                .insert(name(entry.trim_end_matches(".cluster.local"))?),
+        ),
+        "host-owners" => {
+            let (hosts, namespaces) = entry
+                .split_once(':')
+                .ok_or("it must be HOSTS: NAMESPACES")?;
+            for host in names(hosts) {
+                let pattern = match host.strip_prefix("*.") {
+                    Some(parent) => format!(".{}", name(parent)?),
+                    None if host == "*" => String::new(),
+                    None => name(host)?,
+                };
+                settings
+                    .host_owners
+                    .entry(pattern)
+                    .or_default()
+                    .extend(names(namespaces).map(str::to_owned));
+            }
+        }
+        _ => return Err("there is no such setting"),
+    }
+    Ok(())
+}
+
+fn names(list: &str) -> impl Iterator<Item = &str> {
+    list.split([',', ' ', '\t', '"', '\'', '[', ']'])
+        .filter(|it| !it.is_empty())
+}
+
+/// Keeps `addresses` current, because the ingress process has no resolver. A name that fails keeps its last addresses.
+pub(super) async fn resolve_auth_hosts(
+    mut settings: watch::Receiver<Arc<Settings>>,
+    addresses: watch::Sender<BTreeMap<String, Vec<IpAddr>>>,
+) {
+    loop {
+        let (names, mut all) = (
+            settings.borrow_and_update().auth_hosts.clone(),
+            addresses.borrow().clone(),
+        );
+        all.retain(|name, _| names.contains(name));
+        for name in names.iter().filter(|it| !it.ends_with(".svc")) {
+            match tokio::net::lookup_host((name.as_str(), 0)).await {
+                Ok(found) => drop(all.insert(name.clone(), found.map(|it| it.ip()).collect())),
+                Err(error) => {
+                    tracing::warn!(name, %error, "cannot resolve an authentication service")
+                }
+            }
+        }
+        addresses.send_replace(all);
+        tokio::select! {
+            biased;
+            // Both are cancel-safe.
+            Ok(()) = settings.changed() => {}
+            () = tokio::time::sleep(RESOLVE_INTERVAL), if !names.is_empty() => {}
+            else => return,
+        }
+    }
+}
