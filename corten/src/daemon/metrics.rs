@@ -1,7 +1,7 @@
 //! The metrics gateway: serves `/metrics/<unit>` on the host's address, since the units' admin ports are on loopback.
 //!
-//! Invariant: only client certificates in the group `system:monitoring` are served. Tokens are not accepted: checking
-//! them needs the API, and metrics matter most while it is down.
+//! Invariant: a certificate in the group `system:monitoring` is served without the API, whatever other clients do. A token
+//! needs `get` on `nodes/metrics`, as on the node agent's port.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsListener, peer_identity, server_config};
+use corten_node_agent::server::Scrapers;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -28,10 +29,12 @@ use crate::host::context::Context;
 use crate::host::units::Unit;
 use crate::host::{probe, tick};
 
-/// Prometheus keeps one connection for each of the seven units.
+/// Prometheus keeps one connection for each of the seven units. Clients with and without a certificate each have as many.
 const CONNECTIONS_MAX: usize = 128;
 /// Frees the slots of vanished scrapers, and has certificates checked again.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
+/// Anybody can open a connection without a certificate.
+const ANONYMOUS_AGE_MAX: Duration = Duration::from_secs(2);
 /// Just below the default scrape timeout of Prometheus.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(9);
 /// At boot the host's address may not be configured yet.
@@ -48,20 +51,23 @@ pub(super) async fn run(context: Context) {
 
 async fn listen(context: &Context) -> Result<()> {
     let installation = &context.installation;
-    let tls = server_config(&installation.pki().tls(NODE_SERVING), ClientAuth::Required)?;
+    let tls = server_config(&installation.pki().tls(NODE_SERVING), ClientAuth::Optional)?;
     let listener = TcpListener::bind((installation.host.ip, ports::METRICS)).await?;
     let mut listener = TlsListener::start(listener, tls, context.shutdown.clone())?;
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let [certified, anonymous] = [(); 2].map(|()| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let scrapers = Arc::new(Scrapers::new(&context.client, &installation.host.name));
     while let Some((stream, peer)) = listener.next().await {
-        if !is_scraper(&stream) {
-            tracing::warn!(%peer, "metrics refused: the client certificate is not in {MONITORING}");
-            continue;
-        }
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            tracing::warn!(%peer, "metrics refused: too many connections");
+        let (slots, review) = match is_scraper(&stream) {
+            true => (&certified, None),
+            false => (&anonymous, Some(Arc::clone(&scrapers))),
+        };
+        let Ok(slot) = Arc::clone(slots).try_acquire_owned() else {
+            if review.is_none() {
+                tracing::warn!(%peer, "metrics refused: too many connections");
+            }
             continue;
         };
-        let serving = Box::pin(serve(stream, Arc::clone(installation)));
+        let serving = Box::pin(serve(stream, Arc::clone(installation), review));
         spawn("metrics-connection", TaskKind::Connection, async move {
             serving.await;
             drop(slot);
@@ -81,16 +87,30 @@ fn is_scraper(stream: &TlsStream<TcpStream>) -> bool {
     })
 }
 
-async fn serve(stream: TlsStream<TcpStream>, installation: Arc<Installation>) {
+async fn serve(
+    stream: TlsStream<TcpStream>,
+    installation: Arc<Installation>,
+    review: Option<Arc<Scrapers>>,
+) {
+    let age = review
+        .as_ref()
+        .map_or(CONNECTION_AGE_MAX, |_| ANONYMOUS_AGE_MAX);
     let service = service_fn(move |request: Request<Incoming>| {
-        let installation = Arc::clone(&installation);
+        let (installation, review) = (Arc::clone(&installation), review.clone());
         let name = request.uri().path().strip_prefix("/metrics/");
         let unit = name.and_then(|name| name.parse::<Unit>().ok());
-        async move { Ok::<_, Infallible>(respond(&installation, unit).await) }
+        async move {
+            if let Some(review) = review
+                && let Err(refusal) = review.authorize_token(request.headers()).await
+            {
+                return Ok(text(refusal));
+            }
+            Ok::<_, Infallible>(text(scrape(&installation, unit).await))
+        }
     });
     let builder = auto::Builder::new(TokioExecutor::new());
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
-    if tokio::time::timeout(CONNECTION_AGE_MAX, connection.as_mut())
+    if tokio::time::timeout(age, connection.as_mut())
         .await
         .is_err()
     {
@@ -100,8 +120,8 @@ async fn serve(stream: TlsStream<TcpStream>, installation: Arc<Installation>) {
     }
 }
 
-async fn respond(installation: &Installation, unit: Option<Unit>) -> Response<Full<Bytes>> {
-    let (status, body) = match unit.filter(|unit| installation.all_units().contains(unit)) {
+async fn scrape(installation: &Installation, unit: Option<Unit>) -> (StatusCode, String) {
+    match unit.filter(|unit| installation.all_units().contains(unit)) {
         None => (
             StatusCode::NOT_FOUND,
             "expected /metrics/<a unit of this host>\n".to_owned(),
@@ -111,7 +131,10 @@ async fn respond(installation: &Installation, unit: Option<Unit>) -> Response<Fu
             Ok(page) => (StatusCode::OK, page),
             Err(error) => (StatusCode::BAD_GATEWAY, format!("{error:#}\n")),
         },
-    };
+    }
+}
+
+fn text((status, body): (StatusCode, String)) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = status;
     let format = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

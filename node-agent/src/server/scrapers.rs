@@ -92,6 +92,17 @@ impl Scrapers {
         Ok(())
     }
 
+    /// Whether the request's bearer token may read the node's metrics. Fails with 401, 403 or 503, and a message.
+    pub async fn authorize_token(&self, headers: &HeaderMap) -> Result<(), (StatusCode, String)> {
+        let peer = Peer {
+            certificate: None,
+            slot: OnceLock::new(),
+        };
+        self.decide(&peer, bearer(headers), "metrics")
+            .await
+            .map_err(|it| (it.0, it.1))
+    }
+
     async fn decide(
         &self,
         peer: &Peer,
