@@ -4,11 +4,16 @@
 
 mod argo_cd;
 mod cert_manager;
+mod cloudnative_pg;
 mod flux;
 mod gatekeeper;
 mod git;
+mod keda;
+mod kube_state_metrics;
 mod metrics_server;
 mod prometheus_operator;
+mod velero;
+mod vlagent;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -66,9 +71,13 @@ struct Ecosystem {
 
 impl Ecosystem {
     fn test(name: &str, members: u8, scenario: fn(&Self) -> Result<()>) {
+        Self::test_on(Cluster::start(name, members, members.max(2)), scenario);
+    }
+
+    fn test_on(cluster: Result<Cluster>, scenario: fn(&Self) -> Result<()>) {
         let dir = std::env::var_os("CORTEN_ECOSYSTEM").expect("run `make e2e SUITE=ecosystem`");
         let it = Self {
-            cluster: Cluster::start(name, members, members.max(2)).expect("cluster"),
+            cluster: cluster.expect("cluster"),
             dir: dir.into(),
         };
         scenario(&it)
@@ -97,19 +106,25 @@ impl Ecosystem {
 
     /// As `push`, with the program at `/NAME`.
     fn push_as(&self, program: &str, name: &str) -> Result<()> {
-        let recipe = Recipe {
+        self.cluster
+            .push(&self.recipe(program, name), &format!("{program}:1"))
+    }
+
+    fn recipe(&self, program: &str, name: &str) -> Recipe {
+        Recipe {
             binaries: vec![(name.to_owned(), self.dir.join("bin").join(program))],
             entrypoint: vec![format!("/{name}")],
             user: "65534:65534".to_owned(),
             ..Recipe::default()
-        };
-        self.cluster.push(&recipe, &format!("{program}:1"))
+        }
     }
 
     /// Applies manifests with each image `REGISTRY/NAME:TAG` replaced by `registry.test/NAME:1`.
     fn deploy(&self, namespace: &str, manifests: &str) -> Result<()> {
         let ours = |line: &str| {
-            let image = line.trim_start().strip_prefix("image: ")?;
+            let image = line
+                .trim_start_matches([' ', '-'])
+                .strip_prefix("image: ")?;
             let name = image.rsplit_once('/')?.1.split(':').next()?;
             Some(line.replace(image, &format!("registry.test/{name}:1")))
         };

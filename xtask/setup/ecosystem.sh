@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the operators of the suite `ecosystem` from their Go modules into $CORTEN_ECOSYSTEM. It has the programs in `bin`,
 # and a link to each module, for its manifests.
+# usage: ecosystem.sh [TEST_MODULE]; those named below have a Go module of their own, because their libraries conflict.
 . "$(dirname "$0")/env.sh"
 . "$(dirname "$0")/go.sh"
 out="$CORTEN_ECOSYSTEM"
@@ -14,6 +15,19 @@ link() {
         ln -sfn "$(go mod download -C "$CORTEN_ROOT/e2e/tools/$1" -json "$module" | jq -r .Dir)" "$out/$(basename "${module%/v[0-9]*}")"
     done
 }
+
+if [ $# = 1 ]; then
+    name="${1//_/-}"
+    step "building $name"
+    build "$name" tool
+    case "$name" in
+        cloudnative-pg) link "$name" github.com/cloudnative-pg/cloudnative-pg ;;
+        keda) link "$name" github.com/kedacore/keda/v2 ;;
+        kube-state-metrics) link "$name" k8s.io/kube-state-metrics/v2; "$CORTEN_ROOT/xtask/setup/tools.sh" prometheus-static ;;
+        velero) "$CORTEN_ROOT/xtask/setup/tools.sh" rclone ;;
+    esac
+    exit
+fi
 
 step "building the operators (a quarter of an hour, once)"
 build ecosystem ./cert-manager tool
