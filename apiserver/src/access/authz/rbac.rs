@@ -125,15 +125,14 @@ fn has_or_any(list: &[String], wanted: &str) -> bool {
 }
 
 fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
-    if pattern == "*" {
+    // An access review may have the subresource within its resource, as those of prometheus-operator do.
+    if pattern == "*" || (subresource.is_empty() && pattern == resource) {
         return true;
     }
-    match pattern.split_once('/') {
-        None => subresource.is_empty() && pattern == resource,
-        Some((_, "")) => false,
-        Some(("*", sub)) => !subresource.is_empty() && sub == subresource,
-        Some((of, sub)) => of == resource && sub == subresource,
-    }
+    let of = pattern
+        .strip_suffix(subresource)
+        .and_then(|it| it.strip_suffix('/'));
+    !subresource.is_empty() && of.is_some_and(|it| it == "*" || it == resource)
 }
 
 /// A pattern ends with `*` or is exact.

@@ -151,6 +151,19 @@ fn masters_are_allowed_and_removed_bindings_stop_applying() {
 }
 
 #[test]
+fn a_review_may_name_the_subresource_within_the_resource() {
+    let (live, reader) = (sample(), User::authenticated("r", ["readers"]));
+    for (resource, expected) in [
+        ("pods/log", true),
+        ("pods/exec", false),
+        ("pods/scale", false),
+    ] {
+        let question = Attributes::resource(&reader, "get", "", resource);
+        assert_eq!(require(&*live, &question).is_ok(), expected, "{resource}");
+    }
+}
+
+#[test]
 fn denial_messages_match_upstream() {
     let live = sample();
     let bob = User::authenticated("bob", Vec::<String>::new());
