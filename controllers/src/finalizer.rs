@@ -21,6 +21,22 @@ pub(crate) fn remove<K: Object>(object: &K, finalizer: &str) -> Action {
     patch(object, "$deleteFromPrimitiveList/finalizers", finalizer)
 }
 
+/// Adds or removes the finalizer of a custom resource, which takes no strategic merge patch. It conflicts with any other write.
+pub(crate) fn set_on_custom<K: Object>(object: &K, finalizer: &str, is_held: bool) -> Action {
+    let meta = object.metadata();
+    let others = meta
+        .finalizers
+        .iter()
+        .flatten()
+        .map(String::as_str)
+        .filter(|it| *it != finalizer);
+    let all = Vec::from_iter(others.chain(is_held.then_some(finalizer)));
+    Action::merge(
+        object,
+        json!({"metadata": {"resourceVersion": meta.resource_version, "finalizers": all}}),
+    )
+}
+
 fn patch<K: Object>(object: &K, key: &str, finalizer: &str) -> Action {
     Action::patch(
         object,

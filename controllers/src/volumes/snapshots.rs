@@ -112,7 +112,7 @@ impl Controller for Snapshots {
             return Plan::of(
                 policy
                     .into_iter()
-                    .chain(is_held.then(|| finalizer::remove(&**content, FINALIZER))),
+                    .chain(is_held.then(|| finalizer::set_on_custom(&**content, FINALIZER, false))),
             );
         }
         if content.metadata.deletion_timestamp.is_some() {
@@ -122,7 +122,7 @@ impl Controller for Snapshots {
             || content.status["snapshotHandle"].is_string();
         match (copy, source) {
             // Without it a content could go before this controller has seen that.
-            _ if !is_held => Plan::of([finalizer::add(&**content, FINALIZER)]),
+            _ if !is_held => Plan::of([finalizer::set_on_custom(&**content, FINALIZER, true)]),
             (Some(copy), _) => report(content, status(copy), local::copy_error(copy), now),
             (None, Some(source)) if !was_taken => match local::cannot_be_copied(source) {
                 None => Plan::of([Action::create(&new_volume(content, source))]),

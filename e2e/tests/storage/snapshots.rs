@@ -181,7 +181,7 @@ fn snapshot(cluster: &Cluster, name: &str, spec: &Value) -> Result<()> {
 #[test]
 #[ignore = "make e2e SUITE=snapshots"]
 fn upstreams_controller_takes_restores_and_deletes_snapshots() -> Result<()> {
-    let cluster = &with_writer("snapshots")?;
+    let cluster = &with_writer("snapshot")?;
     install_controller(cluster)?;
     let restored = |source, name| copy_of("VolumeSnapshot", source, name, "32Mi");
     for policy in ["Delete", "Retain"] {
