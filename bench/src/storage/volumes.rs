@@ -18,27 +18,13 @@ use crate::harness::stats::Outcome;
 use crate::network::lab::Lab;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
+const DIRECTORY: &str = "local-directory";
 pub(super) const START: &str = "start a pod with a new volume, beside local-path";
 /// Name, bytes per write, writes, and whether they overwrite, as a database does in its log.
 const WRITES: [(&str, usize, usize, bool); 3] = [
-    (
-        "append 4 KiB and sync, beside a directory",
-        4 << 10,
-        2_000,
-        false,
-    ),
-    (
-        "overwrite 4 KiB and sync, beside a directory",
-        4 << 10,
-        2_000,
-        true,
-    ),
-    (
-        "append 64 MiB and sync, beside a directory",
-        64 << 20,
-        8,
-        false,
-    ),
+    ("append 4 KiB and sync", 4 << 10, 2_000, false),
+    ("overwrite 4 KiB and sync", 4 << 10, 2_000, true),
+    ("append 64 MiB and sync", 64 << 20, 8, false),
 ];
 
 struct Node {
@@ -61,30 +47,41 @@ pub(super) async fn run(args: &Args, report: &mut Report) -> Result<()> {
     let mut provisioner = None;
     if let Some(program) = &args.provisioner {
         let process = provisioner.insert(node.start_provisioner(program).await?);
-        node.start_pod(Side::Theirs)
+        node.start_pod("local-path")
             .await
             .with_context(|| process.last_lines())?;
     }
-    node.start_pod(Side::Ours).await?;
-    let (volume, directory) = (node.only_volume()?, node.lab.dir());
-    for (load, bytes, count, overwrite) in WRITES {
-        let file = |side| {
-            if side == Side::Ours {
-                &volume
-            } else {
-                &directory
-            }
-            .join("written")
-        };
-        args.compare(report, load, async |side| {
-            write(&file(side), bytes, args.scaled(count), overwrite)
-        })
+    let class = json!({"metadata": {"name": DIRECTORY}, "provisioner": "local.corten.dev", "volumeBindingMode": "WaitForFirstConsumer", "parameters": {"layout": "directory"}});
+    node.create("/apis/storage.k8s.io/v1/storageclasses", class)
         .await?;
+    for class in ["local", DIRECTORY] {
+        let (pod, _) = node.start_pod(class).await?;
+        let (volume, directory) = (node.volume_of(&pod)?, node.lab.dir());
+        for (load, bytes, count, overwrite) in WRITES {
+            args.compare(
+                report,
+                &format!("{load} in {class}, beside the disk"),
+                async |side| {
+                    let dir = if side == Side::Ours {
+                        &volume
+                    } else {
+                        &directory
+                    };
+                    write(&dir.join("written"), bytes, args.scaled(count), overwrite)
+                },
+            )
+            .await?;
+        }
     }
     args.compare(report, START, async |side| {
         let (started, mut times) = (Instant::now(), Vec::new());
         for _ in 0..args.scaled(10) {
-            times.push(node.start_pod(side).await?);
+            let class = if side == Side::Ours {
+                "local"
+            } else {
+                "local-path"
+            };
+            times.push(node.start_pod(class).await?.1);
         }
         let outcome = Outcome::new(times, 0, started.elapsed());
         node.lab.run(&["kubectl", "delete", "pods,pvc", "--all"])?;
@@ -158,40 +155,32 @@ impl Node {
         )
     }
 
-    /// The time from creating a claim and its pod until the pod is Running.
-    async fn start_pod(&self, side: Side) -> Result<Duration> {
+    /// The pod's name, and the time from creating a claim and its pod until the pod is Running.
+    async fn start_pod(&self, class: &str) -> Result<(String, Duration)> {
         let name = format!("p{}", crate::api::objects::serial());
         let container = json!({"name": "c", "image": self.image, "command": ["sleep", "3600"], "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
         let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 1, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": name}}]});
         let (mut watch, started) = (Watch::open(&self.api, PODS).await?, Instant::now());
-        self.create(
-            CLAIMS,
-            claim(
-                &name,
-                if side == Side::Ours {
-                    "local"
-                } else {
-                    "local-path"
-                },
-            ),
-        )
-        .await?;
+        self.create(CLAIMS, claim(&name, class)).await?;
         self.create(PODS, json!({"metadata": {"name": name}, "spec": spec}))
             .await?;
         while watch.next_in("Running").await? != name {}
-        Ok(started.elapsed())
+        Ok((name, started.elapsed()))
     }
 
-    fn only_volume(&self) -> Result<PathBuf> {
-        let staged = self
+    fn volume_of(&self, pod: &str) -> Result<PathBuf> {
+        let uid = self
             .lab
-            .dir()
-            .join("h1/var/lib/corten/node/kubelet/plugins/kubernetes.io/csi/local.corten.dev");
-        Ok(fs::read_dir(staged)?
+            .run(&["kubectl", "get", "pod", pod, "-o=jsonpath={.metadata.uid}"])?;
+        let volumes = format!(
+            "h1/var/lib/corten/node/kubelet/pods/{}/volumes/kubernetes.io~csi",
+            uid.trim()
+        );
+        Ok(fs::read_dir(self.lab.dir().join(volumes))?
             .next()
-            .context("no volume is staged")??
+            .context("no volume is published")??
             .path()
-            .join("globalmount"))
+            .join("mount"))
     }
 }
 
