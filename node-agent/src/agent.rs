@@ -159,11 +159,11 @@ async fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
                 let allocated = worker::read_allocation(&dir).unwrap_or_default();
                 let pod = allocated.onto(&recorded);
                 allocator.hold(&recorded, Allocation::of(&pod));
-                let handle = worker::start(context.clone(), pod, None);
+                let handle = worker::resume(context.clone(), pod);
                 workers.write().insert(uid, handle);
             }
             None => {
-                // The crash came before the first record, so nothing was ever started in it.
+                // The crash came before the first record or after its removal, so nothing runs in it.
                 tracing::warn!(dir = %dir.display(), "a pod directory without a record is removed");
                 let uid = dir
                     .file_name()

@@ -21,6 +21,7 @@ mod stopping;
 pub mod status;
 
 pub use machine::PodMachine;
+pub use stopping::Termination;
 pub use types::{Action, Event, Now};
 
 #[cfg(test)]

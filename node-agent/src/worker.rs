@@ -14,6 +14,7 @@ mod publish;
 mod resize;
 mod start;
 mod subpath;
+mod termination;
 mod waits;
 
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use crate::pod::{Action, Event, PodMachine};
+use crate::pod::{Action, Event, PodMachine, Termination};
 use crate::traits::{PodRef, PodView, PreparedVolume};
 use context::NodeContext;
 
@@ -127,16 +128,33 @@ pub(crate) struct Worker {
     view: watch::Sender<Option<Arc<PodView>>>,
     /// The checkpointed back-off state.
     waits: waits::Waits,
+    /// As it is on disk.
+    termination: Termination,
     /// Monotonic time at which the worker got the pod; `None` once the pod has started.
     pending_since: Option<Duration>,
 }
 
-/// Starts the worker of a pod whose allocation is applied. It first adopts what an earlier agent left. A rejected pod
-/// comes with its reason and message.
+/// Starts the worker of a pod from the API, whose allocation is applied. A rejected pod comes with its reason and message.
 pub fn start(
     context: Arc<NodeContext>,
     pod: Arc<Pod>,
     refusal: Option<(String, String)>,
+) -> WorkerHandle {
+    spawn(context, pod, refusal, Termination::default())
+}
+
+/// Starts the worker of a pod that an earlier agent has stored. One that was terminating goes on terminating.
+pub fn resume(context: Arc<NodeContext>, pod: Arc<Pod>) -> WorkerHandle {
+    let termination = termination::read(&context.paths.pod_dir(&PodRef::of(&pod).uid));
+    spawn(context, pod, None, termination)
+}
+
+/// The worker first adopts what is on disk.
+fn spawn(
+    context: Arc<NodeContext>,
+    pod: Arc<Pod>,
+    refusal: Option<(String, String)>,
+    resumed: Termination,
 ) -> WorkerHandle {
     let (sender, events) = mpsc::channel(MAILBOX);
     let (view_sender, view) = watch::channel(None);
@@ -150,7 +168,7 @@ pub fn start(
         first: pod.clone(),
         rejected: refusal.is_some(),
         progress: Arc::default(),
-        removed: Arc::default(),
+        removed: Arc::new(resumed.removed.into()),
         sender: sender.clone(),
         view,
     };
@@ -173,10 +191,12 @@ pub fn start(
         let pending_since = matches!(phase, None | Some("Pending")).then_some(now.mono);
         let mut machine = PodMachine::new(pod, shared.context.host_ips.clone(), now);
         machine.recursive_read_only = shared.context.host.recursive_read_only;
+        machine.resume_termination(resumed);
         adopt::adopt(&shared, &mut machine).await;
         let publisher = publish::Publisher::new(shared.context.api.clone());
         let waits = waits::Waits::of(&machine);
         Worker {
+            termination: termination::read(&shared.pod_dir()),
             shared,
             machine,
             events,
@@ -201,7 +221,7 @@ impl Worker {
                 layout::write_record(&self.shared, pod);
             }
             let actions = self.machine.step(event, now);
-            self.keep_waits(now);
+            self.checkpoint(now);
             self.show(now);
             self.perform(actions);
             let (progress, machine) = (&self.shared.progress, &self.machine);
@@ -237,7 +257,12 @@ impl Worker {
         }
     }
 
-    fn keep_waits(&mut self, now: crate::pod::Now) {
+    fn checkpoint(&mut self, now: crate::pod::Now) {
+        let termination = self.machine.termination();
+        if termination != self.termination {
+            termination::write(&self.shared, &termination);
+            self.termination = termination;
+        }
         let waits = waits::Waits::of(&self.machine);
         if waits != self.waits {
             waits.write(&self.shared, now);

@@ -18,8 +18,11 @@ impl PodMachine {
             .containers
             .iter()
             .filter(|container| container.kind == ContainerKind::App);
-        let stays =
-            self.is_frozen() || self.is_complete() || self.is_deleted() || apps.all(runs_once);
+        let stays = self.failed.is_some()
+            || self.is_frozen()
+            || self.is_complete()
+            || self.is_deleted()
+            || apps.all(runs_once);
         if stays {
             return;
         }

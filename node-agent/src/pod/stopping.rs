@@ -1,5 +1,6 @@
 //! Pod and container termination: order, grace periods and escalation to SIGKILL. Pure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::pod::is_terminal;
@@ -31,7 +32,51 @@ pub struct PodStop {
     overdue_at: Option<Duration>,
 }
 
+/// Why a pod must not run again, as far as only this node may know yet. The default is no reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Termination {
+    /// Its object is gone, perhaps without ever having had a deletion timestamp.
+    pub removed: bool,
+    deletion_grace_seconds: Option<i64>,
+    /// Reason and message.
+    failed: Option<(String, String)>,
+    rejected: bool,
+    disruption: Option<String>,
+}
+
 impl PodMachine {
+    /// What [`Self::resume_termination`] needs after a restart of the agent.
+    pub fn termination(&self) -> Termination {
+        if self.may_return() {
+            return Termination::default();
+        }
+        Termination {
+            removed: self.removed,
+            deletion_grace_seconds: self
+                .pod
+                .metadata
+                .deletion_grace_period_seconds
+                .filter(|_| self.removed),
+            failed: self.failed.clone(),
+            rejected: self.rejected,
+            disruption: self.disruption.clone().filter(|_| self.failed.is_some()),
+        }
+    }
+
+    /// Continues what an earlier agent began. The grace period starts again.
+    pub fn resume_termination(&mut self, termination: Termination) {
+        if termination.removed {
+            self.removed = true;
+            Arc::make_mut(&mut self.pod)
+                .metadata
+                .deletion_grace_period_seconds = termination.deletion_grace_seconds;
+        }
+        if self.failed.is_none() {
+            (self.failed, self.rejected) = (termination.failed, termination.rejected);
+        }
+        self.disruption = self.disruption.take().or(termination.disruption);
+    }
+
     /// Decides whether the pod as a whole must stop, and how soon.
     pub(super) fn plan_stop(&mut self, now: Now) {
         if self.is_deleted() {

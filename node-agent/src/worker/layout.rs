@@ -6,6 +6,7 @@
 //! <data>/pods/<uid>/sandbox.json                   boot, addresses
 //! <data>/pods/<uid>/service-links.json             the variables for Services, as last seen
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
+//! <data>/pods/<uid>/termination.json               why it must not run again: see `termination`
 //! <data>/pods/<uid>/volumes-ready                  the boot in which all volumes were set up
 //! <data>/pods/<uid>/containers/<name>/<attempt>/   one run: see supervisor::record
 //! <data>/pods/<uid>/{etc,volumes,image-volumes}/
@@ -257,14 +258,16 @@ pub(super) async fn erase(shared: &Shared) {
     }
     let logs = shared.context.paths.pod_logs(&shared.pod_ref);
     shared.unlink_logs(&logs);
-    for dir in [logs, dir] {
-        match std::fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(pod = %shared.pod_ref, dir = %dir.display(), %error, "not removed");
-            }
-            _ => {}
+    let remove = |dir: &Path| match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(pod = %shared.pod_ref, dir = %dir.display(), %error, "not removed");
         }
-    }
+        _ => {}
+    };
+    remove(&logs);
+    // Left alone by a crash, the record would pass for a new pod.
+    let _ = std::fs::remove_file(dir.join("pod.json"));
+    remove(&dir);
 }
 
 /// Whether a container of the pod runs without a fencing deadline.

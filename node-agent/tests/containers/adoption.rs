@@ -2,8 +2,11 @@
 //! separate processes and keep running.
 
 use corten_node_agent::container::runtime::container_of;
+use corten_node_agent::pod::Event;
+use corten_node_agent::worker;
 use serde_json::json;
 
+use crate::cluster::until;
 use crate::harness::{Node, first, is_running, pid_of, pod, shell};
 
 #[test]
@@ -180,4 +183,57 @@ fn init_containers_run_again_in_a_new_sandbox() {
         node.delete(&worker, &pod, 1).await;
         node.clean_up();
     });
+}
+
+/// The stored object says nothing of these, so the next agent used to run the pod again until the API server answered.
+#[test]
+fn a_new_agent_goes_on_terminating_a_pod() {
+    for (name, event, reason) in [
+        ("removed", Event::Removed { grace: None }, None),
+        ("preempted", Event::Preempted, Some("Preempting")),
+    ] {
+        // Only a second SIGTERM ends it.
+        let line = "trap 'test -e /tmp/once && exit 1; touch /tmp/once' TERM; touch /tmp/up; while :; do sleep 0.1; done";
+        let pod = pod(
+            name,
+            json!({"terminationGracePeriodSeconds": 1000, "containers": [shell("c", line)]}),
+        );
+        let first_life = tokio::runtime::Runtime::new().expect("a runtime");
+        let dir = Node::directory(name);
+        let node = Node::again(name, dir.clone());
+        first_life.block_on(async {
+            let worker = node.start(&pod);
+            node.wait(&pod, "running", is_running).await;
+            let tmp =
+                std::path::PathBuf::from(format!("/proc/{}/root/tmp", pid_of(&node, &pod, "c", 0)));
+            until("the trap is set", async || tmp.join("up").metadata().ok()).await;
+            worker.send(event).await;
+            until("the first SIGTERM", async || {
+                tmp.join("once").metadata().ok()
+            })
+            .await;
+        });
+        drop(node);
+        first_life.shutdown_background();
+
+        tokio::runtime::Runtime::new()
+            .expect("a runtime")
+            .block_on(async {
+                let node = Node::again(name, dir);
+                let worker = worker::resume(node.context.clone(), pod.clone().into());
+                if reason.is_some() {
+                    let status = node
+                        .wait(&pod, "failed", |it| it.phase.as_deref() == Some("Failed"))
+                        .await;
+                    assert_eq!(status.reason.as_deref(), reason);
+                    worker.send(Event::Removed { grace: None }).await;
+                }
+                until("the pod is gone", async || {
+                    (worker.is_over() && !worker.is_removing()).then_some(())
+                })
+                .await;
+                assert!(node.events("Started").is_empty(), "{name}");
+                node.clean_up();
+            });
+    }
 }
