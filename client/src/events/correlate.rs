@@ -9,7 +9,7 @@ use corten_base::tokens::TokenBucket;
 use jiff::Timestamp;
 use tokio::time::Instant;
 
-use super::Occurrence;
+use super::{EventKind, Occurrence};
 
 /// Distinct messages per object and reason within the window before they are aggregated into one Event.
 const SIMILAR_LIMIT: usize = 10;
@@ -62,7 +62,7 @@ pub(super) struct Correlator {
     similar: HashMap<Digest, RecentMessages>,
     /// By those and the message.
     known: HashMap<Digest, RecordedEvent>,
-    /// By object.
+    /// By object. That for its new warnings has the complement as its key.
     buckets: HashMap<Digest, TokenBucket>,
 }
 
@@ -74,7 +74,16 @@ impl Correlator {
         now: Instant,
     ) -> Decision {
         let (object, similar) = self.digests(occurrence);
-        if !self.has_token(object, now) {
+        // Unlike in client-go, a new warning has a second bucket, so that repeats of an old cause do not hide the next one.
+        let is_new_warning = |it: &Self| {
+            occurrence.kind == EventKind::Warning
+                && !it
+                    .known
+                    .contains_key(&it.hasher.hash_one((similar, text_key(&occurrence.message))))
+        };
+        let is_allowed =
+            self.has_token(object, now) || is_new_warning(self) && self.has_token(!object, now);
+        if !is_allowed {
             return Decision::Spam;
         }
         let message = self.message(occurrence, similar, now);

@@ -135,3 +135,17 @@ async fn a_burst_about_many_objects_loses_and_reorders_nothing() {
     assert_eq!((counts, recorder.dropped()), (vec![Some(3); 100], 0));
     shutdown.trigger();
 }
+
+#[tokio::test(start_paused = true)]
+async fn repeats_of_one_warning_do_not_hide_the_next() {
+    let mut correlator = Correlator::default();
+    let mut is_kept = |message: &str| {
+        correlator.decide(&occurrence("p", message), at(1), Instant::now()) != Decision::Spam
+    };
+    assert_eq!(
+        (0..100).filter(|_| is_kept("the plugin is late")).count(),
+        25
+    );
+    assert_eq!((0..100).filter(|_| is_kept("the plugin fails")).count(), 1);
+    assert_eq!((0..100).filter(|it| is_kept(&it.to_string())).count(), 24);
+}
