@@ -11,7 +11,9 @@ use corten::cluster::roles::Role;
 use corten::dev::lab::Shape;
 use corten_e2e::cluster::Cluster;
 use corten_e2e::image::web;
-use corten_e2e::wait::until;
+use corten_e2e::wait::{has, until};
+use corten_proto::plugins::pod_resources::GetRequest;
+use corten_proto::plugins::pod_resources::pod_resources_lister_client::PodResourcesListerClient;
 use serde_json::{Value, json};
 
 use self::driver::Driver;
@@ -71,6 +73,7 @@ fn a_shared_claim_stays_prepared_until_its_last_pod_is_gone(
         &[object("ResourceClaim", "shared", request(LARGE)), a, b],
     )?;
     cluster.ready(&["a", "b"], TIMEOUT)?;
+    the_pod_resources_socket_names_the_claim(cluster)?;
     create(cluster, &[slice("absent.example.com")])?;
     ensure!(
         cluster
@@ -120,6 +123,29 @@ fn a_shared_claim_stays_prepared_until_its_last_pod_is_gone(
     kubectl(cluster, "delete pod b --timeout=120s")?;
     ensure!(driver.calls()[..2] == ["prepare shared", "unprepare shared"]);
     Ok(())
+}
+
+fn the_pod_resources_socket_names_the_claim(cluster: &Cluster) -> Result<()> {
+    let socket = cluster
+        .kubelet_dir("h1")?
+        .join("pod-resources/kubelet.sock");
+    let request = GetRequest {
+        name: "a".into(),
+        namespace: "default".into(),
+    };
+    let response = tokio::runtime::Runtime::new()?.block_on(async {
+        PodResourcesListerClient::new(corten_node_agent::plugins::channel(&socket))
+            .get(request)
+            .await
+    })?;
+    has(
+        &format!("{response:?}"),
+        &[
+            "claim_name: \"shared\"",
+            driver::NAME,
+            "example.com/widget=",
+        ],
+    )
 }
 
 fn a_completed_pod_gives_up_its_generated_claim(cluster: &Cluster, driver: &Driver) -> Result<()> {

@@ -12,6 +12,10 @@ use corten_proto::plugins::device::{
     ListAndWatchResponse, PreStartContainerRequest, PreferredAllocationRequest,
     PreferredAllocationResponse, RegisterRequest,
 };
+use corten_proto::plugins::registration::registration_server::{Registration, RegistrationServer};
+use corten_proto::plugins::registration::{
+    InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse,
+};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
@@ -51,13 +55,19 @@ impl Plugin {
 
     /// Serves and registers. Dropping the result is the end of the plugin's process.
     pub(crate) fn start(&self, dir: &Path) -> Result<Runtime> {
+        let runtime = self.serve(dir)?;
+        runtime.block_on(register(dir, "v1beta1", SOCKET, RESOURCE))?;
+        Ok(runtime)
+    }
+
+    pub(crate) fn serve(&self, dir: &Path) -> Result<Runtime> {
         let runtime = Runtime::new()?;
         let listener = runtime.block_on(async { plugins::listen(&dir.join(SOCKET)) })?;
         runtime.spawn(plugins::serve(
             listener,
-            tonic::service::Routes::new(DevicePluginServer::new(self.clone())),
+            tonic::service::Routes::new(DevicePluginServer::new(self.clone()))
+                .add_service(RegistrationServer::new(self.clone())),
         ));
-        runtime.block_on(register(dir, "v1beta1", SOCKET, RESOURCE))?;
         Ok(runtime)
     }
 
@@ -212,5 +222,24 @@ impl DevicePlugin for Plugin {
     ) -> tonic::Result<Response<Empty>> {
         self.record(format!("start {}", sorted(&request.into_inner().ids)));
         Ok(Response::new(Empty {}))
+    }
+}
+
+#[tonic::async_trait]
+impl Registration for Plugin {
+    async fn get_info(&self, _: Request<InfoRequest>) -> tonic::Result<Response<PluginInfo>> {
+        Ok(Response::new(PluginInfo {
+            r#type: "DevicePlugin".into(),
+            name: RESOURCE.into(),
+            endpoint: String::new(),
+            supported_versions: vec!["v1beta1".into()],
+        }))
+    }
+
+    async fn notify_registration_status(
+        &self,
+        _: Request<RegistrationStatus>,
+    ) -> tonic::Result<Response<RegistrationStatusResponse>> {
+        Ok(Response::new(RegistrationStatusResponse::default()))
     }
 }

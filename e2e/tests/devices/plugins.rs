@@ -36,7 +36,8 @@ fn pods_get_the_devices_of_a_plugin_and_wait_for_it() {
         let process = as_the_kubelet_does(&node)?;
         restarts(&node, process)?;
         reboot(&node)?;
-        faulty_responses(&node)
+        faulty_responses(&node)?;
+        through_the_registry(&node)
     };
     run().unwrap_or_else(|error| panic!("{error:#}"));
 }
@@ -46,7 +47,10 @@ fn pods_get_the_devices_of_a_plugin_and_wait_for_it() {
 fn the_kubelet_treats_a_plugin_as_these_tests_expect() {
     let cluster = Cluster::start_on("devkube", 2, Network::Kubelet).expect("cluster");
     let node = Node::new(&cluster, "h2").expect("a node");
-    as_the_kubelet_does(&node).unwrap_or_else(|error| panic!("{error:#}"));
+    as_the_kubelet_does(&node)
+        .map(drop)
+        .and_then(|()| through_the_registry(&node))
+        .unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
@@ -214,7 +218,11 @@ fn devices_outlast_restarts(node: &Node<'_>, process: Runtime) -> Result<Runtime
     step("a container that restarts keeps its devices, also an unhealthy one");
     plugin.devices.send_replace("AbcD");
     node.offers("4/2")?;
-    cluster.kubectl(&["exec", "all", "-c", "app", "--", "touch", "/tmp/stop"])?;
+    // The end of the container may kill this command.
+    cluster.kubectl_output(
+        &["exec", "all", "-c", "app", "--", "touch", "/tmp/stop"],
+        "",
+    )?;
     cluster.shows(&["get", "pod", "all", "-o", "jsonpath={.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}"], &["1 true"])?;
     let calls = plugin.take_calls();
     ensure!(calls == ["start a"], "{calls:?}");
@@ -223,6 +231,13 @@ fn devices_outlast_restarts(node: &Node<'_>, process: Runtime) -> Result<Runtime
     plugin.devices.send_replace("abcD");
     let process = plugin.start(&node.sockets())?;
     node.offers("4/3").map(|()| process)
+}
+
+fn through_the_registry(node: &Node<'_>) -> Result<()> {
+    step("a plugin may also wait to be found in plugins_registry, as that for SR-IOV does");
+    node.offers("4/0")?;
+    let _process = Plugin::new("abcdeF").serve(&node.dir.join("plugins_registry"))?;
+    node.offers("6/5")
 }
 
 /// A line for each container, and one for the node, with each device as `ID@NUMA`.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use super::edits::Edits;
-use super::plugins::Plugins;
+use super::plugins::{Plugins, Resources};
 use super::{ThisBoot, save};
 use crate::container::spec::{ContainerKind, containers};
 use crate::host::mounts::ignore_absent;
@@ -120,16 +120,17 @@ impl Allocations {
         let (uid, file) = (pod.metadata.uid(), pod_dir.join(FILE));
         let known = self.pods.lock().get(uid).cloned();
         let mut all = match known {
-            // Without edits no container has used them in this boot, so a card that was replaced does not hold the pod.
-            Some(all)
-                if all.iter().any(|it| it.edits().is_some())
-                    || all.iter().all(|it| self.is_healthy(it)) =>
-            {
-                all
-            }
-            _ => {
+            Some(all) if all.iter().any(|it| it.edits().is_some()) => all,
+            // No container has used them in this boot, so a card that was replaced does not hold the pod.
+            known => {
                 let _alone = self.choosing.lock().await;
-                let all = self.choose(pod).await?;
+                // One snapshot for both steps: a plugin that arrives between them must not cost the pod its devices.
+                let resources = self.plugins.subscribe().borrow().clone();
+                let all = match known.filter(|all| all.iter().all(|it| is_healthy(&resources, it)))
+                {
+                    Some(all) => all,
+                    None => self.choose(pod, &resources).await?,
+                };
                 self.keep(uid, &file, &all).await?;
                 all
             }
@@ -193,16 +194,6 @@ impl Allocations {
         Ok(all)
     }
 
-    fn is_healthy(&self, allocation: &Allocation) -> bool {
-        let resource = self.plugins.get(&allocation.resource);
-        resource.is_some_and(|it| {
-            allocation
-                .ids
-                .iter()
-                .all(|id| it.healthy().any(|healthy| healthy == id))
-        })
-    }
-
     async fn keep(&self, pod_uid: &str, file: &Path, all: &[Allocation]) -> Result<(), SetupError> {
         // In this order, `release` finds a file whose write has failed half way.
         self.pods.lock().insert(pod_uid.to_owned(), all.to_vec());
@@ -210,13 +201,17 @@ impl Allocations {
     }
 
     /// All or nothing, so that two pods cannot hold each other's missing devices.
-    async fn choose(&self, pod: &Pod) -> Result<Vec<Allocation>, SetupError> {
+    async fn choose(
+        &self,
+        pod: &Pod,
+        resources: &Resources,
+    ) -> Result<Vec<Allocation>, SetupError> {
         let mut chosen: Vec<Allocation> = Vec::new();
         // The devices of init containers, which have ended when the next container starts.
         let mut reusable: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (kind, container) in containers(pod) {
             for (name, count) in requests(&container) {
-                let Some(resource) = self.plugins.get(name) else {
+                let Some(resource) = resources.get(name) else {
                     continue;
                 };
                 let mut free: BTreeSet<_> = resource.healthy().cloned().collect();
@@ -315,4 +310,13 @@ fn failed(resource: &str, method: &str) -> impl FnOnce(Status) -> SetupError {
     SetupError::plugin(format!(
         "the device plugin for {resource} failed ({method})"
     ))
+}
+
+fn is_healthy(resources: &Resources, allocation: &Allocation) -> bool {
+    resources.get(&allocation.resource).is_some_and(|it| {
+        allocation
+            .ids
+            .iter()
+            .all(|id| it.healthy().any(|healthy| healthy == id))
+    })
 }

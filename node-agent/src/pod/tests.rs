@@ -571,3 +571,19 @@ fn conditions_keep_their_transition_times() {
         ("False", Some("ReadinessGatesNotReady"))
     );
 }
+
+/// Multus asks for a pod's devices during ADD, and the plugin for SR-IOV works on them during DEL.
+#[test]
+fn a_pod_has_its_devices_for_as_long_as_it_has_a_network() {
+    let resources = json!({"requests": {"a.b/c": "1"}, "limits": {"a.b/c": "1"}});
+    let mut fixture =
+        Fixture::new(json!({"containers": [{"name": "c", "image": "i", "resources": resources}]}));
+    assert_eq!(fixture.send(Event::Tick), [Action::SetupVolumes]);
+    assert_eq!(fixture.send(Event::VolumesReady), [Action::CreateSandbox]);
+    fixture.sandbox();
+    assert_eq!(fixture.delete(1), [Action::RemoveSandbox]);
+    assert_eq!(
+        fixture.send(Event::SandboxGone { error: None }),
+        [Action::TeardownVolumes]
+    );
+}
