@@ -40,6 +40,7 @@ install_for() {
         *" images::kubelet::"* | *" kubelet::a_kubelet_"* | *_a_kubelet | *::the_kubelet_*) $tools kubelet ;;
         *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
         *" vm::"*) xtask/setup/vm.sh; [ -n "${CORTEN_DIST:-}" ] || make package ;;
+        *" ingress::tests::peers::"*) xtask/setup/packages.sh network; $tools oauth2-proxy ;;
         *" gateway::"*) $tools gateway-{conformance,echo} coredns ;;
         *" ecosystem::"*::*) xtask/setup/ecosystem.sh "$(cut -d: -f3 <<< "${1#* }")" ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
@@ -77,7 +78,7 @@ suite_filter() {
         upstream) echo 'binary(=upstream) | test(/^upstream::/) | test(/::oracle::/)' ;;
         controllers) echo 'binary(=upstream) & test(/^controllers::/)' ;;
         kubelet) echo 'binary(=e2e) & test(/kubelet/)' ;;
-        images) echo 'test(/^images::/)' ;;
+        images | ingress) echo "test(/^$1::/)" ;;
         ecosystem) echo 'test(/(^|::)ecosystem::/)' ;;
         *) echo "binary(=e2e) & test(/(^|::)$1::/)" ;;
     esac

@@ -118,6 +118,7 @@ for name in "$@"; do
         local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;
         metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;
         nginx) once debian unpack_nginx ;;
+        oauth2-proxy) once 7.15.1 conda_build 7.15.1 ;;
         oracle-autoscaler) go_tool oracle ./autoscaler ;;
         prometheus-static) once 2.34.0 conda_build 2.34.0 prometheus prometheus ;;
         python-clients) once "$(digest "$tools/python")" python_clients ;;

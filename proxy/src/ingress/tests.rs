@@ -6,6 +6,7 @@ mod connections;
 mod gateways;
 mod ingresses;
 mod nginx;
+mod peers;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -137,6 +137,8 @@ pub struct Forward {
     pub canary: Option<Canary>,
     /// The new path, and perhaps the start of the query.
     pub rewrite: Option<Template>,
+    /// The value of `X-Forwarded-Prefix`.
+    pub forwarded_prefix: Option<Template>,
     pub filters: Option<Box<Filters>>,
     pub limits: Limits,
 }

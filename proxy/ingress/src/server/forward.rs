@@ -150,7 +150,7 @@ fn route(
     {
         return Err(StatusCode::MISDIRECTED_REQUEST.into());
     }
-    let route = route.ok_or(StatusCode::NOT_FOUND)?;
+    let route = route.ok_or_else(|| without_route(origin.host, &path))?;
     if let Some(access) = &route.access {
         access::by_address(access, origin)?;
     }
@@ -171,6 +171,19 @@ fn route(
             slot.map_err(|_| status_code(table.settings.rate_limit_status.unwrap_or(503)))?;
     }
     Ok(Arc::clone(route))
+}
+
+/// Load balancers that were set up for ingress-nginx ask a node's address for `/healthz`.
+fn without_route(host: &str, path: &[u8]) -> StatusCode {
+    let is_address = host.is_empty()
+        || host
+            .trim_matches(['[', ']'])
+            .parse::<std::net::IpAddr>()
+            .is_ok();
+    match is_address && path == b"/healthz" {
+        true => StatusCode::OK,
+        false => StatusCode::NOT_FOUND,
+    }
 }
 
 impl Routed<'_> {
@@ -279,13 +292,18 @@ impl Routed<'_> {
     }
 }
 
-/// Applies an Ingress's `rewrite-target`. As in nginx, the query is kept unless that ends with `?`.
+/// Applies an Ingress's `x-forwarded-prefix` and `rewrite-target`. As in nginx, the query is kept unless the target ends with `?`.
 pub(super) fn rewrite(
     route: &Route,
     forward: &Forward,
     origin: &Origin<'_>,
     head: &mut Parts,
 ) -> Result<(), StatusCode> {
+    if let Some(template) = &forward.forwarded_prefix {
+        let prefix = expand(template, route, origin, head).try_into();
+        head.headers
+            .insert("x-forwarded-prefix", prefix.map_err(|_| MALFORMED)?);
+    }
     let Some(template) = &forward.rewrite else {
         return Ok(());
     };

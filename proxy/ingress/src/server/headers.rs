@@ -99,7 +99,10 @@ pub(super) fn forward_request(request: &mut Parts, origin: &Origin<'_>) {
             Cow::from(name)
         };
         name.starts_with("x-forwarded-")
-            || matches!(&*name, "forwarded" | "x-real-ip" | "proxy" | "expect")
+            || matches!(
+                &*name,
+                "forwarded" | "x-real-ip" | "x-scheme" | "proxy" | "expect"
+            )
     });
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));

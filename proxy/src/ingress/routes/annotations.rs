@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::gateway::objects::{CorsFilter, Field};
+use corten_api::rules::gateway::objects::CorsFilter;
 use corten_api::rules::ingress::{htpasswd_secret, regex};
 use corten_client::ObjectName;
 use corten_ingress::htpasswd;
@@ -45,6 +45,7 @@ pub(super) struct Annotations<'a> {
     pub(super) redirect: Option<(u16, Template)>,
     pub(super) app_root: Option<Template>,
     rewrite_target: Option<Template>,
+    pub(super) forwarded_prefix: Option<Template>,
     use_regex: bool,
     pub(super) protocol: Option<Protocol>,
     pub(super) limits: Limits,
@@ -166,13 +167,7 @@ impl<'a> Annotations<'a> {
                         .to_string(),
                 )
             }
-            "x-forwarded-prefix" if !value.contains('$') => {
-                self.filters.request_headers.set.push(Field {
-                    name: name.to_owned(),
-                    value: value.to_owned(),
-                    ..Field::default()
-                });
-            }
+            "x-forwarded-prefix" => self.forwarded_prefix = Some(url()?),
             "backend-protocol" => self.protocol = Some(protocol(value)?),
             "proxy-body-size" => self.limits.body_bytes = bytes(value)?,
             "proxy-connect-timeout" => self.limits.connect = seconds(value)?,

@@ -17,7 +17,10 @@ const HARMLESS: &str = "auth-realm auth-cache auth-signin auth-response-headers 
 /// Keys that ask for a guard without such a word.
 const OTHERS: &str = "router.tls.options client-ca verify-client tls-client source-range";
 /// The directives of nginx that cannot refuse a request.
-const HARMLESS_DIRECTIVES: &str = "add_header more_set_headers more_clear_headers proxy_set_header proxy_hide_header expires gzip gzip_types";
+const HARMLESS_DIRECTIVES: &str =
+    "add_header more_set_headers more_clear_headers proxy_hide_header expires gzip gzip_types";
+/// The request headers that the ingress writes itself. A snippet that sets another one also keeps a client's own out.
+const OWN_HEADERS: &str = "connection host upgrade x-forwarded-for x-forwarded-host x-forwarded-port x-forwarded-proto x-real-ip";
 
 /// Whether an annotation may keep some clients out.
 pub(super) fn is_guard(key: &str, value: &str) -> bool {
@@ -51,14 +54,22 @@ fn only_sets_headers(snippet: &str) -> bool {
         .map(str::trim)
         .filter(|it| !it.starts_with('#'))
         .all(|line| {
-            let unquoted: String = line.split('"').step_by(2).collect();
-            let mut directives = unquoted
-                .split(';')
-                .filter_map(|it| it.split_whitespace().next());
-            !line.contains('\\')
-                && directives
-                    .all(|directive| HARMLESS_DIRECTIVES.split(' ').any(|it| it == directive))
+            // A quoted semicolon does not end a directive.
+            let pieces = line.split('"').zip([";", ""].into_iter().cycle());
+            let unquoted: String = pieces
+                .map(|(it, semicolon)| it.replace(';', semicolon))
+                .collect();
+            !line.contains('\\') && unquoted.split(';').all(is_harmless)
         })
+}
+
+fn is_harmless(directive: &str) -> bool {
+    let mut words = directive.split_whitespace();
+    match (words.next(), words.next()) {
+        (None, _) => true,
+        (Some("proxy_set_header"), name) => OWN_HEADERS.split(' ').any(|it| Some(it) == name),
+        (Some(name), _) => HARMLESS_DIRECTIVES.split(' ').any(|it| it == name),
+    }
 }
 
 #[cfg(test)]
@@ -84,6 +95,7 @@ mod tests {
             zalando.org/skipper-filter basicAuth()
             example.org/oidc-client app
             nginx.ingress.kubernetes.io/enable-modsecurity true
+            nginx.ingress.kubernetes.io/configuration-snippet proxy_set_header X-Team shop;
             nginx.ingress.kubernetes.io/configuration-snippet add_header A b; deny all;";
         let others = "traefik.ingress.kubernetes.io/router.entrypoints websecure
             cert-manager.io/private-key-rotation-policy Always
@@ -94,6 +106,7 @@ mod tests {
             alb.ingress.kubernetes.io/auth-type none
             nginx.ingress.kubernetes.io/cors-allow-origin *
             nginx.ingress.kubernetes.io/enable-global-auth false
+            nginx.ingress.kubernetes.io/configuration-snippet proxy_set_header \"Upgrade\" $http_upgrade;
             nginx.ingress.kubernetes.io/configuration-snippet more_set_headers \"A: b; c\";";
         for (lines, expected) in [(guards, true), (others, false)] {
             for (key, value) in lines.lines().map(|it| it.trim().split_once(' ').unwrap()) {

@@ -253,6 +253,11 @@ impl<'a> Merge<'a> {
                 let canary = self.canary(source, entry);
                 let action =
                     self.action(source, &entry.backend, annotations.rewrite(written), canary);
+                if self.has_regex
+                    && let Some(longer) = paths::with_final_slash(written, &matches)
+                {
+                    self.add_route(source, rank(host), longer, action.clone());
+                }
                 self.add_route(source, rank(host), matches, action);
             } else {
                 let why = format!("{host}{written} is served by the older Ingress {winner}");
@@ -334,6 +339,7 @@ impl<'a> Merge<'a> {
             is_grpc: false,
             canary,
             rewrite: rewrite.cloned(),
+            forwarded_prefix: annotations.forwarded_prefix.clone(),
             filters: (annotations.filters != Filters::default())
                 .then(|| annotations.filters.clone().into()),
             limits: annotations.limits,

@@ -42,14 +42,25 @@ pub(super) fn parse(
             && entry.path_type == "ImplementationSpecific"
             && !path.ends_with('/')
         {
-            let escaped = String::from_iter(matches.path.bytes().map(|it| format!(r"\x{it:02x}")));
-            matches.regex = Some(Pattern::new(format!("^{escaped}")));
+            matches.regex = Some(starts_with(&matches.path));
         }
         return Ok(matches);
     }
     let text = format!("(?i)^{path}");
     regex(&text).map_err(|why| format!("the path {path} is not served: {why}"))?;
     Ok(Match::regex(path, Pattern::new(text)))
+}
+
+/// A second match for a literal prefix with a final slash, which has lost it. Without one `/api/` ranks below `/(.*)`.
+pub(super) fn with_final_slash(written: &str, parsed: &Match) -> Option<Match> {
+    let is_prefix = !parsed.is_exact && parsed.regex.is_none() && !parsed.path.is_empty();
+    let path = format!("{}/", parsed.path);
+    (is_prefix && written.ends_with('/')).then(|| Match::regex(&path, starts_with(&path)))
+}
+
+fn starts_with(text: &str) -> Pattern {
+    let escaped = String::from_iter(text.bytes().map(|it| format!(r"\x{it:02x}")));
+    Pattern::new(format!("^{escaped}"))
 }
 
 /// Matches all that begins with the literal start of a path, in any dialect of regular expressions.

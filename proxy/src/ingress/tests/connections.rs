@@ -65,6 +65,7 @@ async fn forwarding_headers_are_set_anew_and_hop_by_hop_headers_are_removed() {
         "Keep-Alive: 1",
         "Upgrade: HTTP/3.0",
         "X-Forwarded-For: 192.0.2.1",
+        "X-Scheme: https",
         "X_Real_IP: 192.0.2.1",
         "Forwarded: for=192.0.2.1",
         "Kept: 1",

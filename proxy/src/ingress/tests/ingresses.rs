@@ -337,3 +337,36 @@ async fn a_canary_is_chosen_by_header_then_cookie_then_weight() {
     fixture.apply();
     fixture.check("GET x /100 -> a /100").await;
 }
+
+#[tokio::test]
+async fn a_final_slash_counts_against_a_regular_expression() {
+    let all = ingress(
+        "all",
+        &["x /(.*) ImplementationSpecific a"],
+        &[("rewrite-target", "/$1")],
+    );
+    let fixture = Fixture::new([all, ingress("api", &["x /api/ Prefix b"], &[])]);
+    fixture
+        .check("GET x /api/p -> b /api/p\nGET x /API/p -> a /API/p\nGET x /p -> a /p")
+        .await;
+}
+
+#[tokio::test]
+async fn only_an_address_answers_health_checks_without_a_route() {
+    let fixture = Fixture::new([ingress("i", &["x /p Prefix a"], &[])]);
+    fixture.check("GET 192.0.2.1:80 /healthz -> 200\nGET [::1] /healthz -> 200\nGET 192.0.2.1 / -> 404\nGET x /healthz -> 404").await;
+}
+
+#[tokio::test]
+async fn annotations_that_are_too_large_for_its_paths_close_an_ingress() {
+    let (paths, realm) = (
+        Vec::from_iter((0..200).map(|it| format!("x /{it} Prefix a"))),
+        "r".repeat(100_000),
+    );
+    for (count, expected) in [(2, "a /1"), (200, "503")] {
+        let rules = Vec::from_iter(paths[..count].iter().map(String::as_str));
+        Fixture::new([ingress("i", &rules, &[("auth-realm", &realm)])])
+            .check(&format!("GET x /1 -> {expected}"))
+            .await;
+    }
+}

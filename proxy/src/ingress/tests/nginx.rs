@@ -9,8 +9,7 @@ use super::*;
 /// From `openssl passwd -apr1 secret`.
 const USERS: &str = "ann:$apr1$E8fN2vVm$6ea41A1E8ok4d8ORlPP03/\n";
 /// The starts of the lines that are compared: headers of the response, and with `=` those that the backend got.
-const COMPARED: &str =
-    "seen: location: www-authenticate: x-user= x_user= x-asked= authorization= x-real-ip=";
+const COMPARED: &str = "seen: location: www-authenticate: x-user= x_user= x-asked= authorization= x-real-ip= x-forwarded-prefix=";
 
 #[tokio::test]
 async fn annotations_have_the_effect_of_their_directives() {
