@@ -63,6 +63,16 @@ impl Host {
             &printed,
             &["NotReady until a CNI provider runs", "10.244.0.0/16"],
         )?;
+        cluster.shows(
+            &[
+                "get",
+                "service",
+                "-A",
+                "-l",
+                "service.kubernetes.io/service-proxy-name",
+            ],
+            &["kube-dns"],
+        )?;
         eventually("the first pod", || cluster.apply(&pod("early").to_string()))?;
         self.has_event("early", &["cni plugin not initialized", "etc/cni/net.d"])?;
         std::fs::create_dir_all(self.root.join("opt/cni/bin"))?;

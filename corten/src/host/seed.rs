@@ -50,7 +50,8 @@ pub async fn dns(client: &Client, networks: &Networks) -> Result<()> {
     }
     let ports = json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]);
     let mut labels = json!({"k8s-app": name});
-    if !networks.runs(Part::Services) {
+    // Cilium serves cluster IPs even beside another proxy.
+    if !networks.runs(Part::Services) || !networks.plugin.is_built_in() {
         // Another proxy would refuse the queries, as the Service has no endpoints. This label makes it look away.
         labels["service.kubernetes.io/service-proxy-name"] = json!("corten");
     }
