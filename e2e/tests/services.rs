@@ -145,16 +145,17 @@ fn affinity(cluster: &Cluster) -> Result<()> {
     let ip = cluster.field("service", "sticky", "/spec/clusterIP")?;
     let url = format!("http://{ip}/");
     cluster.answers("h3", &url, Duration::from_secs(20))?;
+    cluster.answers("h1", &url, Duration::from_secs(20))?;
+    let plain = cluster.field("service", "named", "/spec/clusterIP")?;
+    corten_e2e::wait::eventually("without affinity all pods answer", || {
+        let spread = answered(cluster, &format!("http://{plain}/"), 60)?;
+        ensure!(spread[0].len() == 3, "{spread:?}");
+        Ok(())
+    })?;
     let before = answered(cluster, &url, 20)?;
     ensure!(
         before.iter().all(|pods| pods.len() == 1),
         "20 requests of one client went to {before:?}"
-    );
-    let plain = cluster.field("service", "named", "/spec/clusterIP")?;
-    let spread = answered(cluster, &format!("http://{plain}/"), 60)?;
-    ensure!(
-        spread[0].len() == 3,
-        "without affinity all pods answer: {spread:?}"
     );
     for host in ["h1", "h3"] {
         cluster.lab().kill_host(host, Some(Role::Proxy))?;

@@ -395,3 +395,17 @@ fn the_deleted_volume_of_a_snapshot_is_released_once_it_has_no_content() {
     assert_eq!(reclaim(&[&volume, &content, &node()]), NOTHING);
     assert_eq!(reclaim(&[&volume, &node()]).len(), 1);
 }
+
+#[test]
+fn a_full_disk_does_not_purge_what_a_clone_still_has_to_copy() {
+    let (source, (_, mut clone)) = (trashed("v", 5), pair(DRIVER, 1));
+    clone["metadata"]["name"] = json!("clone");
+    clone["spec"]["csi"]["volumeHandle"] = json!("y");
+    clone["spec"]["csi"]["volumeAttributes"][storage::local::SOURCE] = json!("x");
+    assert_eq!(reclaim(&[&source, &clone, &node(), &pool("1Gi")]), NOTHING);
+    clone["metadata"]["annotations"] = json!({storage::local::COPIED_AT: "1970-01-01T00:00:01Z"});
+    assert_eq!(
+        reclaim(&[&source, &clone, &node(), &pool("1Gi")])[0],
+        "delete persistentvolumes v"
+    );
+}

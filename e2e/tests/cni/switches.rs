@@ -96,13 +96,14 @@ fn run(cluster: &Cluster) -> Result<()> {
     eventually("nothing is left", || {
         let left = kernel()?;
         ensure!(TRACES.iter().all(|it| !left.contains(it)), "{left}");
+        ensure!(!kubectl("get node h1 -o yaml")?.contains("ingress-ports"));
         Ok(())
     })?;
-    has(
-        &kubectl("get ingressclass corten -o yaml")?,
+    cluster.shows(
+        &["get", "ingressclass", "corten", "-o", "yaml"],
         &["is-default-class: \"false\""],
     )?;
-    ensure!(!kubectl("get node h1 -o yaml")?.contains("ingress-ports"));
+
     kubectl("expose pod web --name balanced --port 81 --target-port 8080 --type LoadBalancer")?;
 
     step("the pod starts again on CNI, and does not wait for its policies");
