@@ -1,5 +1,5 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2026-12-31T19:29:50Z"
+date: "2026-12-31T21:58:40Z"
 gatewayAPIChannel: standard
 gatewayAPIVersion: v1.6.3
 implementation:
