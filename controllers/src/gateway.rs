@@ -4,6 +4,7 @@
 mod address;
 mod conditions;
 mod policies;
+mod references;
 mod routes;
 #[cfg(test)]
 mod tests;
@@ -20,10 +21,10 @@ use corten_api::rules::ingress::{
     CA_BUNDLE_FIELD, CLASS, CONTROLLER, KEY_PAIR_FIELD, NO_KEY_PAIR, key_pair,
 };
 use corten_base::tls::check_pair;
-use corten_client::cache::{Cache, Caches, MetaCache};
+use corten_client::cache::{Cache, Caches, Change, MetaCache};
 use corten_client::options::ListOptions;
 use corten_client::runner::{Action, Controller, Plan};
-use corten_client::{ObjectName, Target};
+use corten_client::{Object, ObjectName, Target};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Secret, Service};
 use serde_json::{Value, json};
@@ -114,21 +115,19 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .watch(&caches.of::<GrpcRoute>(), |_, _| key_if(true))
         .watch(&caches.of::<TlsRoute>(), |_, _| key_if(true))
         .watch(&caches.of::<BackendTlsPolicy>(), |_, _| key_if(true))
-        .watch(&bundles, |this, _| {
-            key_if(!this.referents.policies.is_empty())
-        })
         .watch(&caches.of::<ReferenceGrant>(), |_, _| key_if(true))
-        .watch(&caches.of::<Namespace>(), |this, _| {
-            key_if(!this.gateways.is_empty())
-        })
-        .watch(&caches.of::<Service>(), |this, _| {
-            key_if(!this.gateways.is_empty())
-        })
-        .watch(&secrets, |this, _| key_if(!this.gateways.is_empty()))
+        .watch(&caches.of::<Namespace>(), key_if_named)
+        .watch(&caches.of::<Service>(), key_if_named)
+        .watch(&secrets, key_if_named)
+        .watch(&bundles, key_if_named)
         .watch(&caches.of::<Node>(), |_, change| {
             key_if(affects_addresses(change))
         });
     starter.spawn(runner);
+}
+
+fn key_if_named<K: Object>(this: &GatewayStatus, change: &Change<K>) -> Vec<ObjectName> {
+    key_if(this.refers_to(K::KIND, &ObjectName::of(&**change.object())))
 }
 
 fn key_if(is_affected: bool) -> Vec<ObjectName> {

@@ -81,7 +81,7 @@ impl View {
 }
 
 /// A Gateway's own name may have dots, or be too long for a Service.
-fn service_name(gateway: &Gateway) -> String {
+pub(super) fn service_name(gateway: &Gateway) -> String {
     format!("gateway-{}", gateway.metadata.uid())
 }
 

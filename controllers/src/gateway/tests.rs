@@ -197,3 +197,65 @@ fn a_route_says_why_it_is_not_served_and_keeps_the_entries_of_others() {
         );
     }
 }
+
+#[test]
+fn only_an_object_that_is_named_starts_a_plan() {
+    fn cache<K: Object>(object: K) -> Cache<K> {
+        Cache::fixed([object], CacheOptions::all())
+    }
+    let route = |backend| json!({"rules": [{"backendRefs": [backend]}]});
+    let mirror =
+        json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "mirror"}}});
+    let mut gateway: Gateway = object(
+        "g",
+        json!({"listeners": [{"tls": {"certificateRefs": [{"namespace": "b", "name": "key"}]}}]}),
+    );
+    gateway.metadata.uid = Some("1".into());
+    let policy = json!({
+        "targetRefs": [{"kind": "Service", "name": "target"}],
+        "validation": {"caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]},
+    });
+    let controller = GatewayStatus {
+        definitions: MetaCache::fixed_target(Target::of::<Node>(), [], CacheOptions::all()),
+        classes: Cache::fixed([], CacheOptions::all()),
+        gateways: cache(gateway),
+        routes: (
+            cache(object(
+                "r",
+                route(json!({"name": "http", "filters": [mirror]})),
+            )),
+            cache(object(
+                "r",
+                route(json!({"namespace": "b", "name": "grpc"})),
+            )),
+            cache(object("r", route(json!({"name": "tls"})))),
+        ),
+        grants: Cache::fixed([], CacheOptions::all()),
+        nodes: Cache::fixed([], CacheOptions::all()),
+        referents: Referents {
+            policies: cache(object("p", policy)),
+            ..view(&json!({}), json!({})).referents
+        },
+    };
+    for (kind, named, others) in [
+        (
+            "Service",
+            "a/http a/mirror b/grpc a/tls a/target a/gateway-1",
+            "a/grpc b/http a/ca",
+        ),
+        ("Secret", "b/key", "a/key a/http"),
+        ("ConfigMap", "a/ca", "a/kube-root-ca.crt b/ca"),
+        ("Namespace", "/a", "/b"),
+    ] {
+        let starts = |name: &&str| {
+            let (namespace, name) = name.split_once('/').unwrap();
+            controller.refers_to(kind, &ObjectName::new(namespace, name))
+        };
+        let all = named.split(' ').chain(others.split(' '));
+        assert_eq!(
+            Vec::from_iter(all.filter(starts)).join(" "),
+            named,
+            "{kind}"
+        );
+    }
+}

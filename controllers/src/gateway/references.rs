@@ -1,0 +1,92 @@
+//! Which Services, Secrets, ConfigMaps and Namespaces the Gateway API's objects name, permitted or not.
+//!
+//! Invariant: the plan reads no other object of these kinds, so no other object's change has to start one.
+
+use std::sync::Arc;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::gateway::objects::{BackendTlsPolicy, Gateway, Reference};
+use corten_api::rules::gateway::route::Route;
+use corten_client::cache::Cache;
+use corten_client::{Object, ObjectName};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::{GatewayStatus, address};
+
+const BY_REFERENT: &str = "gateway-referent";
+
+impl GatewayStatus {
+    /// Whether a Gateway, route or policy names the object. It takes constant time.
+    pub(super) fn refers_to(&self, kind: &str, object: &ObjectName) -> bool {
+        let (key, (http, grpc, tls)) = (key(kind, &object.namespace, &object.name), &self.routes);
+        has(&self.gateways, &key, of_gateway)
+            || has(&self.referents.policies, &key, of_policy)
+            || has(http, &key, |it| {
+                of_route(&Route::Http(Arc::new(it.clone())))
+            })
+            || has(grpc, &key, |it| {
+                of_route(&Route::Grpc(Arc::new(it.clone())))
+            })
+            || has(tls, &key, |it| of_route(&Route::Tls(Arc::new(it.clone()))))
+    }
+}
+
+fn has<K: Object>(cache: &Cache<K>, key: &str, keys: fn(&K) -> Vec<String>) -> bool {
+    cache
+        .indexed(BY_REFERENT, keys)
+        .count_by_index(BY_REFERENT, key)
+        > 0
+}
+
+fn of_gateway(gateway: &Gateway) -> Vec<String> {
+    let own = key(
+        "Service",
+        gateway.metadata.namespace(),
+        &address::service_name(gateway),
+    );
+    let secrets = gateway
+        .spec
+        .listeners
+        .iter()
+        .flat_map(|it| &it.tls.certificate_refs);
+    secrets
+        .map(|it| key_of("Secret", &gateway.metadata, it))
+        .chain([own])
+        .collect()
+}
+
+fn of_policy(policy: &BackendTlsPolicy) -> Vec<String> {
+    let namespace = policy.metadata.namespace();
+    let bundles = policy
+        .config_maps()
+        .flatten()
+        .map(|it| key("ConfigMap", namespace, it));
+    bundles
+        .chain(
+            policy
+                .services()
+                .map(|it| key("Service", namespace, &it.name)),
+        )
+        .collect()
+}
+
+fn of_route(route: &Route) -> Vec<String> {
+    let own = key("Namespace", "", route.metadata().namespace());
+    route
+        .backends()
+        .map(|it| key_of("Service", route.metadata(), it))
+        .chain([own])
+        .collect()
+}
+
+fn key_of(kind: &str, from: &ObjectMeta, to: &Reference) -> String {
+    key(
+        kind,
+        to.namespace.as_deref().unwrap_or(from.namespace()),
+        &to.name,
+    )
+}
+
+fn key(kind: &str, namespace: &str, name: &str) -> String {
+    format!("{kind}/{namespace}/{name}")
+}
