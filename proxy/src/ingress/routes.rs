@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::rules::gateway::route::{Route as GatewayRoute, RouteKind};
+use corten_api::rules::ingress::htpasswd_secret;
 use corten_api::rules::{MetaExt, gateway};
 use corten_client::ObjectName;
 use corten_ingress::model::{Frontend, Host, HostKey, Ports, Route, Settings, Source};
@@ -153,7 +154,7 @@ impl Routes {
     ) -> Rebuilt {
         let needs_gateways = objects
             .iter()
-            .any(|key| !matches!(key, PartKey::Ingress(_)));
+            .any(|key| !matches!(key, PartKey::Ingress(_) | PartKey::TlsPolicy(_)));
         let (classes, gateways, grants) = sources
             .filter(|_| needs_gateways)
             .map(|it| {
@@ -169,10 +170,9 @@ impl Routes {
             objects.extend(self.set_gateways(&gateways));
         }
         let old_default = self.oldest_default().cloned();
-        // Its users can change while the object stays the same.
         let is_default_stale = old_default
             .as_ref()
-            .is_some_and(|it| objects.contains(&PartKey::Ingress(ObjectName::of(&**it))));
+            .is_some_and(|it| has_stale_guards(it, &objects));
         let (mut rebuilt, mut patterns) = (Rebuilt::default(), BTreeSet::new());
         for key in objects {
             let part = sources.and_then(|sources| match &key {
@@ -440,6 +440,13 @@ fn source_of(owner: &Owner) -> Arc<Source> {
         namespace,
         name,
     })
+}
+
+/// Whether what guards an Ingress's routes may have changed while the object has not: the settings, or its users.
+fn has_stale_guards(ingress: &Ingress, changed: &BTreeSet<PartKey>) -> bool {
+    changed.contains(&PartKey::Settings)
+        || htpasswd_secret(&ingress.metadata).is_some()
+            && changed.contains(&PartKey::Ingress(ObjectName::of(ingress)))
 }
 
 fn sorted((mut host, mut routes): Unsorted) -> Host {

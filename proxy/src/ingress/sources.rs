@@ -126,7 +126,11 @@ impl Sources {
             })
             .await;
         queue
-            .follow(&self.settings, version, |_| Some(Key::Settings))
+            .follow(
+                &self.settings,
+                |it| it.data.clone(),
+                |_| Some(Key::Settings),
+            )
             .await;
         queue
             .follow(&self.classes, is_built_in, |_| Some(Key::IngressClasses))

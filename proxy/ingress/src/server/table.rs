@@ -13,7 +13,7 @@ use crate::path::parameter;
 #[derive(Clone, Default)]
 pub(super) struct Table {
     pub(super) settings: Arc<Settings>,
-    frontends: std::collections::BTreeMap<Frontend, Hosts>,
+    frontends: imbl::OrdMap<Frontend, Hosts>,
     pub(super) backends: HashMap<String, Arc<Backend>>,
     certificates: HashMap<String, Arc<KeyPair>>,
 }

@@ -252,6 +252,29 @@ fn the_work_of_a_change_does_not_depend_on_the_size_of_the_cluster() {
 }
 
 #[test]
+fn a_new_certificate_of_the_default_backend_rebuilds_only_its_own_hosts() {
+    let work = |size| {
+        let (mut cluster, mut state) = (Cluster::new(size), State::new("n0", true));
+        cluster.set("Ingress", 1, Some((1, 1 << 6)));
+        let view = View {
+            sources: &sources(&Vec::from_iter(cluster.objects.into_values())),
+            inputs: &Inputs::default(),
+            admits: &|_, _| true,
+        };
+        state.update(cluster.all, &view);
+        state.new_warnings(&BTreeMap::new());
+        state.work = 0;
+        state.update(
+            [Key::Content(Content::KeyPair, ObjectName::new("n0", "n1"))].into(),
+            &view,
+        );
+        assert!(state.work > 0);
+        state.work
+    };
+    assert_eq!(work(4), work(100));
+}
+
+#[test]
 fn a_delta_has_exactly_the_changed_entries_of_a_large_table() {
     let mut config = Config::default();
     for round in 0..3000 {
