@@ -42,7 +42,7 @@ impl RootCertificates {
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return,
-                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
+                () = corten_base::ticks::next(RELOAD_INTERVAL) => {}
             }
             if self.reload() {
                 changed();

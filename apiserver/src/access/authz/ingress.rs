@@ -71,7 +71,7 @@ pub(super) fn follow(
                         .follow(Resource { group, name }, sender.clone())
                         .await;
                     drop(sender.send(Change::Reset(Default::default())).await);
-                    tokio::time::sleep(RETRY).await;
+                    corten_base::ticks::next(RETRY).await;
                 }
             };
             let receive = async {
