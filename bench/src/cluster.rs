@@ -150,8 +150,10 @@ pub async fn run(args: &Args) -> Result<()> {
             let row = [(binaries.side, vec![turn])];
             progress.add(name, &row)?;
             sides.extend(row);
-            for (cause, count) in std::mem::take(&mut *cluster.admin.counters.causes.lock()) {
-                print_line(&format!("{count} retries after: {cause}"));
+            for (count, cause) in
+                std::mem::take(&mut *cluster.admin.counters.causes.lock()).into_values()
+            {
+                print_line(&format!("{count} retries after errors like: {cause}"));
             }
             if has_failed {
                 print_line(&format!("\nNot done: {}", cluster.describe()));

@@ -56,8 +56,8 @@ pub(super) struct Counters {
     /// Requests that are being retried, and watches that are not open.
     pub(super) waiting: Counter,
     pub(super) retries: Counter,
-    /// The retries, by the beginning of their error.
-    pub(super) causes: parking_lot::Mutex<BTreeMap<String, usize>>,
+    /// The retries, by the beginning of their error: their number, and the first whole error.
+    pub(super) causes: parking_lot::Mutex<BTreeMap<String, (usize, String)>>,
     pub(super) last_error: parking_lot::Mutex<String>,
     /// The pods that live nodes have now, and all that any has had.
     pub(super) pods: Counter,
@@ -118,12 +118,12 @@ impl Client {
 
     async fn pause(&self, error: String, backoff: &mut Backoff) {
         self.counters.retries.increment();
-        *self
-            .counters
+        self.counters
             .causes
             .lock()
             .entry(error.chars().take(18).collect())
-            .or_default() += 1;
+            .or_insert_with(|| (0, error.clone()))
+            .0 += 1;
         *self.counters.last_error.lock() = error;
         tokio::time::sleep(backoff.next_delay()).await;
     }
