@@ -81,12 +81,7 @@ impl Release {
             Subcommands::Remove { version } => {
                 let users = users(layout, version);
                 ensure!(users.is_empty(), "release {version} is in use by: {users}");
-                let dir = layout.release_dir(&version.to_string());
-                if dir.exists() {
-                    // The launcher first: without it, what a kill leaves behind does not count as staged.
-                    let _ = std::fs::remove_file(dir.join("bin/corten"));
-                    std::fs::remove_dir_all(dir)?;
-                }
+                release::remove(layout, version)?;
             }
             Subcommands::RunStep => {
                 let _guard = telemetry::init(telemetry, "upgrade")?;

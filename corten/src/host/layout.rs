@@ -101,6 +101,11 @@ impl Layout {
             .join(format!("var/log/corten/{}.log", unit.name()))
     }
 
+    /// The command `corten` on a host without the Debian package; `install.sh` makes it.
+    pub fn command_link(&self) -> PathBuf {
+        self.root.join("usr/local/bin/corten")
+    }
+
     /// All releases. Not below `/var`, from where SELinux lets no service start.
     pub fn releases_dir(&self) -> PathBuf {
         self.root.join("opt/corten")

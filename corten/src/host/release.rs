@@ -87,8 +87,30 @@ pub fn require_staged(layout: &Layout, version: Version) -> Result<()> {
     Ok(())
 }
 
+/// Deletes a release, whether or not a unit uses it. Fails if its files or the command's link cannot be changed.
+pub fn remove(layout: &Layout, version: Version) -> Result<()> {
+    link_newest(layout, Some(version))?;
+    let dir = layout.release_dir(&version.to_string());
+    if dir.exists() {
+        // The launcher first: without it, what a kill leaves behind does not count as staged.
+        let _ = std::fs::remove_file(dir.join("bin/corten"));
+        std::fs::remove_dir_all(dir)?;
+    }
+    Ok(())
+}
+
+/// The command is that of the newest release, as with the Debian packages.
+fn link_newest(layout: &Layout, except: Option<Version>) -> Result<()> {
+    match staged(layout).into_iter().rfind(|it| Some(*it) != except) {
+        Some(newest) => super::releases::move_command(layout, &newest.to_string()),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
+
     use super::*;
 
     #[test]
@@ -107,6 +129,34 @@ mod tests {
         ] {
             assert_eq!(from.can_upgrade_to(to.parse().unwrap()), allowed, "{to}");
         }
+    }
+
+    #[test]
+    fn the_command_is_the_newest_release_unless_the_operator_has_made_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let add = |version: &str| {
+            let file = dir.path().join(version);
+            std::fs::write(&file, format!("#!/bin/sh\necho corten {version}")).unwrap();
+            stage(&layout, &file, None).unwrap()
+        };
+        let (link, first) = (layout.command_link(), add("0.1.0"));
+        let runs = |version| std::fs::read_to_string(&link).unwrap().ends_with(version);
+        std::fs::create_dir_all(link.parent().unwrap()).unwrap();
+        symlink(layout.release_dir("0.1.0").join("bin/corten"), &link).unwrap();
+        let newest = add("0.2.0");
+        add("0.1.1");
+        assert!(runs("0.2.0"));
+        remove(&layout, first).unwrap();
+        remove(&layout, newest).unwrap();
+        assert!(runs("0.1.1"));
+
+        std::fs::remove_file(&link).unwrap();
+        symlink(dir.path().join("0.1.0"), &link).unwrap();
+        add("0.2.0");
+        assert!(runs("0.1.0"));
     }
 
     #[test]

@@ -48,14 +48,32 @@ pub fn activate(layout: &Layout, unit: Unit, version: &str) -> Result<()> {
     if active(layout, unit).is_ok_and(|current| current == version) {
         return Ok(());
     }
-    let link = layout.link(unit);
+    replace_link(&layout.link(unit), &Path::new("..").join(version))
+}
+
+/// Points the command that `install.sh` has linked to this release. Anything else at its path is left alone.
+pub(super) fn move_command(layout: &Layout, version: &str) -> Result<()> {
+    let (link, launcher) = (
+        layout.command_link(),
+        layout.release_dir(version).join("bin/corten"),
+    );
+    match fs::read_link(&link) {
+        Ok(old) if old != launcher && old.ancestors().nth(3) == Some(&layout.releases_dir()) => {
+            replace_link(&link, &launcher)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn replace_link(link: &Path, target: &Path) -> Result<()> {
+    let dir = link.parent().context("the link is in no directory")?;
     let replace = || {
-        fs::create_dir_all(layout.links_dir())?;
+        fs::create_dir_all(dir)?;
         let partial = link.with_extension("partial");
         super::remove_path(&partial)?;
-        symlink(Path::new("..").join(version), &partial)?;
-        fs::rename(partial, &link)?;
-        File::open(layout.links_dir())?.sync_all()
+        symlink(target, &partial)?;
+        fs::rename(partial, link)?;
+        File::open(dir)?.sync_all()
     };
     replace().with_context(|| format!("cannot write the link {}", link.display()))
 }

@@ -38,7 +38,9 @@ pub fn stage(layout: &Layout, file: &Path, sha256: Option<&str>) -> Result<Versi
     let staged = unpack(file, &scratch).and_then(|release| install(layout, &release));
     let _ = fs::remove_dir_all(&scratch);
     releases.sync_all()?;
-    staged.with_context(|| format!("cannot stage {}", file.display()))
+    let version = staged.with_context(|| format!("cannot stage {}", file.display()))?;
+    super::link_newest(layout, None)?;
+    Ok(version)
 }
 
 /// Returns the directory, at or below `scratch`, that holds `bin/corten`.
