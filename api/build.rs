@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 /// The Kubernetes version whose descriptions are taken; the same as in `xtask/src/codegen.rs`.
-const VERSION: &str = "v1_35";
+const VERSION: &str = "v1_37";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

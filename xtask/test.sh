@@ -3,6 +3,8 @@
 # usage: test.sh short [REGEX] | long | suite NAME
 . "$(dirname "$0")/setup/env.sh"
 cd "$CORTEN_ROOT"
+# The test of the generated schema reads Go modules.
+. xtask/setup/go.sh
 export CORTEN_CACHE
 # Always the whole workspace, so that every step shares one set of features and nothing is built twice.
 nextest() { cargo nextest "$1" --workspace --locked "${@:2}"; }
@@ -30,10 +32,10 @@ install_for() {
     local tools=xtask/setup/tools.sh
     case "$1" in
         *helm_3*) $tools helm-3 ;;
-        *" clients::kubectl_"*) $tools kubectl-1.{33,34,36,37} kustomize ;;
+        *" clients::kubectl_"*) $tools kubectl-1.{35,36} kustomize ;;
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
-        *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko; . xtask/setup/go.sh ;;
+        *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko ;;
         *" cri::crictl_"*) $tools crictl kubelet ;;
         *" storage::snapshots::upstreams_"*) $tools snapshot-{controller,manifests} ;;
         *generic_device_plugin*) $tools generic-device-plugin{,-manifest} ;;
@@ -44,7 +46,6 @@ install_for() {
         *" gateway::"*) $tools gateway-{conformance,echo} coredns ;;
         *" ecosystem::"*::*) xtask/setup/ecosystem.sh "$(cut -d: -f3 <<< "${1#* }")" ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
-        *"::ecosystem::"*) . xtask/setup/go.sh ;;
         *"::upstream oracle::"*) $tools oracle cel-oracle ;;
         *"::upstream controllers::"*) $tools kube-apiserver kube-controller-manager ;;
         *"::upstream server::"* | *" upstream::"*) $tools kube-apiserver ;;

@@ -202,7 +202,10 @@ pub fn has_history(group: &str, resource: &str) -> bool {
         (group, resource),
         ("" | "events.k8s.io", "events")
             | ("coordination.k8s.io", _)
-            | ("certificates.k8s.io", "certificatesigningrequests")
+            | (
+                "certificates.k8s.io",
+                "certificatesigningrequests" | "podcertificaterequests"
+            )
             | ("networking.k8s.io", "ipaddresses")
             | ("resource.k8s.io", "resourceslices")
             | (

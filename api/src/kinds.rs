@@ -33,8 +33,13 @@ pub mod rbac;
 pub mod resource;
 pub mod scheduling;
 pub mod storage;
+pub mod storagemigration;
 
-pub use registry::{Group, Kinds, registry};
+pub use registry::{Group, Kinds, registry, served_at};
 
+#[cfg(test)]
+mod feature_tests;
+#[cfg(test)]
+mod level_tests;
 #[cfg(test)]
 mod tests;

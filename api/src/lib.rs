@@ -18,12 +18,13 @@
 //! strategy              what is special about a kind when it is written
 //! references            which objects a pod names
 //! rules                 what objects mean, for all components
+//! features              what not every API level has
 //! schema                the fields and types of the built-in kinds
 //! selector, validation  label and field selectors; names and addresses
 //! status                errors as the API reports them
 //! account_token, cron   claims of service account tokens; schedules
 //! field, meta           field paths and errors; metadata
-//! json                  reading JSON
+//! json, level           reading JSON; the API level
 //! ```
 #![warn(missing_docs)]
 
@@ -31,6 +32,7 @@ pub mod account_token;
 pub mod cron;
 pub mod custom;
 pub mod decode;
+pub mod features;
 pub mod field;
 #[cfg(test)]
 mod fuzz;
@@ -38,6 +40,7 @@ pub mod handle;
 pub mod history;
 pub mod json;
 pub mod kinds;
+pub mod level;
 pub mod managed;
 pub mod meta;
 pub mod openapi;

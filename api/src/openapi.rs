@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use corten_json::{Map, Value, json};
 
+use crate::level::ApiLevel;
 use crate::meta::GroupVersion;
 use crate::strategy::ResourceDescriptor;
 use crate::{kinds, schema};
@@ -35,7 +36,7 @@ pub const V3_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.
 pub const V3_PROTOBUF: &str = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
 
 /// The version of the API that is described.
-const API_VERSION: &str = "v1.35.0";
+const API_VERSION: &str = "v1.37.0";
 
 /// The OpenAPI version. The two differ mostly in layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,16 +55,19 @@ impl Dialect {
 }
 
 /// The v3 document of a group and version.
-pub fn v3(group: &str, version: &str) -> Value {
-    let mut found = Document::build(Dialect::V3, &kinds::registry().in_version(group, version));
+pub fn v3(group: &str, version: &str, level: ApiLevel) -> Value {
+    let mut found = Document::build(
+        Dialect::V3,
+        &kinds::served_at(level).in_version(group, version),
+    );
     let group_version = GroupVersion::new(group.to_owned(), version.to_owned());
     found.add_discovery_of(&group_version);
     found.into_v3()
 }
 
 /// The v3 documents of what belongs to no version, by path.
-pub fn v3_general() -> impl Iterator<Item = (String, Value)> {
-    general::all().into_iter().map(|general| {
+pub fn v3_general(level: ApiLevel) -> impl Iterator<Item = (String, Value)> {
+    general::all(level).into_iter().map(|general| {
         let mut document = Document::build(Dialect::V3, &[]);
         document.add_general(&general);
         (general.path, document.into_v3())
@@ -71,15 +75,15 @@ pub fn v3_general() -> impl Iterator<Item = (String, Value)> {
 }
 
 /// The v2 document of the whole API.
-pub fn v2() -> Value {
-    let all: Vec<&'static ResourceDescriptor> = kinds::registry().all().collect();
+pub fn v2(level: ApiLevel) -> Value {
+    let all: Vec<&'static ResourceDescriptor> = kinds::served_at(level).all().collect();
     let mut found = Document::build(Dialect::V2, &all);
-    for group in kinds::registry().groups() {
+    for group in kinds::served_at(level).groups() {
         for version in &group.versions {
             found.add_discovery_of(&GroupVersion::new(group.name, *version));
         }
     }
-    for general in general::all() {
+    for general in general::all(level) {
         found.add_general(&general);
     }
     let definitions = found.definitions();

@@ -87,7 +87,13 @@ pub fn readable_by_node(pod: &Value) -> Box<[(Referent, Box<str>)]> {
             all.push((Referent::Claim, claim.into()));
         }
     }
-    for generated in pod.at("status").list("resourceClaimStatuses") {
+    let extended = pod.at("status").opt("extendedResourceClaimStatus");
+    for generated in pod
+        .at("status")
+        .list("resourceClaimStatuses")
+        .iter()
+        .chain(extended)
+    {
         if let Some(claim) = generated["resourceClaimName"].as_str() {
             all.push((Referent::ResourceClaim, claim.into()));
         }

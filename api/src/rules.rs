@@ -6,6 +6,7 @@
 //!
 //! Invariant: no component has its own copy of a rule, so API server, scheduler, controllers and node agent agree.
 
+pub mod certificates;
 pub mod conditions;
 mod custom_kind;
 pub mod devices;
@@ -23,6 +24,7 @@ mod metadata;
 pub mod network_policy;
 pub mod node;
 pub mod node_affinity;
+pub mod node_features;
 pub mod pod;
 pub mod qos;
 pub mod quantity;

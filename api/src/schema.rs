@@ -1,9 +1,7 @@
 //! What fields the types of the API have, of which shape, and how lists and maps merge.
 //!
-//! The facts come from `generated/schema.tsv`, which `xtask codegen` derives from k8s-openapi and k8s-pb. It does not validate
+//! The facts come from `generated/schema.tsv`, which `xtask codegen` derives from k8s-openapi and upstream's Go modules. It does not validate
 //! values: `decode` does, and kinds do the rest. Invariant: the graph is built once, on first use, and never changes.
-
-pub(crate) mod pointers;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -12,13 +10,11 @@ use corten_json::Value;
 
 use crate::meta::GroupVersionKind;
 
-mod by_value;
 mod go_form;
 mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use by_value::{ByStruct, by_struct};
 pub use go_form::{from_go_form, to_go_form};
 
 /// The package of the types every group shares.
@@ -33,6 +29,8 @@ pub struct Type {
     pub gvk: Option<GroupVersionKind>,
     /// Whether the whole value is owned and replaced as one.
     pub atomic: bool,
+    /// The position in [`types`].
+    pub(crate) index: usize,
     /// Sorted by name.
     fields: Vec<Field>,
 }
@@ -50,6 +48,10 @@ pub struct Field {
     pub inlined: Vec<(u32, &'static str)>,
     /// Whether it must be present.
     pub required: bool,
+    /// Whether Go writes it even if it is zero or empty, as it lacks `omitempty`.
+    pub always_written: bool,
+    /// Whether it is a pointer in Go, so that zero differs from absent.
+    pub pointer: bool,
     /// How the list merges in server-side apply.
     pub list: ListKind,
     /// Whether the map or struct is owned and replaced as one.
@@ -239,6 +241,18 @@ impl Type {
         let end = self.name.rfind('.').unwrap_or(0);
         let start = self.name[..end].rfind('.').map_or(0, |at| at + 1);
         &self.name[start..]
+    }
+}
+
+impl Field {
+    /// Whether it is a struct that exists even if the client omits it, so that its presence has no meaning.
+    pub fn is_struct_by_value(&self) -> bool {
+        matches!(self.shape, Shape::Object(_)) && !self.pointer
+    }
+
+    /// Whether Go writes a zero value for it if the client omits it.
+    pub fn has_zero(&self) -> bool {
+        self.is_struct_by_value() || (self.always_written && !self.pointer)
     }
 }
 

@@ -6,6 +6,7 @@
 pub(crate) mod descriptor;
 pub(crate) mod disabled;
 pub mod duration;
+pub(crate) mod legacy_addresses;
 pub mod object_meta;
 mod operation;
 
@@ -16,8 +17,10 @@ use corten_json::Value;
 use jiff::Timestamp;
 use smallvec::SmallVec;
 
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, keep, object_at, remove, same, set};
+use crate::level::ApiLevel;
 use crate::validation::{addresses, names};
 
 pub use descriptor::{Column, ResourceDescriptor, Subresource};
@@ -96,8 +99,12 @@ pub enum NameRule {
     Subdomain,
     /// RFC 1123 label.
     Label,
-    /// RFC 1035 label, for Services.
+    /// RFC 1035 label.
     Label1035,
+    /// RFC 1123 label; before API level 37, RFC 1035 label.
+    Service,
+    /// RFC 1123 subdomain; from API level 37, without the suffix of admission configuration that comes from files.
+    Admission,
     /// Any single path segment, for RBAC.
     PathSegment,
     /// An IP address in its canonical form.
@@ -105,11 +112,24 @@ pub enum NameRule {
 }
 
 impl NameRule {
+    fn at(self, level: ApiLevel) -> Self {
+        match self {
+            Self::Service if !Feature::RelaxedServiceNameValidation.is_on(level) => Self::Label1035,
+            Self::Admission if !Feature::ManifestBasedAdmissionControlConfig.is_on(level) => {
+                Self::Subdomain
+            }
+            rule => rule,
+        }
+    }
+
     /// What is wrong with `name`; `prefix` when it is a `generateName`.
     pub fn check(self, name: &str, prefix: bool) -> Vec<String> {
         match self {
-            Self::Subdomain => names::subdomain(name, prefix),
-            Self::Label => names::label(name, prefix),
+            Self::Admission if !prefix && name.ends_with(".static.k8s.io") => {
+                vec![names::RESERVED_FOR_MANIFESTS.to_owned()]
+            }
+            Self::Subdomain | Self::Admission => names::subdomain(name, prefix),
+            Self::Label | Self::Service => names::label(name, prefix),
             Self::Label1035 => names::label_1035(name, prefix),
             Self::PathSegment => names::path_segment(name, prefix),
             Self::Ip => addresses::ip_errors(name),
@@ -126,6 +146,8 @@ pub enum Generation {
     First,
     /// With every change of `spec`.
     Spec,
+    /// Like `Spec` where the feature is on, and else like `None`.
+    SpecWith(Feature),
     /// With every change outside `metadata` and `status`.
     Content,
 }
@@ -213,8 +235,9 @@ pub trait Strategy: Send + Sync {
         self.default(object);
     }
 
-    /// Drops the fields of features that are off, unless `old` uses them. `old` is null for a new object.
-    fn drop_disabled(&self, _new: &mut Value, _old: &Value) {}
+    /// Sets the defaults and drops the values that depend on the API level. Runs for every write, after mutating admission
+    /// and before the hooks below. Whole fields need no code: [`crate::features`] lists them.
+    fn prepare_for_level(&self, _new: &mut Value, _operation: Operation<'_>, _level: ApiLevel) {}
 
     /// Sets what the server owns in a new object.
     fn init(&self, _object: &mut Value) {}
@@ -365,5 +388,12 @@ pub(crate) fn keep_client_metadata(new: &mut Value, old: &Value) {
 pub(crate) fn immutable(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     if !same(new, old) {
         errors.invalid(path, new, "field is immutable");
+    }
+}
+
+/// Like [`immutable`], for fields with upstream's declarative validation, which shows no value.
+pub(crate) fn declared_immutable(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if !same(new, old) {
+        errors.invalid(path, &Value::Null, "field is immutable");
     }
 }

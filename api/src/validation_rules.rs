@@ -15,7 +15,9 @@ use self::compile::Compiler;
 pub use self::declare::declare;
 use self::evaluate::Evaluation;
 use self::rule::Rule;
-use crate::field::{ErrorKind, FieldError, Path};
+use crate::features::Feature;
+use crate::field::{ErrorKind, Errors, FieldError, Path};
+use crate::level::ApiLevel;
 use crate::structural::VALIDATIONS;
 
 /// The compiled rules of one schema.
@@ -49,13 +51,21 @@ struct Node {
 }
 
 /// Validates the rules of a schema at `path`: their fields, types and estimated cost, and the defaults against them.
-pub fn check_schema(schema: &Value, path: &Path<'_>) -> Vec<FieldError> {
+pub fn check_schema(schema: &Value, path: &Path<'_>, level: ApiLevel) -> Vec<FieldError> {
     let mut compiler = Compiler {
+        errors: Errors::at(level),
         defaults: Some(Evaluation::new()),
         ..Compiler::default()
     };
     compiler.root(schema, path);
     compiler.finish(path)
+}
+
+/// Refuses CEL syntax that the release of the cluster's API level could not compile after a rollback.
+pub(crate) fn check_syntax_level(source: &str, path: &Path<'_>, errors: &mut Errors) {
+    if !Feature::CELEscapedFields.is_on(errors.level()) && corten_cel::has_escaped_field(source) {
+        errors.invalid(path, source, "compilation failed: unsupported syntax: '`'");
+    }
 }
 
 impl CompiledRules {

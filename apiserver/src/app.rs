@@ -36,6 +36,7 @@ use crate::handlers::history;
 use crate::handlers::resource_metrics::{self, ResourceMetrics};
 use crate::handlers::rest::{self, Api};
 use crate::handlers::streaming::{Agents, Streaming};
+use crate::handlers::zpages::ZPages;
 use crate::objects::Objects;
 use crate::registry::Registry;
 use crate::registry::admission::Admission;
@@ -118,7 +119,7 @@ impl Server {
     ) -> Result<Self, BuildError> {
         let inner = Shutdown::new();
         let store = Store::new(endpoints, Some(security::encryption(config)?));
-        let caches = Caches::with_limits(store.clone(), checked.cache);
+        let caches = Caches::with_limits(store.clone(), checked.cache, config.api_level);
         let allocators = Allocators {
             service_cidr: checked.service_cidr,
             node_ports: checked.node_ports,
@@ -147,6 +148,7 @@ impl Server {
             authorizer: Arc::clone(&authorizer),
             audit,
             admin: admin.clone(),
+            zpages: ZPages::new(&corten_json::Value::of(config)),
             rest: rest_handler(&registry, agents.clone()),
             grpc: grpc_handler(routes),
             publisher: Some(Publisher::new(&caches)),
@@ -319,6 +321,15 @@ fn read(path: &Path) -> Result<String, BuildError> {
         path: path.to_owned(),
         source,
     })
+}
+
+/// Finalizes an upgrade: raises the API level in `store` to this release's, if it is lower.
+///
+/// # Errors
+/// The store is unavailable or full. The call may be repeated.
+pub async fn raise_api_level(store: Channel) -> Result<(), crate::storage::Error> {
+    let store = Store::new(Endpoints::in_process(store), None);
+    Box::pin(store.raise_api_level(Some(corten_api::level::ApiLevel::LATEST))).await
 }
 
 /// A runtime whose threads have the stack that a server needs for deeply nested objects.

@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::Args;
+use corten_api::level::ApiLevel;
 use corten_api::rules::ip::{self, PerFamily};
 use corten_base::config::ConfigError;
 use corten_base::tls::TlsFiles;
@@ -52,6 +53,10 @@ pub struct Config {
     /// Whether the built-in ingress has an IngressClass, as the default. Default true.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub ingress_class: Option<bool>,
+    /// Raise the cluster's API level to this, 35 or 37. Older releases cannot run it afterwards. By default a new cluster
+    /// gets the latest, and any other keeps its level until an upgrade is finalized.
+    #[arg(long)]
+    pub api_level: Option<ApiLevel>,
     /// URLs of the store's members, as in https://10.0.0.1:2379. A real etcd will do too.
     #[arg(long, value_delimiter = ',')]
     pub store_endpoints: Vec<String>,

@@ -239,8 +239,10 @@ fn accept_headers() {
                 .expect("a request");
             *request.headers_mut() = headers.clone();
             let reply = match path {
-                "/apis" => crate::handlers::discovery::serve(&request),
-                _ => crate::handlers::openapi::serve(&request),
+                "/apis" => {
+                    crate::handlers::discovery::serve(&request, corten_api::level::ApiLevel::LATEST)
+                }
+                _ => crate::handlers::openapi::serve(&request, corten_api::level::ApiLevel::LATEST),
             };
             let code = reply.map_or_else(|status| status.code(), |reply| reply.status().as_u16());
             prop_assert!(matches!(code, 200 | 406), "{path}: {code}");

@@ -14,6 +14,7 @@ pub mod rest;
 pub mod streaming;
 mod unstored;
 pub(crate) mod version;
+pub mod zpages;
 
 /// A list as the audit log shows it, whatever encoding the client asked for.
 fn list_for_audit(

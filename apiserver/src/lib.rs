@@ -32,7 +32,7 @@ pub mod server;
 pub mod storage;
 
 pub use access::user::User;
-pub use app::{Server, runtime};
+pub use app::{Server, raise_api_level, runtime};
 pub use config::Config;
 
 #[cfg(test)]

@@ -37,6 +37,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_api::kinds;
+use corten_api::level::ApiLevel;
 use corten_api::status::Status;
 use corten_json::Value;
 use parking_lot::RwLock;
@@ -110,6 +112,10 @@ impl Registry {
     ) -> Self {
         let pods = caches.named("", "pods").expect("pods are a stored kind");
         authorizer.read_pods_from(Arc::<ResourceCache>::clone(pods));
+        let requests = caches
+            .named("certificates.k8s.io", "podcertificaterequests")
+            .expect("a stored kind");
+        authorizer.read_certificate_requests_from(Arc::<ResourceCache>::clone(requests));
         Self {
             dynamic: admission::dynamic::DynamicAdmission::new(&caches),
             converter: custom::Converter::new(&caches),
@@ -147,6 +153,29 @@ impl Registry {
     /// The watch caches, for readers inside the server.
     pub fn caches(&self) -> &Arc<Caches> {
         &self.caches
+    }
+
+    /// The cluster's API level. Fails with 404 if that lacks the target's kind.
+    ///
+    /// Writes and all of REST ask this. Components may read such a kind: their empty caches then fill once the level rises.
+    pub(crate) async fn level_serving(&self, target: &Target) -> Result<ApiLevel, Status> {
+        let serves = |level| {
+            level == ApiLevel::LATEST
+                || target.descriptor.built_in().is_none_or(|kind| {
+                    kinds::served_at(level)
+                        .resource(kind.group, kind.version, kind.resource)
+                        .is_some()
+                })
+        };
+        let mut level = self.caches.loaded_level().await?;
+        if !serves(level) {
+            // The client may have discovered the kind on a server that saw the level rise earlier.
+            Box::pin(self.caches.wait_fresh()).await?;
+            level = self.caches.loaded_level().await?;
+        }
+        serves(level)
+            .then_some(level)
+            .ok_or_else(Status::no_such_path)
     }
 
     fn virtual_resource(&self, target: &Target) -> Option<Arc<dyn VirtualResource>> {

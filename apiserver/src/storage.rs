@@ -9,6 +9,7 @@ pub mod crypt;
 mod endpoints;
 pub mod history;
 mod leases;
+pub(crate) mod level;
 mod presence;
 mod read_index;
 mod txn;

@@ -25,9 +25,9 @@ pub fn long() -> &'static str {
     &TEXT
 }
 
-/// The Kubernetes release whose API is spoken: `v1.35.0` with ours as build metadata.
+/// The Kubernetes release whose API is spoken: `v1.37.0` with ours as build metadata.
 pub fn kubernetes() -> &'static str {
-    static TEXT: LazyLock<String> = LazyLock::new(|| format!("v1.35.0+corten.{}", version()));
+    static TEXT: LazyLock<String> = LazyLock::new(|| format!("v1.37.0+corten.{}", version()));
     &TEXT
 }
 

@@ -14,6 +14,8 @@ pub const RUNTIME_BUDGET: u64 = 10_000_000;
 /// The cost budget of the match conditions of one webhook or policy.
 pub const MATCH_CONDITIONS_BUDGET: u64 = 2_500_000;
 
+/// cel-go's limit for `lists.range`.
+pub(crate) const RANGE_MAX: i64 = 1_000_000;
 pub(crate) const LIST_COST: u64 = 10;
 pub(crate) const MAP_COST: u64 = 30;
 pub(crate) const OBJECT_COST: u64 = 40;

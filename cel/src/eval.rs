@@ -129,7 +129,8 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         match self.eval(&args[0])? {
             Value::Optional(None) => self.eval(&args[1]),
             Value::Optional(Some(value)) if unwrap => Ok((*value).clone()),
-            present => Ok(present),
+            present @ Value::Optional(_) => Ok(present),
+            _ => Err(no_overload()),
         }
     }
 

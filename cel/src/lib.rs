@@ -35,7 +35,7 @@ pub use env::{Env, Program};
 pub use error::{CompileError, EvalError};
 pub use eval::bindings::Bindings;
 pub use library::authorizer::{AccessCheck, Authorizer, Decision};
-pub use parser::is_identifier;
+pub use parser::{has_escaped_field, is_identifier};
 pub use pattern::{Pattern, PatternError};
 pub use types::Type;
 pub use value::Value;

@@ -155,9 +155,10 @@ impl<'s> Parser<'s> {
     fn member(&mut self, operand: Expr) -> Parsed {
         let dot = self.expect(".")?;
         let access = self.access();
-        let name = self.word()?;
+        let is_word = matches!(self.peek().class, Class::Word);
+        let name = self.field()?;
         let mut args = vec![operand];
-        if access == Access::Required && self.peek().text == "(" {
+        if is_word && access == Access::Required && self.peek().text == "(" {
             let offset = self.arguments(&mut args)?;
             return macros::method(name, args, offset, self.bind);
         }
@@ -188,7 +189,7 @@ impl<'s> Parser<'s> {
         let offset = self.expect("{")?;
         let mut fields = Vec::new();
         let values = self.entries("}", &mut |parser, _| {
-            fields.push(parser.word()?.into());
+            fields.push(parser.field()?.into());
             parser.expect(":").map(drop)
         })?;
         Expr::new(
@@ -285,6 +286,19 @@ impl<'s> Parser<'s> {
         }
     }
 
+    fn field(&mut self) -> Parsed<&'s str> {
+        let Token {
+            class: Class::Escaped,
+            text,
+            ..
+        } = *self.peek()
+        else {
+            return self.word();
+        };
+        self.position += 1;
+        Ok(text.trim_matches('`'))
+    }
+
     fn word(&mut self) -> Parsed<&'s str> {
         let Token {
             class: Class::Word,
@@ -330,6 +344,14 @@ impl<'s> Parser<'s> {
             format!("Syntax error: mismatched input '{text}' expecting {expected}"),
         )
     }
+}
+
+/// Whether `source` has a field name in backticks, which Kubernetes 1.35 cannot parse.
+pub fn has_escaped_field(source: &str) -> bool {
+    let is_escaped = |token: &Token<'_>| matches!(token.class, Class::Escaped);
+    source.contains('`')
+        && source.chars().count() <= SOURCE_MAX
+        && lexer::tokens(source).is_ok_and(|all| all.iter().any(is_escaped))
 }
 
 fn precedence(symbol: &str) -> Option<u8> {

@@ -51,6 +51,7 @@ fn ready_urls(slice: &EndpointSlice) -> Vec<String> {
     let addresses: BTreeSet<SocketAddr> = slice
         .endpoints
         .iter()
+        .flatten()
         .filter(|endpoint| endpoint.conditions.as_ref().and_then(|c| c.ready) != Some(false))
         .flat_map(|endpoint| &endpoint.addresses)
         .filter_map(|ip| Some(SocketAddr::new(ip.parse().ok()?, port)))

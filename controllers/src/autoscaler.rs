@@ -25,6 +25,7 @@ fn set_condition(
         reason: Some(reason.to_owned()),
         message: Some(message.to_owned()),
         last_transition_time: Some(Time(now)),
+        observed_generation: None,
     };
     conditions::set(conditions, new);
 }

@@ -1,8 +1,9 @@
 //! CertificateSigningRequests: `approver` approves authorized kubelet requests and `cleaner` deletes old requests. The
-//! signer is in `signing`.
+//! signer is in `signing`. `pod_cleaner` deletes old PodCertificateRequests.
 
 pub mod approver;
 pub mod cleaner;
+pub(crate) mod pod_cleaner;
 
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,

@@ -3,7 +3,7 @@
 use corten_api::rules::MetaExt;
 use corten_api::rules::storage;
 use corten_client::ObjectName;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 /// The index of pods by the claims that they name; see [`claims_of`].
 pub(crate) const BY_CLAIM: &str = "claim";
@@ -34,4 +34,13 @@ pub(crate) fn claims_of_pod(pod: &Pod) -> Vec<ObjectName> {
     storage::pod_claims(pod)
         .map(|(_, name)| ObjectName::new(namespace, name))
         .collect()
+}
+
+/// Whether a pod of the claim's namespace names it. An ephemeral volume never uses another's claim of the same name.
+pub(crate) fn refers_to(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let is_own =
+        || storage::claim::check_owner(claim, pod.metadata.name(), pod.metadata.uid()).is_ok();
+    storage::pod_claims(pod).any(|(volume, name)| {
+        name == claim.metadata.name() && (volume.ephemeral.is_none() || is_own())
+    })
 }

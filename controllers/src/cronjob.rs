@@ -79,8 +79,10 @@ impl CronJobs {
         let new = change.object();
         let uid = || new.metadata.uid().to_owned();
         let schedule = |cron_job: &CronJob| {
-            let spec = cron_job.spec.as_ref();
-            spec.map(|spec| (spec.schedule.clone(), spec.time_zone.clone()))
+            (
+                cron_job.spec.schedule.clone(),
+                cron_job.spec.time_zone.clone(),
+            )
         };
         if change.is_removed() {
             self.rescheduled.lock().remove(&uid());
@@ -151,9 +153,7 @@ impl Controller for CronJobs {
         let Some(cron_job) = &view.cron_job else {
             return Plan::nothing();
         };
-        let Some(spec) = &cron_job.spec else {
-            return Plan::nothing();
-        };
+        let spec = &cron_job.spec;
         let mut run = Run {
             cron_job,
             spec,

@@ -101,12 +101,12 @@ pub struct View {
 impl Versioned for DaemonSet {
     const HASH_LABEL: &'static str = pod::HASH_LABEL;
 
-    fn template(&self) -> Option<&PodTemplateSpec> {
-        self.spec.as_ref().map(|spec| &spec.template)
+    fn template(&self) -> &PodTemplateSpec {
+        &self.spec.template
     }
 
-    fn selector(&self) -> Option<&LabelSelector> {
-        self.spec.as_ref().map(|spec| &spec.selector)
+    fn selector(&self) -> &LabelSelector {
+        &self.spec.selector
     }
 
     fn collisions(&self) -> i32 {
@@ -118,19 +118,16 @@ impl Versioned for DaemonSet {
 }
 
 fn min_ready_seconds(set: &DaemonSet) -> i32 {
-    let spec = set.spec.as_ref();
-    spec.and_then(|spec| spec.min_ready_seconds).unwrap_or(0)
+    set.spec.min_ready_seconds.unwrap_or(0)
 }
 
 fn matches(set: &DaemonSet, pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref();
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| rules::selector::selects(selector, labels))
+    rules::selector::selects(&set.spec.selector, labels)
 }
 
 fn selects_all(set: &DaemonSet) -> bool {
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_none_or(|selector| *selector == LabelSelector::default())
+    set.spec.selector == LabelSelector::default()
 }
 
 /// The pods grouped by target node, and the placement verdict for each node.
@@ -279,9 +276,7 @@ impl Controller for DaemonSets {
         let fits = |pod: &Pod| matches(set, pod);
         let mine = ownership::keep(set, &view.owned, &view.orphans, fits, &mut plan);
         label(&history, &mut plan);
-        let Some(current) = history.current(set, &mut plan) else {
-            return plan;
-        };
+        let current = history.current(set, &mut plan);
         if merge_equal(&history, &current, &mine, &view.omitted, &mut plan) {
             // Continue in the next reconcile, once the pods are relabelled.
             return plan;
@@ -409,8 +404,7 @@ fn prune(
     mine: &[Arc<Pod>],
     plan: &mut Plan,
 ) {
-    let spec = set.spec.as_ref();
-    let limit = spec.and_then(|s| s.revision_history_limit);
+    let limit = set.spec.revision_history_limit;
     let limit = usize::try_from(limit.unwrap_or(history::LIMIT)).unwrap_or(0);
     let live: BTreeSet<&str> = mine.iter().map(|pod| pod::hash(pod)).collect();
     let is_current = |other: &ControllerRevision| other.metadata.name == current.metadata.name;

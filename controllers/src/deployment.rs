@@ -106,10 +106,7 @@ fn manager(set: &ReplicaSet) -> Option<ObjectName> {
 }
 
 fn matches(deployment: &Deployment, set: &ReplicaSet) -> bool {
-    deployment
-        .spec
-        .as_ref()
-        .is_some_and(|spec| rules::selector::selects(&spec.selector, set.metadata.labels.as_ref()))
+    rules::selector::selects(&deployment.spec.selector, set.metadata.labels.as_ref())
 }
 
 impl Controller for Deployments {
@@ -162,11 +159,7 @@ impl Controller for Deployments {
         let kept = view.owned.iter().filter(|set| matches(deployment, set));
         let all: Vec<Arc<ReplicaSet>> = kept.chain(&view.orphans).cloned().collect();
         let mut sets = Sets::of(deployment, &all);
-        let paused = deployment
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.paused)
-            .unwrap_or(false);
+        let paused = deployment.spec.paused.unwrap_or(false);
         let rolls = !paused && !scaling::is_scaling(deployment, &sets);
         if !rolls {
             sets.renumber(deployment, &mut plan);

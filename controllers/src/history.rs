@@ -41,10 +41,10 @@ pub(crate) trait Versioned: Selecting {
     const HASH_LABEL: &'static str;
 
     /// The pod template to record.
-    fn template(&self) -> Option<&PodTemplateSpec>;
+    fn template(&self) -> &PodTemplateSpec;
 
     /// The selector that its revisions must match.
-    fn selector(&self) -> Option<&LabelSelector>;
+    fn selector(&self) -> &LabelSelector;
 
     /// `status.collisionCount`.
     fn collisions(&self) -> i32;
@@ -53,9 +53,7 @@ pub(crate) trait Versioned: Selecting {
 /// Whether an owner's selector takes these labels.
 fn fits<K: Versioned>(owner: &K, revision: &ControllerRevision) -> bool {
     let labels = revision.metadata.labels.as_ref();
-    owner
-        .selector()
-        .is_some_and(|selector| rules::selector::selects(selector, labels))
+    rules::selector::selects(owner.selector(), labels)
 }
 
 /// The revisions that a plan depends on.
@@ -118,7 +116,7 @@ impl History {
 
     /// The newest revision that has the owner's template, if there is one.
     pub(crate) fn newest_equal<K: Versioned>(&self, owner: &K) -> Option<&Arc<ControllerRevision>> {
-        let wanted = data::of(owner.template()?);
+        let wanted = data::of(owner.template());
         let mut newest_first = self.all.iter().rev();
         newest_first.find(|revision| data::is_same(revision, &wanted))
     }
@@ -128,23 +126,26 @@ impl History {
         &self,
         owner: &K,
         plan: &mut Plan,
-    ) -> Option<Arc<ControllerRevision>> {
-        let template = owner.template()?;
+    ) -> Arc<ControllerRevision> {
+        let template = owner.template();
         let Some(equal) = self.newest_equal(owner) else {
             let created = self.create(owner, template);
             plan.push(Action::create(&created));
-            return Some(Arc::new(created));
+            return Arc::new(created);
         };
         let others = self.all.iter().filter(|other| !Arc::ptr_eq(other, equal));
         let different = others.filter(|other| !data::is_equal(other, equal));
-        let highest = different.map(|other| other.revision).max().unwrap_or(0);
-        if equal.revision > highest {
-            return Some(Arc::clone(equal));
+        let highest = different
+            .filter_map(|other| other.revision)
+            .max()
+            .unwrap_or(0);
+        if equal.revision > Some(highest) {
+            return Arc::clone(equal);
         }
         let mut raised = (**equal).clone();
-        raised.revision = highest + 1;
+        raised.revision = Some(highest + 1);
         plan.push(Action::merge(&raised, json!({"revision": raised.revision})));
-        Some(Arc::new(raised))
+        Arc::new(raised)
     }
 
     fn create<K: Versioned>(&self, owner: &K, template: &PodTemplateSpec) -> ControllerRevision {
@@ -171,8 +172,8 @@ impl History {
                 owner_references: Some(vec![controller_reference(owner)]),
                 ..ObjectMeta::default()
             },
-            data: Some(RawExtension(data)),
-            revision: self.all.last().map_or(0, |last| last.revision) + 1,
+            data: RawExtension(data),
+            revision: Some(self.all.last().and_then(|last| last.revision).unwrap_or(0) + 1),
         }
     }
 
@@ -219,7 +220,7 @@ pub(crate) fn collision<K: Versioned>(
     let namespace = owner.metadata().namespace();
     // A revision that is not cached yet may be our own. Only one that is known to differ is a collision.
     let rival = cache.get(namespace, name)?;
-    let wanted = data::of(owner.template()?);
+    let wanted = data::of(owner.template());
     let managed = controller_of(&rival.metadata);
     let ours = managed.is_none_or(|by| Some(&by.uid) == owner.metadata().uid.as_ref());
     if ours && fits(owner, &rival) && data::is_same(&rival, &wanted) {

@@ -15,7 +15,7 @@
 //! job, replicaset, autoscaler  controllers that stand alone
 //! endpoints, endpointslice
 //! ingress, servicecidr, node
-//! garbage, namespace
+//! garbage, namespace, migration
 //! volumes, protection
 //! resourceclaim, serviceaccount
 //! accounttoken, bootstraptoken
@@ -54,6 +54,7 @@ pub mod ingress;
 pub mod job;
 pub mod jobttl;
 pub mod loadbalancer;
+mod migration;
 mod names;
 pub mod namespace;
 pub mod node;

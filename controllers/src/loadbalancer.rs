@@ -147,7 +147,10 @@ impl LoadBalancers {
         });
         let own = slices.by_index(BY_SERVICE_NAME, &ObjectName::of(service).to_string());
         let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
-        for endpoint in own.iter().flat_map(|slice| &slice.endpoints) {
+        for endpoint in own
+            .iter()
+            .flat_map(|slice| slice.endpoints.iter().flatten())
+        {
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             if conditions.ready != Some(false) {
                 ready.extend(endpoint.node_name.clone());

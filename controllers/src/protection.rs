@@ -2,9 +2,10 @@
 //! VolumeAttributesClass until it is unused. Watches these kinds and pods. Admission adds the finalizer to new objects;
 //! these three controllers add it to older ones and remove it.
 
+pub(crate) mod unused;
+
 use std::sync::Arc;
 
-use corten_api::rules;
 use corten_api::rules::keys::{FINALIZER_ATTRIBUTES_CLASS, FINALIZER_CLAIM, FINALIZER_VOLUME};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -14,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 
-use crate::claims::{BY_CLAIM, claims_of};
+use crate::claims::{BY_CLAIM, claims_of, refers_to};
 use crate::finalizer;
 use crate::starter::Starter;
 
@@ -104,14 +105,7 @@ impl Controller for Claims {
     fn view(&self, key: &ObjectName) -> Self::View {
         let object = self.claims.get_named(key)?;
         let claim = format!("{}/{}", key.namespace, key.name);
-        let uses = |pod: &Arc<Pod>| {
-            let [name, uid] =
-                [&pod.metadata.name, &pod.metadata.uid].map(|it| it.as_deref().unwrap_or_default());
-            // An ephemeral volume never uses another's claim of the same name.
-            let is_own = rules::storage::claim::check_owner(&object, name, uid).is_ok();
-            rules::storage::pod_claims(pod)
-                .any(|(volume, name)| name == key.name && (is_own || volume.ephemeral.is_none()))
-        };
+        let uses = |pod: &Arc<Pod>| refers_to(pod, &object);
         let used = self.pods.by_index(BY_CLAIM, &claim).iter().any(uses);
         Some(View { object, used })
     }

@@ -11,10 +11,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::codec::Encode;
 use corten_api::json::{Value, json};
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::MetaExt;
+use corten_api::rules::devices::extended::{is_device_resource, resource_of};
 use corten_api::rules::quota::{self, Quantities};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
@@ -24,7 +26,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerStatus, PersistentVolumeClaim, Pod, ResourceQuota, Service,
 };
-use k8s_openapi::api::resource::v1::ResourceClaim;
+use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -48,6 +50,8 @@ pub struct Quotas {
     pub claims: Cache<PersistentVolumeClaim>,
     /// All ResourceClaims.
     pub device_claims: Cache<ResourceClaim>,
+    /// All DeviceClasses.
+    pub device_classes: Cache<DeviceClass>,
     /// The metadata of all kinds.
     pub graph: Graph,
     charges: RecentCharges,
@@ -62,6 +66,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         services: caches.of(),
         claims: caches.of(),
         device_claims: caches.of(),
+        device_classes: caches.of(),
         graph: graph.clone(),
         charges: RecentCharges::default(),
         usages: Mutex::default(),
@@ -72,6 +77,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .watch(&caches.of::<Pod>(), Quotas::of_pod)
         .watch(&caches.of::<Service>(), Quotas::of_service)
         .watch(&caches.of::<PersistentVolumeClaim>(), Quotas::of_claim)
+        .watch(&caches.of::<DeviceClass>(), Quotas::of_class)
         .watch(&caches.of::<ResourceClaim>(), Quotas::of_counted);
     for kind in graph.built_in.iter() {
         if kind.namespaced && !needs_full_object(kind.cache.target()) {
@@ -141,7 +147,7 @@ fn usage_changed(old: &Pod, new: &Pod) -> bool {
         || is_resized(old, new)
 }
 
-/// Whether a container's reported resources changed. The first report is ignored: admission already charged for it.
+/// Whether the reported resources of the pod or a container changed. The first report is ignored: admission already charged for it.
 fn is_resized(old: &Pod, new: &Pod) -> bool {
     fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
         pod.status.iter().flat_map(|status| {
@@ -151,12 +157,20 @@ fn is_resized(old: &Pod, new: &Pod) -> bool {
     }
     let has =
         |status: &ContainerStatus| (status.resources.clone(), status.allocated_resources.clone());
-    containers(old)
-        .filter(|before| before.resources.is_some())
-        .any(|before| {
-            let mut now = containers(new).filter(|now| now.name == before.name);
-            now.next().is_some_and(|now| has(now) != has(before))
-        })
+    let of_pod = |pod: &Pod| {
+        let status = pod.status.as_ref()?;
+        Some((
+            status.resources.clone()?,
+            status.allocated_resources.clone(),
+        ))
+    };
+    of_pod(old).is_some_and(|before| Some(before) != of_pod(new))
+        || containers(old)
+            .filter(|before| before.resources.is_some())
+            .any(|before| {
+                let mut now = containers(new).filter(|now| now.name == before.name);
+                now.next().is_some_and(|now| has(now) != has(before))
+            })
 }
 
 impl Quotas {
@@ -222,6 +236,32 @@ impl Quotas {
         }
     }
 
+    /// A class decides under which extended resource its claims count.
+    fn of_class(&self, _: &Change<DeviceClass>) -> Vec<ObjectName> {
+        let quotas = self
+            .quotas
+            .list()
+            .into_iter()
+            .filter(|it| limits_devices(it));
+        quotas.map(|quota| ObjectName::of(&*quota)).collect()
+    }
+
+    /// It depends on classes and pods, so it is not kept between recounts.
+    fn extended_usage(&self, claim: &ResourceClaim) -> Arc<Usage> {
+        Usage::fixed(quota::extended_usage_of_claim(
+            &claim.to_value().into(),
+            |class| resource_of(&*self.device_classes.get("", class)?).map(str::to_owned),
+            |pod| {
+                Some(
+                    self.pods
+                        .get(claim.metadata.namespace(), pod)?
+                        .to_value()
+                        .into(),
+                )
+            },
+        ))
+    }
+
     fn in_namespace_of<T: Cached>(&self, object: &T) -> Vec<ObjectName> {
         let namespace = object.meta().namespace();
         let quotas = self.quotas.list_namespace(namespace);
@@ -273,6 +313,10 @@ impl Controller for Quotas {
         objects.extend(usages.list(&self.services, &key.namespace));
         objects.extend(usages.list(&self.claims, &key.namespace));
         objects.extend(usages.list(&self.device_claims, &key.namespace));
+        if limits_devices(&quota) {
+            let claims = self.device_claims.list_namespace(&key.namespace);
+            objects.extend(claims.iter().map(|claim| self.extended_usage(claim)));
+        }
         self.usages.lock().insert(key.clone(), usages);
         View {
             objects,
@@ -317,6 +361,16 @@ impl Controller for Quotas {
         }
         plan
     }
+}
+
+/// Whether ResourceClaims may count under one of the quota's extended resources.
+fn limits_devices(quota: &ResourceQuota) -> bool {
+    let is_device = |name: &String| {
+        name.strip_prefix("requests.")
+            .is_some_and(is_device_resource)
+    };
+    hard_of(quota).keys().any(is_device)
+        && quota::matches_scopes(&Value::of(&quota.spec), "", "", &Value::Null)
 }
 
 fn hard_of(quota: &ResourceQuota) -> Quantities {

@@ -1,8 +1,9 @@
 //! ResourceClaim controllers. Watch pods, ResourceClaims and their templates. `generate` gives pods their claims, and
-//! `release` frees the devices of pods that have ended. The scheduler allocates.
+//! `release` frees the devices of pods that have ended. `taints` evicts the users of tainted devices. The scheduler allocates.
 
 mod generate;
 mod release;
+mod taints;
 #[cfg(test)]
 mod tests;
 
@@ -67,6 +68,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
             claims.map(|claim| ObjectName::of(&*claim)).collect()
         });
     starter.spawn(release);
+    taints::start(&objects, caches, starter);
 }
 
 impl Objects {

@@ -33,7 +33,7 @@ type Digests = BTreeMap<String, String>;
 trait Workload: Object {
     const CONTROLLER: &'static str;
 
-    fn template(&self) -> Option<&PodTemplateSpec>;
+    fn template(&self) -> &PodTemplateSpec;
 }
 
 macro_rules! workloads {
@@ -41,8 +41,8 @@ macro_rules! workloads {
         impl Workload for $kind {
             const CONTROLLER: &'static str = $name;
 
-            fn template(&self) -> Option<&PodTemplateSpec> {
-                self.spec.as_ref().map(|it| &it.template)
+            fn template(&self) -> &PodTemplateSpec {
+                &self.spec.template
             }
         }
     )*};
@@ -108,11 +108,7 @@ fn asks<K: Workload>(workload: &K) -> bool {
 
 /// What the containers can read. Credentials for image pulls are left out, because running pods do not need them.
 fn used_by<K: Workload>(workload: &K) -> Vec<String> {
-    let Some(spec) = workload
-        .template()
-        .and_then(|it| it.spec.as_ref())
-        .filter(|_| asks(workload))
-    else {
+    let Some(spec) = workload.template().spec.as_ref().filter(|_| asks(workload)) else {
         return Vec::new();
     };
     let mut spec = Value::of(spec);

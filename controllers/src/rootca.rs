@@ -1,6 +1,8 @@
 //! Root CA publisher: keeps the ConfigMap `kube-root-ca.crt`, with which pods verify the API server, in every active
 //! namespace. Watches Namespaces, these ConfigMaps and the CA file.
 
+mod trust_bundle;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,6 +38,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         tracing::info!("no root_ca_file: kube-root-ca.crt is not published");
         return;
     };
+    let publish_trust_bundle = trust_bundle::start(caches, starter, certificates.bundle());
     let maps = caches.named::<ConfigMap>(NAME);
     let controller = RootCa {
         bundle: certificates.bundle(),
@@ -48,6 +51,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         .watch(&maps, RootCa::of_map);
     let (queue, namespaces) = (runner.queue(), caches.of::<Namespace>());
     let reload = certificates.follow(starter.shutdown.clone(), move || {
+        publish_trust_bundle();
         // Every namespace has a copy of the bundle.
         for namespace in namespaces.list() {
             queue.add(ObjectName::of(&*namespace));

@@ -96,16 +96,16 @@ macro_rules! selecting {
     ($($kind:ty),+ => |$spec:ident| $labels:expr) => {$(
         impl Selecting for $kind {
             fn required_labels(&self) -> Option<&LabelMap> {
-                let $spec = self.spec.as_ref()?;
+                let $spec = &self.spec;
                 $labels
             }
         }
     )+};
 }
 
-selecting!(Service, ReplicationController => |spec| spec.selector.as_ref());
+selecting!(Service, ReplicationController => |spec| spec.as_ref()?.selector.as_ref());
 selecting!(Deployment, ReplicaSet, StatefulSet, DaemonSet => |spec| Some(match_labels(&spec.selector)));
-selecting!(Job, PodDisruptionBudget => |spec| spec.selector.as_ref().map(match_labels));
+selecting!(Job, PodDisruptionBudget => |spec| spec.as_ref()?.selector.as_ref().map(match_labels));
 
 #[cfg(test)]
 mod tests {

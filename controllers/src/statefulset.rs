@@ -96,12 +96,12 @@ impl Versioned for StatefulSet {
     // The label `controller-revision-hash` is for pods, and holds the whole name.
     const HASH_LABEL: &'static str = "controller.kubernetes.io/hash";
 
-    fn template(&self) -> Option<&PodTemplateSpec> {
-        self.spec.as_ref().map(|spec| &spec.template)
+    fn template(&self) -> &PodTemplateSpec {
+        &self.spec.template
     }
 
-    fn selector(&self) -> Option<&LabelSelector> {
-        self.spec.as_ref().map(|spec| &spec.selector)
+    fn selector(&self) -> &LabelSelector {
+        &self.spec.selector
     }
 
     fn collisions(&self) -> i32 {
@@ -114,17 +114,16 @@ impl Versioned for StatefulSet {
 
 /// How many pods are wanted.
 fn replicas(set: &StatefulSet) -> i32 {
-    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 fn min_ready_seconds(set: &StatefulSet) -> i32 {
-    let spec = set.spec.as_ref();
-    spec.and_then(|spec| spec.min_ready_seconds).unwrap_or(0)
+    set.spec.min_ready_seconds.unwrap_or(0)
 }
 
 /// Whether pods are replaced when the template changes.
 fn is_rolling(set: &StatefulSet) -> bool {
-    let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     let kind = strategy.and_then(|strategy| strategy.type_.as_deref());
     kind.is_none_or(|kind| kind == "RollingUpdate")
 }
@@ -136,9 +135,7 @@ fn name_of(set: &StatefulSet) -> &str {
 /// Whether a pod is the set's by its labels and its name.
 fn matches(set: &StatefulSet, pod: &Pod) -> bool {
     let labels = pod.metadata.labels.as_ref();
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| rules::selector::selects(selector, labels))
-        && identity::is_member(set, pod)
+    rules::selector::selects(&set.spec.selector, labels) && identity::is_member(set, pod)
 }
 
 impl StatefulSets {
@@ -227,9 +224,7 @@ impl Controller for StatefulSets {
             status::update(set, &pods, (&current, &update), 0, now, &mut plan);
             return plan;
         }
-        let Some(update) = history.current(set, &mut plan) else {
-            return plan;
-        };
+        let update = history.current(set, &mut plan);
         let reported = set
             .status
             .as_ref()
@@ -275,8 +270,7 @@ fn prune(
     (current, update): (&str, &str),
     plan: &mut Plan,
 ) {
-    let spec = set.spec.as_ref();
-    let limit = spec.and_then(|s| s.revision_history_limit);
+    let limit = set.spec.revision_history_limit;
     let Ok(limit) = usize::try_from(limit.unwrap_or(history::LIMIT)) else {
         return; // a negative limit means unlimited
     };

@@ -54,6 +54,8 @@ fn claimed_devices_reach_their_containers_and_are_released() -> Result<()> {
     a_shared_claim_stays_prepared_until_its_last_pod_is_gone(cluster, &driver)?;
     a_completed_pod_gives_up_its_generated_claim(cluster, &driver)?;
     a_claim_left_on_another_node_is_allocated_again(cluster)?;
+    a_health_report_shows_until_it_times_out(cluster, &driver)?;
+    extended_resources_share_a_device_until_it_is_tainted(cluster)?;
     bad_claims_are_refused(cluster)?;
     // The restarted agent deletes the slice of the absent driver after 30 s.
     shows(
@@ -187,6 +189,57 @@ fn a_claim_left_on_another_node_is_allocated_again(cluster: &Cluster) -> Result<
     cluster.ready(&["moved"], TIMEOUT)
 }
 
+fn a_health_report_shows_until_it_times_out(cluster: &Cluster, driver: &Driver) -> Result<()> {
+    let line = "get pod moved -o jsonpath={..allocatedResourcesStatus}";
+    shows(cluster, line, "claim:widget")?;
+    driver.report_unhealthy("hot", 600)?;
+    shows(cluster, line, r#""Unhealthy","message":"hot""#)?;
+    driver.report_unhealthy("hot", 1)?;
+    shows(cluster, line, "Unknown")
+}
+
+/// The claim `left` still has the large device, and counts under the quota.
+fn extended_resources_share_a_device_until_it_is_tainted(cluster: &Cluster) -> Result<()> {
+    let halves = json!([{"op": "add", "path": "/spec/devices/0/capacity/memory/requestPolicy", "value": {"default": "512Mi"}}]);
+    kubectl(
+        cluster,
+        &format!(
+            "patch resourceslice {} --type=json -p {halves}",
+            driver::NAME
+        ),
+    )?;
+    kubectl(
+        cluster,
+        r#"patch deviceclass widget -p {"spec":{"extendedResourceName":"a.io/widget"}}"#,
+    )?;
+    kubectl(cluster, "create quota named --hard=requests.a.io/widget=3")?;
+    shows(cluster, "get quota named", "1/3")?;
+    for (name, resource) in [
+        ("c", "a.io/widget"),
+        ("d", "deviceclass.resource.kubernetes.io/widget"),
+    ] {
+        let mut pod = pod(name, "", "");
+        pod["spec"]["resourceClaims"] = Value::Null;
+        pod["spec"]["containers"][0]["resources"] = json!({"limits": {resource: "1"}});
+        create(cluster, &[pod])?;
+        cluster.ready(&[name], TIMEOUT)?;
+        has(
+            &cluster.shell(name, "test -c /dev/widget && echo $CLAIM")?,
+            &[&format!("{name}-extended-resources-")],
+        )?;
+    }
+    let fourth = create(cluster, &[object("ResourceClaim", "more", request("true"))]);
+    has(&format!("{fourth:?}"), &["used: requests.a.io/widget=3"])?;
+    let rule = json!({"deviceSelector": {"device": "small"}, "taint": {"key": "broken", "effect": "NoExecute"}});
+    create(cluster, &[object("DeviceTaintRule", "broken", rule)])?;
+    shows(
+        cluster,
+        "get pods,resourceclaims -o jsonpath=[{.items[*].metadata.name}]",
+        "[job moved left]",
+    )?;
+    kubectl(cluster, "delete quota named").map(drop)
+}
+
 fn bad_claims_are_refused(cluster: &Cluster) -> Result<()> {
     let refused = |spec: &Value, why: &str| {
         let result = create(cluster, &[object("ResourceClaim", "bad", spec.clone())]);
@@ -241,7 +294,7 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 }
 
 fn slice(driver: &str) -> Value {
-    let device = |name, memory| json!({"name": name, "capacity": {"memory": {"value": memory}}});
+    let device = |name, memory| json!({"name": name, "allowMultipleAllocations": name == "small", "capacity": {"memory": {"value": memory}}});
     let spec = json!({"driver": driver, "nodeName": "h1", "devices": [device("small", "1Gi"), device("large", "4Gi")],
         "pool": {"name": "h1", "generation": 1, "resourceSliceCount": 1}});
     object("ResourceSlice", driver, spec)

@@ -3,6 +3,7 @@
 //! The commands are those of docs/runbooks/upgrade.md. The tests on six hosts are ignored: `make e2e SUITE=upgrade` runs them,
 //! and needs an otherwise idle machine.
 
+mod kinds;
 mod load;
 mod releases;
 mod workload;
@@ -11,10 +12,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use corten::cluster::roles::Role;
+use corten::dev::lab::Lab;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::shell::{ROOT, Shell};
 use corten_e2e::wait::until;
 
+use kinds::EveryKind;
 use load::Load;
 use releases::{OLD_LEVEL, Release};
 use workload::Workload;
@@ -104,6 +107,8 @@ fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Dura
     let (old, new) = install(cluster, &HOSTS, false)?;
     let upgrade = [&["upgrade", &new.version], options].concat();
     let workload = Workload::start(cluster)?;
+    let mut objects = EveryKind::discover(cluster)?;
+    objects.step(cluster)?;
     let load = Load::start(cluster, SERVERS)?;
 
     new.stage_defective(cluster, &HOSTS, "*'exec store'*", "exit 1")?;
@@ -135,18 +140,22 @@ fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Dura
             "leadership moved more than once"
         );
         all_run(cluster, &HOSTS, release)?;
-        ensure!(store_level(cluster)? == OLD_LEVEL, "the level was not held");
+        levels_are(cluster, OLD_LEVEL, 35)?;
+        objects.step(cluster)?;
     }
     wait_for_gauge(cluster, HALTED, |value| value == 0)?;
     wait_for_gauge(cluster, SOAK_STARTED, |value| value > 0)?;
     cluster.corten("h3", &["upgrade", "finalize"])?;
     wait_for_gauge(cluster, SOAK_STARTED, |value| value == 0)?;
-    ensure!(store_level(cluster)? > OLD_LEVEL, "the level did not rise");
+    levels_are(cluster, OLD_LEVEL + 1, 37)?;
+    objects.step(cluster)?;
     step(&cluster.corten("h1", &["upgrade", "status"])?);
     let listed = std::fs::read_to_string(cluster.layout("h6")?.servers_file())?;
     ensure!(listed.lines().count() == SERVERS, "a worker lists {listed}");
     workload.verify(cluster)?;
-    Ok((bad_release, load.finish()?))
+    let longest_write = load.finish()?;
+    uses_the_new_level(cluster)?;
+    Ok((bad_release, longest_write))
 }
 
 fn single_host(cluster: &Cluster) -> Result<()> {
@@ -222,10 +231,10 @@ fn soak_and_finalize(shell: &Shell<'_>, old: &Release, new: &Release) -> Result<
         patch,
     ])?;
     wait_for_status(cluster, "proxy on h1 runs")?;
-    ensure!(store_level(cluster)? == OLD_LEVEL, "the level was not held");
+    levels_are(cluster, OLD_LEVEL, 35)?;
     cluster.corten("h1", &["upgrade", "resume"])?;
     wait_for_status(cluster, "Complete")?;
-    ensure!(store_level(cluster)? > OLD_LEVEL, "the level did not rise");
+    levels_are(cluster, OLD_LEVEL + 1, 37)?;
     contains(
         &cluster.corten_fails("h1", &["upgrade", "rollback"])?,
         "was finalized",
@@ -244,17 +253,21 @@ fn wait_for_console(shell: &Shell<'_>, parts: &[&str]) -> Result<()> {
 fn install(cluster: &Cluster, hosts: &[&str], quick: bool) -> Result<(Release, Release)> {
     let (old, new) = Release::pair(cluster.dir())?;
     old.install(cluster, hosts)?;
+    let lab = Lab::open(&cluster.lab().plan().dir, &old.executable)?;
     for (index, host) in hosts.iter().enumerate() {
         if quick {
-            let file = cluster.layout(host)?.role_overrides(Role::Apiserver);
-            std::fs::create_dir_all(file.parent().context("no directory")?)?;
-            std::fs::write(file, "shutdown_delay_seconds = 1\n")?;
+            lab.override_setting(host, Role::Apiserver, "shutdown_delay_seconds = 1")?;
         }
-        match index {
-            0 => cluster.init(host, &[])?,
-            1..SERVERS => cluster.join(host, &cluster.token("h1", "server")?, &[])?,
-            _ => cluster.join(host, &cluster.token("h1", "node")?, &[])?,
-        };
+        if releases::previous().is_none() {
+            lab.override_setting(host, Role::Apiserver, "api_level = 35")?;
+        }
+        if index == 0 {
+            lab.corten(host, &["init"], "")?;
+        } else {
+            let kind = if index < SERVERS { "server" } else { "node" };
+            let token = lab.corten("h1", &["token", "create", kind], "")?;
+            lab.corten(host, &["join", "--token-file", "-"], &token)?;
+        }
     }
     until("all hosts report to be healthy", TIMEOUT, || {
         let status = status(cluster);
@@ -334,8 +347,29 @@ fn wait_for_gauge(cluster: &Cluster, name: &str, holds: fn(u64) -> bool) -> Resu
     })
 }
 
-fn store_level(cluster: &Cluster) -> Result<u32> {
-    Ok(store_gauge(cluster, "corten_store_cluster_level")?.try_into()?)
+fn levels_are(cluster: &Cluster, store: u32, api: u32) -> Result<()> {
+    let found = store_gauge(cluster, "corten_store_cluster_level")?;
+    ensure!(found == u64::from(store), "the store is at level {found}");
+    cluster.shows(
+        &["get", "--raw=/version"],
+        &[&format!(r#""emulationMinor":"{api}""#)],
+    )
+}
+
+/// Controllers and agents must notice it without a restart. An agent tries again every five minutes.
+fn uses_the_new_level(cluster: &Cluster) -> Result<()> {
+    for (what, part) in [
+        ("clustertrustbundles", "kube-apiserver-serving"),
+        ("node/h6", "RestartAllContainersOnContainerExits"),
+    ] {
+        until(what, 4 * TIMEOUT, || {
+            let shown = cluster.kubectl(&["get", what, "-o=yaml"]);
+            shown
+                .and_then(|shown| contains(&shown, part))
+                .map_err(|error| error.to_string())
+        })?;
+    }
+    Ok(())
 }
 
 fn store_gauge(cluster: &Cluster, name: &str) -> Result<u64> {

@@ -38,12 +38,10 @@ const FLAGS: [&str; 2] = [
     "--node-monitor-grace-period=86400s",
     "--cluster-cidr=10.0.0.0/8",
 ];
-const UPSTREAM_FLAGS: [&str; 4] = [
+const UPSTREAM_FLAGS: [&str; 3] = [
     "--allocate-node-cidrs",
     "--kube-api-qps=1000",
     "--kube-api-burst=2000",
-    // The first releases of 1.35 have this feature on, and with it a regression (kubernetes/kubernetes#137409).
-    "--feature-gates=MaxUnavailableStatefulSet=false",
 ];
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,6 +9,7 @@ pub(crate) mod diff;
 mod differences;
 mod objects;
 mod openapi;
+mod resources;
 mod scripts;
 
 use std::path::PathBuf;
@@ -16,10 +17,12 @@ use std::{env, fs};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use corten_bench::api::client::Call;
+use corten_bench::api::client::{Call, Connection};
 use corten_bench::api::servers::ControlPlane;
 use corten_bench::harness::pki::Pki;
 use corten_bench::harness::{Binaries, Side};
+
+use self::differences::Differences;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
@@ -40,9 +43,34 @@ async fn custom_resources_match_kube_apiserver() -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
+async fn api_level_35_matches_kube_apiserver_that_emulates_it() -> Result<()> {
+    // Corten 0.1 has `maxUnavailable`, as 1.35.0 did.
+    let emulating = [
+        "--emulated-version=1.35",
+        "--feature-gates=MaxUnavailableStatefulSet=true",
+    ];
+    with_flags(
+        "upstream-logs/35",
+        [&["--api-level=35"], &emulating],
+        compare_at_35,
+    )
+    .await
+}
+
 /// Starts both servers. `logs` is relative to the build directory.
 pub(crate) async fn with_servers(
     logs: &str,
+    compare: impl AsyncFn(&ControlPlane, &ControlPlane) -> Result<()>,
+) -> Result<()> {
+    with_flags(logs, [&[], &[]], compare).await
+}
+
+/// `flags` has those for our API server, then those for upstream's.
+async fn with_flags(
+    logs: &str,
+    flags: [&[&str]; 2],
     compare: impl AsyncFn(&ControlPlane, &ControlPlane) -> Result<()>,
 ) -> Result<()> {
     corten_base::tls::install_provider();
@@ -54,17 +82,23 @@ pub(crate) async fn with_servers(
 
     let data = tempfile::tempdir()?;
     let pki = Pki::make(data.path())?;
-    let start = async |side, dir| {
-        ControlPlane::start(&Binaries { side, dir }, &pki, data.path(), &logs).await
+    let start = async |side, dir, flags: &[&str]| {
+        let binaries = Binaries { side, dir };
+        let flags = Vec::from_iter(flags.iter().map(ToString::to_string));
+        match flags.is_empty() {
+            true => ControlPlane::start(&binaries, &pki, data.path(), &logs).await,
+            false => ControlPlane::start_with(&binaries, &pki, data.path(), &logs, &flags).await,
+        }
     };
     let dir = env::var_os("CORTEN_UPSTREAM_OURS").map_or_else(|| build.to_owned(), PathBuf::from);
-    let ours = start(Side::Ours, dir).await?;
-    let theirs = start(Side::Theirs, PathBuf::new()).await?;
+    let ours = start(Side::Ours, dir, flags[0]).await?;
+    let theirs = start(Side::Theirs, PathBuf::new(), flags[1]).await?;
     let compared = compare(&ours, &theirs).await;
     compared.with_context(|| format!("the servers' logs are in {}", logs.display()))
 }
 
-async fn compare(ours: &ControlPlane, theirs: &ControlPlane) -> Result<()> {
+/// Connects to both servers, and gives them the same objects to start with.
+async fn prepare(ours: &ControlPlane, theirs: &ControlPlane) -> Result<[Connection; 2]> {
     let ours = ours.connect_as_admin().await?;
     let theirs = theirs.connect_as_admin().await?;
     for connection in [&ours, &theirs] {
@@ -76,14 +110,42 @@ async fn compare(ours: &ControlPlane, theirs: &ControlPlane) -> Result<()> {
     // Upstream has no default class that new Ingresses would get.
     let class = "/apis/networking.k8s.io/v1/ingressclasses/corten".to_owned();
     ours.call(Call::delete(class)).await?;
+    Ok([ours, theirs])
+}
+
+async fn compare(ours: &ControlPlane, theirs: &ControlPlane) -> Result<()> {
+    let [ours, theirs] = prepare(ours, theirs).await?;
     let cases = objects::cases()?;
     // Every part runs even if an earlier one fails. The order is fixed, since each leaves objects behind.
     [
+        resources::compare(
+            &ours,
+            &theirs,
+            Differences::read(include_str!("known/resources.tsv")),
+        )
+        .await,
         openapi::compare(&ours, &theirs).await,
-        objects::compare_responses(&cases, [&ours, &theirs]).await,
+        objects::compare_responses(&cases, [&ours, &theirs], Differences::read(objects::KNOWN))
+            .await,
         objects::compare_tables(&cases, [&ours, &theirs]).await,
         apply::compare(&cases, &ours, &theirs).await,
-        scripts::compare(&ours, &theirs).await,
+        scripts::compare(&ours, &theirs, Differences::read(scripts::KNOWN)).await,
+    ]
+    .into_iter()
+    .collect()
+}
+
+async fn compare_at_35(ours: &ControlPlane, theirs: &ControlPlane) -> Result<()> {
+    let [ours, theirs] = prepare(ours, theirs).await?;
+    let of_resources = Differences::read(include_str!("known/resources-35.tsv"));
+    let of_objects =
+        Differences::read(include_str!("known/objects-35.tsv")).allowing(objects::KNOWN);
+    let of_scripts =
+        Differences::read(include_str!("known/scripts-35.tsv")).allowing(scripts::KNOWN);
+    [
+        resources::compare(&ours, &theirs, of_resources).await,
+        objects::compare_responses(&objects::cases()?, [&ours, &theirs], of_objects).await,
+        scripts::compare(&ours, &theirs, of_scripts).await,
     ]
     .into_iter()
     .collect()

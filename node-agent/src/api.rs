@@ -338,8 +338,9 @@ impl ObjectSource for ClusterApi {
         expiration_seconds: i64,
     ) -> Result<TokenRequest, SourceError> {
         let request = TokenRequest {
-            spec: TokenRequestSpec {
-                audiences: audiences.to_vec(),
+            spec: Some(TokenRequestSpec {
+                attestations: None,
+                audiences: Some(audiences.to_vec()),
                 expiration_seconds: Some(expiration_seconds),
                 bound_object_ref: Some(BoundObjectReference {
                     api_version: Some("v1".to_owned()),
@@ -347,7 +348,7 @@ impl ObjectSource for ClusterApi {
                     name: Some(pod.name.clone()),
                     uid: Some(pod.uid.clone()),
                 }),
-            },
+            }),
             ..TokenRequest::default()
         };
         let kind = "serviceaccount";

@@ -8,13 +8,16 @@ mod allocations;
 mod cdi;
 mod drivers;
 mod edits;
+mod health;
 mod plugins;
+mod pod_health;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::devices::extended::{self, is_device_resource};
 use corten_api::rules::devices::{PodClaim, allocation, is_reserved_for, refers_to, results};
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
@@ -31,8 +34,10 @@ use crate::supervisor::record::{boot_id, read_json, write_json, write_json_durab
 use crate::traits::{PodRef, SetupError, SourceError};
 
 pub use plugins::{ANNOTATION, Resource, Resources, listed_in};
+pub use pod_health::PodHealth;
 
-/// In the pod's directory: the prepared devices by entry of `spec.resourceClaims`.
+/// In the pod's directory: the prepared devices by entry of `spec.resourceClaims`, and those of extended resources by
+/// `container/resource`.
 const POD_FILE: &str = "devices.json";
 
 /// The devices and ResourceClaims of this node's pods.
@@ -54,7 +59,7 @@ struct Checkpoint {
     namespace: String,
     name: String,
     uid: String,
-    /// `pool/device` of the driver's part of the allocation, without admin access.
+    /// `pool/device` of the driver's part of the allocation, without admin access. A share of a device ends in its ID.
     allocated: Vec<String>,
     /// The UIDs of the pods that use it.
     pods: BTreeSet<String>,
@@ -118,17 +123,28 @@ impl Devices {
             .spec
             .as_ref()
             .is_some_and(|spec| spec.resource_claims.is_some());
+        let extended = extended::status(pod);
         let (entries, pod) = (PodClaim::all_of(pod), PodRef::of(pod));
-        if !has_claims || prepared_for(pod_dir).is_some() {
+        if !(has_claims || extended.is_some()) || prepared_for(pod_dir).is_some() {
             return Ok(());
         }
         let mut by_entry = BTreeMap::new();
         for entry in entries {
-            let mut devices = Vec::new();
-            for part in Checkpoint::all_of(&self.reserved_claim(&pod, &entry).await?) {
-                devices.extend(self.acquire(part, &pod.uid).await?);
-            }
+            let devices = self.prepare_claim(&pod, &entry).await?;
             by_entry.insert(entry.entry, devices);
+        }
+        if let Some(status) = extended {
+            let entry = PodClaim {
+                entry: String::new(),
+                claim: Some(status.resource_claim_name.clone()),
+                template: None,
+            };
+            let devices = self.prepare_claim(&pod, &entry).await?;
+            for mapping in &status.request_mappings {
+                let key = format!("{}/{}", mapping.container_name, mapping.resource_name);
+                let mapped = devices.iter().filter(|it| it.serves(&mapping.request_name));
+                by_entry.entry(key).or_default().extend(mapped.cloned());
+            }
         }
         write_json(&pod_dir.join(POD_FILE), &ThisBoot::new(by_entry)).map_err(SetupError::from)
     }
@@ -182,6 +198,18 @@ impl Devices {
         complete
             .filter_map(|path| read_json(&path).ok().map(|held| (path, held)))
             .collect()
+    }
+
+    async fn prepare_claim(
+        &self,
+        pod: &PodRef,
+        entry: &PodClaim,
+    ) -> Result<Vec<Device>, SetupError> {
+        let mut devices = Vec::new();
+        for part in Checkpoint::all_of(&self.reserved_claim(pod, entry).await?) {
+            devices.extend(self.acquire(part, &pod.uid).await?);
+        }
+        Ok(devices)
     }
 
     async fn reserved_claim(
@@ -256,9 +284,13 @@ impl Checkpoint {
     fn all_of(claim: &ResourceClaim) -> Vec<Checkpoint> {
         let mut by_driver: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for result in allocation(claim).map(results).unwrap_or_default() {
+            let share = result
+                .share_id
+                .as_ref()
+                .map_or_else(String::new, |id| format!("/{id}"));
             by_driver.entry(&result.driver).or_default().extend(
                 (result.admin_access != Some(true))
-                    .then(|| format!("{}/{}", result.pool, result.device)),
+                    .then(|| format!("{}/{}{share}", result.pool, result.device)),
             );
         }
         let each = by_driver.into_iter().map(|(driver, allocated)| Checkpoint {
@@ -286,6 +318,15 @@ impl Checkpoint {
     }
 }
 
+impl Device {
+    /// An empty `request` stands for the whole claim.
+    fn serves(&self, request: &str) -> bool {
+        request.is_empty()
+            || self.requests.is_empty()
+            || self.requests.iter().any(|it| refers_to(request, it))
+    }
+}
+
 impl<T> ThisBoot<T> {
     fn new(value: T) -> Self {
         ThisBoot {
@@ -299,32 +340,40 @@ impl<T> ThisBoot<T> {
     }
 }
 
-/// The prepared devices that a container names in `resources.claims`.
+/// The prepared devices that a container names in `resources.claims`, or asks for as extended resources.
 pub fn claimed(pod_dir: &Path, container: &Container) -> Result<Vec<Device>, SetupError> {
-    let mut devices = Vec::new();
-    for wanted in container
-        .resources
-        .iter()
-        .flat_map(|resources| resources.claims.iter().flatten())
-    {
+    Ok(claimed_by_name(pod_dir, container)?
+        .into_iter()
+        .flat_map(|(_, devices)| devices)
+        .collect())
+}
+
+/// By the names that they have in the container's status.
+fn claimed_by_name(
+    pod_dir: &Path,
+    container: &Container,
+) -> Result<Vec<(String, Vec<Device>)>, SetupError> {
+    let mut all = Vec::new();
+    let Some(resources) = &container.resources else {
+        return Ok(all);
+    };
+    for wanted in resources.claims.iter().flatten() {
         let mut prepared = prepared_for(pod_dir).ok_or_else(|| {
             SetupError::Pending("the pod's resource claims are not prepared".to_owned())
         })?;
         let request = wanted.request.as_deref().unwrap_or_default();
-        let serves = |device: &Device| {
-            request.is_empty()
-                || device.requests.is_empty()
-                || device.requests.iter().any(|it| refers_to(request, it))
-        };
-        devices.extend(
-            prepared
-                .remove(&wanted.name)
-                .into_iter()
-                .flatten()
-                .filter(serves),
-        );
+        let mut devices = prepared.remove(&wanted.name).unwrap_or_default();
+        devices.retain(|it| it.serves(request));
+        let name = format!("claim:{}/{request}", wanted.name);
+        all.push((name.trim_end_matches('/').to_owned(), devices));
     }
-    Ok(devices)
+    let names = resources.requests.iter().flat_map(BTreeMap::keys);
+    for name in names.filter(|it| is_device_resource(it)) {
+        let key = format!("{}/{name}", container.name);
+        let devices = prepared_for(pod_dir).and_then(|mut it| it.remove(&key));
+        all.extend(devices.map(|it| (name.clone(), it)));
+    }
+    Ok(all)
 }
 
 /// Writes a checkpoint so that it survives a power loss.

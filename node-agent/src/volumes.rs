@@ -10,6 +10,7 @@
 //! Every step is idempotent. Unsupported volume types are rejected by name.
 
 mod atomic;
+pub mod certificates;
 mod content;
 pub mod csi;
 mod empty_dir;
@@ -33,6 +34,7 @@ use crate::supervisor::record::boot_id;
 use crate::traits::{
     ObjectSource, PodRef, PreparedVolume, SetupError, VolumeError, VolumeRequest, VolumeService,
 };
+use certificates::Certificates;
 use csi::Storage;
 
 use content::Payload;
@@ -58,6 +60,7 @@ pub struct Volumes {
     source: Arc<dyn ObjectSource>,
     tokens: Tokens,
     storage: Option<Arc<Storage>>,
+    certificates: Option<Certificates>,
 }
 
 impl Volumes {
@@ -67,6 +70,7 @@ impl Volumes {
             source,
             tokens: Tokens::default(),
             storage: None,
+            certificates: None,
         }
     }
 
@@ -74,6 +78,13 @@ impl Volumes {
     #[must_use]
     pub fn with_storage(mut self, storage: Arc<Storage>) -> Self {
         self.storage = Some(storage);
+        self
+    }
+
+    /// Adds trust bundles and pod certificates.
+    #[must_use]
+    pub fn with_certificates(mut self, certificates: Certificates) -> Self {
+        self.certificates = Some(certificates);
         self
     }
 
@@ -136,6 +147,7 @@ impl Volumes {
             is_refresh,
             source: &*self.source,
             tokens: &self.tokens,
+            certificates: self.certificates.as_ref(),
             request,
         }
         .read(volume)
@@ -165,6 +177,9 @@ impl VolumeService for Volumes {
         &self,
         request: &VolumeRequest,
     ) -> Result<BTreeMap<String, PreparedVolume>, VolumeError> {
+        if let Some(certificates) = &self.certificates {
+            certificates.add_pod(request);
+        }
         let mut prepared = BTreeMap::new();
         let deadline = was_ready(&request.pod_dir).then(|| Instant::now() + API_WAIT);
         for volume in volumes(&request.pod) {
@@ -238,6 +253,9 @@ impl VolumeService for Volumes {
 
     async fn teardown(&self, pod: &PodRef, pod_dir: &Path) -> Result<(), VolumeError> {
         self.tokens.forget(&pod.uid);
+        if let Some(certificates) = &self.certificates {
+            certificates.remove_pod(&pod.uid);
+        }
         let mut roots = PLUGINS
             .map(|plugin| volume_dir(pod_dir, plugin, ""))
             .to_vec();

@@ -27,6 +27,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
+use crate::devices::PodHealth;
 use crate::pod::{Action, Event, PodMachine, Termination};
 use crate::traits::{PodRef, PodView, PreparedVolume};
 use context::NodeContext;
@@ -125,6 +126,8 @@ pub(crate) struct Worker {
     machine: PodMachine,
     events: mpsc::Receiver<Event>,
     publisher: publish::Publisher,
+    /// `None` for a pod without devices.
+    device_health: Option<PodHealth>,
     view: watch::Sender<Option<Arc<PodView>>>,
     /// The checkpointed back-off state.
     waits: waits::Waits,
@@ -195,7 +198,13 @@ fn spawn(
         adopt::adopt(&shared, &mut machine).await;
         let publisher = publish::Publisher::new(shared.context.api.clone());
         let waits = waits::Waits::of(&machine);
+        let devices = shared
+            .context
+            .devices
+            .as_ref()
+            .filter(|_| machine.uses_devices());
         Worker {
+            device_health: devices.map(|it| PodHealth::new(it, &machine.pod, shared.pod_dir())),
             termination: termination::read(&shared.pod_dir()),
             shared,
             machine,
@@ -220,7 +229,14 @@ impl Worker {
             if let Event::Updated(pod) = &event {
                 layout::write_record(&self.shared, pod);
             }
+            let attempts = self.machine.restart_all.first_attempts.clone();
             let actions = self.machine.step(event, now);
+            if attempts != self.machine.restart_all.first_attempts {
+                layout::write_first_attempts(
+                    &self.shared,
+                    &self.machine.restart_all.first_attempts,
+                );
+            }
             self.checkpoint(now);
             self.show(now);
             self.perform(actions);
@@ -242,9 +258,10 @@ impl Worker {
                 .map(|at| at.saturating_sub(now.mono));
             event = tokio::select! {
                 biased;
-                // Each arm is cancel-safe: a receive, a watch of a task, and two timers.
+                // Each arm is cancel-safe: a receive, watches of a task and of devices, and two timers.
                 Some(event) = self.events.recv() => event,
                 () = self.publisher.progress() => Event::Tick,
+                () = PodHealth::changed(self.device_health.as_mut()) => Event::Tick,
                 () = sleep_for(wake) => Event::Tick,
                 _ = refresh.tick() => {
                     if self.machine.stop.is_none() {
@@ -282,7 +299,10 @@ impl Worker {
             ))));
             return;
         }
-        let status = crate::pod::status::render(&self.machine, now);
+        let mut status = crate::pod::status::render(&self.machine, now);
+        if let Some(health) = &mut self.device_health {
+            health.add_to(&mut status, &self.machine.pod);
+        }
         if matches!(status.phase.as_deref(), Some("Running" | "Succeeded"))
             && let Some(since) = self.pending_since.take()
         {

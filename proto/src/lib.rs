@@ -104,6 +104,14 @@ pub mod plugins {
     pub mod dra {
         include!("generated/k8s.io.kubelet.pkg.apis.dra.v1.rs");
     }
+    /// The health of DRA devices: v1alpha1, and v1, which shares its bare package name with the pod resources.
+    pub mod dra_health {
+        pub use super::pod_resources::{
+            dra_resource_health_client as v1_client, dra_resource_health_server as v1_server,
+        };
+        include!("generated/v1alpha1.rs");
+    }
+    use self::dra_health as v1alpha1;
     /// Key management services, v2.
     pub mod kms {
         include!("generated/v2.rs");

@@ -362,6 +362,9 @@ impl Shell {
                 self.state.unassume(uid);
                 if error.is_not_found() {
                     self.state.queue.remove(uid);
+                } else if devices::awaits_upgrade(&error) {
+                    // No event tells of the upgrade, so it comes again when it is overdue.
+                    self.state.queue.wait_for(uid, waits::NODE, Instant::now());
                 } else {
                     self.state.queue.retry(uid, Instant::now());
                 }

@@ -124,6 +124,9 @@ impl Environment {
     pub(crate) fn new(dir: &Path, features: Features) -> Result<Self> {
         let authority = authority()?;
         authority.write(dir, "ca")?;
+        // The CA for pods is fixed, because its hash names a ClusterTrustBundle. No simulated pod uses it.
+        let published = include_str!("roles/published-ca.txt");
+        std::fs::write(dir.join("published-ca.crt"), published)?;
         for host in API_SERVERS.start..ALL.end {
             let (common_name, group) = match host {
                 _ if CONTROLLERS.contains(&host) => {
@@ -221,7 +224,7 @@ impl Environment {
         if CONTROLLERS.contains(&host) {
             let config = corten_controllers::Config {
                 cluster_cidr: Some("10.244.0.0/16".parse().map_err(anyhow::Error::msg)?),
-                root_ca_file: Some(self.dir.join("ca.crt")),
+                root_ca_file: Some(self.dir.join("published-ca.crt")),
                 ..Default::default()
             };
             corten_controllers::Controllers::build(config, Some(client))?

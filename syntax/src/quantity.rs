@@ -123,6 +123,16 @@ impl Quantity {
         }
     }
 
+    /// Rounds away from zero to a multiple of `step`, in its format. `None` if `step` is not positive.
+    pub fn up_to_multiple(self, step: Quantity) -> Option<Quantity> {
+        (step.nanos > 0).then(|| Quantity {
+            nanos: divide_away(self.nanos, step.nanos)
+                .saturating_mul(step.nanos)
+                .clamp(-NANO_MAX, NANO_MAX),
+            ..step
+        })
+    }
+
     /// The quantity as a float, for ratios.
     #[expect(clippy::cast_precision_loss, reason = "a ratio does not need more")]
     pub fn as_f64(self) -> f64 {

@@ -23,7 +23,7 @@ pub(crate) fn findings(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler
 fn causes(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler) -> Option<Vec<Finding>> {
     let (object, spec, status) = (
         ObjectRef::of(autoscaler),
-        autoscaler.spec.as_ref()?,
+        &autoscaler.spec,
         autoscaler.status.as_ref()?,
     );
     let named = &spec.scale_target_ref;

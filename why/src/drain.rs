@@ -73,7 +73,7 @@ fn refusal(snapshot: &Snapshot, pod: &Pod) -> Option<Vec<Finding>> {
         && first
             .status
             .as_ref()
-            .is_some_and(|it| it.disruptions_allowed > 0)
+            .is_some_and(|it| it.disruptions_allowed > Some(0))
     {
         return None;
     }
@@ -109,10 +109,13 @@ fn exhausted(snapshot: &Snapshot, budget: &PodDisruptionBudget, pod: &Pod) -> Ve
         ObjectRef::of(budget),
         budget.status.clone().unwrap_or_default(),
     );
-    let counts = format!(
-        "{} of {} pods are healthy, and it needs {}",
-        status.current_healthy, status.expected_pods, status.desired_healthy
-    );
+    let [healthy, expected, desired] = [
+        status.current_healthy,
+        status.expected_pods,
+        status.desired_healthy,
+    ]
+    .map(Option::unwrap_or_default);
+    let counts = format!("{healthy} of {expected} pods are healthy, and it needs {desired}");
     let cause = Cause::new(
         "DisruptionBudget",
         &object,
@@ -130,7 +133,7 @@ fn exhausted(snapshot: &Snapshot, budget: &PodDisruptionBudget, pod: &Pod) -> Ve
                 .into(),
         ];
     }
-    if status.desired_healthy < status.expected_pods {
+    if desired < expected {
         // The budget has room once the other pods are healthy.
         let selector = compile(budget.spec.as_ref().and_then(|it| it.selector.as_ref()));
         let mut others = snapshot
@@ -158,10 +161,9 @@ fn exhausted(snapshot: &Snapshot, budget: &PodDisruptionBudget, pod: &Pod) -> Ve
         match can_scale {
             true => cause.fix(
                 "One more replica lets the drain go on.",
-                owner.object.kubectl(
-                    "scale",
-                    &format!("--replicas={}", status.desired_healthy + 1),
-                ),
+                owner
+                    .object
+                    .kubectl("scale", &format!("--replicas={}", desired + 1)),
             ),
             false => cause.fix(
                 "Let one pod go at a time.",

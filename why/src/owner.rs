@@ -131,13 +131,13 @@ impl Workload {
 
     pub(crate) fn template(&self) -> Option<&PodTemplateSpec> {
         Some(match self {
-            Self::Deployment(it) => &it.spec.as_ref()?.template,
-            Self::StatefulSet(it) => &it.spec.as_ref()?.template,
-            Self::DaemonSet(it) => &it.spec.as_ref()?.template,
-            Self::ReplicaSet(it) => it.spec.as_ref()?.template.as_ref()?,
+            Self::Deployment(it) => &it.spec.template,
+            Self::StatefulSet(it) => &it.spec.template,
+            Self::DaemonSet(it) => &it.spec.template,
+            Self::ReplicaSet(it) => it.spec.template.as_ref()?,
             Self::ReplicationController(it) => it.spec.as_ref()?.template.as_ref()?,
             Self::Job(it) => &it.spec.as_ref()?.template,
-            Self::CronJob(it) => &it.spec.as_ref()?.job_template.spec.as_ref()?.template,
+            Self::CronJob(it) => &it.spec.job_template.spec.as_ref()?.template,
         })
     }
 
@@ -148,10 +148,10 @@ impl Workload {
     /// A CronJob has none.
     pub(crate) fn selector(&self) -> Option<LabelSelector> {
         Some(selector::compile(match self {
-            Self::Deployment(it) => Some(&it.spec.as_ref()?.selector),
-            Self::StatefulSet(it) => Some(&it.spec.as_ref()?.selector),
-            Self::DaemonSet(it) => Some(&it.spec.as_ref()?.selector),
-            Self::ReplicaSet(it) => Some(&it.spec.as_ref()?.selector),
+            Self::Deployment(it) => Some(&it.spec.selector),
+            Self::StatefulSet(it) => Some(&it.spec.selector),
+            Self::DaemonSet(it) => Some(&it.spec.selector),
+            Self::ReplicaSet(it) => Some(&it.spec.selector),
             Self::ReplicationController(it) => {
                 return Some(selector::requiring(it.spec.as_ref()?.selector.as_ref()?));
             }
@@ -163,20 +163,20 @@ impl Workload {
     /// `None` for Jobs and CronJobs.
     pub(crate) fn replicas(&self) -> Option<Replicas> {
         macro_rules! counts {
-            ($it:ident) => {{
+            ($it:ident, $spec:expr) => {{
                 let status = $it.status.clone().unwrap_or_default();
                 (
-                    $it.spec.as_ref()?.replicas.unwrap_or(1),
+                    $spec.replicas.unwrap_or(1),
                     status.replicas.into(),
                     status.available_replicas,
                 )
             }};
         }
         let (desired, existing, available): (i32, Option<i32>, Option<i32>) = match self {
-            Self::Deployment(it) => counts!(it),
-            Self::StatefulSet(it) => counts!(it),
-            Self::ReplicaSet(it) => counts!(it),
-            Self::ReplicationController(it) => counts!(it),
+            Self::Deployment(it) => counts!(it, it.spec),
+            Self::StatefulSet(it) => counts!(it, it.spec),
+            Self::ReplicaSet(it) => counts!(it, it.spec),
+            Self::ReplicationController(it) => counts!(it, it.spec.as_ref()?),
             Self::DaemonSet(it) => {
                 let status = it.status.as_ref()?;
                 (

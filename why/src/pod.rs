@@ -1,5 +1,7 @@
 //! The stage at which a pod is stuck: without a node, being set up, in a container, or ended.
 
+mod certificates;
+
 use corten_api::rules::pod::{self, EVICTED};
 use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Node, Pod};
@@ -177,7 +179,7 @@ fn setup(case: &Case<'_>) -> Option<Cause> {
         "FailedCreatePodSandBox" => cause("SandboxFailed", "its node cannot set up its sandbox and network".to_owned()),
         "FailedAllocateDevices" => cause("DevicesNotAllocated", "it waits for a device plugin".to_owned()),
         "FailedPrepareDynamicResources" => cause("DevicesNotPrepared", "a driver cannot prepare its devices".to_owned()),
-        _ => container::missing_object(case, message).unwrap_or_else(|| {
+        _ => certificates::cause(case, message).or_else(|| container::missing_object(case, message)).unwrap_or_else(|| {
             let name = between(message, "volume \"", "\"").unwrap_or_default();
             let cause = cause("MountFailed", format!("the volume {name} cannot be mounted"));
             let volume = case.spec.volumes.iter().flatten().find(|it| it.name == name);

@@ -7,7 +7,7 @@ mod resources;
 
 use corten_api::rules::keys::DEFAULT_SCHEDULER;
 use corten_api::rules::keys::TAINT_UNSCHEDULABLE;
-use corten_api::rules::pod;
+use corten_api::rules::{node_features, pod};
 use corten_scheduler::core::explain::{Reason, parse_details};
 use corten_scheduler::core::resources::Shortage;
 use corten_scheduler::core::volumes::filter::Conflict;
@@ -172,6 +172,7 @@ fn explain(case: &Case<'_>, node: &str, reason: &Reason, details: &Details<'_>) 
             None,
         ),
         Reason::Ports => host_ports(case),
+        Reason::Features => missing_features(case, node),
         Reason::NodeAffinity => no_node_matches(case.snapshot, owner, spec),
         Reason::Unschedulable => return unavailable(case, node, TAINT_UNSCHEDULABLE, details),
         Reason::Taint { key, .. } if key.starts_with("node.kubernetes.io/") => {
@@ -206,6 +207,12 @@ fn explain(case: &Case<'_>, node: &str, reason: &Reason, details: &Details<'_>) 
         }),
     };
     vec![cause.into()]
+}
+
+fn missing_features(case: &Case<'_>, node: &str) -> Cause {
+    let features = node_features::to_schedule(case.spec).join(", ");
+    Cause::new("NodeLacksFeature", &case.owner.object, format!("{node}, where it could run, does not declare the feature {features}"))
+        .inspect("Compare the nodes' versions. After an upgrade is finalized, they declare features within 5 minutes.", format!("{KUBECTL} get nodes"))
 }
 
 /// For a node that is cordoned, not ready or under pressure.

@@ -112,7 +112,7 @@ impl Subject<'_> {
             "has no endpoints",
             slices
                 .iter()
-                .all(|it| it.endpoints.is_empty())
+                .all(|it| it.endpoints.as_ref().is_none_or(Vec::is_empty))
                 .then_some(cause),
         ))
     }

@@ -15,7 +15,7 @@ step "building upstream's suite $version (ten minutes or more, once)"
 cd "$module"
 export CGO_ENABLED=0 GOFLAGS=-mod=mod
 v=k8s.io/component-base/version
-flags="-s -w -X $v.gitVersion=$version -X $v.gitMajor=1 -X $v.gitMinor=35"
+flags="-s -w -X $v.gitVersion=$version -X $v.gitMajor=1 -X $v.gitMinor=$(cut -d. -f2 <<< "$version")"
 for name in agnhost nonewprivs regression-issue-74839 resource-consumer resource-consumer/consume-cpu; do
     go build -trimpath -ldflags "-s -w" -o "$out/${name##*/}" "k8s.io/kubernetes/test/images/$name"
 done
@@ -24,5 +24,5 @@ cp "$(go list -f '{{.Dir}}' k8s.io/kubernetes/test/images/agnhost/porter)"/local
 chmod u+w "$out"/localhost.*
 go build -C ../tools/coredns -trimpath -ldflags "-s -w" -o "$out/coredns" .
 go build -trimpath -ldflags "-s -w" -o "$out/ginkgo" github.com/onsi/ginkgo/v2/ginkgo
-go test -c -trimpath -ldflags "$flags" -o "$out/e2e.test" k8s.io/kubernetes/test/e2e
+go test -c -vet=off -trimpath -ldflags "$flags" -o "$out/e2e.test" k8s.io/kubernetes/test/e2e
 echo "$version" > "$out/version"

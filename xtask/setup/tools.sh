@@ -19,7 +19,7 @@ go_tool() { once "$(digest "$tools/$1")" go_build "$@"; }
 go_build() {
     . "$CORTEN_ROOT/xtask/setup/go.sh"
     local module="$tools/$1" modfile="${3:-go.mod}" flags="-s -w" version minor cgo=0 v=k8s.io/component-base/version command=(build)
-    # Kubernetes' programs get their version from the linker. The module k8s.io/kubectl v0.35.0 is kubectl v1.35.0.
+    # Kubernetes' programs get their version from the linker. The module k8s.io/kubectl v0.37.2 is kubectl v1.37.2.
     version="$(sed -nE 's,.*k8s.io/(kubernetes|kubectl) v[01]\.([0-9.]+).*,\2,p' "$module/$modfile" | sed -n 1p)"
     minor="${version%%.*}"
     case "$name" in

@@ -1,22 +1,33 @@
 //! `xtask codegen`: writes `api/src/generated/schema.tsv`, the table of every field of the Kubernetes API.
 //!
-//! It reads the sources of two crates in the cargo registry: k8s-openapi (JSON names, types, what is required) and k8s-pb
-//! (protobuf tags, and the markers upstream keeps in its comments: list types, map keys, merge keys, defaults). Only facts
+//! It reads the sources of k8s-openapi (JSON names, types, what is required) and of upstream's Go modules (protobuf tags,
+//! pointers, and the markers in comments: list types, map keys, merge keys, defaults). Only facts
 //! are written, no descriptions. Invariant: the same sources give the same bytes.
 
+mod go;
 mod join;
 mod openapi;
 mod protobuf;
 mod rust_type;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// The Kubernetes version whose types are taken: the one at which both crates agree.
-const VERSION: &str = "v1_35";
+/// The module of k8s-openapi whose types are taken.
+const VERSION: &str = "v1_37";
+
+/// The Go module that pins the versions of [`GO_MODULES`]: the server that Corten is compared with.
+const PINNED_BY: &str = "e2e/tools/kube-apiserver";
+const GO_MODULES: [&str; 4] = [
+    "k8s.io/api",
+    "k8s.io/apimachinery",
+    "k8s.io/apiextensions-apiserver",
+    "k8s.io/kube-aggregator",
+];
 
 /// Where the table goes.
 const TABLE: &str = "api/src/generated/schema.tsv";
@@ -45,49 +56,50 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 fn generate(root: &Path) -> anyhow::Result<String> {
-    let sources = sources(root)?;
-    let types = openapi::read(&sources.openapi.join("src").join(VERSION))?;
-    let messages = protobuf::read(&sources.protobuf.join("src"))?;
+    let types = openapi::read(&openapi_crate(root)?.join("src").join(VERSION))?;
+    let mut messages = BTreeMap::new();
+    for module in GO_MODULES {
+        let found = json_of(
+            "go",
+            &["mod", "download", "-json", module],
+            &root.join(PINNED_BY),
+        )?;
+        let dir = found["Dir"]
+            .as_str()
+            .context("go names the module's directory")?;
+        messages.extend(protobuf::read(Path::new(dir))?);
+    }
     join::table(&types, &messages)
 }
 
-struct Sources {
-    openapi: PathBuf,
-    protobuf: PathBuf,
-}
-
-fn sources(root: &Path) -> anyhow::Result<Sources> {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let output = Command::new(cargo)
-        .args(["metadata", "--offline", "--format-version", "1"])
-        .current_dir(root)
-        .output()?;
+fn json_of(program: &str, arguments: &[&str], dir: &Path) -> anyhow::Result<Value> {
+    let output = Command::new(program)
+        .args(arguments)
+        .current_dir(dir)
+        .output();
+    let output = output.with_context(|| format!("cannot run {program}"))?;
     if !output.status.success() {
+        let printed = [output.stderr, output.stdout].concat();
         bail!(
-            "cargo metadata: {}",
-            String::from_utf8_lossy(&output.stderr)
+            "{program} {}: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&printed)
         );
     }
-    let metadata: Value = serde_json::from_slice(&output.stdout)?;
-    let packages = metadata["packages"]
-        .as_array()
-        .context("cargo metadata lists packages")?;
-    let find = |name: &str| {
-        let package = packages.iter().find(|package| package["name"] == name);
-        let manifest = package.and_then(|package| package["manifest_path"].as_str());
-        manifest
-            .and_then(|path| Path::new(path).parent())
-            .map(Path::to_owned)
-            .with_context(|| format!("no package {name}"))
-    };
-    Ok(Sources {
-        openapi: find("k8s-openapi")?,
-        protobuf: find("k8s-pb")?,
-    })
+    Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// Every `.rs` file below `dir`, in name order.
-fn rust_files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn openapi_crate(root: &Path) -> anyhow::Result<PathBuf> {
+    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
+    let metadata = json_of(&cargo, &["metadata", "--format-version", "1"], root)?;
+    let mut packages = metadata["packages"].as_array().into_iter().flatten();
+    let package = packages.find(|package| package["name"] == "k8s-openapi");
+    let dir = package.and_then(|package| Path::new(package["manifest_path"].as_str()?).parent());
+    Ok(dir.context("no package k8s-openapi")?.to_owned())
+}
+
+/// Every file below `dir` whose name ends in `suffix`, in name order.
+fn files(dir: &Path, suffix: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut folders = vec![dir.to_owned()];
     while let Some(dir) = folders.pop() {
@@ -95,7 +107,7 @@ fn rust_files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
             let path = entry?.path();
             if path.is_dir() {
                 folders.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
+            } else if path.to_string_lossy().ends_with(suffix) {
                 files.push(path);
             }
         }
@@ -111,10 +123,6 @@ mod tests {
     /// Named by the table's header: generated files are never edited.
     #[test]
     fn the_committed_table_is_fresh() {
-        let present = sources(&crate::root())
-            .is_ok_and(|sources| sources.openapi.exists() && sources.protobuf.exists());
-        if present {
-            run(&Args { check: true }).expect("the table is fresh");
-        }
+        run(&Args { check: true }).expect("the table is fresh");
     }
 }

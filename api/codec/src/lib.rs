@@ -6,6 +6,7 @@
 use k8s_openapi::api::{
     admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates,
     coordination, core, discovery, networking, node, policy, resource, scheduling, storage,
+    storagemigration,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
@@ -107,6 +108,8 @@ compile_here![
     batch::v1::CronJob,
     batch::v1::Job,
     certificates::v1::CertificateSigningRequest,
+    certificates::v1::ClusterTrustBundle,
+    certificates::v1::PodCertificateRequest,
     coordination::v1::Lease,
     core::v1::ConfigMap,
     core::v1::Endpoints,
@@ -131,6 +134,7 @@ compile_here![
     node::v1::RuntimeClass,
     policy::v1::PodDisruptionBudget,
     resource::v1::DeviceClass,
+    resource::v1::DeviceTaintRule,
     resource::v1::ResourceClaim,
     resource::v1::ResourceClaimTemplate,
     resource::v1::ResourceSlice,
@@ -140,6 +144,7 @@ compile_here![
     storage::v1::StorageClass,
     storage::v1::VolumeAttachment,
     storage::v1::VolumeAttributesClass,
+    storagemigration::v1::StorageVersionMigration,
 ];
 
 /// The defaults are compiled where they are called, so these kinds cost the components nothing.

@@ -191,7 +191,7 @@ impl Walk<'_> {
             if let Some(earlier) = earlier.filter(|_| !self.context.is_yaml()) {
                 value = special::filled_further(&field.shape, earlier, value);
             }
-            let is_empty = !field.required
+            let is_empty = !(field.required && field.always_written)
                 && is_empty_container(&field.shape, &value)
                 && !special::means_empty(ty, field);
             let is_unset = value.is_null() || is_empty;

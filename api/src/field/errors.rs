@@ -3,18 +3,35 @@
 use corten_json::Value;
 
 use crate::field::{ErrorKind, FieldError, Path};
+use crate::level::ApiLevel;
 
 /// The errors found so far, in order, and warnings that do not refuse the object.
 #[derive(Debug, Default)]
 pub struct Errors {
     errors: Vec<FieldError>,
     warnings: Vec<String>,
+    /// Kept apart until [`Self::settle`], so that they never make a validation stop early.
+    unless_stored: Vec<FieldError>,
+    level: ApiLevel,
 }
 
 impl Errors {
-    /// No errors yet.
+    /// No errors yet, at the latest API level.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// No errors yet, for a validation by the rules of `level`.
+    pub fn at(level: ApiLevel) -> Self {
+        Self {
+            level,
+            ..Self::default()
+        }
+    }
+
+    /// The level whose rules apply.
+    pub fn level(&self) -> ApiLevel {
+        self.level
     }
 
     /// The errors found.
@@ -42,6 +59,21 @@ impl Errors {
     /// Drops the errors that `keep` rejects.
     pub(crate) fn retain(&mut self, keep: impl FnMut(&FieldError) -> bool) {
         self.errors.retain(keep);
+    }
+
+    /// A value is invalid, unless the stored object has it in the same field.
+    pub(crate) fn invalid_unless_stored(&mut self, path: &Path<'_>, value: &str, detail: &str) {
+        self.unless_stored
+            .push(FieldError::invalid(path, value, detail));
+    }
+
+    /// Decides on the errors of [`Self::invalid_unless_stored`].
+    pub(crate) fn settle(&mut self, is_stored: impl Fn(&FieldError) -> bool) {
+        self.errors.extend(
+            self.unless_stored
+                .drain(..)
+                .filter(|error| !is_stored(error)),
+        );
     }
 
     /// Adds the text of a `Warning` header.
@@ -195,14 +227,23 @@ pub(crate) mod testing {
 
     use corten_json::Value;
 
+    use crate::level::ApiLevel;
     use crate::strategy::{Operation, Strategy};
 
     /// Defaults and validates a new object; returns one string per error.
-    pub(crate) fn create(strategy: &dyn Strategy, mut object: Value) -> Vec<String> {
+    pub(crate) fn create(strategy: &dyn Strategy, object: Value) -> Vec<String> {
+        create_at(ApiLevel::LATEST, strategy, object)
+    }
+
+    pub(crate) fn create_at(
+        level: ApiLevel,
+        strategy: &dyn Strategy,
+        mut object: Value,
+    ) -> Vec<String> {
         strategy.default(&mut object);
-        Operation::Create.prepare(strategy, &mut object);
+        Operation::Create.prepare_at(level, strategy, &mut object);
         Operation::Create
-            .validate(strategy, &object)
+            .validate_at(level, strategy, &object)
             .finish()
             .iter()
             .map(ToString::to_string)
@@ -210,12 +251,21 @@ pub(crate) mod testing {
     }
 
     /// What updating `old` to `new` reports.
-    pub(crate) fn update(strategy: &dyn Strategy, mut new: Value, mut old: Value) -> Vec<String> {
+    pub(crate) fn update(strategy: &dyn Strategy, new: Value, old: Value) -> Vec<String> {
+        update_at(ApiLevel::LATEST, strategy, new, old)
+    }
+
+    pub(crate) fn update_at(
+        level: ApiLevel,
+        strategy: &dyn Strategy,
+        mut new: Value,
+        mut old: Value,
+    ) -> Vec<String> {
         strategy.default(&mut old);
         strategy.default(&mut new);
-        Operation::Update(&old).prepare(strategy, &mut new);
+        Operation::Update(&old).prepare_at(level, strategy, &mut new);
         Operation::Update(&old)
-            .validate(strategy, &new)
+            .validate_at(level, strategy, &new)
             .finish()
             .iter()
             .map(ToString::to_string)

@@ -5,6 +5,7 @@
 pub mod expressions;
 pub mod mutating_admission_policy;
 pub mod mutating_admission_policy_binding;
+pub mod mutating_v1;
 pub mod mutating_webhook_configuration;
 pub mod type_checking;
 pub mod validating_admission_policy;

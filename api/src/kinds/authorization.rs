@@ -32,17 +32,9 @@ fn validate_review(review: &Value, scope: Scope, errors: &mut Errors) {
         Path::new("spec.resourceAttributes"),
         Path::new("spec.nonResourceAttributes"),
     );
-    match (resource, other) {
-        (Some(_), Some(other)) => {
-            let detail = "cannot be specified in combination with resourceAttributes";
-            errors.invalid(&other_path, other, detail);
-        }
-        (None, None) => {
-            let detail =
-                "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            errors.invalid(&path, &Value::Null, detail);
-        }
-        _ => {}
+    if resource.is_some() == other.is_some() {
+        let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+        errors.invalid(&Path::new("spec"), spec.at("nonResourceAttributes"), detail);
     }
     if scope != Scope::Sender && spec.is_empty_at("user") && spec.is_empty_at("groups") {
         let detail = "at least one of user or group must be specified";
@@ -153,9 +145,9 @@ mod tests {
             check(Scope::Any, json!({"resourceAttributes": {}})),
             ["spec.user"]
         );
-        assert_eq!(check(Scope::Sender, json!({})), ["spec.resourceAttributes"]);
+        assert_eq!(check(Scope::Sender, json!({})), ["spec"]);
         let both = json!({"resourceAttributes": {}, "nonResourceAttributes": {}});
-        assert_eq!(check(Scope::Sender, both), ["spec.nonResourceAttributes"]);
+        assert_eq!(check(Scope::Sender, both), ["spec"]);
     }
 
     #[test]

@@ -1,5 +1,10 @@
 //! The kinds of certificates.k8s.io.
 
 pub mod certificate_signing_request;
+pub mod cluster_trust_bundle;
+pub mod pod_certificate_request;
 
-pub(crate) mod pem;
+pub mod pem;
+pub(crate) mod signer;
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
-use crate::json::Get;
+use crate::json::{Get, remove, set};
 use crate::names::condition_reason;
 use crate::validation::names;
 
@@ -16,20 +16,39 @@ pub(crate) fn validate_conditions(conditions: &[Value], path: &Path<'_>, errors:
         let at = path.index(i);
         let kind = condition.text("type");
         if conditions[..i].iter().any(|c| c.text("type") == kind) {
-            errors.duplicate(&at.child("type"), kind);
+            errors.duplicate(&at, kind);
         }
         validate_condition(condition, &at, errors);
     }
 }
 
+/// Drops a condition of a feature that is off from the status of `new`, unless `old` has it.
+pub(crate) fn drop_condition(new: &mut Value, old: &Value, type_: &str) {
+    let is_it = |condition: &Value| condition.text("type") == type_;
+    let has_it = |object: &Value| object.at("status").list("conditions").iter().any(is_it);
+    if !has_it(new) || has_it(old) {
+        return;
+    }
+    let status = &mut new["status"];
+    let mut others = status.list("conditions").to_vec();
+    others.retain(|condition| !is_it(condition));
+    if others.is_empty() {
+        remove(status, "conditions");
+    } else {
+        set(status, "conditions", others);
+    }
+}
+
 fn validate_condition(condition: &Value, path: &Path<'_>, errors: &mut Errors) {
     let kind = condition.text("type");
-    errors.invalid_each(&path.child("type"), kind, names::qualified_name(kind));
+    if kind.is_empty() {
+        errors.required(&path.child("type"), "is required");
+    } else {
+        errors.invalid_each(&path.child("type"), kind, names::qualified_name(kind));
+    }
     let statuses = ["False", "True", "Unknown"];
     let status = condition.text("status");
-    if !statuses.contains(&status) {
-        errors.not_supported(&path.child("status"), status, &statuses);
-    }
+    errors.one_of(&path.child("status"), status, &statuses);
     if let Some(generation) = condition.int("observedGeneration").filter(|g| *g < 0) {
         let detail = "must be greater than or equal to zero";
         errors.invalid(&path.child("observedGeneration"), generation, detail);

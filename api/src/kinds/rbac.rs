@@ -93,10 +93,7 @@ fn validate_rules(object: &Value, namespaced: bool, errors: &mut Errors) {
 
 fn validate_rule(rule: &Value, namespaced: bool, path: &Path<'_>, errors: &mut Errors) {
     if rule.is_empty_at("verbs") {
-        errors.required(
-            &path.child("verbs"),
-            "verbs must contain at least one value",
-        );
+        errors.required(&path.child("verbs"), "");
     }
     if !rule.is_empty_at("nonResourceURLs") {
         let at = path.child("nonResourceURLs");
@@ -209,7 +206,7 @@ fn validate_role_ref_stays(new: &Value, old: &Value, errors: &mut Errors) {
         errors.invalid(
             &Path::new("roleRef"),
             new.at("roleRef"),
-            "cannot change roleRef",
+            "field is immutable",
         );
     }
 }
@@ -246,7 +243,7 @@ mod tests {
         assert_eq!(
             create(strategy, role(json!([{}]))),
             [
-                "rules[0].verbs: Required value: verbs must contain at least one value",
+                "rules[0].verbs: Required value",
                 "rules[0].apiGroups: Required value: resource rules must supply at least one api group",
                 "rules[0].resources: Required value: resource rules must supply at least one resource",
             ]
@@ -287,7 +284,7 @@ mod tests {
             with(binding(), "/roleRef/name", json!("q")),
             binding(),
         );
-        assert!(errors[0].ends_with("cannot change roleRef"), "{errors:?}");
+        assert!(errors[0].ends_with("field is immutable"), "{errors:?}");
     }
 
     #[test]

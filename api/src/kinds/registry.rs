@@ -3,13 +3,15 @@
 //! Invariant: groups are in the order in which upstream lists them, resources by name within a version.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use super::{
     admissionregistration, apiextensions, apiregistration, apps, authentication, authorization,
     autoscaling, batch, certificates, coordination, core, discovery, events, flowcontrol,
-    networking, node, policy, rbac, resource, scheduling, storage,
+    networking, node, policy, rbac, resource, scheduling, storage, storagemigration,
 };
+use crate::features::Feature;
+use crate::level::ApiLevel;
 use crate::strategy::ResourceDescriptor;
 
 /// All built-in resources, grouped in discovery's order.
@@ -51,6 +53,8 @@ static BUILT_IN: &[&ResourceDescriptor] = &[
     &batch::cron_job::DESCRIPTOR,
     &batch::job::DESCRIPTOR,
     &certificates::certificate_signing_request::DESCRIPTOR,
+    &certificates::cluster_trust_bundle::DESCRIPTOR,
+    &certificates::pod_certificate_request::DESCRIPTOR,
     &networking::ingress_class::DESCRIPTOR,
     &networking::ingress::DESCRIPTOR,
     &networking::ip_address::DESCRIPTOR,
@@ -67,29 +71,44 @@ static BUILT_IN: &[&ResourceDescriptor] = &[
     &storage::storage_class::DESCRIPTOR,
     &storage::volume_attachment::DESCRIPTOR,
     &storage::volume_attributes_class::DESCRIPTOR,
+    &admissionregistration::mutating_admission_policy::DESCRIPTOR,
+    &admissionregistration::mutating_admission_policy_binding::DESCRIPTOR,
+    &admissionregistration::mutating_v1::POLICY,
+    &admissionregistration::mutating_v1::BINDING,
     &admissionregistration::mutating_webhook_configuration::DESCRIPTOR,
     &admissionregistration::validating_admission_policy::DESCRIPTOR,
     &admissionregistration::validating_admission_policy_binding::DESCRIPTOR,
     &admissionregistration::validating_webhook_configuration::DESCRIPTOR,
-    &admissionregistration::mutating_admission_policy::DESCRIPTOR,
-    &admissionregistration::mutating_admission_policy_binding::DESCRIPTOR,
     &apiextensions::custom_resource_definition::DESCRIPTOR,
     &scheduling::priority_class::DESCRIPTOR,
     &coordination::lease::DESCRIPTOR,
     &node::runtime_class::DESCRIPTOR,
     &discovery::endpoint_slice::DESCRIPTOR,
     &resource::device_class::DESCRIPTOR,
+    &resource::device_taint_rule::DESCRIPTOR,
     &resource::resource_claim::DESCRIPTOR,
     &resource::resource_claim_template::DESCRIPTOR,
     &resource::resource_slice::DESCRIPTOR,
     &flowcontrol::flow_schema::DESCRIPTOR,
     &flowcontrol::priority_level_configuration::DESCRIPTOR,
+    &storagemigration::storage_version_migration::DESCRIPTOR,
 ];
 
-/// The built-in kinds.
+/// The built-in kinds of all API levels.
 pub fn registry() -> &'static Kinds {
-    static KINDS: LazyLock<Kinds> = LazyLock::new(|| Kinds::new(BUILT_IN));
-    &KINDS
+    served_at(ApiLevel::LATEST)
+}
+
+/// The built-in kinds that a cluster at `level` serves.
+pub fn served_at(level: ApiLevel) -> &'static Kinds {
+    static KINDS: [OnceLock<Kinds>; ApiLevel::ALL.len()] = [const { OnceLock::new() }; _];
+    KINDS[level.index()].get_or_init(|| {
+        let served = BUILT_IN.iter().copied().filter(|kind| {
+            let name = format!("{}/{}/{}", kind.group, kind.version, kind.resource);
+            Feature::adding(&name).is_none_or(|feature| feature.is_on(level))
+        });
+        Kinds::new(served.collect::<Vec<_>>().leak())
+    })
 }
 
 /// One API group with its versions, the preferred one first.
@@ -194,6 +213,10 @@ impl Kinds {
                 }),
                 Some(group) if !group.versions.contains(&descriptor.version) => {
                     group.versions.push(descriptor.version);
+                    // A beta version is first in the list where it is the stored one, but it is never preferred.
+                    group
+                        .versions
+                        .sort_by_key(|version| version.contains("beta"));
                 }
                 Some(_) => {}
             }
@@ -242,6 +265,7 @@ mod tests {
             "discovery.k8s.io",
             "resource.k8s.io",
             "flowcontrol.apiserver.k8s.io",
+            "storagemigration.k8s.io",
         ];
         assert_eq!(names, expected);
     }
@@ -278,6 +302,11 @@ mod tests {
         let expected = [
             ("events", "Event"),
             ("horizontalpodautoscalers", "HorizontalPodAutoscaler"),
+            ("mutatingadmissionpolicies", "MutatingAdmissionPolicy"),
+            (
+                "mutatingadmissionpolicybindings",
+                "MutatingAdmissionPolicyBinding",
+            ),
         ];
         assert_eq!(shared, expected);
         assert_eq!(seen.get("minions"), Some(&"Node"));

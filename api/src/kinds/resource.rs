@@ -3,9 +3,14 @@
 //! Fields of disabled features are dropped, as upstream. Admin access depends on the namespace, so admission checks it.
 
 pub mod device_class;
+pub mod device_taint_rule;
 pub mod resource_claim;
 pub mod resource_claim_template;
 pub mod resource_slice;
 
 mod checks;
 mod claim_spec;
+mod formats;
+mod taints;
+#[cfg(test)]
+mod tests;

@@ -64,7 +64,7 @@ fn validate_parameters(parameters: &Value, may_be_empty: bool, errors: &mut Erro
     }
 }
 
-/// Rejects a change of a field, with the message used for storage classes.
+/// Rejects a change of a field, with the message used for attribute classes.
 fn forbid_change(new: &Value, old: &Value, key: &str, errors: &mut Errors) {
     if !crate::json::same(new.at(key), old.at(key)) {
         let detail = format!("updates to {key} are forbidden.");

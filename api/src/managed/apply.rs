@@ -124,7 +124,10 @@ pub fn keep_parts<'a>(ty: impl Into<ObjectType<'a>>, live: &Value, object: &mut 
         return;
     };
     let is_gone = |name: &str| live.get(name).is_some() && !fields.contains_key(name);
-    let parts = ty.fields().iter().filter(|field| ty.always_has(field));
+    let parts = ty
+        .fields()
+        .iter()
+        .filter(|field| field.is_struct_by_value());
     let gone: Vec<&str> = parts
         .map(|field| field.name)
         .filter(|name| is_gone(name))

@@ -8,7 +8,6 @@ use corten_json::{Map, Value};
 
 use super::ObjectType;
 use super::set::{Element, Set, SetBuilder, canonical, plain_key};
-use crate::schema::pointers::zero_means;
 use crate::schema::{Field, ListKind, Shape, Type};
 use crate::structural::{Merge, Schema, Type as SchemaType};
 
@@ -110,13 +109,10 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether the field is a by-value struct, which always exists.
+    /// Whether the field exists even if the client omits it.
     pub(super) fn always_has(self, name: &str) -> bool {
         match self {
-            Self::Struct(ty) => ty.field(name).is_some_and(|field| match field.shape {
-                Shape::Object(_) => ty.always_has(field),
-                _ => field.required,
-            }),
+            Self::Struct(ty) => ty.field(name).is_some_and(Field::has_zero),
             _ => false,
         }
     }
@@ -129,10 +125,10 @@ impl<'a> View<'a> {
         };
         match value {
             Value::Null | Value::Array(_) => false,
-            Value::Object(map) => map.is_empty() && ty.always_has(field),
-            Value::String(text) => text.is_empty() && !zero_means(ty, field),
-            Value::Bool(set) => !set && !zero_means(ty, field),
-            Value::Number(number) => number.as_f64() == Some(0.0) && !zero_means(ty, field),
+            Value::Object(map) => map.is_empty() && field.is_struct_by_value(),
+            Value::String(text) => text.is_empty() && !field.pointer,
+            Value::Bool(set) => !set && !field.pointer,
+            Value::Number(number) => number.as_f64() == Some(0.0) && !field.pointer,
         }
     }
 

@@ -8,13 +8,17 @@ use crate::custom::CustomKind;
 use crate::handle::Descriptor;
 use crate::json::Get;
 use crate::kinds;
+use crate::level::ApiLevel;
 use crate::meta::{self, GroupVersionKind};
 use crate::schema::{self, META_V1};
 use crate::structural::{EMBEDDED, INT_OR_STRING, JUNCTORS, PRESERVE, visit_nodes};
 
 /// The v3 document of a group and version with these custom kinds, and the built-in kinds that it may have.
-pub fn v3(group: &str, version: &str, custom: &[CustomKind]) -> Value {
-    let mut document = Document::build(Dialect::V3, &kinds::registry().in_version(group, version));
+pub fn v3(group: &str, version: &str, custom: &[CustomKind], level: ApiLevel) -> Value {
+    let mut document = Document::build(
+        Dialect::V3,
+        &kinds::served_at(level).in_version(group, version),
+    );
     let definitions = document.add_custom(custom);
     let mut document = document.into_v3();
     if let Some(schemas) = document["components"]["schemas"].as_object_mut() {
@@ -147,8 +151,7 @@ fn reduce_to_v2(node: &mut Map) {
             .flag("nullable")
     });
     node.retain(|key, value| match key.as_str() {
-        "allOf" | "anyOf" | "oneOf" | "not" | "default" | "nullable" | "example"
-        | "externalDocs" | "required" => false,
+        "allOf" | "anyOf" | "oneOf" | "not" | "default" | "nullable" | "required" => false,
         "items" | "properties" => !nullable && !preserves,
         "type" => !(nullable || (preserves && matches!(value.as_str(), Some("object" | "array")))),
         _ => true,

@@ -170,7 +170,7 @@ fn define_field(dialect: Dialect, ty: &Type, field: &Field, description: Option<
     }
     let default = match field.default {
         Some(text) => serde_json::from_str(text).ok(),
-        None if has_zero(ty, field) => zero(&field.shape),
+        None if field.has_zero() => zero(&field.shape),
         None => None,
     };
     // Defaults are of v3 only, where a reference may have no siblings.
@@ -190,15 +190,6 @@ fn define_field(dialect: Dialect, ty: &Type, field: &Field, description: Option<
     }
     extensions(field, &mut out);
     Value::Object(out)
-}
-
-/// Whether an omitted field has a Go zero value. About twenty more string and number fields do, but the schema sources
-/// do not identify them.
-fn has_zero(ty: &Type, field: &Field) -> bool {
-    match field.shape {
-        Shape::Object(_) => ty.always_has(field),
-        _ => field.required,
-    }
 }
 
 /// Go's zero value. Types with custom marshalling have none.
@@ -266,9 +257,9 @@ fn shape(dialect: Dialect, shape: &Shape) -> Map {
         Shape::Double => json!({"type": "number", "format": "double"}),
         Shape::String => json!({"type": "string"}),
         Shape::Bytes => json!({"type": "string", "format": "byte"}),
-        Shape::List(item) => json!({"type": "array", "items": part(dialect, item)}),
+        Shape::List(item) => json!({"type": "array", "items": self::shape(dialect, item)}),
         Shape::Map(item) => {
-            json!({"type": "object", "additionalProperties": part(dialect, item)})
+            json!({"type": "object", "additionalProperties": self::shape(dialect, item)})
         }
         other => match referred(other) {
             Some(name) => json!({"$ref": dialect.reference(name)}),
@@ -279,16 +270,4 @@ fn shape(dialect: Dialect, shape: &Shape) -> Map {
         Value::Object(map) => map,
         _ => Map::new(),
     }
-}
-
-/// The values of a list or map.
-fn part(dialect: Dialect, item: &Shape) -> Map {
-    let mut out = shape(dialect, item);
-    if dialect == Dialect::V3
-        && let Some(default) = zero(item)
-    {
-        out.insert("default", default);
-        wrap_reference(&mut out);
-    }
-    out
 }

@@ -7,6 +7,7 @@ use super::Document;
 use super::operations::{group, tag};
 use super::paths::DISCOVERY_TYPES;
 use crate::kinds;
+use crate::level::ApiLevel;
 
 /// One path, which takes GET.
 pub(super) struct General {
@@ -32,7 +33,7 @@ fn of_group(name: &str) -> General {
     }
 }
 
-pub(super) fn all() -> Vec<General> {
+pub(super) fn all(level: ApiLevel) -> Vec<General> {
     let general = |path: &str, id: &str, tag: &str, response, types, description| General {
         path: path.to_owned(),
         id: id.to_owned(),
@@ -83,7 +84,7 @@ pub(super) fn all() -> Vec<General> {
             "get the public keys for service accounts' tokens",
         ),
     ];
-    let groups = kinds::registry().groups().into_iter();
+    let groups = kinds::served_at(level).groups().into_iter();
     all.extend(
         groups
             .filter(|group| !group.name.is_empty())

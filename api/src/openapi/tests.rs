@@ -31,15 +31,15 @@ fn resolve(document: &Value) {
 fn references_resolve() {
     for group in kinds::registry().groups() {
         for version in &group.versions {
-            resolve(&v3(group.name, version));
+            resolve(&v3(group.name, version, ApiLevel::LATEST));
         }
     }
-    resolve(&v2());
+    resolve(&v2(ApiLevel::LATEST));
 }
 
 #[test]
 fn kubectl_finds_what_it_needs() {
-    let document = v3("apps", "v1");
+    let document = v3("apps", "v1", ApiLevel::LATEST);
     let path = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"];
     let patch = &path["patch"];
     let kind = json!({"group": "apps", "kind": "Deployment", "version": "v1"});
@@ -71,7 +71,7 @@ fn kubectl_finds_what_it_needs() {
 
 #[test]
 fn v2_says_the_same() {
-    let document = v2();
+    let document = v2(ApiLevel::LATEST);
     let spec = &document["definitions"]["io.k8s.api.apps.v1.Deployment"]["properties"]["spec"];
     assert_eq!(
         spec["$ref"],
@@ -86,7 +86,7 @@ fn v2_says_the_same() {
 
 #[test]
 fn operation_ids_match_upstream() {
-    let document = v2();
+    let document = v2(ApiLevel::LATEST);
     for (method, path, id, tag) in [
         (
             "delete",
@@ -154,7 +154,7 @@ fn operation_ids_match_upstream() {
 
 #[test]
 fn definitions_list_enums_defaults_and_required_fields() {
-    let document = v3("", "v1");
+    let document = v3("", "v1", ApiLevel::LATEST);
     let schemas = &document["components"]["schemas"];
     let container = &schemas["io.k8s.api.core.v1.Container"]["properties"];
     assert_eq!(

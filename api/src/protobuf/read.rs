@@ -10,7 +10,6 @@ use corten_json::{Map, Value, json};
 use super::MAGIC;
 use crate::decode::DEPTH_MAX;
 use crate::meta::{self, GroupVersionKind};
-use crate::schema::pointers::zero_means;
 use crate::schema::{self, Field, Shape, Type};
 use crate::status::Status;
 
@@ -106,7 +105,7 @@ fn message(
             .clone()
             .find(|field| field.inlined.len() == path && field.tag == tag);
         if let Some(field) = own {
-            set(ty, field, &wire, into, depth)?;
+            set(field, &wire, into, depth)?;
             continue;
         }
         let embedded = fields.any(|field| {
@@ -124,13 +123,7 @@ fn message(
     Ok(())
 }
 
-fn set(
-    ty: &'static Type,
-    field: &'static Field,
-    wire: &Wire<'_>,
-    into: &mut Map,
-    depth: usize,
-) -> Result<()> {
+fn set(field: &'static Field, wire: &Wire<'_>, into: &mut Map, depth: usize) -> Result<()> {
     match &field.shape {
         Shape::List(item) => {
             let list = into.get_or_insert(field.name, json!([]));
@@ -179,7 +172,7 @@ fn set(
                 Value::String(text) => text.is_empty(),
                 _ => false,
             };
-            let means = field.required || zero_means(ty, field);
+            let means = field.required || field.always_written || field.pointer;
             if !zero || (means && !value.is_null()) {
                 into.insert(field.name, value);
             }

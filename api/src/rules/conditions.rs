@@ -64,15 +64,16 @@ pub fn set_in_status(status: &mut Value, mut new: Value, now: Timestamp) {
     status["conditions"] = conditions.into();
 }
 
+/// In the conditions of `apps`, type and status are optional.
 macro_rules! conditions {
     ($($condition:ty),* $(,)?) => {$(
         impl Condition for $condition {
             fn type_(&self) -> &str {
-                &self.type_
+                Option::from(&self.type_).map_or("", String::as_str)
             }
 
             fn status(&self) -> &str {
-                &self.status
+                Option::from(&self.status).map_or("", String::as_str)
             }
 
             fn keep_time(&mut self, other: &Self) {
@@ -93,6 +94,7 @@ conditions![
     batch::v1::JobCondition,
     core::v1::NamespaceCondition,
     core::v1::NodeCondition,
+    core::v1::PersistentVolumeClaimCondition,
     core::v1::PodCondition,
     meta::Condition,
 ];

@@ -1,10 +1,16 @@
 //! Dynamic Resource Allocation: which ResourceClaims a pod uses, and what a claim's status says.
 
+pub mod binding;
+pub mod capacity;
+pub mod extended;
 pub mod selector;
+pub mod status;
+pub mod taints;
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
+    AllocationResult, DeviceClaim, DeviceRequestAllocationResult, ResourceClaim,
+    ResourceClaimConsumerReference,
 };
 
 /// Keeps an allocated claim from being deleted. The scheduler adds it; the claim controller removes it.
@@ -17,6 +23,9 @@ pub const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 pub const DEVICES_MAX: usize = 32;
 /// The most consumers of one claim.
 pub const CONSUMERS_MAX: usize = 256;
+
+/// Driver, pool and device name.
+pub type DeviceId<'a> = (&'a str, &'a str, &'a str);
 
 /// An entry of a pod's `spec.resourceClaims`, resolved through the pod's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +82,21 @@ pub fn owning_pod(claim: &ResourceClaim) -> Option<(&str, &str)> {
         owner.controller == Some(true) && owner.api_version == "v1" && owner.kind == "Pod"
     })?;
     Some((&owner.name, &owner.uid))
+}
+
+/// `spec.devices`.
+pub fn requested(claim: &ResourceClaim) -> Option<&DeviceClaim> {
+    claim.spec.as_ref()?.devices.as_ref()
+}
+
+/// The devices that a claim has; none while it is not allocated.
+pub fn allocated_devices(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
+    allocation(claim).map(results).unwrap_or_default()
+}
+
+/// Which device is allocated.
+pub fn id_of(result: &DeviceRequestAllocationResult) -> DeviceId<'_> {
+    (&result.driver, &result.pool, &result.device)
 }
 
 /// `status.allocation`.

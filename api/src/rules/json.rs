@@ -32,6 +32,27 @@ pub(crate) fn is_sidecar(init_container: &Value) -> bool {
     pod::is_sidecar_policy(init_container.opt_text("restartPolicy"))
 }
 
+/// The positions in an init container's `resizePolicy` that ask for a restart although it is no sidecar.
+pub(crate) fn restarting_init_policies(container: &Value) -> impl Iterator<Item = usize> {
+    let policies = container.list("resizePolicy").iter().enumerate();
+    policies
+        .filter(move |(_, it)| {
+            it.text("restartPolicy") == "RestartContainer" && !is_sidecar(container)
+        })
+        .map(|(at, _)| at)
+}
+
+/// [`pod::may_restart_all`] for a JSON pod spec.
+pub(crate) fn may_restart_all(spec: &Value) -> bool {
+    let containers = spec
+        .list("containers")
+        .iter()
+        .chain(spec.list("initContainers"));
+    containers
+        .flat_map(|it| it.list("restartPolicyRules"))
+        .any(|rule| rule.text("action") == pod::RESTART_ALL)
+}
+
 /// [`QosClass::of`] for a JSON pod spec.
 pub(crate) fn qos_class(spec: &Value) -> QosClass {
     QosClass::of_spec(&spec_resources(spec))
@@ -46,6 +67,8 @@ pub(crate) fn pod_resources(pod: &Value) -> Pod {
         status: Some(PodStatus {
             container_statuses: statuses("containerStatuses"),
             init_container_statuses: statuses("initContainerStatuses"),
+            resources: status.opt("resources").map(requirements),
+            allocated_resources: resource_list(status.at("allocatedResources")),
             ..conditions(status)
         }),
         ..Pod::default()
@@ -53,7 +76,7 @@ pub(crate) fn pod_resources(pod: &Value) -> Pod {
 }
 
 /// A pod spec with only the fields that [`super::resources`] reads.
-pub(crate) fn spec_resources(spec: &Value) -> PodSpec {
+pub fn spec_resources(spec: &Value) -> PodSpec {
     let containers = |key| spec.list(key).iter().map(container).collect();
     PodSpec {
         containers: containers("containers"),

@@ -94,6 +94,8 @@ pub const FINALIZER_CLAIM: &str = "kubernetes.io/pvc-protection";
 pub const FINALIZER_ATTRIBUTES_CLASS: &str = "kubernetes.io/vac-protection";
 /// The signer of client certificates for the API server.
 pub const SIGNER_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+/// The signer of the API server's serving certificates.
+pub const SIGNER_SERVING: &str = "kubernetes.io/kube-apiserver-serving";
 /// The signer of nodes' client certificates.
 pub const SIGNER_KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// The signer of nodes' serving certificates.

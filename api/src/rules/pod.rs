@@ -9,6 +9,8 @@ pub const EVICTED: &str = "Evicted";
 pub const RESIZE_PENDING: &str = "PodResizePending";
 /// The condition of a pod whose allocated resources are not applied yet.
 pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
+/// The action of a restart rule that starts the pod again from its first init container.
+pub const RESTART_ALL: &str = "RestartAllContainers";
 
 /// `status.phase`, or `Pending` if it is not set.
 pub fn phase(pod: &Pod) -> &str {
@@ -57,6 +59,12 @@ pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
 /// Whether an init container is a sidecar, which keeps running beside the app containers.
 pub fn is_sidecar(init_container: &Container) -> bool {
     is_sidecar_policy(init_container.restart_policy.as_deref())
+}
+
+/// Whether any container has a rule with the action [`RESTART_ALL`].
+pub fn may_restart_all(spec: &PodSpec) -> bool {
+    let mut rules = containers(spec).flat_map(|it| it.restart_policy_rules.iter().flatten());
+    rules.any(|rule| rule.action == RESTART_ALL)
 }
 
 /// The app containers, then the sidecars: those that run once the pod is initialized.

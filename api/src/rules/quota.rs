@@ -17,6 +17,7 @@ mod pod;
 #[cfg(test)]
 mod tests;
 
+pub use devices::extended_usage as extended_usage_of_claim;
 pub use pod::{missing as missing_in_pod, released_at as pod_released_at};
 
 /// Quantities by resource name.

@@ -45,12 +45,12 @@ pub fn pod_request(pod: &Pod, name: &str) -> i64 {
 }
 
 /// The requests or limits that count against a node or a quota. They differ from [`desired`] during an in-place resize,
-/// when a container counts with the largest of its desired, allocated and actual resources.
+/// when the pod counts with the largest of its desired, allocated and actual totals.
 pub fn in_use(pod: &Pod, field: Field) -> Totals<'_> {
     in_use_with_defaults(pod, field, &[])
 }
 
-/// Like [`in_use`], but a container whose spec omits a resource of `defaults` counts with at least that quantity.
+/// Like [`in_use`], but a container that lacks a resource of `defaults` counts with that quantity.
 pub fn in_use_with_defaults<'a>(
     pod: &'a Pod,
     field: Field,
@@ -62,41 +62,85 @@ pub fn in_use_with_defaults<'a>(
     // The node will never carry out an infeasible resize, so its desired resources do not count.
     let pending = condition(pod, RESIZE_PENDING);
     let infeasible = pending.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
-    let totals = aggregate(spec, |container, long_running| {
-        let desired = field.of(&container.resources);
-        let status = status_with_resources(pod, &container.name).filter(|_| long_running);
-        let mut own = Totals::new();
-        if let Some(status) = status {
-            raise(&mut own, entries(field.of(&status.resources)));
-            if field == Field::Requests {
-                raise(&mut own, entries(status.allocated_resources.as_ref()));
+    let total = |stage: Stage| {
+        aggregate(spec, |container| {
+            let list = stage.of(pod, container, field);
+            let lacks =
+                move |(name, _): &(&str, Quantity)| list.is_none_or(|it| !it.contains_key(*name));
+            entries(list).chain(defaults.iter().copied().filter(lacks))
+        })
+    };
+    let mut totals = total(Stage::Actual);
+    for stage in [Stage::Allocated, Stage::Desired] {
+        let differs = |it| stage.of(pod, it, field) != Stage::Actual.of(pod, it, field);
+        if !(infeasible && stage == Stage::Desired) && containers(spec).any(differs) {
+            raise(&mut totals, total(stage));
+        }
+    }
+    let mut totals = with_pod_level_and_overhead(totals, spec, field);
+    let Some(status) = &pod.status else {
+        return totals;
+    };
+    // The pod-level status includes the overhead already.
+    let allocated = status
+        .allocated_resources
+        .as_ref()
+        .filter(|_| field == Field::Requests);
+    for (name, _) in entries(field.of(&spec.resources)) {
+        let actual = quantity::get(field.of(&status.resources), name);
+        let reported = actual
+            .max(quantity::get(allocated, name))
+            .map(|it| (name, it));
+        match infeasible {
+            true => totals.extend(reported),
+            false => raise(&mut totals, reported),
+        }
+    }
+    totals
+}
+
+/// The steps by which a container's resources change in a resize.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Desired,
+    Allocated,
+    Actual,
+}
+
+impl Stage {
+    /// A container that reports nothing has its desired resources at every stage.
+    fn of<'a>(
+        self,
+        pod: &'a Pod,
+        container: &'a Container,
+        field: Field,
+    ) -> Option<&'a ResourceList> {
+        match (self, status_with_resources(pod, &container.name)) {
+            (Self::Desired, _) | (_, None) => field.of(&container.resources),
+            (Self::Allocated, Some(status)) if field == Field::Requests => {
+                status.allocated_resources.as_ref()
             }
+            (_, Some(status)) => field.of(&status.resources),
         }
-        if status.is_none() || !infeasible {
-            raise(&mut own, entries(desired));
-        }
-        let omitted = |name: &str| desired.is_none_or(|list| !list.contains_key(name));
-        raise(
-            &mut own,
-            defaults.iter().copied().filter(|(name, _)| omitted(name)),
-        );
-        own
-    });
-    with_pod_level_and_overhead(totals, spec, field)
+    }
 }
 
 /// The requests or limits of the containers alone, without pod-level resources and overhead.
 pub fn of_containers(spec: &PodSpec, field: Field) -> Totals<'_> {
-    aggregate(spec, |container, _| entries(field.of(&container.resources)))
+    aggregate(spec, |container| entries(field.of(&container.resources)))
+}
+
+/// Whether the pod as a whole has a limit: its own, or one in every container.
+pub fn is_limited(spec: &PodSpec, name: &str) -> bool {
+    let has_limit = |resources| quantity::positive(Field::Limits.of(resources), name).is_some();
+    has_limit(&spec.resources) || containers(spec).all(|it| has_limit(&it.resources))
 }
 
 /// The limit for the pod's cgroup in base units. `None` if there is no pod-level limit and any container is unlimited.
 pub fn enforced_limit(pod: &Pod, name: &str) -> Option<i64> {
-    let spec = pod.spec.as_ref()?;
-    let limit_of = |resources| quantity::positive(Field::Limits.of(resources), name);
-    let limit = match limit_of(&spec.resources) {
+    let spec = pod.spec.as_ref().filter(|spec| is_limited(spec, name))?;
+    let limit = match quantity::positive(Field::Limits.of(&spec.resources), name) {
         Some(pod_level) => pod_level,
-        None if containers(spec).any(|c| limit_of(&c.resources).is_none()) => return None,
         None => of_containers(spec, Field::Limits).remove(name)?,
     };
     let overhead = quantity::get(spec.overhead.as_ref(), name).unwrap_or(Quantity::ZERO);
@@ -118,21 +162,21 @@ pub fn is_extended_resource(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
 }
 
-/// `of` returns the resources of one container. Its second argument is true for app containers and sidecars.
-fn aggregate<'a, I>(spec: &'a PodSpec, of: impl Fn(&'a Container, bool) -> I) -> Totals<'a>
+/// `of` returns the resources of one container.
+fn aggregate<'a, I>(spec: &'a PodSpec, of: impl Fn(&'a Container) -> I) -> Totals<'a>
 where
     I: IntoIterator<Item = (&'a str, Quantity)>,
 {
     let (mut running, mut sidecars, mut init_peak) = (Totals::new(), Totals::new(), Totals::new());
     for container in &spec.containers {
-        add(&mut running, of(container, true));
+        add(&mut running, of(container));
     }
     for container in spec.init_containers.iter().flatten() {
         if is_sidecar(container) {
-            add(&mut sidecars, of(container, true));
+            add(&mut sidecars, of(container));
             continue;
         }
-        for (name, own) in of(container, false) {
+        for (name, own) in of(container) {
             let started = sidecars.get(name).copied().unwrap_or(Quantity::ZERO);
             raise(&mut init_peak, [(name, started + own)]);
         }

@@ -5,7 +5,6 @@
 
 use corten_json::{Map, Value};
 
-use super::pointers::zero_means;
 use super::{Field, Shape, Type};
 
 /// Rewrites an object of type `ty` into Go's form.
@@ -13,15 +12,12 @@ pub fn to_go_form(ty: &Type, object: &mut Value) {
     let Some(fields) = object.as_object_mut() else {
         return;
     };
-    fields.retain(|name, value| {
-        ty.field(name)
-            .is_none_or(|field| !is_omitted(ty, field, value))
-    });
+    fields.retain(|name, value| ty.field(name).is_none_or(|field| !is_omitted(field, value)));
     for field in ty.fields() {
         let Some(inner) = field.shape.object() else {
             continue;
         };
-        if !fields.contains_key(field.name) && ty.always_has(field) {
+        if !fields.contains_key(field.name) && field.is_struct_by_value() {
             fields.insert(field.name.to_owned(), Map::new().into());
         }
         match (&field.shape, fields.get_mut(field.name)) {
@@ -37,9 +33,9 @@ pub fn to_go_form(ty: &Type, object: &mut Value) {
     }
 }
 
-fn is_omitted(ty: &Type, field: &Field, value: &Value) -> bool {
+fn is_omitted(field: &Field, value: &Value) -> bool {
     let zero = match (&field.shape, value) {
-        (_, Value::Null) => return !field.required,
+        (_, Value::Null) => return !field.always_written,
         (Shape::Bool, Value::Bool(flag)) => !flag,
         (Shape::Int32 | Shape::Int64, Value::Number(number)) => number.as_i64() == Some(0),
         (Shape::String | Shape::Bytes, Value::String(text)) => text.is_empty(),
@@ -47,7 +43,7 @@ fn is_omitted(ty: &Type, field: &Field, value: &Value) -> bool {
         (Shape::Map(_), Value::Object(map)) => map.is_empty(),
         _ => false,
     };
-    zero && !field.required && !zero_means(ty, field)
+    zero && !field.always_written && !field.pointer
 }
 
 /// Undoes [`to_go_form`] in the parts of `mutated` that equal `shown`, the Go form of `original`. Otherwise the change

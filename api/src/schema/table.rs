@@ -26,7 +26,7 @@ pub(super) fn read(text: &'static str) -> Vec<Type> {
     let mut types: Vec<Type> = Vec::with_capacity(ids.len());
     for line in lines() {
         match line.strip_prefix('=') {
-            Some(rest) => types.push(read_type(rest)),
+            Some(rest) => types.push(read_type(rest, types.len())),
             None => types
                 .last_mut()
                 .expect(FORM)
@@ -37,7 +37,7 @@ pub(super) fn read(text: &'static str) -> Vec<Type> {
     types
 }
 
-fn read_type(line: &'static str) -> Type {
+fn read_type(line: &'static str, index: usize) -> Type {
     let mut parts = line.split('\t');
     let name = parts.next().expect(FORM);
     let gvk = parts.next().filter(|gvk| !gvk.is_empty()).map(|gvk| {
@@ -48,6 +48,7 @@ fn read_type(line: &'static str) -> Type {
     Type {
         name,
         gvk,
+        index,
         atomic: parts.next() == Some("atomic"),
         fields: Vec::new(),
     }
@@ -69,6 +70,8 @@ fn read_field(line: &'static str, ids: &HashMap<&str, TypeId>) -> Field {
         tag,
         inlined: inlined.collect(),
         required: false,
+        always_written: false,
+        pointer: false,
         list: ListKind::Unset,
         atomic: false,
         granular: false,
@@ -99,6 +102,8 @@ fn read_flag(flag: &'static str, field: &mut Field) {
             field.list = ListKind::Atomic
         }
         None if flag == "atomic" => field.atomic = true,
+        None if flag == "always" => field.always_written = true,
+        None if flag == "pointer" => field.pointer = true,
         None if flag == "granular" => field.granular = true,
         None if flag == "set" => field.list = ListKind::Set,
         None if flag == "map" && field.list == ListKind::Unset => {

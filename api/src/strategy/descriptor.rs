@@ -82,7 +82,7 @@ impl ResourceDescriptor {
         match self.group {
             "" => RETURNED_CORE.contains(&self.resource),
             "storage.k8s.io" => self.resource != "csistoragecapacities",
-            "resource.k8s.io" => true,
+            "resource.k8s.io" => self.resource != "devicetaintrules",
             _ => false,
         }
     }

@@ -8,7 +8,7 @@ use crate::json::Get;
 use crate::validation::names::{label_value, qualified_name};
 
 /// The maximum total size of an object's annotations, in bytes.
-const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: &[&str] = &["kubernetes", "orphan", "foregroundDeletion"];
@@ -37,19 +37,20 @@ pub(crate) fn validate_write(
 pub(crate) fn validate(object: &Value, rules: &KindProperties, errors: &mut Errors) {
     let path = Path::new("metadata");
     let meta = object.at("metadata");
+    let rule = rules.name.at(errors.level());
     let prefix = meta.text("generateName");
     if !prefix.is_empty() {
         errors.invalid_each(
             &path.child("generateName"),
             prefix,
-            rules.name.check(prefix, true),
+            rule.check(prefix, true),
         );
     }
     let name = meta.text("name");
     if name.is_empty() {
         errors.required(&path.child("name"), "name or generateName is required");
     } else {
-        errors.invalid_each(&path.child("name"), name, rules.name.check(name, false));
+        errors.invalid_each(&path.child("name"), name, rule.check(name, false));
     }
     let namespace = meta.text("namespace");
     let at = path.child("namespace");
@@ -150,27 +151,25 @@ pub fn validate_annotations(annotations: &Value, path: &Path<'_>, errors: &mut E
 
 fn validate_owners(meta: &Value, path: &Path<'_>, errors: &mut Errors) {
     let mut controller: Option<&str> = None;
-    for owner in meta.list("ownerReferences") {
+    for (i, owner) in meta.list("ownerReferences").iter().enumerate() {
+        let at = path.index(i);
         let api_version = owner.text("apiVersion");
         let version = api_version.rsplit('/').next().unwrap_or("");
-        if api_version.matches('/').count() > 1 {
-            let detail = format!("unexpected GroupVersion string: {api_version}");
-            errors.invalid(&path.child("apiVersion"), api_version, detail);
-        } else if version.is_empty() {
+        if api_version.matches('/').count() > 1 || (version.is_empty() && !api_version.is_empty()) {
             errors.invalid(
-                &path.child("apiVersion"),
+                &at.child("apiVersion"),
                 api_version,
-                "version must not be empty",
+                "must be <group>/<version> or <version>",
             );
         }
-        for key in ["kind", "name", "uid"] {
+        for key in ["apiVersion", "kind", "name", "uid"] {
             if owner.is_empty_at(key) {
-                errors.invalid(&path.child(key), "", "must not be empty");
+                errors.required(&at.child(key), "must not be empty");
             }
         }
         if api_version == "v1" && owner.text("kind") == "Event" {
             errors.invalid(
-                path,
+                &at,
                 owner,
                 "/v1, Kind=Event is disallowed from being an owner",
             );

@@ -4,10 +4,14 @@ use corten_json::Value;
 
 use super::disabled::rejects_value_in_use;
 use super::{
-    Generation, MetadataRule, Strategy, keep_but_metadata, keep_system_metadata, object_meta,
+    Generation, MetadataRule, Strategy, keep_but_metadata, keep_system_metadata, legacy_addresses,
+    object_meta,
 };
 use crate::field::Errors;
 use crate::json::{Get, object_at, remove, same, set};
+use crate::level::ApiLevel;
+use crate::meta::GroupVersionKind;
+use crate::{features, schema};
 
 /// What a request writes. An update has the stored object, in the API version of the request.
 #[derive(Debug, Clone, Copy)]
@@ -32,23 +36,28 @@ impl<'a> Operation<'a> {
     }
 
     /// Resets the fields of a defaulted object that this operation may not write, and sets those that the server owns.
-    pub fn prepare(self, strategy: &dyn Strategy, new: &mut Value) {
+    pub fn prepare_at(self, level: ApiLevel, strategy: &dyn Strategy, new: &mut Value) {
         if let Some(stored) = strategy.prepared_by() {
             let mut old = self.old().cloned().unwrap_or_default();
             if self.old().is_some() {
                 strategy.encode_for_storage(&mut old);
             }
             strategy.encode_for_storage(new);
-            self.with_old(&old).prepare(stored, new);
+            self.with_old(&old).prepare_at(level, stored, new);
             return strategy.decode_from_storage(new);
         }
+        if strategy.properties().metadata != MetadataRule::Extension
+            && let Some(ty) = type_of(new)
+        {
+            features::drop_disabled(ty, new, self.old().unwrap_or(&Value::Null), level);
+        }
+        strategy.prepare_for_level(new, self, level);
         match self {
-            Self::Create => prepare_create(strategy, new),
-            Self::Update(old) => prepare_update(strategy, new, old),
+            Self::Create => prepare_create(level, strategy, new),
+            Self::Update(old) => prepare_update(level, strategy, new, old),
             Self::Status(old) => {
                 keep_but_metadata(new, old, &["status"]);
                 keep_system_metadata(new, old);
-                strategy.drop_disabled(new, old);
                 strategy.carry_over_status(new, old);
             }
             Self::Subresource(name, old) => strategy.carry_over_subresource(name, new, old),
@@ -56,8 +65,8 @@ impl<'a> Operation<'a> {
     }
 
     /// All errors of a prepared object, in upstream's order, and the warnings that validation gives.
-    pub fn validate(self, strategy: &dyn Strategy, new: &Value) -> Errors {
-        let (properties, mut errors) = (strategy.properties(), Errors::new());
+    pub fn validate_at(self, level: ApiLevel, strategy: &dyn Strategy, new: &Value) -> Errors {
+        let (properties, mut errors) = (strategy.properties(), Errors::at(level));
         if matches!(self, Self::Create | Self::Update(_)) {
             strategy.validate_first(new, self.old(), &mut errors);
             if !errors.is_empty() {
@@ -82,7 +91,21 @@ impl<'a> Operation<'a> {
                 strategy.validate_subresource(name, new, old, &mut errors);
             }
         }
+        errors.settle(|error| {
+            self.old()
+                .is_some_and(|old| legacy_addresses::is_stored(error, old))
+        });
         errors
+    }
+
+    /// [`Self::prepare_at`] the latest level, for objects that are not stored.
+    pub fn prepare(self, strategy: &dyn Strategy, new: &mut Value) {
+        self.prepare_at(ApiLevel::LATEST, strategy, new);
+    }
+
+    /// [`Self::validate_at`] the latest level, for objects that are not stored.
+    pub fn validate(self, strategy: &dyn Strategy, new: &Value) -> Errors {
+        self.validate_at(ApiLevel::LATEST, strategy, new)
     }
 
     fn with_old(self, old: &'a Value) -> Self {
@@ -95,7 +118,17 @@ impl<'a> Operation<'a> {
     }
 }
 
-fn prepare_create(strategy: &dyn Strategy, object: &mut Value) {
+fn type_of(object: &Value) -> Option<&'static schema::Type> {
+    let api_version = object.text("apiVersion");
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    schema::lookup(&GroupVersionKind::new(
+        group.to_owned(),
+        version.to_owned(),
+        object.text("kind").to_owned(),
+    ))
+}
+
+fn prepare_create(level: ApiLevel, strategy: &dyn Strategy, object: &mut Value) {
     let properties = strategy.properties();
     if properties.status && !properties.status_on_create {
         remove(object, "status");
@@ -105,23 +138,24 @@ fn prepare_create(strategy: &dyn Strategy, object: &mut Value) {
         remove(meta, "deletionTimestamp");
         remove(meta, "deletionGracePeriodSeconds");
         remove(meta, "selfLink");
-        if properties.generation != Generation::None {
-            set(meta, "generation", 1);
+        match properties.generation {
+            Generation::None => {}
+            Generation::SpecWith(feature) if !feature.is_on(level) => {}
+            _ => set(meta, "generation", 1),
         }
     }
-    strategy.drop_disabled(object, &Value::Null);
     strategy.init(object);
 }
 
-fn prepare_update(strategy: &dyn Strategy, new: &mut Value, old: &Value) {
+fn prepare_update(level: ApiLevel, strategy: &dyn Strategy, new: &mut Value, old: &Value) {
     let properties = strategy.properties();
     keep_system_metadata(new, old);
     properties.keep_status(new, old);
-    strategy.drop_disabled(new, old);
     strategy.carry_over(new, old);
     let changed = match properties.generation {
         Generation::None | Generation::First => false,
-        Generation::Spec => !same(new.at("spec"), old.at("spec")),
+        Generation::SpecWith(feature) if !feature.is_on(level) => false,
+        Generation::Spec | Generation::SpecWith(_) => !same(new.at("spec"), old.at("spec")),
         Generation::Content => content_changed(new, old),
     };
     // Deletion also increments the generation, but the registry does that.

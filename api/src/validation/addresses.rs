@@ -1,7 +1,7 @@
 //! Parsing and validation of IP addresses and CIDRs.
 //!
-//! Legacy fields accept ambiguous forms (leading zeros, host bits after the prefix) with a warning. New fields require
-//! the canonical form.
+//! Legacy fields accept ambiguous forms (leading zeros, host bits after the prefix) with a warning, if stored
+//! before API level 37. New fields require the canonical form.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -64,32 +64,42 @@ fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(ip) if ip.to_ipv4_mapped().is_some())
 }
 
+/// Why parsers may disagree about an address.
+pub(crate) fn ip_ambiguity(text: &str) -> Option<&'static str> {
+    match text.parse() {
+        Ok(address) => is_mapped(address).then_some("must not be an IPv4-mapped IPv6 address"),
+        Err(_) => sloppy_ip(text).map(|_| "must not have leading 0s"),
+    }
+}
+
+/// Why parsers may disagree about a CIDR.
+pub(crate) fn range_ambiguity(text: &str) -> Option<&'static str> {
+    match strict_range(text) {
+        None => sloppy_range(text).map(|_| "must not have leading 0s in IP or prefix length"),
+        Some(range) if is_mapped(range.addr()) => Some("must not have an IPv4-mapped IPv6 address"),
+        Some(range) => {
+            (range != range.trunc()).then_some("must not have bits set beyond the prefix length")
+        }
+    }
+}
+
 /// The reasons why a string is not a canonical IP address.
 pub fn ip_errors(text: &str) -> Vec<String> {
     let Some(address) = sloppy_ip(text) else {
         return vec![NOT_AN_IP.to_owned()];
     };
-    if text.parse::<IpAddr>().is_err() {
-        return vec!["must not have leading 0s".to_owned()];
-    }
-    if is_mapped(address) {
-        return vec!["must not be an IPv4-mapped IPv6 address".to_owned()];
+    if let Some(detail) = ip_ambiguity(text) {
+        return vec![detail.to_owned()];
     }
     canonical(text, &address.to_string())
 }
 
 /// Validates a CIDR in canonical form.
 pub fn validate_range(text: &str, path: &Path<'_>, errors: &mut Errors) {
-    let details = match (sloppy_range(text), strict_range(text)) {
+    let details = match (sloppy_range(text), range_ambiguity(text)) {
         (None, _) => vec![NOT_A_CIDR.to_owned()],
-        (Some(_), None) => vec!["must not have leading 0s in IP or prefix length".to_owned()],
-        (_, Some(range)) if is_mapped(range.addr()) => {
-            vec!["must not have an IPv4-mapped IPv6 address".to_owned()]
-        }
-        (_, Some(range)) if range != range.trunc() => {
-            vec!["must not have bits set beyond the prefix length".to_owned()]
-        }
-        (_, Some(range)) => canonical(text, &range.to_string()),
+        (_, Some(detail)) => vec![detail.to_owned()],
+        (Some(range), None) => canonical(text, &range.to_string()),
     };
     errors.invalid_each(path, text, details);
 }
@@ -108,7 +118,7 @@ pub fn ip_warnings(text: &str, path: &Path<'_>) -> Option<String> {
     let better = quote(&address.to_canonical().to_string());
     if text.parse::<IpAddr>().is_err() || is_mapped(address) {
         return Some(format!(
-            "{path}: non-standard IP address {shown} will be considered invalid in a future Kubernetes release: use {better}"
+            "{path}: non-standard IP address {shown} is invalid: use {better}"
         ));
     }
     (address.is_ipv6() && address.to_string() != text).then(|| {
@@ -143,7 +153,7 @@ pub fn range_warnings(text: &str, path: &Path<'_>) -> Vec<String> {
     let strict = strict_range(text).filter(|range| !is_mapped(range.addr()));
     match strict {
         None => warnings.push(format!(
-            "{path}: non-standard CIDR value {shown} will be considered invalid in a future Kubernetes release: use {net}"
+            "{path}: non-standard CIDR value {shown} is invalid: use {net}"
         )),
         Some(range) if warnings.is_empty() && range.to_string() != text => warnings.push(format!(
             "{path}: IPv6 CIDR value {shown} should be in RFC 5952 canonical format ({})",
@@ -213,7 +223,7 @@ mod tests {
             ),
             (
                 "010.0.0.0/8",
-                "a: non-standard CIDR value \"010.0.0.0/8\" will be considered invalid in a future Kubernetes release: \
+                "a: non-standard CIDR value \"010.0.0.0/8\" is invalid: \
                  use \"10.0.0.0/8\"",
             ),
             (

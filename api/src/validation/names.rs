@@ -8,6 +8,9 @@ use crate::names as rules;
 pub const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 /// The message for an invalid IP address.
 pub const NOT_AN_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+/// The message for a webhook configuration, policy or binding with a reserved name.
+pub const RESERVED_FOR_MANIFESTS: &str = "names ending with \".static.k8s.io\" are reserved for static manifest-based \
+    configurations and cannot be managed via the API";
 /// The message for an invalid CIDR.
 pub const NOT_A_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 

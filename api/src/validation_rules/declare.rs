@@ -11,6 +11,7 @@ const REQUEST_BYTES_MAX: u64 = 3 << 20;
 const CONTENT_BYTES_MAX: u64 = REQUEST_BYTES_MAX - 2;
 /// `maxLength` counts characters, each of up to 4 bytes.
 const CHARACTER_BYTES_MAX: u64 = 4;
+const NAME_LENGTH_MAX: u64 = 253;
 const DATE_BYTES: u64 = 12;
 const TIME_BYTES_MAX: u64 = 32;
 
@@ -102,7 +103,7 @@ fn object(schema: &Value, name: &str, is_resource: bool) -> Decl {
             Some((field, declare(schema, &format!("{name}.{field}"), false)?))
         })
         .collect();
-    // The schema's own bounds on these four count only if it declares all of them.
+    // The schema's own declarations of these four count only if it has all of them.
     let own = [
         "/apiVersion",
         "/kind",
@@ -114,13 +115,23 @@ fn object(schema: &Value, name: &str, is_resource: bool) -> Decl {
             .iter()
             .all(|field| schema.at("properties").pointer(field).is_some())
     {
-        let strings = |names: [&'static str; 2]| names.map(|name| (name, string(&Value::Null)));
-        fields.extend(strings(["apiVersion", "kind"]));
+        fields.extend(["apiVersion", "kind"].map(|name| (name, string(&Value::Null))));
+        let declared = schema.at("properties").at("metadata").at("properties");
+        let capped = |field: &'static str, most: u64| {
+            let length = bound(declared.at(field), "maxLength").map_or(most, |own| own.min(most));
+            (
+                field,
+                Decl::string().with_max_size(length * CHARACTER_BYTES_MAX),
+            )
+        };
         fields.push((
             "metadata",
             Decl::object(
                 &format!("{name}.metadata"),
-                strings(["name", "generateName"]),
+                [
+                    capped("name", NAME_LENGTH_MAX),
+                    capped("generateName", NAME_LENGTH_MAX - 1),
+                ],
             ),
         ));
     }

@@ -59,6 +59,7 @@ impl Rule {
             .variable("self", decl.clone())
             .variable("oldSelf", old);
         let mut expression = |field, ty, failed, mistyped: &str| {
+            super::check_syntax_level(rule.text(field), &path.child(field), errors);
             let detail = match env.compile(rule.text(field)) {
                 Ok(program) if *program.result_type() == ty => return Some(program),
                 Ok(_) => mistyped.to_owned(),

@@ -14,7 +14,7 @@ fn texts(errors: &[FieldError]) -> Vec<String> {
 }
 
 fn check(schema: &Value) -> String {
-    texts(&check_schema(schema, &Path::new("s"))).join("\n")
+    texts(&check_schema(schema, &Path::new("s"), ApiLevel::LATEST)).join("\n")
 }
 
 /// Errors, then warnings. A null `old` is a create.

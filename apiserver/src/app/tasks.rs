@@ -145,6 +145,11 @@ pub(super) fn readiness(
         BOOTSTRAP,
         Err("system objects are not in place yet".to_owned()),
     );
+    let level = caches.level_changes();
+    readiness.check("api-level", move || match &*level.borrow() {
+        Some(Err(unknown)) => Err(unknown.to_string()),
+        _ => Ok(()),
+    });
     let caches = Arc::clone(caches);
     readiness.check("watch-cache", move || match caches.observed() {
         Revision::ZERO => Err("nothing has been loaded from the store yet".to_owned()),

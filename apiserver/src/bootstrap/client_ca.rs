@@ -9,8 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use corten_api::kinds::certificates::pem::encode_certificate;
 use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -123,27 +122,12 @@ fn merged(present: &str, own: &str, now: Timestamp) -> String {
             }
         }
     }
-    all.iter().map(|der| pem_of(der)).collect()
+    all.iter().map(|der| encode_certificate(der)).collect()
 }
 
 fn is_unexpired(certificate: &[u8], now: Timestamp) -> bool {
     x509_parser::parse_x509_certificate(certificate)
         .is_ok_and(|(_, parsed)| parsed.validity().not_after.timestamp() > now.as_second())
-}
-
-fn pem_of(der: &[u8]) -> String {
-    const LINE: usize = 64;
-    let text = BASE64.encode(der);
-    let mut pem = String::from("-----BEGIN CERTIFICATE-----\n");
-    let mut rest = text.as_str();
-    while !rest.is_empty() {
-        let (line, after) = rest.split_at(rest.len().min(LINE));
-        pem.push_str(line);
-        pem.push('\n');
-        rest = after;
-    }
-    pem.push_str("-----END CERTIFICATE-----\n");
-    pem
 }
 
 #[cfg(test)]

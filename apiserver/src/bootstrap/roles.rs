@@ -108,13 +108,14 @@ const ROLES: &[Role] = &[
     role("system:public-info-viewer", "get | url | /healthz /livez /readyz /version /version/"),
     role(
         "system:monitoring",
-        "get | url | /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*
+        "get | url | /flagz /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/* /statusz
          get | core | nodes/metrics",
     ),
     role(
         "system:service-account-issuer-discovery",
         "get | url | /.well-known/openid-configuration /.well-known/openid-configuration/ /openid/v1/jwks /openid/v1/jwks/",
     ),
+    role("system:cluster-trust-bundle-discovery", "get list watch | certificates.k8s.io | clustertrustbundles"),
     role(
         "system:auth-delegator",
         "create | authentication.k8s.io | tokenreviews
@@ -197,6 +198,10 @@ const BINDINGS: &[(&str, &[&str])] = &[
         "system:service-account-issuer-discovery",
         &["Group system:serviceaccounts"],
     ),
+    (
+        "system:cluster-trust-bundle-discovery",
+        &["Group system:serviceaccounts"],
+    ),
     ("system:node-proxier", &["User system:kube-proxy"]),
     (
         "system:kube-controller-manager",
@@ -274,6 +279,8 @@ get | resource.k8s.io | resourceclaims
 deletecollection | resource.k8s.io | resourceslices
 create | core | serviceaccounts/token
 create get list watch | certificates.k8s.io | certificatesigningrequests
+get list watch | certificates.k8s.io | clustertrustbundles
+create get list watch | certificates.k8s.io | podcertificaterequests
 create delete get patch update | coordination.k8s.io | leases
 get | storage.k8s.io | volumeattachments
 get list watch | storage.k8s.io | csidrivers
@@ -307,7 +314,9 @@ patch update | core | pods/status
 get list watch | core | replicationcontrollers services
 get list watch | apps | replicasets statefulsets
 get list watch | extensions | replicasets
-get list watch | resource.k8s.io | deviceclasses resourceslices
+get list watch | resource.k8s.io | deviceclasses devicetaintrules resourceslices
+create delete | resource.k8s.io | resourceclaims
+patch update | resource.k8s.io | resourceclaims/binding
 get list patch update watch | resource.k8s.io | resourceclaims resourceclaims/status
 get list watch | policy | poddisruptionbudgets
 get list watch | scheduling.k8s.io | priorityclasses

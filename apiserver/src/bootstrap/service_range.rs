@@ -22,10 +22,21 @@ const RESOURCE: Resource = Resource {
 };
 
 pub(super) async fn ensure(objects: &dyn Objects, range: PerFamily<IpNet>) -> Result<(), Status> {
-    let Some(mut present) = objects.get(RESOURCE, "", NAME).await? else {
-        let wanted = object(range, Timestamp::now());
-        return create_if_missing(objects, RESOURCE, "", NAME, wanted).await;
+    let wanted = object(range, Timestamp::now());
+    create_if_missing(objects, RESOURCE, "", NAME, wanted.clone()).await?;
+    let Some(mut present) = objects.latest(RESOURCE, "", NAME).await? else {
+        return Ok(());
     };
+    if present["status"]["conditions"].is_null() {
+        let mut ready = present.clone();
+        ready["status"] = wanted["status"].clone();
+        match objects.update_status(RESOURCE, "", ready).await {
+            Ok(updated) => present = updated,
+            // Another server was first, or the controller, which sets the condition too.
+            Err(status) if status.code() == 409 => {}
+            Err(status) => return Err(status),
+        }
+    }
     let ranges = &present["spec"]["cidrs"];
     if range.secondary().is_some() && *ranges == Value::of(&[range.primary()]) {
         present["spec"]["cidrs"] = Value::of(&range.to_vec());
@@ -36,7 +47,7 @@ pub(super) async fn ensure(objects: &dyn Objects, range: PerFamily<IpNet>) -> Re
     Ok(())
 }
 
-/// Created as Ready, because the server already allocates from this range.
+/// Ready, because the server already allocates from this range.
 fn object(range: PerFamily<IpNet>, now: Timestamp) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",

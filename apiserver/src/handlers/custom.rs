@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use corten_api::custom::CustomKind;
 use corten_api::kinds;
+use corten_api::level::ApiLevel;
 use corten_api::status::Status;
 use http::{Method, Request, Response};
 
@@ -38,6 +39,11 @@ impl Publisher {
             discovery: discovery::Roots::default(),
             openapi: Arc::default(),
         }
+    }
+
+    /// The API level whose kinds are published, once it is loaded.
+    pub async fn level(&self) -> Result<ApiLevel, Status> {
+        Ok(self.caches.loaded_level().await?)
     }
 
     /// The response to a non-resource request; `None` if custom kinds have no part in it.
@@ -84,16 +90,20 @@ impl Publisher {
         if kinds.is_empty() {
             return Ok(None);
         }
+        let level = self.level().await?;
         if segments[0] == "apis" {
             return match group {
-                None => self.discovery.serve(&request, &catalog, &kinds).map(Some),
+                None => self
+                    .discovery
+                    .serve(&request, &catalog, &kinds, level)
+                    .map(Some),
                 Some(group) => Ok(Some(discovery::serve_group(
-                    &request, &kinds, group, version,
+                    &request, &kinds, group, version, level,
                 ))),
             };
         }
         let mut documents = Arc::clone(&self.openapi).lock_owned().await;
-        let serve = move || documents.serve(&request, &catalog, &kinds).map(Some);
+        let serve = move || documents.serve(&request, &catalog, &kinds, level).map(Some);
         tokio::task::spawn_blocking(serve)
             .await
             .map_err(Status::internal)?

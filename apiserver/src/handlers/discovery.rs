@@ -1,6 +1,6 @@
 //! API discovery: `/api`, `/apis` and their group and version documents, in legacy and aggregated form.
 //!
-//! Documents are made from the registry of kinds once and kept encoded. Invariant: both forms list exactly the
+//! Documents are made from the registry of kinds once for each API level, and kept encoded. Invariant: both forms list exactly the
 //! resources that requests are routed to, because both come from the same descriptors.
 
 pub(super) mod documents;
@@ -8,10 +8,11 @@ pub(super) mod documents;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use corten_api::kinds;
+use corten_api::level::ApiLevel;
 use corten_api::status::Status;
 use corten_json::Value;
 use http::header::{ACCEPT, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY};
@@ -46,7 +47,7 @@ pub(super) enum Form {
     Aggregated,
 }
 
-/// The only version of aggregated discovery in v1.35.
+/// The only version of aggregated discovery in v1.37.
 const AGGREGATED: &str = "v2";
 
 struct Documents {
@@ -54,8 +55,12 @@ struct Documents {
     aggregated: BTreeMap<&'static str, Encoded>,
 }
 
-static DOCUMENTS: LazyLock<Documents> = LazyLock::new(|| {
-    let kinds = kinds::registry();
+fn documents_at(level: ApiLevel) -> &'static Documents {
+    static DOCUMENTS: [OnceLock<Documents>; ApiLevel::ALL.len()] = [const { OnceLock::new() }; _];
+    DOCUMENTS[level.index()].get_or_init(|| build(kinds::served_at(level)))
+}
+
+fn build(kinds: &kinds::Kinds) -> Documents {
     let mut classic = BTreeMap::new();
     let mut add = |path: String, value: &Value| drop(classic.insert(path, Encoded::of(value)));
     add("/api".to_owned(), &documents::core_versions(kinds));
@@ -84,30 +89,30 @@ static DOCUMENTS: LazyLock<Documents> = LazyLock::new(|| {
         classic,
         aggregated: [("/api", aggregated(true)), ("/apis", aggregated(false))].into(),
     }
-});
+}
 
 /// Serves a GET for a discovery document.
-pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
+pub fn serve(request: &Request<Body>, level: ApiLevel) -> Result<Response<Body>, Status> {
     let path = request.uri().path().trim_end_matches('/');
     let form = if matches!(path, "/api" | "/apis") {
         wanted(request.headers())?
     } else {
         Form::Classic
     };
-    let document = find(path, form).ok_or_else(Status::no_such_path)?;
+    let document = find(path, form, level).ok_or_else(Status::no_such_path)?;
     Ok(send(request, document, form))
 }
 
-fn find(path: &str, form: Form) -> Option<&'static Encoded> {
+fn find(path: &str, form: Form, level: ApiLevel) -> Option<&'static Encoded> {
     match form {
-        Form::Classic => DOCUMENTS.classic.get(path),
-        Form::Aggregated => DOCUMENTS.aggregated.get(path),
+        Form::Classic => documents_at(level).classic.get(path),
+        Form::Aggregated => documents_at(level).aggregated.get(path),
     }
 }
 
 /// A document of the built-in kinds; null if they have none at this path.
-pub(super) fn built_in(path: &str, form: Form) -> Value {
-    find(path, form)
+pub(super) fn built_in(path: &str, form: Form, level: ApiLevel) -> Value {
+    find(path, form, level)
         .and_then(|found| serde_json::from_slice(&found.bytes).ok())
         .unwrap_or_default()
 }
@@ -140,9 +145,10 @@ pub(crate) fn matches_etag(headers: &HeaderMap, etag: &HeaderValue) -> bool {
 }
 
 /// The paths that `/` lists.
-pub(crate) fn paths() -> Vec<&'static str> {
+pub(crate) fn paths(level: ApiLevel) -> Vec<&'static str> {
     let own = [
         "/.well-known/openid-configuration",
+        "/flagz",
         "/healthz",
         "/livez",
         "/metrics",
@@ -151,10 +157,11 @@ pub(crate) fn paths() -> Vec<&'static str> {
         "/openapi/v3",
         "/openid/v1/jwks",
         "/readyz",
+        "/statusz",
         "/version",
     ];
     let mut paths: Vec<&'static str> = own.to_vec();
-    paths.extend(DOCUMENTS.classic.keys().map(String::as_str));
+    paths.extend(documents_at(level).classic.keys().map(String::as_str));
     paths.sort_unstable();
     paths
 }

@@ -7,11 +7,11 @@
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 use corten_api::kinds;
+use corten_api::level::ApiLevel;
 use corten_api::openapi::{self, V2_PROTOBUF, V2_PROTOBUF_ACCEPT, V3_PROTOBUF, V3_PROTOBUF_ACCEPT};
 use corten_api::status::Status;
 use corten_json::{Map, Value, json};
@@ -82,57 +82,80 @@ impl Versioned {
     }
 }
 
-/// By path below `/openapi/v3/`.
-static V3: LazyLock<BTreeMap<String, Versioned>> = LazyLock::new(|| {
+/// The documents of one API level, each built on first use.
+#[derive(Default)]
+struct Documents {
+    /// By path below `/openapi/v3/`.
+    v3: OnceLock<BTreeMap<String, Versioned>>,
+    v3_index: OnceLock<Document>,
+    v2: OnceLock<Document>,
+    /// The form that client-go prefers.
+    v2_protobuf: OnceLock<Document>,
+}
+
+fn documents_at(level: ApiLevel) -> &'static Documents {
+    static DOCUMENTS: OnceLock<[Documents; ApiLevel::ALL.len()]> = OnceLock::new();
+    &DOCUMENTS.get_or_init(Default::default)[level.index()]
+}
+
+fn v3(level: ApiLevel) -> &'static BTreeMap<String, Versioned> {
+    documents_at(level).v3.get_or_init(|| build_v3(level))
+}
+
+fn build_v3(level: ApiLevel) -> BTreeMap<String, Versioned> {
     let describe = |document: &Value| Versioned {
         json: Document::of(document),
         protobuf: OnceLock::new(),
     };
-    let general = openapi::v3_general().map(|(path, document)| (path, describe(&document)));
+    let general = openapi::v3_general(level).map(|(path, document)| (path, describe(&document)));
     let mut documents: BTreeMap<String, Versioned> = general.collect();
-    for group in kinds::registry().groups() {
+    for group in kinds::served_at(level).groups() {
         for version in &group.versions {
             let path = match group.name {
                 "" => format!("api/{version}"),
                 name => format!("apis/{name}/{version}"),
             };
-            documents.insert(path, describe(&openapi::v3(group.name, version)));
+            documents.insert(path, describe(&openapi::v3(group.name, version, level)));
         }
     }
     documents
-});
+}
 
-pub(super) static V3_INDEX: LazyLock<Document> = LazyLock::new(|| {
+pub(super) fn v3_index(level: ApiLevel) -> &'static Document {
     let entry = |(path, document): (&String, &Versioned)| {
         let url = format!("/openapi/v3/{path}?hash={}", document.json.hash);
         (path.clone(), json!({"serverRelativeURL": url}))
     };
-    let paths: Map = V3.iter().map(entry).collect();
-    Document::of(&json!({"paths": paths}))
-});
+    documents_at(level).v3_index.get_or_init(|| {
+        let paths: Map = v3(level).iter().map(entry).collect();
+        Document::of(&json!({"paths": paths}))
+    })
+}
 
-static V2: LazyLock<Document> = LazyLock::new(|| Document::of(&openapi::v2()));
-
-/// The v2 document in protobuf, which client-go prefers.
-static V2_ENCODED: LazyLock<Document> = LazyLock::new(|| {
-    let bytes = openapi::v2_protobuf(&openapi::v2());
-    Document::of_bytes(HeaderValue::from_static(V2_PROTOBUF), bytes.into())
-});
+fn v2(level: ApiLevel, form: Form) -> &'static Document {
+    let documents = documents_at(level);
+    match form {
+        Form::Json => documents
+            .v2
+            .get_or_init(|| Document::of(&openapi::v2(level))),
+        Form::Protobuf => documents.v2_protobuf.get_or_init(|| {
+            let bytes = openapi::v2_protobuf(&openapi::v2(level));
+            Document::of_bytes(HeaderValue::from_static(V2_PROTOBUF), bytes.into())
+        }),
+    }
+}
 
 /// Serves a GET below `/openapi/`.
-pub fn serve(request: &Request<Body>) -> Result<Response<Body>, Status> {
+pub fn serve(request: &Request<Body>, level: ApiLevel) -> Result<Response<Body>, Status> {
     let path = request.uri().path().trim_end_matches('/');
     match path {
-        "/openapi/v2" => Ok(match accepted(request, &V2_FORMS)? {
-            Form::Json => send(request, &V2),
-            Form::Protobuf => send(request, &V2_ENCODED),
-        }),
-        "/openapi/v3" => Ok(send(request, &V3_INDEX)),
+        "/openapi/v2" => Ok(send(request, v2(level, accepted(request, &V2_FORMS)?))),
+        "/openapi/v3" => Ok(send(request, v3_index(level))),
         path => {
             let name = path
                 .strip_prefix("/openapi/v3/")
                 .ok_or_else(Status::no_such_path)?;
-            let document = V3.get(name).ok_or_else(Status::no_such_path)?;
+            let document = v3(level).get(name).ok_or_else(Status::no_such_path)?;
             let form = accepted(request, &V3_FORMS)?;
             Ok(send_hashed(request, name, &document.json.hash, || {
                 send(request, document.form(form))

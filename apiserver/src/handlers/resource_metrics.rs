@@ -1,4 +1,4 @@
-//! `metrics.k8s.io/v1beta1`, for `kubectl top` and the autoscalers. Nothing is stored: a request selects nodes or pods
+//! `metrics.k8s.io`, for `kubectl top` and the autoscalers. Nothing is stored: a request selects nodes or pods
 //! from the watch cache and asks their node agents. An APIService of this name takes precedence.
 //!
 //! Invariant: a node that does not answer is left out and fails no list, and a node reports only on its own pods.
@@ -25,8 +25,6 @@ use crate::storage::cache::Item;
 
 /// The API group.
 pub const GROUP: &str = METRICS.name;
-const VERSION: &str = METRICS.version;
-const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
 /// The handler of the group's resources.
 pub struct ResourceMetrics {
@@ -54,7 +52,11 @@ impl ResourceMetrics {
 
     async fn document(&self, info: &RequestInfo, headers: &HeaderMap) -> Result<String, Status> {
         let kind = match info.resource.as_str() {
-            _ if info.api_version != VERSION || !info.subresource.is_empty() => None,
+            _ if !METRICS.versions.contains(&info.api_version.as_str())
+                || !info.subresource.is_empty() =>
+            {
+                None
+            }
             "nodes" if info.namespace.is_empty() => Some("NodeMetrics"),
             "pods" => Some("PodMetrics"),
             _ => None,
@@ -71,11 +73,16 @@ impl ResourceMetrics {
             return Ok(objects::table(items).to_string());
         }
         // Encoded one by one: as one tree, the pods of a large cluster would take ten times the memory.
-        let items = Vec::from_iter(items.map(|item| item.to_string())).join(",");
+        let api_version = format!("{GROUP}/{}", info.api_version);
+        let encode = |mut item: Value| {
+            item["apiVersion"] = api_version.as_str().into();
+            item.to_string()
+        };
+        let items = Vec::from_iter(items.map(encode)).join(",");
         Ok(match info.verb.as_str() {
             "get" => items,
             _ => format!(
-                r#"{{"kind":"{kind}List","apiVersion":"{API_VERSION}","metadata":{{}},"items":[{items}]}}"#
+                r#"{{"kind":"{kind}List","apiVersion":"{api_version}","metadata":{{}},"items":[{items}]}}"#
             ),
         })
     }

@@ -8,17 +8,18 @@ use http::header::ACCEPT;
 
 use crate::http::accept::Accept;
 
-/// A group with one version.
+/// A group whose versions have the same resources.
 pub(crate) struct Group {
     pub(crate) name: &'static str,
-    pub(crate) version: &'static str,
+    /// The preferred one is first.
+    pub(crate) versions: &'static [&'static str],
     /// Plural, singular, kind and scope.
     resources: [[&'static str; 4]; 2],
 }
 
 pub(crate) const METRICS: Group = Group {
     name: "metrics.k8s.io",
-    version: "v1beta1",
+    versions: &["v1", "v1beta1"],
     resources: [
         ["nodes", "", "NodeMetrics", "Cluster"],
         ["pods", "", "PodMetrics", "Namespaced"],
@@ -26,7 +27,7 @@ pub(crate) const METRICS: Group = Group {
 };
 const HISTORY: Group = Group {
     name: history::GROUP,
-    version: history::VERSION,
+    versions: &[history::VERSION],
     resources: [
         [history::CHANGES, "change", "Change", "Namespaced"],
         [
@@ -41,42 +42,47 @@ pub(super) const GROUPS: [Group; 2] = [METRICS, HISTORY];
 const VERBS: [&str; 2] = ["get", "list"];
 
 impl Group {
-    fn api_version(&self) -> String {
-        format!("{}/{}", self.name, self.version)
+    fn api_version(&self, version: &str) -> String {
+        format!("{}/{version}", self.name)
     }
 
     /// The entry in an APIGroupList.
     pub(super) fn entry(&self) -> Value {
-        let version = json!({"groupVersion": self.api_version(), "version": self.version});
-        json!({"name": self.name, "versions": [version], "preferredVersion": version})
+        let entry = |version: &&str| json!({"groupVersion": self.api_version(version), "version": *version});
+        let versions = Vec::from_iter(self.versions.iter().map(entry));
+        json!({"name": self.name, "versions": versions, "preferredVersion": versions[0]})
     }
 
     /// The entry in an APIGroupDiscoveryList.
     pub(super) fn aggregated_entry(&self) -> Value {
+        let versions = Vec::from_iter(self.versions.iter().map(|it| self.aggregated_version(it)));
+        json!({"metadata": {"name": self.name}, "versions": versions})
+    }
+
+    fn aggregated_version(&self, version: &str) -> Value {
         let resources = self.resources.map(|[name, singular, kind, scope]| {
             json!({
-                "resource": name, "responseKind": {"group": self.name, "version": self.version, "kind": kind},
+                "resource": name, "responseKind": {"group": self.name, "version": version, "kind": kind},
                 "scope": scope, "singularResource": singular, "verbs": VERBS,
             })
         });
-        let version =
-            json!({"version": self.version, "resources": resources, "freshness": "Current"});
-        json!({"metadata": {"name": self.name}, "versions": [version]})
+        json!({"version": version, "resources": resources, "freshness": "Current"})
     }
 
-    /// The APIGroup and the APIResourceList, with their paths.
-    pub(super) fn documents(&self) -> [(String, Value); 2] {
+    /// The APIGroup and the APIResourceLists, with their paths.
+    pub(super) fn documents(&self) -> Vec<(String, Value)> {
         let mut group = self.entry();
         group["kind"] = "APIGroup".into();
         group["apiVersion"] = "v1".into();
         let resources = self.resources.map(|[name, singular, kind, scope]| {
             json!({"name": name, "singularName": singular, "namespaced": scope == "Namespaced", "kind": kind, "verbs": VERBS})
         });
-        let list = json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": self.api_version(), "resources": resources});
-        [
-            (format!("/apis/{}", self.name), group),
-            (format!("/apis/{}", self.api_version()), list),
-        ]
+        let mut documents = vec![(format!("/apis/{}", self.name), group)];
+        for version in self.versions.iter().map(|it| self.api_version(it)) {
+            let list = json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": version, "resources": resources});
+            documents.push((format!("/apis/{version}"), list));
+        }
+        documents
     }
 }
 

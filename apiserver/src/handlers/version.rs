@@ -3,18 +3,19 @@
 //! Clients decide by major and minor what they may use. Invariant: it names the release that the schemas were generated
 //! from.
 
+use corten_api::level::ApiLevel;
 use corten_base::version;
 use corten_json::{Value, json};
 
-pub(crate) fn document() -> Value {
+pub(crate) fn document(level: ApiLevel) -> Value {
     let (major, minor) = numbers(version::kubernetes());
     json!({
         "major": major,
         "minor": minor,
         "emulationMajor": major,
-        "emulationMinor": minor,
+        "emulationMinor": level.to_string(),
         "minCompatibilityMajor": major,
-        "minCompatibilityMinor": minor.parse::<u32>().map_or_else(|_| minor.to_owned(), |minor| (minor - 1).to_string()),
+        "minCompatibilityMinor": (u32::from(level) - 1).to_string(),
         "gitVersion": version::kubernetes(),
         "gitCommit": version::GIT_COMMIT,
         "gitTreeState": "clean",

@@ -5,17 +5,20 @@
 //! or RuntimeClass as missing.
 
 mod certificates;
+mod claim_status;
 mod devices;
 pub mod dynamic;
 mod ingress;
 mod limits;
 pub(super) mod namespace;
 mod nodes;
+mod pod_certificates;
 mod pod_security;
 mod pods;
 mod progress;
 pub(super) mod protection;
 mod quota;
+mod resize;
 mod runtime_class;
 mod secrets;
 mod service_account;
@@ -156,6 +159,7 @@ impl Admission {
         certificates::validate(registry, review, object, old)?;
         pod_security::validate(registry, review, object, old)?;
         limits::validate(registry, review, object)?;
+        resize::validate(registry, review, object, old)?;
         storage::validate_expansion(registry, review, object, old)
     }
 
@@ -168,7 +172,9 @@ impl Admission {
         old: Option<&Value>,
     ) -> Result<(), Status> {
         no_escalation(registry, review, new, old).await?;
+        claim_status::authorize(registry, review, new, old).await?;
         mirror_pod_owner(registry, review, new).await?;
+        pod_certificates::validate(registry, review, new, old).await?;
         service_account::validate(registry, review, new).await?;
         devices::check_admin_access(registry, review, new, old).await
     }

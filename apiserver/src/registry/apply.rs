@@ -103,7 +103,8 @@ impl Registry {
                 let mut config = config.clone();
                 meta::set_revision(&mut config, None);
                 let empty = Value::Object(corten_json::Map::new());
-                let applied = merge(&empty, &config, Managers::default())?;
+                let mut applied = merge(&empty, &config, Managers::default())?;
+                restore_status(target, body, &mut applied.object)?;
                 let mut new = descriptor
                     .check(applied.object, FieldValidation::Ignore)?
                     .object;
@@ -115,6 +116,16 @@ impl Registry {
         };
         Ok(reply?.warn(warnings))
     }
+}
+
+/// A kind that may be created with a status keeps the applied one, though the manager does not own it.
+fn restore_status(target: &Target, body: &[u8], object: &mut Value) -> Result<(), Status> {
+    if target.descriptor.strategy().properties().status_on_create
+        && let Some(status) = patch::parse(body)?.0.get("status")
+    {
+        object["status"] = status.clone();
+    }
+    Ok(())
 }
 
 pub(super) fn decode_configuration(

@@ -21,6 +21,8 @@ pub struct Context {
     pub field_manager: String,
     /// Whether an apply takes ownership of conflicting fields.
     pub force: bool,
+    /// Whether the verb is `patch`. Admission sees an update either way, but some further rights depend on the verb.
+    pub is_patch: bool,
     pub validation: FieldValidation,
     pub now: Timestamp,
     /// Shared by the clones of this context.
@@ -37,6 +39,7 @@ impl Context {
             dry_run: false,
             field_manager: String::new(),
             force: false,
+            is_patch: false,
             validation: FieldValidation::default(),
             now: Timestamp::now(),
             admission: Arc::default(),

@@ -60,6 +60,11 @@ impl From<cache::Error> for Status {
     fn from(error: cache::Error) -> Self {
         match error {
             cache::Error::Store(error) => error.into(),
+            // After a 429 clients repeat their watch from the same revision, where any other error makes them list.
+            cache::Error::Loading => {
+                Self::too_many_requests("storage is (re)initializing", RETRY_AFTER)
+            }
+            cache::Error::Level(error) => Self::service_unavailable(error.to_string()),
             cache::Error::Behind { observed, wanted } => too_large(wanted, observed),
             cache::Error::TooOld { wanted, floor } => {
                 Self::expired(format!("too old resource version: {wanted} ({floor})"))

@@ -35,6 +35,10 @@ impl Registry {
         patch: &[u8],
     ) -> Result<Reply, Status> {
         target.require_verb("patch")?;
+        let context = &Context {
+            is_patch: true,
+            ..context.clone()
+        };
         if kind == PatchKind::Apply {
             return self.apply(context, target, patch).await;
         }

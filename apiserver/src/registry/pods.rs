@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use corten_api::features::Feature;
 use corten_api::json::Get;
 use corten_api::kinds::core::pod::binding::bind as apply;
 use corten_api::kinds::policy::eviction::ignores_budgets;
@@ -13,6 +14,7 @@ use corten_api::rules::conditions;
 use corten_api::rules::json::is_ready;
 use corten_api::selector::LabelSelector;
 use corten_api::status::{Reason, Status};
+use corten_api::validation::names;
 use corten_json::{Map, Value, json};
 
 use super::write::Part;
@@ -52,6 +54,13 @@ impl Registry {
             return Err(Status::bad_request(
                 "a binding needs a target of kind Node with a name",
             ));
+        }
+        if Feature::BindingNodeNameValidation.is_on(self.caches().level())
+            && let Some(why) = names::subdomain(node, false).first()
+        {
+            return Err(Status::bad_request(format!(
+                "target.name: Invalid value: {node:?}: {why}"
+            )));
         }
         let pod = Target::of("", "pods", &target.namespace, name)?;
         let node = node.to_owned();
@@ -283,7 +292,14 @@ fn check_budget(name: &str, budget: &Value) -> Result<(), Status> {
     if status["disruptedPods"].as_object().map_or(0, Map::len) > DISRUPTED_MAX {
         let resource = meta::GroupResource::new(POLICY, "poddisruptionbudget");
         let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
-        return Err(Status::forbidden(Some(&resource), name, why));
+        let cause = format!(
+            "The disruption budget {name} does not allow evicting pods currently: too many pending evictions not confirmed by PDB controller"
+        );
+        return Err(Status::forbidden(Some(&resource), name, why).cause(
+            "DisruptionBudget",
+            "",
+            cause,
+        ));
     }
     match count("disruptionsAllowed") {
         // No `Retry-After`: clients would retry silently and evict as soon as it is allowed.

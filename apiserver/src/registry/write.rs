@@ -11,6 +11,7 @@ use std::time::Duration;
 use corten_api::custom::same_content;
 use corten_api::field::{FieldError, Path};
 use corten_api::kinds::core::service;
+use corten_api::level::ApiLevel;
 use corten_api::meta;
 use corten_api::status::Status;
 use corten_api::strategy;
@@ -87,6 +88,7 @@ impl Write<'_> {
     pub(super) async fn prepare(&mut self, mut object: Value) -> Result<Prepared, Status> {
         let (registry, admission) = (self.registry, &self.registry.admission);
         let old = self.old.map(|(old, _)| old);
+        let level = registry.level_serving(&self.target).await?;
 
         // Preconditions come first, so that a stale object gets a conflict and not a validation error.
         self.identify(&mut object)?;
@@ -125,7 +127,7 @@ impl Write<'_> {
             self.identify(&mut object)?;
             meta::name(&object).clone_into(&mut self.target.to_mut().name);
         }
-        self.apply_strategy(&mut object);
+        self.apply_strategy(&mut object, level);
         if is_unlabelled {
             self.target.descriptor.strategy().init_labels(&mut object);
         }
@@ -133,7 +135,7 @@ impl Write<'_> {
         self.assign_ip_families(&mut object)?;
 
         // The kind's validation precedes validating admission, so that plugins can rely on a valid object.
-        let mut warnings = self.validate(&object)?;
+        let mut warnings = self.validate(&object, level)?;
         admission.validate(registry, &self.review(), Some(&object), old)?;
         admission
             .validate_consistently(registry, &self.review(), &object, old)
@@ -303,9 +305,9 @@ impl Write<'_> {
         }
     }
 
-    fn apply_strategy(&self, object: &mut Value) {
+    fn apply_strategy(&self, object: &mut Value, level: ApiLevel) {
         let (strategy, operation) = (self.target.descriptor.strategy(), self.operation());
-        operation.prepare(strategy, object);
+        operation.prepare_at(level, strategy, object);
         strategy.record_request(object, operation.old(), &self.context.request());
     }
 
@@ -345,10 +347,10 @@ impl Write<'_> {
     }
 
     /// Runs the kind's validation, which is in `api/src/kinds/<group>/<kind>.rs`, and returns its warnings.
-    fn validate(&self, object: &Value) -> Result<Vec<String>, Status> {
+    fn validate(&self, object: &Value, level: ApiLevel) -> Result<Vec<String>, Status> {
         let errors = self
             .operation()
-            .validate(self.target.descriptor.strategy(), object);
+            .validate_at(level, self.target.descriptor.strategy(), object);
         errors.into_result().map_err(|errors| self.invalid(&errors))
     }
 

@@ -13,6 +13,8 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Instant;
 
+use corten_api::features::Feature;
+use corten_api::level::ApiLevel;
 use corten_api::status::Status;
 use corten_base::admin::AdminServer;
 use corten_base::trace;
@@ -36,6 +38,7 @@ use crate::fairness::seats::{ObjectCounter, RequestPermit, Seats, WorkEstimate};
 use crate::handlers::aggregation::Aggregator;
 use crate::handlers::custom::Publisher;
 use crate::handlers::streaming::Streaming;
+use crate::handlers::zpages::ZPages;
 use crate::http::metrics::{Metrics, RequestLabels};
 use crate::http::request::{self, Body, RequestInfo};
 use crate::http::respond;
@@ -73,6 +76,8 @@ pub struct Parts {
     pub audit: audit::Log,
     /// Health checks and metrics of this process.
     pub admin: AdminServer,
+    /// Its versions and settings.
+    pub zpages: ZPages,
     /// Objects over REST.
     pub rest: Handler,
     /// Objects over gRPC.
@@ -120,6 +125,7 @@ pub struct FilterChain {
     authorizer: Arc<ClusterAuthorizer>,
     audit: Arc<audit::Log>,
     pub(crate) admin: AdminServer,
+    zpages: ZPages,
     rest: Handler,
     grpc: Handler,
     publisher: Option<Publisher>,
@@ -202,6 +208,7 @@ impl FilterChain {
             authorizer: parts.authorizer,
             audit: Arc::new(parts.audit),
             admin: parts.admin,
+            zpages: parts.zpages,
             rest: parts.rest,
             grpc: parts.grpc,
             publisher: parts.publisher,
@@ -310,13 +317,11 @@ impl FilterChain {
         front_proxy::strip(request.headers_mut());
 
         // Impersonation precedes authorization, which must check the impersonated user.
-        let acting = impersonation::resolve(request.headers(), &user, &self.authorizer)
-            .await?
-            .map(Arc::new);
+        let user = match impersonation::wanted(request.headers())? {
+            Some(wanted) => Box::pin(self.impersonate(&user, wanted, record)).await?,
+            None => user,
+        };
         impersonation::strip(request.headers_mut());
-        let user = acting
-            .inspect(|user| record.audit.impersonated(user))
-            .unwrap_or(user);
 
         // Flow control needs the user for classification, and precedes authorization and all other work.
         let _slot = self.admit(&user, &mut request, record).await?;
@@ -349,6 +354,26 @@ impl FilterChain {
                 0,
             ))
         })
+    }
+
+    async fn impersonate(
+        &self,
+        user: &User,
+        wanted: User,
+        record: &RequestRecord,
+    ) -> Result<Arc<User>, Status> {
+        let level = match &self.publisher {
+            Some(publisher) => publisher.level().await?,
+            None => ApiLevel::LATEST,
+        };
+        // The target of a gRPC call is in its message, so no constraint can be checked here.
+        let constrainable = !record.grpc && Feature::ConstrainedImpersonation.is_on(level);
+        let request = constrainable.then_some(&*record.info);
+        let (acting, constraint) =
+            impersonation::authorize(user, wanted, request, &self.authorizer).await?;
+        let acting = Arc::new(acting);
+        record.audit.impersonated(&acting, constraint);
+        Ok(acting)
     }
 
     /// Waits for seats or an in-flight slot, or fails with 429.

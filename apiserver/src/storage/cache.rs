@@ -21,6 +21,7 @@ mod feeder;
 mod history;
 mod hub;
 mod item;
+mod level;
 mod mailbox;
 mod metrics;
 mod own_writes;
@@ -41,6 +42,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use corten_api::handle::Descriptor;
 use corten_api::kinds;
+use corten_api::level::{ApiLevel, UnknownLevel};
 use corten_base::admin::{AdminServer, LoopLog};
 use corten_base::shutdown::Shutdown;
 use tokio::sync::watch as latest;
@@ -71,6 +73,10 @@ const PROGRESS_REQUEST_DELAY: Duration = Duration::from_millis(30);
 pub enum Error {
     #[error("reading the store's current revision failed")]
     Store(#[from] storage::Error),
+    #[error("the caches are not loaded yet")]
+    Loading,
+    #[error(transparent)]
+    Level(#[from] UnknownLevel),
     #[error("the cache has reached revision {observed}, not yet {wanted}")]
     Behind {
         observed: Revision,
@@ -89,6 +95,9 @@ pub struct Caches {
     by_storage_prefix: HashMap<&'static str, Arc<ResourceCache>>,
     catalog: latest::Sender<Arc<Catalog>>,
     observed: latest::Sender<Revision>,
+    level: latest::Sender<level::Observed>,
+    /// The level that the cluster is raised to before a load.
+    level_min: Option<ApiLevel>,
     progress: ArcSwapOption<ProgressRequests>,
     /// Status of the feeder loop, for the admin endpoint.
     log: LoopLog,
@@ -97,11 +106,11 @@ pub struct Caches {
 impl Caches {
     /// Empty caches for every stored kind; [`Caches::run`] fills them.
     pub fn new(store: Store) -> Arc<Self> {
-        Self::with_limits(store, Limits::default())
+        Self::with_limits(store, Limits::default(), None)
     }
 
-    /// Like [`Caches::new`], with explicit memory limits.
-    pub fn with_limits(store: Store, limits: Limits) -> Arc<Self> {
+    /// Like [`Caches::new`], with explicit memory limits, and the least API level that the cluster is to have.
+    pub fn with_limits(store: Store, limits: Limits, level_min: Option<ApiLevel>) -> Arc<Self> {
         let budget = Arc::new(Budget::new(limits));
         let (mut by_prefix, mut by_storage_prefix) = (BTreeMap::new(), HashMap::new());
         for descriptor in kinds::registry().all().filter(|kind| !kind.is_virtual()) {
@@ -123,6 +132,8 @@ impl Caches {
             by_storage_prefix,
             catalog: latest::Sender::default(),
             observed: latest::Sender::new(Revision::default()),
+            level: latest::Sender::default(),
+            level_min,
             progress: ArcSwapOption::empty(),
             log: LoopLog::default(),
         })
@@ -230,8 +241,10 @@ impl Caches {
                 return Ok(());
             }
             if tokio::time::Instant::now() >= deadline {
-                let observed = self.observed();
-                return Err(Error::Behind { observed, wanted });
+                return Err(match self.observed() {
+                    Revision::ZERO => Error::Loading,
+                    observed => Error::Behind { observed, wanted },
+                });
             }
             if let Some(progress) = &*self.progress.load() {
                 progress.ask();

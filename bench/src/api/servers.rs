@@ -66,7 +66,7 @@ impl ControlPlane {
     }
 
     /// The same with these flags for the API server, in place of the high concurrency limits.
-    pub(crate) async fn start_with(
+    pub async fn start_with(
         binaries: &Binaries,
         pki: &Pki,
         dir: &Path,
@@ -147,6 +147,8 @@ fn api_flags(side: Side, pki: &Pki, dir: &Path, url: &str, port: u16) -> Vec<Str
         Side::Theirs => flags.extend([
             format!("--etcd-servers={url}"),
             format!("--cert-dir={}", dir.join("upstream-certs").display()),
+            // The reconciler refuses to advertise a loopback address.
+            "--endpoint-reconciler-type=none".to_owned(),
             "--authorization-mode=Node,RBAC".to_owned(),
             // Corten always enables NodeRestriction.
             "--enable-admission-plugins=NodeRestriction".to_owned(),

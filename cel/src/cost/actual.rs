@@ -1,8 +1,8 @@
 //! The actual cost of a function call. It follows from the arguments, so it is charged before the function runs.
 
 use super::{
-    CHECK_COST, Cost, LIST_COST, Meter, PER_CHARACTER, regex, scan, scan_twice, selector,
-    sort_factor, sum,
+    CHECK_COST, Cost, LIST_COST, Meter, PER_CHARACTER, RANGE_MAX, regex, scan, scan_twice,
+    selector, sort_factor, sum,
 };
 use crate::ast::Call;
 use crate::error::Result;
@@ -38,12 +38,10 @@ pub(crate) fn of(call: &Call, args: &[Value<'_>], meter: &mut Meter) -> Result<u
         Cost::Equals | Cost::Compare => scan(size(0).min(size(1))),
         Cost::Concat => scan(size(0) + size(1)),
         Cost::InList => size(1),
-        Cost::Affix
-        | Cost::ToBytes
-        | Cost::FromBytes
-        | Cost::Quote
-        | Cost::Scan
-        | Cost::Transform => scan(size(0)),
+        Cost::Affix => scan(size(1)),
+        Cost::ToBytes | Cost::FromBytes | Cost::Quote | Cost::Scan | Cost::Transform => {
+            scan(size(0))
+        }
         Cost::ScanTwice | Cost::Replace | Cost::Split => scan_twice(size(0)),
         Cost::Contains => scan(size(0)) * scan(size(1)),
         Cost::Matches | Cost::Find => regex(size(0), size(1)),
@@ -56,8 +54,10 @@ pub(crate) fn of(call: &Call, args: &[Value<'_>], meter: &mut Meter) -> Result<u
         Cost::Pairs(times) => 1 + size(0) * size(1) * u64::from(times),
         Cost::Slice if int(1) <= int(2) && int(2) <= size(0) => new_list(int(2) - int(1)),
         Cost::Slice => new_list(1),
-        Cost::Range => new_list(int(0)),
+        Cost::Range if matches!(args[0], Value::Int(0..=RANGE_MAX)) => new_list(int(0)),
+        Cost::Range => new_list(1),
         Cost::Reverse => new_list(size(0)),
+        Cost::Flatten if matches!(args.get(1), Some(Value::Int(..0))) => new_list(size(0)),
         Cost::Flatten => new_list(size(0).saturating_mul(int(1))),
         Cost::Sort => {
             let keys = args.len() - 1;

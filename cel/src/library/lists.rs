@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::{Args, Function, function, method, operators};
-use crate::cost::{Cost, Meter};
+use crate::cost::{Cost, Meter, RANGE_MAX};
 use crate::error::{Result, failed};
 use crate::types::Type;
 use crate::value::Value;
@@ -45,10 +45,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         args.list(0)?.iter().rev().collect()
     })
     .cost(Cost::Reverse),
-    function("lists.range", "int -> list(int)", |args| {
-        Ok((0..args.int(0)?).map(Value::Int).collect())
-    })
-    .cost(Cost::Range),
+    function("lists.range", "int -> list(int)", range).cost(Cost::Range),
     function("sets.contains", SETS, |args| {
         Ok(includes(args, 0, 1)?.into())
     })
@@ -62,6 +59,18 @@ pub(super) const FUNCTIONS: &[Function] = &[
     })
     .cost(Cost::Pairs(1)),
 ];
+
+fn range<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
+    match args.int(0)? {
+        size @ 0..=RANGE_MAX => Ok((0..size).map(Value::Int).collect()),
+        size @ ..0 => Err(failed(format!(
+            "lists.range: size must be non-negative, got {size}"
+        ))),
+        size => Err(failed(format!(
+            "lists.range: size {size} exceeds maximum allowed ({RANGE_MAX})"
+        ))),
+    }
+}
 
 fn is_sorted<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
     let list = args.list(0)?;

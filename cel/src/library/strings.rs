@@ -26,7 +26,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     })
     .cost(Cost::Affix),
     method("matches", TEST, matches).cost(Cost::Matches),
-    function("matches", TEST, matches),
+    function("matches", TEST, matches).cost(Cost::Matches),
     method("find", "string, string -> string", find).cost(Cost::Find),
     method("findAll", PIECES, find_all).cost(Cost::Find),
     method("charAt", "string, int -> string", char_at),
@@ -130,10 +130,8 @@ fn index_of<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
         args.str(1)?,
         args.optional_int(2)?.unwrap_or(0),
     );
-    if wanted.is_empty() {
-        return Ok(from.into());
-    }
-    let rest = tail(text, from.min(length(text)))?;
+    let from = from.min(length(text));
+    let rest = tail(text, from)?;
     Ok(rest
         .find(wanted)
         .map_or(-1, |at| from + length(&rest[..at]))
@@ -144,8 +142,8 @@ fn last_index_of<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
     let (text, wanted) = (args.str(0)?, args.str(1)?);
     let end = match args.optional_int(2)? {
         None => text.len(),
-        Some(from) if wanted.is_empty() => return Ok(from.into()),
         Some(from) if from < 0 => return Err(out_of_range(from)),
+        Some(from) if wanted.is_empty() => return Ok(from.min(length(text)).into()),
         Some(from) if from >= length(text) => 0,
         Some(from) => text.len() - tail(text, from + length(wanted)).map_or(0, str::len),
     };

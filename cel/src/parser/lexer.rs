@@ -14,6 +14,8 @@ pub(super) struct Token<'s> {
 pub(super) enum Class {
     Symbol,
     Word,
+    /// A field name in backticks.
+    Escaped,
     /// Left as text, since the range of an integer depends on the sign before it.
     Number,
     Constant(Value<'static>),
@@ -86,6 +88,11 @@ fn token(text: &str) -> Option<(Class, usize)> {
         }
         [b'=' | b'!' | b'<' | b'>', b'=', ..] | [b'&', b'&', ..] | [b'|', b'|', ..] => {
             Some((Class::Symbol, 2))
+        }
+        [b'`', rest @ ..] => {
+            let allowed = |c: &&u8| c.is_ascii_alphanumeric() || b"_.-/ ".contains(c);
+            let length = rest.iter().take_while(allowed).count();
+            (length > 0 && rest.get(length) == Some(&b'`')).then_some((Class::Escaped, length + 2))
         }
         [first, ..] if b"<>[]{}().,-!?:+*/%".contains(first) => Some((Class::Symbol, 1)),
         _ => None,

@@ -150,10 +150,9 @@ impl Horizontal {
         }
         if let Some(rescale) = decision.decide(&observation, history) {
             let patch = Patch::Merge(json!({"spec": {"replicas": rescale.to}}));
-            let failed = run
-                .execute(Plan::of([Action::Patch { target, patch }]))
-                .await
-                .pop();
+            let mut plan = Plan::of((rescale.to == 0).then(|| decision.announce_zero(hpa)));
+            plan.push(Action::Patch { target, patch });
+            let failed = run.execute(plan).await.pop();
             decision.rescaled(
                 &rescale,
                 failed.map(|failed| message_of(failed.error)),
@@ -191,8 +190,9 @@ impl Horizontal {
             .collect();
         if owners.len() > 1 {
             let owners = owners.join(" ");
-            let message =
-                format!("pods by selector {text} are controlled by multiple HPAs: [{owners}]");
+            let message = format!(
+                "pods by selector {text} are controlled by more than one HPA (e.g. [{owners}])"
+            );
             return Err(("AmbiguousSelector", message));
         }
         Ok(pods)

@@ -159,7 +159,7 @@ impl Vertical {
                 .daemon_sets
                 .get(namespace, &target.name)
                 .ok_or("the DaemonSet does not exist")?;
-            compile(set.spec.as_ref().map(|spec| &spec.selector))
+            compile(Some(&set.spec.selector))
         } else {
             let (_, workload) = self.reader.scale(namespace, target).await?;
             LabelSelector::parse(&workload.selector).map_err(|error| error.to_string())?

@@ -34,8 +34,7 @@ pub(super) fn name(node: &Node) -> &str {
 
 impl<'a> Placement<'a> {
     pub(super) fn of(set: &'a DaemonSet) -> Self {
-        let template = set.spec.as_ref().map(|spec| &spec.template);
-        let spec = template.and_then(|template| template.spec.as_ref());
+        let spec = set.spec.template.spec.as_ref();
         Self {
             spec,
             affinity: spec.map(RequiredNodeAffinity::compile).unwrap_or_default(),

@@ -69,11 +69,9 @@ fn generation(set: &DaemonSet) -> Option<i64> {
 
 /// The pod for a node.
 pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
-    let template = set.spec.as_ref().map(|spec| spec.template.clone());
     let namespace = set.metadata.namespace();
     let owner = controller_reference(set);
-    let template = template.unwrap_or_default();
-    let mut pod = pods::from_template(&template, namespace, owner);
+    let mut pod = pods::from_template(&set.spec.template, namespace, owner);
     let labels = pod.metadata.labels.get_or_insert_default();
     if let Some(generation) = generation(set) {
         labels.insert(GENERATION_LABEL.to_owned(), generation.to_string());

@@ -13,7 +13,7 @@ use super::{Snapshot, Verdict};
 
 /// The rolling update settings; `None` for the `OnDelete` strategy.
 fn settings(set: &DaemonSet) -> Option<RollingUpdateDaemonSet> {
-    let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     let kind = strategy.and_then(|strategy| strategy.type_.as_deref());
     if kind.is_some_and(|kind| kind != "RollingUpdate") {
         return None;

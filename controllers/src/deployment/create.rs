@@ -43,7 +43,7 @@ pub(super) fn count_collision(deployment: &Deployment) -> Action {
 
 /// Plans the new set with `size` pods and puts it into `sets`, so that what follows counts it.
 pub(super) fn create(deployment: &Deployment, sets: &mut Sets, size: i32, plan: &mut Plan) {
-    let Some(spec) = &deployment.spec else { return };
+    let spec = &deployment.spec;
     let collisions = deployment
         .status
         .as_ref()
@@ -110,12 +110,12 @@ fn new_set(
             owner_references: Some(vec![controller_reference(deployment)]),
             ..ObjectMeta::default()
         },
-        spec: Some(ReplicaSetSpec {
+        spec: ReplicaSetSpec {
             replicas: Some(size),
             min_ready_seconds: spec.min_ready_seconds,
             selector,
             template: Some(template),
-        }),
+        },
         status: None,
     }
 }

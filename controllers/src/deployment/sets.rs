@@ -64,10 +64,7 @@ impl Set {
 
     /// Whether its status counts available pods by the Deployment's present `minReadySeconds`.
     pub(super) fn is_counted(&self, deployment: &Deployment) -> bool {
-        let wanted = deployment
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.min_ready_seconds);
+        let wanted = deployment.spec.min_ready_seconds;
         let observed = self
             .object
             .status
@@ -106,7 +103,7 @@ impl Sets {
             .iter()
             .map(|set| Set {
                 object: Arc::clone(set),
-                size: set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(0),
+                size: set.spec.replicas.unwrap_or(0),
             })
             .collect();
         sets.sort_by_key(Set::age);
@@ -120,9 +117,8 @@ impl Sets {
 
     /// Whether a ReplicaSet has the Deployment's current template.
     pub(super) fn is_for(deployment: &Deployment, set: &ReplicaSet) -> bool {
-        let wanted = deployment.spec.as_ref().map(|spec| &spec.template);
-        let has = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
-        matches!((wanted, has), (Some(wanted), Some(has)) if template::equal(wanted, has))
+        let has = set.spec.template.as_ref();
+        has.is_some_and(|has| template::equal(&deployment.spec.template, has))
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Set> {
@@ -165,17 +161,8 @@ impl Sets {
                 patch.insert(key.clone(), json!(value));
             }
         }
-        let spec = deployment
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.min_ready_seconds)
-            .unwrap_or(0);
-        let has = new
-            .object
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.min_ready_seconds)
-            .unwrap_or(0);
+        let spec = deployment.spec.min_ready_seconds.unwrap_or(0);
+        let has = new.object.spec.min_ready_seconds.unwrap_or(0);
         let mut change = json!({});
         if spec != has {
             change["spec"] = json!({"minReadySeconds": Some(spec).filter(|seconds| *seconds != 0)});
@@ -218,11 +205,7 @@ impl Sets {
 
     /// Drops the oldest empty sets beyond `revisionHistoryLimit`.
     pub(super) fn prune(&self, deployment: &Deployment, plan: &mut Plan) {
-        let limit = deployment
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.revision_history_limit)
-            .unwrap_or(10);
+        let limit = deployment.spec.revision_history_limit.unwrap_or(10);
         let limit = usize::try_from(limit).unwrap_or_default();
         let idle = |set: &&Set| {
             set.size == 0
@@ -290,18 +273,11 @@ pub(super) fn resize_and_annotate(
 }
 
 pub(super) fn replicas(deployment: &Deployment) -> i32 {
-    deployment
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.replicas)
-        .unwrap_or(1)
+    deployment.spec.replicas.unwrap_or(1)
 }
 
 pub(super) fn strategy(deployment: &Deployment) -> &str {
-    let strategy = deployment
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.strategy.as_ref());
+    let strategy = deployment.spec.strategy.as_ref();
     strategy
         .and_then(|s| s.type_.as_deref())
         .unwrap_or("RollingUpdate")
@@ -310,8 +286,9 @@ pub(super) fn strategy(deployment: &Deployment) -> &str {
 fn limits(deployment: &Deployment) -> (i32, i32) {
     let rolling = deployment
         .spec
+        .strategy
         .as_ref()
-        .and_then(|spec| spec.strategy.as_ref()?.rolling_update.as_ref());
+        .and_then(|it| it.rolling_update.as_ref());
     if strategy(deployment) == "Recreate" {
         return (0, 0);
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::conditions;
+use corten_api::rules::conditions::{self, Condition};
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -48,7 +48,7 @@ pub(super) fn not_created(
         .as_ref()
         .and_then(|status| status.conditions.clone())
         .unwrap_or_default();
-    if let Some(progressing) = conditions.iter_mut().find(|c| c.type_ == "Progressing") {
+    if let Some(progressing) = conditions.iter_mut().find(|c| c.type_() == "Progressing") {
         let content = ("Progressing", "False", REASON, message);
         *progressing = set_condition(&old, content, false, now);
     }
@@ -153,7 +153,7 @@ fn conditions(
         )
     };
     let mut conditions = vec![set_condition(&old, available, false, now)];
-    let kept = |kind: &str| old.iter().find(|c| c.type_ == kind).cloned();
+    let kept = |kind: &str| old.iter().find(|c| c.type_() == kind).cloned();
     let paused = pause(deployment, &old, now);
     if rolls {
         conditions
@@ -168,12 +168,12 @@ fn conditions(
         conditions.extend(paused.or_else(|| kept("Progressing")).or_else(first));
         conditions.extend(kept("ReplicaFailure"));
     }
-    let foreign = |c: &&DeploymentCondition| !OURS.contains(&c.type_.as_str());
+    let foreign = |c: &&DeploymentCondition| !OURS.contains(&c.type_());
     conditions.extend(old.iter().filter(foreign).cloned());
     // The order they were in stays; new ones follow.
     conditions.sort_by_key(|c| {
         old.iter()
-            .position(|o| o.type_ == c.type_)
+            .position(|o| o.type_() == c.type_())
             .unwrap_or(usize::MAX)
     });
     conditions
@@ -195,7 +195,7 @@ fn failure(
     let found = sets
         .all()
         .flat_map(conditions)
-        .find(|c| c.type_ == "ReplicaFailure" && c.status == "True")?;
+        .find(|c| c.type_() == "ReplicaFailure" && c.status() == "True")?;
     let (reason, message) = (
         found.reason.unwrap_or_default(),
         found.message.unwrap_or_default(),
@@ -210,7 +210,7 @@ fn failure(
 
 /// `progressDeadlineSeconds`, unless its maximum turns the Progressing condition off.
 fn deadline(deployment: &Deployment) -> Option<i32> {
-    let seconds = deployment.spec.as_ref()?.progress_deadline_seconds;
+    let seconds = deployment.spec.progress_deadline_seconds;
     seconds.filter(|seconds| *seconds < i32::MAX)
 }
 
@@ -221,7 +221,7 @@ fn pause(
     now: Timestamp,
 ) -> Option<DeploymentCondition> {
     deadline(deployment)?;
-    let paused = deployment.spec.as_ref()?.paused.unwrap_or(false);
+    let paused = deployment.spec.paused.unwrap_or(false);
     let before = conditions::find(old, "Progressing");
     let (reason, message) = match (paused, before.and_then(|c| c.reason.as_deref())) {
         (true, Some("DeploymentPaused" | "ProgressDeadlineExceeded")) => return None,
@@ -337,12 +337,12 @@ fn set_condition(
     now: Timestamp,
 ) -> DeploymentCondition {
     let same = conditions::find(old, kind)
-        .filter(|condition| condition.status == status)
+        .filter(|condition| condition.status() == status)
         .filter(|c| c.reason.as_deref() == Some(reason) && c.message.as_deref() == Some(&message));
     let fresh = Some(Time(now));
     let new = DeploymentCondition {
-        type_: kind.to_owned(),
-        status: status.to_owned(),
+        type_: Some(kind.to_owned()),
+        status: Some(status.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message.clone()),
         last_transition_time: fresh.clone(),

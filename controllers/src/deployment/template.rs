@@ -37,3 +37,15 @@ pub(super) fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
     text.extend_from_slice(&collisions.to_be_bytes());
     short_name(&text, HASH_LETTERS)
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_hash_is_the_same_in_every_release() {
+        let template = r#"{"metadata":{"labels":{"app":"web"}},"spec":{"containers":[{"image":"v1","name":"c"}],"volumes":[{"emptyDir":{},"name":"v"}]}}"#;
+        assert_eq!(
+            super::hash(&serde_json::from_str(template).unwrap(), 0),
+            "zksghg7p9q"
+        );
+    }
+}

@@ -47,11 +47,11 @@ pub(super) fn cached_scale(pod: &Pod, caches: &Disruptions) -> Scale {
     if let Some(set) = find(&caches.replica_sets, namespace, owner) {
         let deployment = controller_of(&set.metadata).and_then(|above| {
             let deployment = find(&caches.deployments, namespace, above)?;
-            Some(of(above, deployment.spec.as_ref()?.replicas))
+            Some(of(above, deployment.spec.replicas))
         });
         deployment.unwrap_or_else(|| of(owner, Some(set.replicas())))
     } else if let Some(set) = find(&caches.stateful_sets, namespace, owner) {
-        of(owner, set.spec.as_ref().and_then(|spec| spec.replicas))
+        of(owner, set.spec.replicas)
     } else if let Some(controller) = find(&caches.replication_controllers, namespace, owner) {
         of(owner, Some(controller.replicas()))
     } else {

@@ -45,7 +45,7 @@ pub(super) fn of(
             let verdict = ("False", "SyncFailed", why);
             let conditions = condition(&old, verdict, old.observed_generation, now);
             return PodDisruptionBudgetStatus {
-                disruptions_allowed: 0,
+                disruptions_allowed: Some(0),
                 conditions: Some(conditions),
                 ..old
             };
@@ -74,11 +74,11 @@ pub(super) fn of(
     };
     PodDisruptionBudgetStatus {
         conditions: Some(condition(&old, verdict, generation, now)),
-        current_healthy: healthy,
-        desired_healthy: desired,
+        current_healthy: Some(healthy),
+        desired_healthy: Some(desired),
         disrupted_pods: (!disrupted.is_empty()).then_some(disrupted),
-        disruptions_allowed: allowed,
-        expected_pods: expected,
+        disruptions_allowed: Some(allowed),
+        expected_pods: Some(expected),
         observed_generation: generation,
     }
 }

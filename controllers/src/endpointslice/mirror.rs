@@ -8,6 +8,7 @@ use std::sync::Arc;
 use corten_api::rules::keys::{
     LABEL_SERVICE_NAME, LABEL_SKIP_MIRROR, LABEL_SLICE_MANAGED_BY, LAST_APPLIED,
 };
+use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::controller_reference;
@@ -183,7 +184,8 @@ fn groups(subset: &EndpointSubset) -> Vec<Group> {
     let all = ready.chain(unready.map(|address| (address, false)));
     let mut groups: Vec<Group> = Vec::new();
     for (address, ready) in all.take(MAX_ADDRESSES) {
-        let (family, endpoint) = (family_of(&address.ip), endpoint(address, ready));
+        let endpoint = endpoint(address, ready);
+        let family = family_of(&endpoint.addresses[0]);
         match groups.iter_mut().find(|group| group.family == family) {
             Some(group) => group.endpoints.push(endpoint),
             None => groups.push(Group {
@@ -197,8 +199,10 @@ fn groups(subset: &EndpointSubset) -> Vec<Group> {
 }
 
 fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+    // Old Endpoints may have a form of the address that a new slice may not.
+    let ip = meant_ip(&address.ip).map_or_else(|| address.ip.clone(), |ip| ip.to_string());
     Endpoint {
-        addresses: vec![address.ip.clone()],
+        addresses: vec![ip],
         conditions: Some(EndpointConditions {
             ready: Some(ready),
             ..EndpointConditions::default()
@@ -268,6 +272,16 @@ mod tests {
             _ => None,
         };
         plan.actions.iter().filter_map(object).collect()
+    }
+
+    #[test]
+    fn mirrored_addresses_are_canonical() {
+        for ip in ["010.9.0.1", "::ffff:10.9.0.1"] {
+            let slice =
+                written(&plan(service(json!({})), Some(endpoints(&[ip])), vec![])).remove(0);
+            assert_eq!(slice["addressType"], "IPv4");
+            assert_eq!(slice["endpoints"][0]["addresses"][0], "10.9.0.1");
+        }
     }
 
     #[test]

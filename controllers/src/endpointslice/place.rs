@@ -53,10 +53,12 @@ fn place_group(group: Group, slices: Vec<EndpointSlice>, placed: &mut Placed) {
     let mut wanted: Vec<_> = group.endpoints.into_iter().map(Some).collect();
     for (mut slice, positions) in slices.into_iter().zip(positions) {
         let endpoints = positions.into_iter().filter_map(|at| wanted[at].take());
-        let before = std::mem::replace(&mut slice.endpoints, endpoints.collect());
-        if slice.endpoints == before {
+        let endpoints: Vec<_> = endpoints.collect();
+        // `null` and `[]` are the same, and no reason to write.
+        if held(&slice) == endpoints {
             same.push(slice)
         } else {
+            slice.endpoints = Some(endpoints);
             changed.push(slice)
         }
     }
@@ -66,16 +68,16 @@ fn place_group(group: Group, slices: Vec<EndpointSlice>, placed: &mut Placed) {
         fill(slice, &mut missing);
     }
     if !missing.is_empty() && missing.len() < MAX_ENDPOINTS {
-        let room = |slice: &EndpointSlice| MAX_ENDPOINTS.saturating_sub(slice.endpoints.len());
+        let room = |slice: &EndpointSlice| MAX_ENDPOINTS.saturating_sub(held(slice).len());
         let fitting = same.iter_mut().filter(|slice| room(slice) >= missing.len());
-        if let Some(slice) = fitting.min_by_key(|slice| MAX_ENDPOINTS - slice.endpoints.len()) {
+        if let Some(slice) = fitting.min_by_key(|slice| MAX_ENDPOINTS - held(slice).len()) {
             fill(slice, &mut missing);
         }
     }
     let mut kept: Vec<EndpointSlice> = Vec::new();
     for slice in same.into_iter().chain(changed) {
         // One empty slice stays when the whole group is empty.
-        if slice.endpoints.is_empty() && !(is_empty && kept.is_empty()) {
+        if held(&slice).is_empty() && !(is_empty && kept.is_empty()) {
             placed.deletes.push(slice);
         } else {
             kept.push(slice);
@@ -107,8 +109,19 @@ fn positions<'a>(wanted: &'a [Endpoint], slices: &'a [EndpointSlice]) -> Vec<Vec
     };
     slices
         .iter()
-        .map(|slice| slice.endpoints.iter().filter_map(&mut take).collect())
+        .map(|slice| {
+            slice
+                .endpoints
+                .iter()
+                .flatten()
+                .filter_map(&mut take)
+                .collect()
+        })
         .collect()
+}
+
+fn held(slice: &EndpointSlice) -> &[Endpoint] {
+    slice.endpoints.as_deref().unwrap_or_default()
 }
 
 fn uid(endpoint: &Endpoint) -> Option<&str> {
@@ -116,16 +129,17 @@ fn uid(endpoint: &Endpoint) -> Option<&str> {
 }
 
 fn fill(slice: &mut EndpointSlice, missing: &mut VecDeque<Endpoint>) {
-    let room = MAX_ENDPOINTS.saturating_sub(slice.endpoints.len());
+    let room = MAX_ENDPOINTS.saturating_sub(held(slice).len());
     slice
         .endpoints
+        .get_or_insert_default()
         .extend(missing.drain(..missing.len().min(room)));
 }
 
 fn new_slice(family: &str, ports: &[EndpointPort], endpoints: Vec<Endpoint>) -> EndpointSlice {
     EndpointSlice {
         address_type: family.to_owned(),
-        endpoints,
+        endpoints: Some(endpoints),
         ports: Some(ports.to_vec()),
         ..EndpointSlice::default()
     }

@@ -90,7 +90,7 @@ fn an_endpoint_describes_its_pod() {
         slice.metadata.owner_references.as_ref().expect("owner")[0].uid,
         "s1"
     );
-    let endpoint = serde_json::to_value(&slice.endpoints[0]).expect("json");
+    let endpoint = serde_json::to_value(&slice.endpoints.as_ref().unwrap()[0]).expect("json");
     let expected = json!({
         "addresses": ["10.0.0.1"], "conditions": {"ready": true, "serving": true, "terminating": false}, "hostname": "a",
         "nodeName": "n1", "zone": "z", "targetRef": {"kind": "Pod", "namespace": "d", "name": "a", "uid": "a"},
@@ -115,7 +115,10 @@ fn conditions_follow_readiness_and_deletion() {
             vec![],
         ))
         .remove(0);
-        let found = slice.endpoints[0].conditions.clone().expect("conditions");
+        let found = slice.endpoints.as_ref().unwrap()[0]
+            .conditions
+            .clone()
+            .expect("conditions");
         assert_eq!(
             [found.ready, found.serving, found.terminating],
             expected.map(Some),
@@ -130,7 +133,7 @@ fn hints_follow_traffic_distribution() {
         let service = service(json!({"trafficDistribution": distribution}));
         let pods = vec![pod("a", "10.0.0.1", 80, ready, false)];
         let slice = written(&plan(service, pods, vec![])).remove(0);
-        serde_json::to_value(&slice.endpoints[0].hints).expect("json")
+        serde_json::to_value(&slice.endpoints.as_ref().unwrap()[0].hints).expect("json")
     };
     let zones = json!([{"name": "z"}]);
     let both = json!({"forZones": zones, "forNodes": [{"name": "n1"}]});
@@ -158,7 +161,10 @@ fn named_ports_may_differ_per_pod() {
 #[test]
 fn no_pods_make_one_empty_slice_and_a_headless_service_needs_no_ports() {
     let empty = written(&plan(service(json!({})), vec![], vec![]));
-    assert_eq!((empty.len(), empty[0].endpoints.len()), (1, 0));
+    assert_eq!(
+        (empty.len(), empty[0].endpoints.as_ref().unwrap().len()),
+        (1, 0)
+    );
     let headless = service(json!({"clusterIP": "None", "ports": []}));
     let slice = written(&plan(
         headless,
@@ -167,7 +173,10 @@ fn no_pods_make_one_empty_slice_and_a_headless_service_needs_no_ports() {
     ))
     .remove(0);
     assert_eq!(
-        (slice.endpoints.len(), slice.ports.as_ref().map(Vec::len)),
+        (
+            slice.endpoints.as_ref().unwrap().len(),
+            slice.ports.as_ref().map(Vec::len)
+        ),
         (1, Some(0))
     );
     assert!(
@@ -188,7 +197,7 @@ fn slices_hold_a_hundred_and_settle() {
     assert_eq!(
         slices
             .iter()
-            .map(|slice| slice.endpoints.len())
+            .map(|slice| slice.endpoints.as_ref().unwrap().len())
             .collect::<Vec<_>>(),
         [100, 100, 50]
     );
@@ -231,6 +240,9 @@ fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
     let mut portless = pod("a", "10.0.0.1", 8080, true, false);
     portless.spec.get_or_insert_default().containers[0].ports = None;
     let slices = written(&plan(service(json!({})), vec![portless], vec![]));
-    assert_eq!((slices.len(), slices[0].endpoints.len()), (1, 1));
+    assert_eq!(
+        (slices.len(), slices[0].endpoints.as_ref().unwrap().len()),
+        (1, 1)
+    );
     assert!(slices[0].ports.iter().all(Vec::is_empty));
 }

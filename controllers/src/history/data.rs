@@ -31,14 +31,13 @@ pub(crate) fn of(template: &PodTemplateSpec) -> Value {
 
 /// The template that a revision puts back.
 pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let template = revision.data.as_ref()?.0.pointer("/spec/template")?;
+    let template = revision.data.0.pointer("/spec/template")?;
     PodTemplateSpec::from_value(template).ok()
 }
 
 /// Whether a revision records this patch. Compared as templates, because another writer may omit empty fields.
 pub(crate) fn is_same(revision: &ControllerRevision, wanted: &Value) -> bool {
-    let written = revision.data.as_ref().map(|data| &data.0);
-    written == Some(wanted)
+    revision.data.0 == *wanted
         || template_of(revision).is_some_and(|template| of(&template) == *wanted)
 }
 

@@ -77,7 +77,8 @@ fn a_revision_records_the_template_as_upstream_does() {
     );
     let name = first["metadata"]["name"].as_str().unwrap_or_default();
     let hash = name.strip_prefix("web-").unwrap_or_default();
-    assert_eq!(hash.len(), HASH_LETTERS, "{name}");
+    // Every release must compute the same.
+    assert_eq!(hash, "l8m9hpjgmq");
     assert_eq!(
         first["metadata"]["labels"],
         json!({"app": "web", "controller.kubernetes.io/hash": hash})
@@ -127,13 +128,13 @@ fn equal_revisions_are_used_again() {
     ] {
         let (history, _) = history(image, all());
         let mut plan = Plan::nothing();
-        let current = history.current(&set(image), &mut plan).expect("a revision");
+        let current = history.current(&set(image), &mut plan);
         let found: Vec<String> = summarize(&plan)
             .iter()
             .map(|word| word.split("-").next().unwrap_or_default().to_owned())
             .collect();
         assert_eq!(found, expected, "{image}");
-        assert_eq!(current.revision, number, "{image}");
+        assert_eq!(current.revision, Some(number), "{image}");
         assert!(name_of(&current).starts_with(name), "{image}");
     }
 }

@@ -193,6 +193,10 @@ fn set_terminal_condition(
     let explanation = (finish.reason.as_str(), finish.message.as_str());
     let sealed = conditions::new((finish.terminal_condition(), true), explanation, run.now);
     ensure(conditions, sealed);
+    // A suspension clears the start time, but only a Job without work may finish without one.
+    if run.spec.completions != Some(0) {
+        status.start_time.get_or_insert(Time(run.now));
+    }
     let mut record_event = |kind, reason: &str, message: &str| {
         events.push(Action::event(run.job, kind, reason, message));
     };
@@ -228,9 +232,7 @@ fn suspend_or_resume(
     if !ensure(conditions, wanted) {
         return;
     }
-    if !suspended {
-        status.start_time = Some(Time(run.now));
-    }
+    status.start_time = (!suspended).then_some(Time(run.now));
     let reason = if suspended { "Suspended" } else { "Resumed" };
     events.push(Action::event(run.job, EventKind::Normal, reason, message));
 }

@@ -12,6 +12,7 @@ fn controller() -> Quotas {
         services: Cache::fixed([], CacheOptions::all()),
         claims: Cache::fixed([], CacheOptions::all()),
         device_claims: Cache::fixed([], CacheOptions::all()),
+        device_classes: Cache::fixed([], CacheOptions::all()),
         graph: Graph::default(),
         charges: RecentCharges::default(),
         usages: Mutex::default(),

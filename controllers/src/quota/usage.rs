@@ -45,6 +45,14 @@ impl Usage {
         })
     }
 
+    pub(super) fn fixed(quantities: quota::Quantities) -> Arc<Self> {
+        Arc::new(Self {
+            released_at: None,
+            before_release: quantities.into_iter().collect(),
+            after_release: Vec::new(),
+        })
+    }
+
     pub(super) fn at(&self, now: Timestamp) -> &[(String, Quantity)] {
         match self.released_at {
             Some(time) if time <= now => &self.after_release,

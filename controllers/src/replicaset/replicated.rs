@@ -41,24 +41,19 @@ impl Replicated for ReplicaSet {
     const CONTROLLER: &'static str = "replicaset-controller";
 
     fn replicas(&self) -> i32 {
-        self.spec
-            .as_ref()
-            .and_then(|spec| spec.replicas)
-            .unwrap_or(1)
+        self.spec.replicas.unwrap_or(1)
     }
 
     fn min_ready_seconds(&self) -> i32 {
-        let spec = self.spec.as_ref();
-        spec.and_then(|spec| spec.min_ready_seconds).unwrap_or(0)
+        self.spec.min_ready_seconds.unwrap_or(0)
     }
 
     fn template(&self) -> Option<&PodTemplateSpec> {
-        self.spec.as_ref()?.template.as_ref()
+        self.spec.template.as_ref()
     }
 
     fn selects(&self, labels: Option<&BTreeMap<String, String>>) -> bool {
-        let spec = self.spec.as_ref();
-        spec.is_some_and(|spec| rules::selector::selects(&spec.selector, labels))
+        rules::selector::selects(&self.spec.selector, labels)
     }
 
     fn status(&self) -> Option<ReplicaSetStatus> {
@@ -102,8 +97,8 @@ impl Replicated for ReplicationController {
             last_transition_time: condition.last_transition_time.clone(),
             message: condition.message.clone(),
             reason: condition.reason.clone(),
-            status: condition.status.clone(),
-            type_: condition.type_.clone(),
+            status: Some(condition.status.clone()),
+            type_: Some(condition.type_.clone()),
         };
         let conditions = status.conditions.as_ref();
         Some(ReplicaSetStatus {
@@ -122,8 +117,8 @@ impl Replicated for ReplicationController {
             last_transition_time: condition.last_transition_time,
             message: condition.message,
             reason: condition.reason,
-            status: condition.status,
-            type_: condition.type_,
+            status: condition.status.unwrap_or_default(),
+            type_: condition.type_.unwrap_or_default(),
         };
         let mut changed = self.clone();
         changed.status = Some(ReplicationControllerStatus {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use corten_api::rules;
+use corten_api::rules::conditions::Condition;
 use corten_client::runner::{Action, Failed, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ReplicaSetCondition, ReplicaSetStatus};
@@ -82,7 +83,7 @@ fn conditions<K: Replicated>(
         .unwrap_or_default();
     let mut kept: Vec<_> = old
         .iter()
-        .filter(|condition| condition.type_ != "ReplicaFailure")
+        .filter(|condition| condition.type_() != "ReplicaFailure")
         .cloned()
         .collect();
     if let Some(failure) = failed
@@ -96,10 +97,10 @@ fn conditions<K: Replicated>(
         };
         let before = old
             .iter()
-            .find(|c| c.type_ == "ReplicaFailure" && c.reason.as_deref() == Some(reason));
+            .find(|c| c.type_() == "ReplicaFailure" && c.reason.as_deref() == Some(reason));
         kept.push(before.cloned().unwrap_or_else(|| ReplicaSetCondition {
-            type_: "ReplicaFailure".to_owned(),
-            status: "True".to_owned(),
+            type_: Some("ReplicaFailure".to_owned()),
+            status: Some("True".to_owned()),
             reason: Some(reason.to_owned()),
             message: Some(failure.error.to_string()),
             last_transition_time: Some(Time(now)),

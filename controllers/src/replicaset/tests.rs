@@ -163,7 +163,7 @@ fn a_replication_controller_does_as_a_set_does() {
 #[test]
 fn a_set_wakes_when_its_first_pod_becomes_available() {
     let mut slow = set(1);
-    slow.spec.get_or_insert_default().min_ready_seconds = Some(3605);
+    slow.spec.min_ready_seconds = Some(3605);
     let plan = plan(slow, vec![pod("a", true, web(), true)]);
     assert_eq!(plan.requeue_after.map(|after| after.as_secs()), Some(5));
 }

@@ -160,7 +160,8 @@ fn can_reserve(claim: &ResourceClaim, pod: &Pod) -> bool {
 fn instantiate(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> ResourceClaim {
     let owner = controller_reference(pod);
     let prefix = format!("{}-{entry}", owner.name);
-    let mut metadata = template.spec.metadata.clone().unwrap_or_default();
+    let content = template.spec.clone().unwrap_or_default();
+    let mut metadata = content.metadata.unwrap_or_default();
     metadata.generate_name = Some(format!(
         "{}-",
         crate::names::truncated(&prefix, PREFIX_BYTES_MAX).trim_end_matches('.')
@@ -173,7 +174,7 @@ fn instantiate(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> Reso
         .insert(POD_CLAIM_ANNOTATION.to_owned(), entry.to_owned());
     ResourceClaim {
         metadata,
-        spec: template.spec.spec.clone(),
+        spec: content.spec,
         status: None,
     }
 }

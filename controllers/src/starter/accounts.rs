@@ -15,6 +15,10 @@ const ACCOUNTS: &[(&str, &[&str])] = &[
     ),
     ("daemon-set-controller", &["daemonset-controller"]),
     (
+        "device-taint-eviction-controller",
+        &["device-taint-rule-controller"],
+    ),
+    (
         "disruption-controller",
         &["stale-pod-disruption-controller"],
     ),
@@ -52,12 +56,19 @@ const ACCOUNTS: &[(&str, &[&str])] = &[
         &["pod-garbage-collector-controller"],
     ),
     (
+        "podcertificaterequestcleaner",
+        &["podcertificaterequest-cleaner-controller"],
+    ),
+    (
         "pv-protection-controller",
         &["persistentvolume-protection-controller"],
     ),
     (
         "pvc-protection-controller",
-        &["persistentvolumeclaim-protection-controller"],
+        &[
+            "persistentvolumeclaim-protection-controller",
+            "persistentvolumeclaim-unused-controller",
+        ],
     ),
     (
         "resource-claim-controller",

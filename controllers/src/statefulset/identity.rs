@@ -39,7 +39,7 @@ pub(super) fn is_member(set: &StatefulSet, pod: &Pod) -> bool {
 
 /// The first ordinal.
 pub(super) fn start(set: &StatefulSet) -> i32 {
-    let ordinals = set.spec.as_ref().and_then(|spec| spec.ordinals.as_ref());
+    let ordinals = set.spec.ordinals.as_ref();
     ordinals.and_then(|ordinals| ordinals.start).unwrap_or(0)
 }
 
@@ -75,7 +75,7 @@ pub(super) fn new_pod(set: &StatefulSet, release: &PodRevision, ordinal: i32) ->
     labels.insert(REVISION_LABEL.to_owned(), release.name.clone());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name);
-    let service = set.spec.as_ref().and_then(|s| s.service_name.clone());
+    let service = set.spec.service_name.clone();
     spec.subdomain = service.filter(|service| !service.is_empty());
     storage::mount(set, spec, ordinal);
     pod

@@ -24,10 +24,7 @@ use super::{Claims, identity, storage};
 
 /// Whether `whenDeleted` and `whenScaled` are `Delete`.
 fn policy(set: &StatefulSet) -> (bool, bool) {
-    let policy = set
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
+    let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let deletes = |when: Option<&String>| when.is_some_and(|when| when == "Delete");
     policy.map_or((false, false), |policy| {
         (

@@ -14,7 +14,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 
 use super::{Claims, identity, is_rolling, min_ready_seconds, name_of, retention, storage};
-use crate::history::{self, Versioned, data};
+use crate::history::{self, data};
 
 /// A revision's name and pod template.
 pub(super) struct PodRevision {
@@ -25,10 +25,10 @@ pub(super) struct PodRevision {
 impl PodRevision {
     /// Falls back to the set's template if the revision cannot be decoded.
     pub(super) fn of(revision: &ControllerRevision, set: &StatefulSet) -> Self {
-        let template = data::template_of(revision).or_else(|| set.template().cloned());
+        let template = data::template_of(revision);
         Self {
             name: history::name_of(revision).to_owned(),
-            template: template.unwrap_or_default(),
+            template: template.unwrap_or_else(|| set.spec.template.clone()),
         }
     }
 }
@@ -85,10 +85,7 @@ impl<'a> Rollout<'a> {
             }
         }
         condemned.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
-        let policy = set
-            .spec
-            .as_ref()
-            .and_then(|s| s.pod_management_policy.as_deref());
+        let policy = set.spec.pod_management_policy.as_deref();
         Self {
             set,
             current,
@@ -260,11 +257,7 @@ impl<'a> Rollout<'a> {
     /// The revision for a new pod: the current one below the partition, else the update revision.
     fn release_of(&self, ordinal: i32) -> &PodRevision {
         let start = identity::start(self.set);
-        let strategy = self
-            .set
-            .spec
-            .as_ref()
-            .and_then(|s| s.update_strategy.as_ref());
+        let strategy = self.set.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         let keeps = match rolling {
             Some(rolling) => rolling.partition.unwrap_or(0),
@@ -312,11 +305,7 @@ impl<'a> Rollout<'a> {
 
     /// Deletes outdated pods within `maxUnavailable`, highest ordinal first. Returns how many.
     fn replace_outdated(&self, plan: &mut Plan) -> i32 {
-        let strategy = self
-            .set
-            .spec
-            .as_ref()
-            .and_then(|s| s.update_strategy.as_ref());
+        let strategy = self.set.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         let partition = rolling.and_then(|rolling| rolling.partition).unwrap_or(0);
         let total = i32::try_from(self.replicas.len()).unwrap_or(i32::MAX);
@@ -324,10 +313,7 @@ impl<'a> Rollout<'a> {
         // A small percentage may round to zero, which would stall the rollout.
         let allowed = allowed.map_or(1, |allowed| scaled(allowed, total, false).max(1));
         let first = identity::start(self.set).saturating_add(partition);
-        let outdated = match usize::try_from(allowed) {
-            Ok(allowed @ 2..) => self.outdated_within(allowed, first),
-            _ => self.next_outdated(first).into_iter().collect(),
-        };
+        let outdated = self.outdated_within(usize::try_from(allowed).unwrap_or(1), first);
         for pod in &outdated {
             if !self.ordered {
                 plan.begin_group();
@@ -344,16 +330,7 @@ impl<'a> Rollout<'a> {
             && !rules::pod::is_terminal(pod)
     }
 
-    /// The pod to replace in a one-by-one update. It waits only for the pods above it, as upstream's does without the
-    /// feature `MaxUnavailableStatefulSet`: so a corrected template reaches a `Parallel` set whose pods are all broken.
-    fn next_outdated(&self, first: i32) -> Option<&'a Arc<Pod>> {
-        let is_done = |pod: &Arc<Pod>| !self.is_outdated(pod) && !self.is_unavailable(pod);
-        let mut highest_first = self.replicas.range(first..).rev().map(|(_, pod)| *pod);
-        let next = highest_first.find(|pod| !pod.is_some_and(is_done))??;
-        self.is_outdated(next).then_some(next)
-    }
-
-    /// The pods to replace if `allowed` may be unavailable at once. Those that are unavailable already go first:
+    /// The pods to replace if `allowed` may be unavailable at once. Those that are unavailable already all go:
     /// replacing them costs nothing, and waiting for them may never end.
     fn outdated_within(&self, allowed: usize, first: i32) -> Vec<&'a Arc<Pod>> {
         let highest_first = self.replicas.range(first..).rev();
@@ -362,7 +339,7 @@ impl<'a> Rollout<'a> {
             .partition(|pod| self.is_unavailable(pod));
         let is_down = |pod: &&Option<&Arc<Pod>>| pod.is_none_or(|pod| self.is_unavailable(pod));
         let down = self.replicas.values().filter(is_down).count();
-        broken.truncate(allowed.saturating_sub(down - broken.len()));
+
         available.truncate(allowed.saturating_sub(down));
         broken.append(&mut available);
         broken

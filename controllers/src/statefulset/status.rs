@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{identity, is_rolling, min_ready_seconds, replicas};
+use super::{identity, min_ready_seconds, replicas};
 use crate::history::Versioned;
 use crate::pods;
 
@@ -78,10 +78,9 @@ fn compute(
     let mut of_current = (count(&|pod| is_of(pod, current)) - replaced).max(0);
     let mut current = current;
     let wanted = replicas(set);
-    if is_rolling(set)
-        && [updated, ready, total]
-            .iter()
-            .all(|number| *number == wanted)
+    if [updated, ready, total]
+        .iter()
+        .all(|number| *number == wanted)
     {
         // The rollout is complete: the update revision becomes the current one.
         (current, of_current) = (update, updated);

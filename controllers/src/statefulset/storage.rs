@@ -12,9 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::name_of;
 
 fn templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> {
-    let spec = set.spec.as_ref();
-    spec.into_iter()
-        .flat_map(|spec| spec.volume_claim_templates.iter().flatten())
+    set.spec.volume_claim_templates.iter().flatten()
 }
 
 fn template_name(template: &PersistentVolumeClaim) -> &str {
@@ -48,8 +46,7 @@ pub(super) fn uses(set: &StatefulSet, claim: &str) -> bool {
 
 /// The claims of an ordinal, as they are to be made. Owners come later: `retention` knows them.
 pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<PersistentVolumeClaim> {
-    let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    let own = selector.and_then(|selector| selector.match_labels.clone());
+    let own = &set.spec.selector.match_labels;
     let make = |template: &PersistentVolumeClaim| {
         let mut labels: BTreeMap<_, _> = template.metadata.labels.clone().unwrap_or_default();
         labels.extend(own.clone().unwrap_or_default());

@@ -260,7 +260,7 @@ fn attach(view: &View, volume: &PersistentVolume, plan: &mut Plan) {
         }
         if let Some(holder) = holders.first().filter(|_| !shared) {
             let message = format!(
-                "Multi-Attach error for volume {:?}: it is still attached to node {holder}",
+                "Waiting for detach for volume {:?}: it is still attached to node {holder}",
                 view.name
             );
             plan.push(Action::event(

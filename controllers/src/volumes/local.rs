@@ -13,7 +13,9 @@ use corten_client::object::{controller_of, reference};
 use corten_client::options::DeleteOptions;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{
+    Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
@@ -330,15 +332,24 @@ pub(super) fn expand(view: &View, volume: &PersistentVolume, now: Timestamp) -> 
     if claim::resize_status(claim).is_some() {
         return Plan::nothing();
     }
+    let mut conditions = claim
+        .status
+        .as_ref()
+        .and_then(|it| it.conditions.clone())
+        .unwrap_or_default();
+    let message = "The node grows the volume while a pod uses it, or when the next pod starts.";
+    let pending = PersistentVolumeClaimCondition {
+        type_: "FileSystemResizePending".to_owned(),
+        status: "True".to_owned(),
+        last_transition_time: Some(Time(now)),
+        message: Some(message.to_owned()),
+        ..Default::default()
+    };
+    corten_api::rules::conditions::set(&mut conditions, pending);
     let status = json!({"status": {
         "allocatedResources": {"storage": format_size(capacity)},
         "allocatedResourceStatuses": {"storage": "NodeResizePending"},
-        "conditions": [{
-            "type": "FileSystemResizePending",
-            "status": "True",
-            "lastTransitionTime": Time(now),
-            "message": "The node grows the volume while a pod uses it, or when the next pod starts.",
-        }],
+        "conditions": conditions,
     }});
     Plan::of([Action::merge_status(claim, if_unchanged(claim, status))])
 }

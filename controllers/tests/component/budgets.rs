@@ -41,7 +41,9 @@ async fn a_budget_counts_any_owner_with_a_scale_subresource() {
     cluster.create::<PodDisruptionBudget>(budget).await;
     let allows_one = |all: &[PodDisruptionBudget]| {
         let status = all[0].status.as_ref();
-        status.is_some_and(|status| (status.expected_pods, status.disruptions_allowed) == (3, 1))
+        status.is_some_and(|status| {
+            (status.expected_pods, status.disruptions_allowed) == (Some(3), Some(1))
+        })
     };
     cluster
         .wait("one of three pods may go", "default", allows_one)

@@ -8,6 +8,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use corten_api::level::ApiLevel;
+use corten_api::rules::conditions::Condition;
 use corten_apiserver::{Config as ServerConfig, Server, User};
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::Shutdown;
@@ -69,7 +71,12 @@ fn server_config(dir: &Path) -> ServerConfig {
 
 /// A server with one set of controllers on it.
 pub(crate) async fn start(settings: impl FnOnce(&mut Config)) -> Cluster {
-    let cluster = start_without_controllers().await;
+    start_at(ApiLevel::LATEST, settings).await
+}
+
+/// Like [`start`], at this API level.
+pub(crate) async fn start_at(level: ApiLevel, settings: impl FnOnce(&mut Config)) -> Cluster {
+    let cluster = start_server(level).await;
     let mut config = cluster.config();
     settings(&mut config);
     let client = cluster.managers[0].clone();
@@ -84,8 +91,15 @@ pub(crate) async fn start(settings: impl FnOnce(&mut Config)) -> Cluster {
 
 /// A server that is ready. Whoever wants controllers starts them.
 pub(crate) async fn start_without_controllers() -> Cluster {
+    start_server(ApiLevel::LATEST).await
+}
+
+async fn start_server(level: ApiLevel) -> Cluster {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = server_config(dir.path());
+    let config = ServerConfig {
+        api_level: Some(level),
+        ..server_config(dir.path())
+    };
     let server = Server::build_on(&config, corten_store::memory::channel())
         .await
         .expect("a server");
@@ -267,9 +281,9 @@ pub(crate) fn condition(deployment: &Deployment, kind: &str) -> String {
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    let found = conditions.filter(|condition| condition.type_ == kind);
+    let found = conditions.filter(|condition| condition.type_() == kind);
     found
-        .map(|c| format!("{} {}", c.status, c.reason.as_deref().unwrap_or_default()))
+        .map(|c| format!("{} {}", c.status(), c.reason.as_deref().unwrap_or_default()))
         .next()
         .unwrap_or_default()
 }

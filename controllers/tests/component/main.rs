@@ -4,13 +4,19 @@
 //! test owns its server, and waits for a state with a deadline, never for a time.
 
 mod accounts;
+mod autoscalers;
 mod budgets;
+mod claims;
 mod custom;
+mod devices;
 mod election;
 mod garbage;
 mod harness;
 mod identities;
+mod jobs;
+mod migrations;
 mod namespaces;
 mod nodes;
 mod size;
+mod trust_bundles;
 mod workloads;

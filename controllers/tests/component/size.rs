@@ -147,7 +147,7 @@ async fn change(cluster: &Cluster, size: usize) {
             let endpoints = slices
                 .iter()
                 .filter(|it| it.metadata.name().starts_with(app))
-                .flat_map(|it| &it.endpoints);
+                .flat_map(|it| it.endpoints.iter().flatten());
             (found == images && endpoints.count() == images.len()).then_some(())
         })
         .await;

@@ -30,7 +30,7 @@ fn counted(slices: &[EndpointSlice]) -> (usize, usize) {
         endpoint.conditions.as_ref().and_then(|it| it.ready) == Some(true)
     };
     let (yes, no): (Vec<_>, Vec<_>) = ours
-        .flat_map(|slice| slice.endpoints.iter())
+        .flat_map(|slice| slice.endpoints.iter().flatten())
         .partition(|endpoint| ready(endpoint));
     (yes.len(), no.len())
 }
@@ -119,7 +119,7 @@ async fn a_rolling_update_keeps_its_bounds() {
         };
         // The pods of a set that has shrunk may outlast the creation of their replacements.
         let sets = cluster.list::<ReplicaSet>("default").await;
-        let sizes = sets.iter().filter_map(|set| set.spec.as_ref()?.replicas);
+        let sizes = sets.iter().filter_map(|set| set.spec.replicas);
         assert!(sizes.sum::<i32>() <= 5, "maxSurge");
         assert!(pods.iter().filter(ready).count() >= 4, "maxUnavailable");
         cluster.run_pods("default").await;
@@ -146,7 +146,7 @@ async fn an_undo_takes_up_the_old_set_under_a_new_revision() {
     assert_eq!(sets.len(), 2);
     let current = sets
         .iter()
-        .find(|set| set.spec.as_ref().and_then(|spec| spec.replicas) == Some(2))
+        .find(|set| set.spec.replicas == Some(2))
         .expect("one set runs");
     assert_eq!(
         Some(current.metadata.name.clone()),
@@ -212,7 +212,9 @@ async fn endpoints_follow_the_pods() {
     let slices = cluster
         .wait::<EndpointSlice>("three endpoints", "default", |all| counted(all) == (3, 0))
         .await;
-    let ours = slices.iter().find(|slice| slice.endpoints.len() == 3);
+    let ours = slices
+        .iter()
+        .find(|slice| slice.endpoints.iter().flatten().count() == 3);
     let ports = ours.expect("one slice").ports.clone().expect("ports");
     assert_eq!(ports[0].port, Some(8080));
     cluster
@@ -272,7 +274,7 @@ async fn a_budget_reports_allowed_disruptions() {
         move |budgets: &[PodDisruptionBudget]| {
             budgets.iter().any(|budget| {
                 let status = budget.status.as_ref();
-                status.is_some_and(|status| status.disruptions_allowed == wanted)
+                status.is_some_and(|status| status.disruptions_allowed == Some(wanted))
             })
         }
     };

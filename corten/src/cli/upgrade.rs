@@ -60,7 +60,7 @@ enum Subcommands {
     Resume,
     /// Go back to the previous release, keeping all data. After an automatic rollback: acknowledge it.
     Rollback,
-    /// Finish the soak now and raise the store's level. No rollback is possible afterwards.
+    /// Finish the soak now and raise the levels of store and API. No rollback is possible afterwards.
     Finalize,
 }
 

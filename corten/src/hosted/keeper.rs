@@ -203,7 +203,7 @@ impl Keeper {
                 format!("{:x}", store.membership.cluster_id),
             );
         }
-        if set.rolled_out {
+        if set.rolled_out && self.management.api_rolled_out().await? {
             level::start_soak(
                 &mut state.data,
                 corten_store::known_level(),

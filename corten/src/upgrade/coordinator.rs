@@ -172,18 +172,21 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Allows the store to rise to the new release's level; returns whether it has.
+    /// Allows the store to rise to the new release's level, and then raises the API level; returns whether both have risen.
     async fn raise_level(&self, status: &Status) -> Result<bool> {
         // Only the new release knows its level.
         if corten_base::version::version() != status.to.to_string() {
             return Ok(false);
         }
         let (installation, level) = (&self.context.installation, corten_store::known_level());
+        let endpoint = url(installation.host.ip, ports::STORE_CLIENT);
+        let channel = installation.store().channel(&endpoint)?;
         if gates::store_facts(installation).await?.level >= level {
+            tokio::time::timeout(STORE_TIMEOUT, corten_apiserver::raise_api_level(channel))
+                .await??;
             return Ok(true);
         }
-        let endpoint = url(installation.host.ip, ports::STORE_CLIENT);
-        let mut store = KvClient::new(installation.store().channel(&endpoint)?);
+        let mut store = KvClient::new(channel);
         let put = PutRequest {
             key: corten_store::FINALIZED_LEVEL_KEY.into(),
             value: level.to_string().into(),

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::image::Recipe;
 
 /// Versions are those of `e2e.test --list-images`.
-const AGNHOST: [&str; 2] = ["agnhost:2.59", "agnhost:2.55"];
+const AGNHOST: [&str; 2] = ["agnhost:2.66.1", "agnhost:2.55"];
 
 /// Where the suite looks for its images.
 const UPSTREAM: &str = "registry.k8s.io";
@@ -35,10 +35,10 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
     for tag in AGNHOST {
         all.push((test(tag), agnhost(programs)));
     }
-    all.push((test("busybox:1.37.0-1"), busybox(programs)));
-    all.push((test("resource-consumer:1.13"), consumer(programs)));
+    all.push((test("busybox:1.37.0-2"), busybox(programs)));
+    all.push((test("resource-consumer:1.14"), consumer(programs)));
     all.push((
-        test("regression-issue-74839:1.4"),
+        test("regression-issue-74839:1.5"),
         Recipe {
             entrypoint: words(&["/server"]),
             binaries: vec![program(programs, "regression-issue-74839", "server")],
@@ -47,31 +47,24 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
     ));
     all.extend(aggregated_server(programs));
     all.push((
-        "pause:3.10.1".to_owned(),
+        "pause:3.10.2".to_owned(),
         Recipe {
             entrypoint: words(&["/agnhost", "pause"]),
             binaries: vec![program(programs, "agnhost", "agnhost")],
             ..Recipe::default()
         },
     ));
-    for tag in ["nginx:1.14-4", "nginx:1.15-4"] {
+    for tag in ["nginx:1.27.0-2", "nginx:1.28.0-2"] {
         all.push((test(tag), nginx()));
     }
-    for name in ["kitten:1.7", "nautilus:1.7"] {
-        let data = format!(
-            "{{\"image\": \"{}.jpg\"}}\n",
-            name.split(':').next().unwrap_or(name)
-        );
-        let mut recipe = agnhost(programs);
-        recipe.command = words(&["test-webserver"]);
-        recipe.files.push(("data.json".to_owned(), data));
-        all.push((test(name), recipe));
+    for name in ["kitten", "nautilus"] {
+        all.push((test(&format!("{name}:1.8")), picture_server(programs, name)));
     }
     let mut nobody = agnhost(programs);
     nobody.user = "1234".to_owned();
-    all.push((test("nonroot:1.4"), nobody));
+    all.push((test("nonroot:1.5"), nobody));
     all.push((
-        test("nonewprivs:1.3"),
+        test("nonewprivs:1.4"),
         Recipe {
             command: words(&["nnp"]),
             setuid: vec![program(programs, "nonewprivs", "usr/local/bin/nnp")],
@@ -81,7 +74,7 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
     let mut conntrack = shell();
     conntrack.programs.push("/usr/sbin/conntrack");
     all.push((
-        "build-image/distroless-iptables:v0.8.6".to_owned(),
+        "build-image/distroless-iptables:v0.9.9".to_owned(),
         conntrack,
     ));
     let mut names = shell();
@@ -93,7 +86,7 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
     ]);
     names.files.push(hosts_first());
     names.command = words(&["sleep", "1000000"]);
-    all.push((test("jessie-dnsutils:1.7"), names));
+    all.push((test("glibc-dns-testing:2.1.1"), names));
     all
 }
 
@@ -131,6 +124,23 @@ fn busybox(programs: &Path) -> Recipe {
     }
 }
 
+fn picture_server(programs: &Path, name: &str) -> Recipe {
+    let mut recipe = agnhost(programs);
+    recipe.command = words(&["test-webserver"]);
+    recipe.files.extend([
+        (
+            "data.json".to_owned(),
+            format!("{{\"image\": \"{name}.jpg\"}}\n"),
+        ),
+        // The test of image volumes reads this file of upstream's base image.
+        (
+            "etc/os-release".to_owned(),
+            "NAME=\"Alpine Linux\"\n".to_owned(),
+        ),
+    ]);
+    recipe
+}
+
 /// Uses CPU and memory on request, for the autoscaler's tests.
 fn consumer(programs: &Path) -> Recipe {
     Recipe {
@@ -158,7 +168,7 @@ fn aggregated_server(programs: &Path) -> [(String, Recipe); 2] {
     };
     [
         ("e2e-test-images/sample-apiserver:1.29.2".to_owned(), server),
-        ("etcd:3.6.6-0".to_owned(), etcd),
+        ("etcd:3.7.0-0".to_owned(), etcd),
     ]
 }
 

@@ -149,7 +149,7 @@ fn sig(name: &str) -> &str {
 }
 
 fn page(rows: &BTreeMap<String, Row>, missing: &str) -> String {
-    let mut text = "# Conformance\n\nMade by `make conformance`, from what upstream's own suite (e2e.test of Kubernetes v1.35.0, unmodified) said when it ran \
+    let mut text = "# Conformance\n\nMade by `make conformance`, from what upstream's own suite (e2e.test of Kubernetes v1.37.2, unmodified) said when it ran \
                     against a lab.\nIts clients speak protobuf, or JSON with `CONTENT=json`. Each row shows the newest run of that test with either; \"not yet\" has \
                     not run.\n`FOCUS=` runs some, and changes only their rows.\n\n"
         .to_owned();

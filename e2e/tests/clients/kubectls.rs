@@ -1,4 +1,4 @@
-//! kubectl of the two versions before ours and the two after it: the daily verbs; and what kustomize builds.
+//! kubectl of the two versions before ours: the daily verbs; and what kustomize builds.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use corten_e2e::wait::until;
 
 use super::{client, has, said};
 
-const VERSIONS: &[&str] = &["1.33", "1.34", "1.36", "1.37"];
+const VERSIONS: &[&str] = &["1.35", "1.36"];
 
 pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     let files = cluster.dir().join("kubectls");
@@ -46,7 +46,7 @@ fn verbs(cluster: &Cluster, version: &str, folder: &str) -> Result<()> {
         &kubectl(&["version"])?,
         &[
             &format!("Client Version: v{version}."),
-            "Server Version: v1.35",
+            "Server Version: v1.37",
         ],
     )?;
     has(

@@ -3,15 +3,17 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_node_agent::plugins;
 use corten_proto::plugins::dra::dra_plugin_server::{DraPlugin, DraPluginServer};
+use corten_proto::plugins::dra_health::v1_server::{DraResourceHealth, DraResourceHealthServer};
 use corten_proto::plugins::registration::registration_server::{Registration, RegistrationServer};
-use corten_proto::plugins::{dra, registration};
+use corten_proto::plugins::{dra, dra_health, registration};
 use serde_json::json;
 use tokio::runtime::Runtime;
-use tokio_stream::wrappers::UnixListenerStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{Request, Response, Status};
 
 pub(crate) const NAME: &str = "widgets.example.com";
@@ -22,6 +24,8 @@ type Reply<T> = Result<Response<T>, Status>;
 pub(crate) struct Driver {
     cdi_dir: PathBuf,
     calls: Mutex<Vec<String>>,
+    /// The newest stream of health reports.
+    health: Mutex<Option<mpsc::Sender<tonic::Result<dra_health::Reports>>>>,
     /// Set once the agent has answered the registration.
     pub(crate) registered: OnceLock<()>,
 }
@@ -33,12 +37,14 @@ impl Driver {
         let driver = Arc::new(Driver {
             cdi_dir: cdi_dir.to_owned(),
             calls: Mutex::default(),
+            health: Mutex::default(),
             registered: OnceLock::new(),
         });
         let runtime = Runtime::new()?;
         let _entered = runtime.enter();
         let server = tonic::transport::Server::builder()
             .add_service(DraPluginServer::from_arc(driver.clone()))
+            .add_service(DraResourceHealthServer::from_arc(driver.clone()))
             .add_service(RegistrationServer::from_arc(driver.clone()));
         spawn(
             "driver",
@@ -51,6 +57,23 @@ impl Driver {
     /// `prepare CLAIM` and `unprepare CLAIM`, in order.
     pub(crate) fn calls(&self) -> Vec<String> {
         self.calls.lock().expect("no holder panics").clone()
+    }
+
+    /// Reports the device of every claim as unhealthy, for so many seconds.
+    pub(crate) fn report_unhealthy(&self, message: &str, timeout_seconds: i64) -> Result<()> {
+        let devices = vec![dra_health::Report {
+            device: Some(dra_health::DeviceName {
+                pool: "h1".into(),
+                name: "widget".into(),
+            }),
+            health: dra_health::Health::Unhealthy.into(),
+            timeout_seconds,
+            message: message.into(),
+        }];
+        let stream = self.health.lock().expect("no holder panics").clone();
+        Ok(stream
+            .context("the agent does not watch")?
+            .try_send(Ok(dra_health::Reports { devices }))?)
     }
 
     /// Returns the claim's CDI spec file.
@@ -73,7 +96,7 @@ impl Registration for Driver {
             r#type: "DRAPlugin".into(),
             name: NAME.into(),
             endpoint: String::new(),
-            supported_versions: vec!["v1.DRAPlugin".into()],
+            supported_versions: vec!["v1.DRAPlugin".into(), "v1.DRAResourceHealth".into()],
         }))
     }
 
@@ -100,6 +123,8 @@ impl DraPlugin for Driver {
             let spec = json!({"cdiVersion": "0.5.0", "kind": CDI_KIND, "devices": [{"name": claim.uid, "containerEdits": edits}]});
             std::fs::write(self.record("prepare", &claim), spec.to_string())?;
             let device = dra::Device {
+                pool_name: "h1".into(),
+                device_name: "widget".into(),
                 cdi_device_ids: vec![format!("{CDI_KIND}={}", claim.uid)],
                 ..Default::default()
             };
@@ -123,5 +148,19 @@ impl DraPlugin for Driver {
             response.claims.insert(claim.uid, Default::default());
         }
         Ok(Response::new(response))
+    }
+}
+
+#[tonic::async_trait]
+impl DraResourceHealth for Driver {
+    type NodeWatchResourcesStream = ReceiverStream<tonic::Result<dra_health::Reports>>;
+
+    async fn node_watch_resources(
+        &self,
+        _: Request<dra_health::WatchRequest>,
+    ) -> Reply<Self::NodeWatchResourcesStream> {
+        let (sender, reports) = mpsc::channel(4);
+        *self.health.lock().expect("no holder panics") = Some(sender);
+        Ok(Response::new(ReceiverStream::new(reports)))
     }
 }

@@ -218,6 +218,11 @@ fn devices_outlast_restarts(node: &Node<'_>, process: Runtime) -> Result<Runtime
     step("a container that restarts keeps its devices, also an unhealthy one");
     plugin.devices.send_replace("AbcD");
     node.offers("4/2")?;
+    let health = "jsonpath={.status.containerStatuses[*].allocatedResourcesStatus}";
+    cluster.shows(
+        &["get", "pod", "all", "-o", health],
+        &[RESOURCE, "Unhealthy"],
+    )?;
     // The end of the container may kill this command.
     cluster.kubectl_output(
         &["exec", "all", "-c", "app", "--", "touch", "/tmp/stop"],

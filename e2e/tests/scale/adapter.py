@@ -18,6 +18,7 @@ ITEMS = {
     f"{CUSTOM}/ingresses.networking.k8s.io/shop/requests?metricLabelSelector=verb=GET": [{"value": "12"}],
     f"{CUSTOM}/metrics/errors?metricLabelSelector=": [{"value": "13"}],
     f"{EXTERNAL}/backlog?labelSelector=queue=orders": [{"value": "10"}, {"value": "20"}],
+    f"{EXTERNAL}/backlog?labelSelector=queue=returns": [{"value": "0"}],
     "/apis/metrics.k8s.io/v1beta1/nodes": [{"metadata": {"name": "from-the-adapter"}}],
 }
 

@@ -38,7 +38,27 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
         "get hpa workers -o jsonpath={.status.currentMetrics[*]..current.*}",
         "11 12 13 30",
     )?;
-    shows(cluster, "get pool workers -o jsonpath={.spec.size}", "3").map(drop)
+    shows(cluster, "get pool workers -o jsonpath={.spec.size}", "3")?;
+    scales_to_zero_and_back(cluster)
+}
+
+fn scales_to_zero_and_back(cluster: &Cluster) -> Result<()> {
+    for (queue, size, at_zero) in [("returns", "0", "True"), ("orders", "3", "False")] {
+        let metric = json!({"name": "backlog", "selector": {"matchLabels": {"queue": queue}}});
+        let source =
+            json!({"metric": metric, "target": {"type": "AverageValue", "averageValue": "10"}});
+        let patch = json!({"spec": {"minReplicas": 0, "metrics": [{"type": "External", "external": source}],
+            "behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}}});
+        kubectl(
+            cluster,
+            &format!("patch hpa workers --type=merge -p {patch}"),
+        )?;
+        shows(cluster, "get pool workers -o jsonpath={.spec.size}", size)?;
+        let line =
+            r#"get hpa workers -o jsonpath={.status.conditions[?(@.type=="ScaledToZero")].status}"#;
+        shows(cluster, line, at_zero)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn replaces_the_built_in_metrics(cluster: &Cluster) -> Result<()> {

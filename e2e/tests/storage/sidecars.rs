@@ -111,7 +111,7 @@ fn move_a_volume(cluster: &Cluster) -> Result<()> {
     create(cluster, &[&class, &claim, &pod("first", &[uses("data")])])?;
     prints(cluster, "first", "echo moved | tee /0/f", "moved")?;
     create(cluster, &[&second])?;
-    event(cluster, "second", "Multi-Attach error")?;
+    event(cluster, "second", "Waiting for detach")?;
     grow(cluster, "data", "40Mi")?;
     event(cluster, "data", "FileSystemResizeRequired")?;
     delete(cluster, "pod/first")?;

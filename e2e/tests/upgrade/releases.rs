@@ -1,4 +1,5 @@
 //! Two releases made of the one built executable by patching its version stamp, and defective variants of the newer.
+//! With `CORTEN_PREVIOUS`, the older one is that executable of the real previous release.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -10,7 +11,7 @@ use corten_base::version;
 use corten_e2e::cluster::{Cluster, binary};
 
 /// The store level of the older release; the newer one has the build's, which is higher.
-pub(crate) const OLD_LEVEL: u32 = 1;
+pub(crate) const OLD_LEVEL: u32 = 2;
 
 pub(crate) struct Release {
     pub(crate) version: String,
@@ -37,10 +38,33 @@ impl Release {
                 executable,
             })
         };
+        if let Some(previous) = previous() {
+            return Ok((Self::copy_of(&previous, dir)?, patched(old, None)?));
+        }
         Ok((
             patched(old, Some(OLD_LEVEL))?,
             patched(&format!("{major}.{}.0", minor + 1), None)?,
         ))
+    }
+
+    fn copy_of(source: &Path, dir: &Path) -> Result<Self> {
+        let printed = Command::new(source)
+            .arg("--version")
+            .output()
+            .context("CORTEN_PREVIOUS")?
+            .stdout;
+        let version = str::from_utf8(&printed)?
+            .split(' ')
+            .nth(1)
+            .context("no version")?
+            .to_owned();
+        let executable = dir.join(format!("corten-{version}"));
+        fs::copy(source, &executable)?;
+        File::open(&executable)?.sync_all()?;
+        Ok(Self {
+            version,
+            executable,
+        })
     }
 
     /// Lays it down as a package would, by hard links: a debug build is too large to copy for each host.
@@ -79,6 +103,10 @@ impl Release {
         }
         Ok(())
     }
+}
+
+pub(crate) fn previous() -> Option<PathBuf> {
+    std::env::var_os("CORTEN_PREVIOUS").map(PathBuf::from)
 }
 
 /// By grep, since an unoptimized search of the executable takes many seconds.

@@ -20,7 +20,7 @@ import (
 
 // evaluate gives each expression's type, estimated cost, actual cost and value, as far as it gets.
 func evaluate(structural *schema.Structural, self any, expressions []string) []map[string]any {
-	base := environment.MustBaseEnvSet(version.MajorMinor(1, 34))
+	base := environment.MustBaseEnvSet(version.MajorMinor(1, 36))
 	declared := model.SchemaDeclType(structural, false).MaybeAssignTypeName("selfType")
 	set, err := base.Extend(environment.VersionedOptions{
 		IntroducedVersion: version.MajorMinor(1, 0),

@@ -68,5 +68,6 @@ evictionHard: {memory.available: 1Mi}
 END
 containerd --config containerd.toml &> containerd.log &
 until [ -S /run/containerd/containerd.sock ]; do kill -0 $!; sleep 0.1; done
-kubelet "${flags[@]}" --config-dir conf.d "${@:2}" &> kubelet.log &
+# Device health is on by default only from 1.36.
+kubelet "${flags[@]}" --config-dir conf.d --feature-gates ResourceHealthStatus=true "${@:2}" &> kubelet.log &
 cat > /dev/null

@@ -23,6 +23,8 @@ func faults(body []byte) []string {
 	made := object.(*core.Pod)
 	rest.FillObjectMetaSystemFields(made)
 	context := request.WithNamespace(request.NewContext(), metav1.NamespaceDefault)
+	// Declarative validation takes the API version from the request.
+	context = request.WithRequestInfo(context, &request.RequestInfo{APIVersion: "v1", Resource: "pods"})
 	err = rest.BeforeCreate(pod.Strategy, context, made)
 	found := []string{}
 	var status apierrors.APIStatus

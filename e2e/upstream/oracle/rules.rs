@@ -2,6 +2,7 @@
 //! cost, and the errors and warnings of a create or update.
 
 use corten_api::field::Path;
+use corten_api::level::ApiLevel;
 use corten_api::validation_rules::{CompiledRules, check_schema};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -20,6 +21,7 @@ pub(super) fn compare(random: &mut StdRng, upstream: &mut Upstream) -> Verdict {
     let errors = check_schema(
         &(&schema).into(),
         &Path::new("spec.validation.openAPIV3Schema"),
+        ApiLevel::LATEST,
     );
     let rules = CompiledRules::compile(&(&schema).into()).filter(|_| errors.is_empty());
     let outcome = rules

@@ -25,6 +25,14 @@ impl Differences {
         }
     }
 
+    /// Also accepts the differences in `file`, which need not occur.
+    pub(crate) fn allowing(mut self, file: &'static str) -> Self {
+        let allowed = Self::read(file).patterns;
+        self.matched.extend(&allowed);
+        self.patterns.extend(allowed);
+        self
+    }
+
     pub(crate) fn record(&mut self, difference: String) {
         match self
             .patterns
@@ -51,6 +59,9 @@ impl Differences {
             self.new.len(),
             self.matched.len()
         );
+        for pattern in &gone {
+            eprintln!("no longer occurs: {pattern}");
+        }
         ensure!(self.new.is_empty(), "{compared}: new differences");
         ensure!(
             gone.is_empty(),

@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 use super::diff::{self, differ};
 use super::differences::Differences;
 
+pub(super) const KNOWN: &str = include_str!("../known/objects.tsv");
 const CASES: &str = include_str!("../data/objects.json");
 /// Fields that differ between any two servers.
 const VOLATILE_FIELDS: [&str; 6] = [
@@ -45,8 +46,11 @@ pub(super) fn cases() -> Result<Vec<Case>> {
 }
 
 /// Compares dry-run writes. `sides` is ours, then upstream's.
-pub(super) async fn compare_responses(cases: &[Case], sides: [&Connection; 2]) -> Result<()> {
-    let differences = Differences::read(include_str!("../known/objects.tsv"));
+pub(super) async fn compare_responses(
+    cases: &[Case],
+    sides: [&Connection; 2],
+    differences: Differences,
+) -> Result<()> {
     compare_each(cases, sides, differences, "responses to", response).await
 }
 

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::diff::{differ, normalize, short};
 use super::differences::Differences;
 
+pub(super) const KNOWN: &str = include_str!("../known/scripts.tsv");
 const SCRIPTS: &str = include_str!("../data/scripts.txt");
 /// Response headers that clients act on.
 const HEADERS: [&str; 8] = [
@@ -40,9 +41,12 @@ pub(super) struct Script {
     pub(super) stop_if_first_fails: bool,
 }
 
-/// Fails unless the differences are exactly those in `known/scripts.tsv`.
-pub(crate) async fn compare(ours: &Connection, theirs: &Connection) -> Result<()> {
-    let differences = Differences::read(include_str!("../known/scripts.tsv"));
+/// Fails unless the differences are exactly the known ones.
+pub(crate) async fn compare(
+    ours: &Connection,
+    theirs: &Connection,
+    differences: Differences,
+) -> Result<()> {
     compare_all(&parse(SCRIPTS), differences, ours, theirs).await
 }
 

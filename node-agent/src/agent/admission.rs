@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::devices::extended::is_claimed;
 use corten_api::rules::keys::{LABEL_OS, TAINT_MEMORY_PRESSURE};
 use corten_api::rules::node_affinity::RequiredNodeAffinity;
 use corten_api::rules::pod::EVICTED;
@@ -274,6 +275,7 @@ pub(super) fn shortfalls(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> 
     all.filter_map(|name| {
         let of = |pod: &Pod| match name {
             "pods" => 1,
+            _ if is_claimed(pod, name) => 0,
             _ => pod_request(pod, name),
         };
         let shortfall = Shortfall {

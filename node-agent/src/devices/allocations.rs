@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::devices::extended::is_claimed;
 use corten_api::rules::quantity;
 use corten_api::rules::resources::is_extended_resource;
 use corten_proto::plugins::device::{
@@ -211,7 +212,7 @@ impl Allocations {
         let mut reusable: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (kind, container) in containers(pod) {
             for (name, count) in requests(&container) {
-                let Some(resource) = resources.get(name) else {
+                let Some(resource) = resources.get(name).filter(|_| !is_claimed(pod, name)) else {
                     continue;
                 };
                 let mut free: BTreeSet<_> = resource.healthy().cloned().collect();

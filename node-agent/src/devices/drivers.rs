@@ -21,6 +21,7 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use tonic::Status;
 use tonic::transport::Channel;
 
+use super::health::Health;
 use super::{Checkpoint, Device};
 use crate::plugins::{Handler, Plugin};
 use crate::traits::SetupError;
@@ -30,19 +31,24 @@ const SERVICE: &str = "v1.DRAPlugin";
 const SLICE_GRACE: Duration = Duration::from_secs(30);
 const UNANSWERED: &str = "the response lacks the claim";
 
-#[derive(Default)]
 pub(super) struct Drivers {
     /// Oldest first. During a rolling update, a driver has two.
     plugins: Mutex<Vec<Plugin>>,
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     departed: Notify,
+    pub(super) health: Health,
 }
 
 pub(super) struct Connection(DraPluginClient<Channel>);
 
 impl Drivers {
     pub(super) fn start(node: &str, client: &Client, stop: &Shutdown) -> Arc<Self> {
-        let drivers = Arc::new(Drivers::default());
+        let drivers = Arc::new(Drivers {
+            plugins: Mutex::default(),
+            locks: Mutex::default(),
+            departed: Notify::new(),
+            health: Health::new(stop),
+        });
         spawn_until(
             "resource-slices",
             stop,
@@ -128,6 +134,7 @@ impl Handler for Drivers {
             )));
         }
         self.plugins.lock().push(plugin.clone());
+        self.health.follow(plugin);
         Ok(())
     }
 
@@ -135,6 +142,7 @@ impl Handler for Drivers {
         self.plugins
             .lock()
             .retain(|known| known.socket != plugin.socket);
+        self.health.forget(plugin);
         self.departed.notify_one();
     }
 }

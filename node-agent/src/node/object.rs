@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use corten_api::rules::conditions;
 use corten_api::rules::keys::{
     LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA,
 };
 use corten_api::rules::resources::is_extended_resource;
+use corten_api::rules::{conditions, node_features};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints,
@@ -24,6 +24,13 @@ use crate::traits::ImageRecord;
 
 /// Images shown at most.
 const IMAGES_MAX: usize = 50;
+/// Sorted, as the API requires. A cluster at API level 35 drops them; the periodic report brings them back later.
+const FEATURES: [&str; 4] = [
+    node_features::WEBSOCKETS,
+    node_features::POD_LEVEL_RESIZE,
+    node_features::INIT_CONTAINER_RESIZE,
+    node_features::RESTART_ALL,
+];
 
 /// Taints given as `key=value:Effect` or `key:Effect`.
 pub fn taints(texts: &[String]) -> Result<Vec<Taint>, String> {
@@ -178,6 +185,7 @@ pub(super) fn status(
         node_info: Some(node_info(reporter)),
         images: Some(images.iter().take(IMAGES_MAX).map(image).collect()),
         runtime_handlers: Some(handlers.collect()),
+        declared_features: Some(FEATURES.map(str::to_owned).into()),
         features: Some(NodeFeatures {
             supplemental_groups_policy: Some(true),
         }),
@@ -199,7 +207,7 @@ fn image(record: &ImageRecord) -> ContainerImage {
 fn node_info(reporter: &NodeReporter) -> NodeSystemInfo {
     let (kernel, os) = host::kernel_and_os();
     let (machine, system, boot) = host::machine_ids();
-    let version = format!("v1.35.0+corten-{}", corten_base::version::version());
+    let version = format!("v1.37.0+corten-{}", corten_base::version::version());
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: boot,
@@ -210,9 +218,16 @@ fn node_info(reporter: &NodeReporter) -> NodeSystemInfo {
         machine_id: machine,
         operating_system: "linux".to_owned(),
         os_image: os,
+        running_in_user_namespace: is_in_user_namespace(),
         swap: None,
         system_uuid: system,
     }
+}
+
+/// Only the initial user namespace maps every ID to itself.
+fn is_in_user_namespace() -> Option<bool> {
+    let map = std::fs::read_to_string("/proc/self/uid_map").ok()?;
+    Some(map.split_whitespace().ne(["0", "0", "4294967295"]))
 }
 
 fn conditions(reporter: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<NodeCondition> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corten_api::rules::pod::RESTART_ALL;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container, ContainerRestartRule, LinuxContainerUser, ResourceRequirements,
@@ -90,7 +91,7 @@ pub struct ContainerMachine {
     pub user: Option<LinuxContainerUser>,
     /// The image reference in the spec when the image was resolved; `None` if an older agent started the run.
     pub asked: Option<String>,
-    /// The actual resources of the current run, which may differ from the allocation.
+    /// The actual resources of the current run, inherited limits included, which may differ from the allocation.
     pub resources: ResourceRequirements,
     /// It is restarting for a resize or image change, so restart policy and back-off do not apply.
     pub again: bool,
@@ -106,8 +107,6 @@ pub struct ContainerMachine {
 pub const CONFIG_RETRY: Duration = Duration::from_secs(10);
 /// The policy of containers that run once.
 const NEVER: &str = "Never";
-/// The action in `restartPolicyRules`.
-const RESTART: &str = "Restart";
 
 impl ContainerMachine {
     pub fn new(kind: ContainerKind, spec: Container) -> Self {
@@ -217,10 +216,11 @@ impl ContainerMachine {
             ContainerKind::Sidecar => true,
             ContainerKind::Ephemeral => false,
             ContainerKind::Init => {
-                exit_code != 0 && (self.has_rule_for(exit_code) || self.policy(pod_policy) != NEVER)
+                exit_code != 0
+                    && (self.rule_for(exit_code).is_some() || self.policy(pod_policy) != NEVER)
             }
             ContainerKind::App => {
-                self.has_rule_for(exit_code)
+                self.rule_for(exit_code).is_some()
                     || match self.policy(pod_policy) {
                         NEVER => false,
                         "OnFailure" => failed,
@@ -233,7 +233,7 @@ impl ContainerMachine {
     /// Whether it may run more than once, by its policy or by a rule.
     pub fn is_restartable(&self, pod_policy: &str) -> bool {
         let rules = self.spec.restart_policy_rules.as_deref().unwrap_or(&[]);
-        self.policy(pod_policy) != NEVER || rules.iter().any(|rule| rule.action == RESTART)
+        self.policy(pod_policy) != NEVER || !rules.is_empty()
     }
 
     /// Its own restart policy, or else the pod's.
@@ -241,8 +241,16 @@ impl ContainerMachine {
         self.spec.restart_policy.as_deref().unwrap_or(pod_policy)
     }
 
-    /// Whether the first rule that fits the code restarts it.
-    fn has_rule_for(&self, exit_code: i32) -> bool {
+    /// Whether it has exited with a code that restarts the whole pod. A stop for a resize or a new image does not count.
+    pub fn restarts_all(&self) -> bool {
+        let rule = self.ended().and_then(|it| self.rule_for(it.exit.exit_code));
+        self.kind != ContainerKind::Ephemeral
+            && !self.again
+            && rule.is_some_and(|it| it.action == RESTART_ALL)
+    }
+
+    /// The first rule that fits the code. Every action restarts at least this container.
+    fn rule_for(&self, exit_code: i32) -> Option<&ContainerRestartRule> {
         let rules = self.spec.restart_policy_rules.as_deref().unwrap_or(&[]);
         let fits = |rule: &&ContainerRestartRule| {
             rule.exit_codes.as_ref().is_some_and(|codes| {
@@ -254,10 +262,7 @@ impl ContainerMachine {
                 }
             })
         };
-        rules
-            .iter()
-            .find(fits)
-            .is_some_and(|rule| rule.action == RESTART)
+        rules.iter().find(fits)
     }
 
     /// When an ended container may run again.

@@ -5,6 +5,7 @@ mod containers;
 mod events;
 mod replace;
 mod resize;
+mod restart_all;
 mod results;
 
 use std::borrow::Cow;
@@ -12,8 +13,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::devices::extended::is_device_resource;
 use corten_api::rules::pod::EVICTED;
-use corten_api::rules::resources::{Field, is_extended_resource, of_containers};
+use corten_api::rules::resources::{Field, of_containers};
 use corten_client::events::EventKind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
@@ -26,6 +28,7 @@ use crate::container::spec::{self, ContainerKind};
 use crate::traits::PodRef;
 
 pub use resize::{Resize, Resized};
+pub use restart_all::{FirstAttempts, RESTARTING_ALL, RESTARTING_ALL_MESSAGE, RestartAll};
 
 /// The state of the pod's volumes or sandbox, which are set up once and torn down at the end.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,6 +54,7 @@ pub struct PodMachine {
     pub pod: Arc<Pod>,
     pub allocation: Allocation,
     pub resize: Resize,
+    pub restart_all: RestartAll,
     pub pod_ref: PodRef,
     pub host_ips: Vec<IpAddr>,
     /// Whether the kernel supports recursive read-only mounts.
@@ -99,6 +103,7 @@ impl PodMachine {
             pod_ref: PodRef::of(&pod),
             allocation: Allocation::of(&pod),
             resize: Resize::of(&pod),
+            restart_all: RestartAll::default(),
             containers: spec::containers(&pod)
                 .into_iter()
                 .map(|(kind, container)| ContainerMachine::new(kind, container))
@@ -201,6 +206,7 @@ impl PodMachine {
         self.check_deadline(now);
         self.plan_stop(now);
         if self.stop.is_none() {
+            self.plan_restart_all(now);
             self.plan_replacements(now);
         }
         self.plan_resize_restarts(now);
@@ -251,12 +257,12 @@ impl PodMachine {
         }
     }
 
-    pub(super) fn uses_devices(&self) -> bool {
+    pub fn uses_devices(&self) -> bool {
         self.pod.spec.as_ref().is_some_and(|spec| {
             spec.resource_claims.is_some()
                 || of_containers(spec, Field::Requests)
                     .into_iter()
-                    .any(|(name, _)| is_extended_resource(name))
+                    .any(|(name, _)| is_device_resource(name))
         })
     }
 
@@ -284,7 +290,7 @@ impl PodMachine {
             times.push(now.mono + Duration::from_secs(u64::try_from(left).unwrap_or(0)));
         }
         times.extend(self.stop_times());
-        times.push(self.resize.retry_at());
+        times.extend([self.resize.retry_at(), self.restart_all.resume_at]);
         for container in &self.containers {
             times.extend(container.run().and_then(|run| run.replace_at));
             match &container.state {

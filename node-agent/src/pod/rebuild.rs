@@ -38,7 +38,7 @@ impl PodMachine {
 
 impl ContainerMachine {
     /// Moves the exited run to the last state, and starts the next without back-off.
-    fn run_again(&mut self) {
+    pub(super) fn run_again(&mut self) {
         let fresh = Self::new(self.kind, self.spec.clone()).state;
         if let State::Ended(ended) = &self.state {
             self.last = Some(ended.clone());

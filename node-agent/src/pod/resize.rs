@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING, is_sidecar};
+use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use corten_api::rules::quantity;
+use corten_api::rules::resources::{Field, desired, is_limited};
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,10 @@ use crate::container::spec::{ContainerKind, containers};
 /// Reason of [`RESIZE_IN_PROGRESS`] when a try has failed.
 pub const ERROR: &str = "Error";
 const RESTART: &str = "RestartContainer";
+/// The key of `spec.resources` in an [`Allocation`]. No container has this name, so release 0.1 ignores the entry.
+const POD_LEVEL: &str = "";
 
-/// The allocated resources of a pod's resizable containers, by name.
+/// The allocated resources of a pod and, by name, of its containers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Allocation(BTreeMap<String, ResourceRequirements>);
 
@@ -32,7 +35,9 @@ impl Allocation {
         let allocated = |(_, container): (ContainerKind, Container)| {
             (container.name, container.resources.unwrap_or_default())
         };
-        Self(sized.map(allocated).collect())
+        let own = pod.spec.as_ref().and_then(|spec| spec.resources.clone());
+        let own = (POD_LEVEL.to_owned(), own.unwrap_or_default());
+        Self(sized.map(allocated).chain([own]).collect())
     }
 
     /// The pod with this allocation applied; the same `Arc` if nothing differs.
@@ -42,8 +47,10 @@ impl Allocation {
         }
         let mut pod = (**pod).clone();
         if let Some(spec) = &mut pod.spec {
-            let sidecar = |c: &&mut Container| is_sidecar(c);
-            let init = spec.init_containers.iter_mut().flatten().filter(sidecar);
+            if let Some(own) = self.0.get(POD_LEVEL) {
+                spec.resources = (*own != ResourceRequirements::default()).then(|| own.clone());
+            }
+            let init = spec.init_containers.iter_mut().flatten();
             for container in spec.containers.iter_mut().chain(init) {
                 if let Some(allocated) = self.0.get(&container.name) {
                     container.resources = Some(allocated.clone());
@@ -56,7 +63,42 @@ impl Allocation {
 
 /// Whether containers of this kind can change their size while they run.
 pub fn is_sized(kind: ContainerKind) -> bool {
-    matches!(kind, ContainerKind::App | ContainerKind::Sidecar)
+    kind != ContainerKind::Ephemeral
+}
+
+/// The requests and enforced limits of the whole pod, overhead included, as its status reports them.
+pub fn totals(pod: &Pod) -> ResourceRequirements {
+    let list = |field: Field| -> Amounts {
+        let spec = pod.spec.as_ref()?;
+        let mut all = desired(spec, field);
+        all.retain(|name, _| field == Field::Requests || is_limited(spec, name));
+        let texts = all
+            .iter()
+            .map(|(name, it)| ((*name).to_owned(), Quantity(it.to_string())));
+        (!all.is_empty()).then(|| texts.collect())
+    };
+    ResourceRequirements {
+        requests: list(Field::Requests),
+        limits: list(Field::Limits),
+        claims: None,
+    }
+}
+
+/// A container's actual resources without the limits that it inherits from the pod.
+pub fn without_inherited(
+    actual: &ResourceRequirements,
+    container: &Container,
+) -> ResourceRequirements {
+    let own = container
+        .resources
+        .as_ref()
+        .and_then(|it| it.limits.as_ref());
+    let mut limits = actual.limits.clone().unwrap_or_default();
+    limits.retain(|name, _| own.is_some_and(|own| own.contains_key(name)));
+    ResourceRequirements {
+        limits: (!limits.is_empty()).then_some(limits),
+        ..actual.clone()
+    }
 }
 
 /// The allocator's decision on a resize.
@@ -171,15 +213,18 @@ pub fn same_size(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
         .all(|name| numbers(a, name) == numbers(b, name))
 }
 
-/// Whether a container must restart to change from `from` to its allocation.
-pub fn must_restart(container: &Container, from: &ResourceRequirements) -> bool {
-    let to = container.resources.clone().unwrap_or_default();
+/// Whether a container must restart to change from `from` to `to`.
+pub fn must_restart(
+    container: &Container,
+    from: &ResourceRequirements,
+    to: &ResourceRequirements,
+) -> bool {
     let policies = container.resize_policy.iter().flatten();
     policies
         .filter(|policy| policy.restart_policy == RESTART)
         .any(|policy| {
             let name = policy.resource_name.as_str();
-            numbers(from, name) != numbers(&to, name)
+            numbers(from, name) != numbers(to, name)
         })
 }
 
@@ -306,18 +351,29 @@ mod tests {
         for container in init.iter_mut().chain(&mut spec.containers) {
             container.resources = Some(resources(json!({"requests": {"cpu": "9"}})));
         }
-        init[0].resources = None;
+        spec.resources = Some(resources(json!({"requests": {"cpu": "30"}})));
         let desired = Arc::new(desired);
         let made = allocated.onto(&desired);
         assert_eq!(Allocation::of(&made), allocated);
-        let spec = made.spec.as_ref().expect("a spec");
-        let init = spec.init_containers.as_ref().expect("init containers");
-        assert_eq!(init[0].resources, None, "its size is none of ours");
+        assert_eq!(made, pod());
         let text = serde_json::to_string(&allocated).expect("json");
         assert_eq!(
             serde_json::from_str::<Allocation>(&text).expect("itself"),
             allocated
         );
+    }
+
+    #[test]
+    fn checkpoints_are_compatible_with_release_0_1() {
+        let mut whole = (*pod()).clone();
+        whole.spec.as_mut().expect("a spec").resources =
+            Some(resources(json!({"limits": {"cpu": "2"}})));
+        let whole = Arc::new(whole);
+        let mut old: BTreeMap<String, ResourceRequirements> =
+            serde_json::from_value(json!(Allocation::of(&whole))).expect("the old format");
+        old.retain(|name, _| name == "c" || name == "s");
+        assert_eq!(old.len(), 2);
+        assert_eq!(Allocation(old).onto(&whole), whole);
     }
 
     #[test]
@@ -361,7 +417,7 @@ mod tests {
             let from = resources(from);
             let to = container.resources.clone().expect("resources");
             assert_eq!(same_size(&from, &to), same, "{from:?}");
-            assert_eq!(must_restart(&container, &from), restarts, "{from:?}");
+            assert_eq!(must_restart(&container, &from, &to), restarts, "{from:?}");
         }
     }
 

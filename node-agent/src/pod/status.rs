@@ -2,7 +2,7 @@
 //! left out.
 
 use corten_api::rules::conditions;
-use corten_api::rules::pod::is_terminal_phase;
+use corten_api::rules::pod::{is_terminal_phase, may_restart_all};
 use corten_api::rules::qos::QosClass;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
@@ -13,7 +13,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::backoff;
 use super::container::{ContainerMachine, Ended, Run, State};
-use super::machine::{PodMachine, SHOW_ERROR, SetupState, TERMINATION_BY_NODE};
+use super::machine::{
+    PodMachine, RESTARTING_ALL, RESTARTING_ALL_MESSAGE, SHOW_ERROR, SetupState, TERMINATION_BY_NODE,
+};
+use super::resize::{totals, without_inherited};
 use super::types::Now;
 use crate::container::spec::ContainerKind;
 
@@ -58,7 +61,10 @@ pub fn render(machine: &PodMachine, now: Now) -> PodStatus {
             ..PodStatus::default()
         };
     }
+    let allocated = totals(&machine.pod);
     PodStatus {
+        resources: machine.actual_totals(&allocated),
+        allocated_resources: allocated.requests,
         conditions: Some(conditions(machine, phase, now)),
         phase: Some(phase.to_owned()),
         reason,
@@ -149,7 +155,7 @@ fn container_status(
     let run_id = run.map(|run| &run.id).or(ended.map(|ended| &ended.id));
     let allocated = container.spec.resources.clone();
     let has = match run {
-        Some(_) => Some(container.resources.clone()),
+        Some(_) => Some(without_inherited(&container.resources, &container.spec)),
         None => allocated.clone(),
     };
     let image = container.image.as_ref();
@@ -186,6 +192,7 @@ fn volume_mounts(machine: &PodMachine, container: &Container) -> Option<Vec<Volu
         VolumeMountStatus {
             name: mount.name.clone(),
             mount_path: mount.mount_path.clone(),
+            volume_status: None,
             read_only,
             recursive_read_only: read_only.map(|_| {
                 let possible = machine.recursive_read_only;
@@ -293,31 +300,10 @@ fn states(
                 last,
             )
         }
-        State::Ended(ended) => {
-            let again = machine.stop.is_none()
-                && container.restarts(machine.restart_policy(), ended.exit.exit_code);
-            if again && container.restart_at(ended) > now.mono {
-                let pod = &machine.pod_ref;
-                let delay = container
-                    .backoff
-                    .delay(ended.at)
-                    .min(backoff::MAX)
-                    .as_secs();
-                let delay = go_duration(delay);
-                let text = format!(
-                    "back-off {delay} restarting failed container={} pod={}_{}({})",
-                    container.name(),
-                    pod.name,
-                    pod.namespace,
-                    pod.uid
-                );
-                return (
-                    waiting("CrashLoopBackOff", Some(text)),
-                    Some(terminated(ended)),
-                );
-            }
-            (terminated(ended), last)
-        }
+        State::Ended(ended) => match awaited_restart(machine, container, ended, now) {
+            Some(state) => (state, Some(terminated(ended))),
+            None => (terminated(ended), last),
+        },
         State::Waiting {
             reason,
             message,
@@ -340,6 +326,43 @@ fn states(
         }
         State::Pulling | State::Creating => (waiting(initial_waiting_reason(machine), None), last),
     }
+}
+
+/// The state of an exited container that has to wait for its next run.
+fn awaited_restart(
+    machine: &PodMachine,
+    container: &ContainerMachine,
+    ended: &Ended,
+    now: Now,
+) -> Option<ContainerState> {
+    if machine.stop.is_some() {
+        return None;
+    }
+    if machine.restart_all.supersedes(container) {
+        return Some(waiting(
+            RESTARTING_ALL,
+            Some(RESTARTING_ALL_MESSAGE.to_owned()),
+        ));
+    }
+    let again = container.restarts(machine.restart_policy(), ended.exit.exit_code);
+    (again && container.restart_at(ended) > now.mono).then(|| {
+        let pod = &machine.pod_ref;
+        let delay = go_duration(
+            container
+                .backoff
+                .delay(ended.at)
+                .min(backoff::MAX)
+                .as_secs(),
+        );
+        let text = format!(
+            "back-off {delay} restarting failed container={} pod={}_{}({})",
+            container.name(),
+            pod.name,
+            pod.namespace,
+            pod.uid
+        );
+        waiting("CrashLoopBackOff", Some(text))
+    })
 }
 
 /// Seconds as Go writes them.
@@ -410,6 +433,7 @@ fn conditions(machine: &PodMachine, phase: &str, now: Now) -> Vec<PodCondition> 
         target.message = Some(message.clone());
         list.push(target);
     }
+    list.extend(restarting_all(machine, phase, now));
     if !is_terminal_phase(phase) {
         list.extend(machine.resize_conditions(now));
     }
@@ -421,6 +445,34 @@ fn conditions(machine: &PodMachine, phase: &str, now: Now) -> Vec<PodCondition> 
     list
 }
 
+/// Only a pod with a rule to restart all containers has this condition.
+fn restarting_all(machine: &PodMachine, phase: &str, now: Now) -> Option<PodCondition> {
+    machine
+        .pod
+        .spec
+        .as_ref()
+        .filter(|spec| may_restart_all(spec))?;
+    let (status, reason, message) = match phase {
+        "Succeeded" => ("False", Some("PodCompleted"), None),
+        "Failed" => ("False", Some("PodFailed"), None),
+        _ if machine.is_restarting_all() => (
+            "True",
+            Some("RestartAllContainersStarted"),
+            Some("container exited with restart policy rule"),
+        ),
+        _ => ("False", None, None),
+    };
+    let new = PodCondition {
+        type_: "AllContainersRestarting".to_owned(),
+        status: status.to_owned(),
+        reason: reason.map(str::to_owned),
+        message: message.map(str::to_owned),
+        last_transition_time: Some(Time(now.wall)),
+        ..PodCondition::default()
+    };
+    Some(conditions::succeed(&machine.shown, new))
+}
+
 fn names<'a>(containers: impl Iterator<Item = &'a ContainerMachine>) -> String {
     containers
         .map(ContainerMachine::name)
@@ -429,7 +481,13 @@ fn names<'a>(containers: impl Iterator<Item = &'a ContainerMachine>) -> String {
 }
 
 fn initialized(machine: &PodMachine, phase: &str) -> Result<(), (&'static str, String)> {
-    if machine.initialized || phase == "Succeeded" {
+    // A restart of all containers does not take the condition back.
+    let stays = !machine.restart_all.first_attempts.is_empty()
+        && machine
+            .shown
+            .iter()
+            .any(|it| it.type_ == "Initialized" && it.status == "True");
+    if machine.initialized || phase == "Succeeded" || stays {
         return Ok(());
     }
     let open = names(machine.containers.iter().filter(|c| match c.kind {

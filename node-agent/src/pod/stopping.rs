@@ -161,9 +161,10 @@ impl PodMachine {
     pub(super) fn is_complete(&self) -> bool {
         let policy = self.restart_policy();
         let over = |container: &ContainerMachine| {
-            container
-                .ended()
-                .is_some_and(|e| !container.restarts(policy, e.exit.exit_code))
+            !self.restart_all.supersedes(container)
+                && container
+                    .ended()
+                    .is_some_and(|e| !container.restarts(policy, e.exit.exit_code))
         };
         let init_failed = self.containers.iter().any(|container| {
             container.kind == ContainerKind::Init

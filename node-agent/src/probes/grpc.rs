@@ -40,7 +40,7 @@ async fn connect(host: &str, port: u16) -> Result<Channel, tonic::transport::Err
     } else {
         format!("http://{host}:{port}")
     };
-    let endpoint = Endpoint::from_shared(uri)?.user_agent("kube-probe/1.35")?;
+    let endpoint = Endpoint::from_shared(uri)?.user_agent("kube-probe/1.37")?;
     endpoint.connect().await
 }
 

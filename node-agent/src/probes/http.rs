@@ -171,7 +171,7 @@ where
         builder = builder.header("host", request.authority());
     }
     if !has("user-agent") {
-        builder = builder.header("user-agent", format!("{}/1.35", request.agent));
+        builder = builder.header("user-agent", format!("{}/1.37", request.agent));
     }
     if !has("accept") {
         builder = builder.header("accept", "*/*");

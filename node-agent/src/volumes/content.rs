@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::atomic::File;
+use super::certificates::Certificates;
 use super::tokens::Tokens;
 use super::{fs_group, fs_user};
 use crate::container::spec::SpecError;
@@ -30,6 +31,7 @@ pub(super) struct Payload {
 pub(super) struct Reader<'a> {
     pub(super) source: &'a dyn ObjectSource,
     pub(super) tokens: &'a Tokens,
+    pub(super) certificates: Option<&'a Certificates>,
     pub(super) request: &'a VolumeRequest,
     pub(super) is_refresh: bool,
 }
@@ -95,19 +97,47 @@ impl Reader<'_> {
                 .get(self.source, self.request, place, token)
                 .await?;
             payload.sensitive = true;
-            let (owner, group) = (fs_user(&self.request.pod), fs_group(&self.request.pod));
-            // Restrict the token if its owner or group is known. The group's mode bits are added when the file is
-            // written.
-            let is_private = owner.or(group).is_some();
-            let mode = if is_private { Some(0o600) } else { mode };
-            insert(payload, &token.path, content.into_bytes(), mode)?;
-            if let Some(file) = payload.files.get_mut(&token.path) {
-                file.owner = owner;
-            }
-            Ok(())
+            self.insert_private(payload, &token.path, content, mode)
+        } else if let Some(bundle) = &source.cluster_trust_bundle {
+            let content = self
+                .certificates()?
+                .trust_anchors(self.request, bundle)
+                .await?;
+            self.insert_private(payload, &bundle.path, content, mode)
+        } else if source.pod_certificate.is_some() {
+            payload.sensitive = true;
+            let files = Box::pin(self.certificates()?.credential(self.request, place)).await?;
+            files
+                .into_iter()
+                .try_for_each(|(path, content)| self.insert_private(payload, &path, content, mode))
         } else {
-            Err(SetupError::Invalid("clusterTrustBundle and podCertificate projections are not supported by this version of Corten".to_owned()))
+            // An empty source is valid. The API server leaves one where it drops a disabled field.
+            Ok(())
         }
+    }
+
+    fn certificates(&self) -> Result<&Certificates, SetupError> {
+        self.certificates.ok_or_else(|| {
+            SetupError::Invalid("this node has no source of certificates".to_owned())
+        })
+    }
+
+    /// Restricts the file if its owner or group is known. The group's mode bits are added when the file is written.
+    fn insert_private(
+        &self,
+        payload: &mut Payload,
+        path: &str,
+        content: String,
+        mode: Option<i32>,
+    ) -> Result<(), SetupError> {
+        let (owner, group) = (fs_user(&self.request.pod), fs_group(&self.request.pod));
+        let is_private = owner.or(group).is_some();
+        let mode = if is_private { Some(0o600) } else { mode };
+        insert(payload, path, content.into_bytes(), mode)?;
+        if let Some(file) = payload.files.get_mut(path) {
+            file.owner = owner;
+        }
+        Ok(())
     }
 
     async fn config_map(

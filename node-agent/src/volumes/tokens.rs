@@ -55,7 +55,7 @@ impl Tokens {
         let response = source
             .service_account_token(&request.pod_ref, account, &audiences, seconds)
             .await?;
-        let status = response.status.ok_or_else(|| {
+        let token = response.status.and_then(|it| it.token).ok_or_else(|| {
             SetupError::Invalid("the API server answered without a token".to_owned())
         })?;
         let life = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
@@ -63,11 +63,11 @@ impl Tokens {
         self.0.lock().insert(
             key,
             CachedToken {
-                token: status.token.clone(),
+                token: token.clone(),
                 renew_at,
             },
         );
-        Ok(status.token)
+        Ok(token)
     }
 
     /// Drops a pod's tokens.

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use corten_base::tasks::{self, TaskKind};
 
-use super::layout::{RunRecord, attempts};
+use super::layout::{RunRecord, attempts, read_first_attempts};
 use super::{Shared, effects, exit};
 use crate::container::runtime::StartOutcome;
 use crate::container::spec::ContainerKind;
+use crate::container::spec::resources::{inherit, pod_limits};
 use crate::pod::PodMachine;
 use crate::pod::container::{ContainerMachine, Ended, State};
 use crate::pod::machine::SetupState;
@@ -28,6 +29,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
         return;
     }
     let now = shared.context.now();
+    machine.restart_all.first_attempts = read_first_attempts(&shared.pod_dir());
     adopt_sandbox(shared, machine).await;
     let sound = machine.sandbox == SetupState::Ready;
     if super::read_allocation(&shared.pod_dir()).is_some() {
@@ -108,7 +110,10 @@ async fn adopt_container(
                 container.restart_count = *attempt;
                 let allocated = container.spec.resources.clone();
                 let had = record.as_ref().and_then(|record| record.resources.clone());
-                container.resources = had.or(allocated).unwrap_or_default();
+                // A run of release 0.1 is held to the pod's limits by the pod cgroup, so it needs no resize.
+                let limits = record.as_ref().and_then(|record| record.pod_limits.clone());
+                let limits = limits.unwrap_or_else(|| pod_limits(&shared.first, container.name()));
+                container.resources = inherit(had.or(allocated).unwrap_or_default(), limits);
                 // It may have changed while no agent was there.
                 container.asked = record.as_ref().and_then(|record| record.asked.clone());
                 container.user = record.as_ref().and_then(|record| record.user.clone());

@@ -3,6 +3,7 @@
 //! ```text
 //! <data>/pods/<uid>/pod.json                       the newest object seen
 //! <data>/pods/<uid>/allocation.json                allocated resources, once a resize was requested
+//! <data>/pods/<uid>/restart-all.json               the runs that RestartAllContainers has superseded
 //! <data>/pods/<uid>/sandbox.json                   boot, addresses
 //! <data>/pods/<uid>/service-links.json             the variables for Services, as last seen
 //! <data>/pods/<uid>/waits.json                     back-offs: see `waits`
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_api::codec::Decode;
+use corten_api::rules::quantity::ResourceList;
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, PodStatus, ResourceRequirements};
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +31,7 @@ use crate::container::runtime::{Container, container_of};
 use crate::container::sandbox::Sandbox;
 use crate::pod::PodMachine;
 use crate::pod::container::State;
-use crate::pod::machine::SetupState;
+use crate::pod::machine::{FirstAttempts, SetupState};
 use crate::pod::resize::Allocation;
 use crate::pod::status::initial_waiting_reason;
 use crate::supervisor::record::{read_json, write_json, write_json_durably};
@@ -52,6 +54,9 @@ pub(super) struct RunRecord {
     /// The actual resources; `None`, from an older agent, means the allocated ones.
     #[serde(default)]
     pub(super) resources: Option<ResourceRequirements>,
+    /// The pod-level limits at its start. They are not part of `resources`, where release 0.1 would see a resize.
+    #[serde(default)]
+    pub(super) pod_limits: Option<ResourceList>,
     /// Who it runs as; not known of runs that an older agent began.
     #[serde(default)]
     pub(super) user: Option<LinuxContainerUser>,
@@ -159,6 +164,17 @@ pub fn write_allocation(pod_dir: &Path, allocation: &Allocation) -> io::Result<(
 /// Reads the checkpointed allocation; `None` means that it equals the pod's spec.
 pub fn read_allocation(pod_dir: &Path) -> Option<Allocation> {
     read_json(&pod_dir.join("allocation.json")).ok()
+}
+
+/// Checkpoints a restart of all containers. Without it, the next agent would take their old exits for final.
+pub(super) fn write_first_attempts(shared: &Shared, attempts: &FirstAttempts) {
+    if let Err(error) = write_json_durably(&shared.pod_dir().join("restart-all.json"), attempts) {
+        tracing::error!(pod = %shared.pod_ref, %error, "cannot checkpoint the restart of all containers");
+    }
+}
+
+pub(super) fn read_first_attempts(pod_dir: &Path) -> FirstAttempts {
+    read_json(&pod_dir.join("restart-all.json")).unwrap_or_default()
 }
 
 /// Pod directories of earlier agents.
@@ -308,7 +324,15 @@ pub(super) fn attempts(containers: &Path) -> Vec<(String, u32)> {
 pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodStatus>) -> PodView {
     let mut pod = (*machine.pod).clone();
     if let Some(status) = status {
-        pod.status = Some(status.clone());
+        // Admission must still see which resources do not count against the node.
+        let claim = pod
+            .status
+            .take()
+            .and_then(|it| it.extended_resource_claim_status);
+        pod.status = Some(PodStatus {
+            extended_resource_claim_status: claim,
+            ..status.clone()
+        });
     }
     let sandbox = shared.sandbox(&machine.pod);
     let containers = machine.containers.iter().map(|container| {

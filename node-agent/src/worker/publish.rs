@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+use corten_api::rules::resources::has_pod_level;
 use corten_base::tasks::{self, TaskKind};
 use corten_client::object::Revision;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -20,6 +21,8 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_
 const REWRITE: Duration = Duration::from_secs(1);
 /// How long the watch may show a version from before a write. After that the write may have been lost to a restore.
 const WATCH_LAG: Duration = Duration::from_secs(10);
+/// How often the status is sent again while the API level drops its pod-level resources or the health of its devices.
+const LEVEL_CHECK: Duration = Duration::from_secs(300);
 /// After this many denials in a row, the final status no longer holds up the deletion of the object.
 const DENIALS_MAX: u32 = 5;
 
@@ -100,7 +103,17 @@ impl Publisher {
             Outcome::Written { stored, at, .. } => {
                 let (seen, written) = (Revision::of(&pod.metadata), Revision::of(&stored.metadata));
                 let differs = seen != written && owned(pod, wanted) != owned(stored, wanted);
-                differs.then(|| *at + if seen > written { REWRITE } else { WATCH_LAG })
+                let is_dropped = wanted.resources.is_some()
+                    && pod.spec.as_ref().is_some_and(has_pod_level)
+                    && stored
+                        .status
+                        .as_ref()
+                        .is_some_and(|it| it.resources.is_none());
+                let is_dropped = is_dropped
+                    || (has_device_health(wanted) && !stored.status.iter().any(has_device_health));
+                differs
+                    .then(|| *at + if seen > written { REWRITE } else { WATCH_LAG })
+                    .or_else(|| is_dropped.then(|| *at + LEVEL_CHECK))
             }
             Outcome::Failed { at, pause, .. } => Some(*at + *pause),
             Outcome::Gone { at } => Some(*at + WATCH_LAG),
@@ -169,6 +182,11 @@ impl Publisher {
             }
         }
     }
+}
+
+fn has_device_health(status: &PodStatus) -> bool {
+    let mut containers = status.container_statuses.iter().flatten();
+    containers.any(|it| it.allocated_resources_status.is_some())
 }
 
 /// The part of a pod's status that the node agent owns; `ours` names its conditions.

@@ -16,6 +16,7 @@ use super::exit::{follow, report_exit};
 use super::inputs::configuration;
 use super::layout::RunRecord;
 use crate::container::runtime::{Container, StartOutcome, StartRequest};
+use crate::container::spec::resources::pod_limits;
 use crate::container::spec::{ContainerKind, SpecError};
 use crate::pod::container::ContainerMachine;
 use crate::pod::{Event, PodMachine};
@@ -185,6 +186,7 @@ async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, 
         image: request.image.clone(),
         asked: request.asked.clone(),
         resources: request.spec.resources.clone(),
+        pod_limits: Some(pod_limits(&request.pod, &request.spec.name)),
         user: user_of(&config),
     };
     write_json(&container.dir.path("run.json"), &run).map_err(|error| create(&error))?;

@@ -18,6 +18,7 @@ use corten_node_agent::container::sandbox::share_mounts_of;
 use corten_node_agent::host::mounts;
 use corten_node_agent::testing::{DirectoryImage, LoopbackNetwork};
 use corten_node_agent::volumes::Volumes;
+use corten_node_agent::volumes::certificates::Certificates;
 use corten_node_agent::volumes::csi::Storage;
 use corten_node_agent::{Agent, Config, Services};
 use k8s_openapi::api::core::v1::{Pod, PodStatus, ServiceAccount};
@@ -33,7 +34,7 @@ pub struct Cluster {
     pub client: Client,
     pub config: Config,
     pub dir: PathBuf,
-    of_node: Client,
+    pub of_node: Client,
     server: Option<Runtime>,
     agent: Option<Runtime>,
 }
@@ -129,6 +130,7 @@ impl Cluster {
         let built = agent.spawn(async move {
             let never = Shutdown::new();
             let recorder = Recorder::start(&client, "kubelet", NODE, &never);
+            let certificates = Certificates::new(&client, &recorder, &never);
             let objects = Arc::new(ClusterApi::new(client.clone(), recorder, &never));
             let storage = Storage::start(&config, &client, objects.clone(), &never);
             for dir in [&config.data_dir, &config.run_dir] {
@@ -140,7 +142,11 @@ impl Cluster {
                 cgroups,
                 supervisor: config.supervisor.clone(),
                 images: Arc::new(DirectoryImage(image)),
-                volumes: Arc::new(Volumes::new(objects).with_storage(storage.expect("storage"))),
+                volumes: Arc::new(
+                    Volumes::new(objects)
+                        .with_storage(storage.expect("storage"))
+                        .with_certificates(certificates),
+                ),
                 devices: None,
                 network: Arc::new(LoopbackNetwork),
             };

@@ -10,6 +10,7 @@ mod cluster;
 mod harness;
 
 mod adoption;
+mod certificates;
 mod hooks;
 mod images;
 mod isolation;
@@ -21,3 +22,4 @@ mod restore;
 mod running;
 mod stopping;
 mod streams;
+mod whole_pod;

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::cluster::{Cluster, NODE, until};
 use crate::harness::{is_running, shell};
 
-async fn event(cluster: &Cluster, reason: &str, text: &str) -> String {
+pub async fn event(cluster: &Cluster, reason: &str, text: &str) -> String {
     until(reason, async || {
         let events = cluster.client.list::<Event>(&ListOptions::default()).await;
         let events = events.ok()?.items.into_iter();

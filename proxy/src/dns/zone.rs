@@ -34,6 +34,7 @@ pub fn addresses_of(slice: &EndpointSlice) -> Vec<String> {
     slice
         .endpoints
         .iter()
+        .flatten()
         .filter_map(|e| Some(meant_ip(e.addresses.first()?)?.to_string()))
         .collect()
 }
@@ -211,7 +212,7 @@ impl Zone {
             let ports: Vec<Port> = ports.collect();
             let usable =
                 |e: &&Endpoint| all || e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true);
-            for endpoint in slice.endpoints.iter().filter(usable) {
+            for endpoint in slice.endpoints.iter().flatten().filter(usable) {
                 let Some((ip, label)) = host_of(endpoint) else {
                     continue;
                 };

@@ -256,7 +256,7 @@ impl State {
         };
         let (name, port) = (&reference.name, reference.port_name());
         let slices = view.sources.slices.by_index(BY_SERVICE, &name.to_string());
-        let endpoints = slices.iter().flat_map(|it| &it.endpoints);
+        let endpoints = slices.iter().flat_map(|it| it.endpoints.iter().flatten());
         self.addresses.set(
             &key,
             endpoints.filter_map(|it| meant_ip(it.addresses.first()?)),

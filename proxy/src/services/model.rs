@@ -30,7 +30,7 @@ pub fn is_skipped(metadata: &ObjectMeta) -> bool {
 pub fn strip_slice(slice: &mut EndpointSlice) {
     (slice.metadata.annotations, slice.metadata.owner_references) = (None, None);
     // A decoded list has room for at least four items.
-    slice.endpoints.shrink_to_fit();
+    slice.endpoints.iter_mut().for_each(Vec::shrink_to_fit);
     slice.ports.iter_mut().for_each(Vec::shrink_to_fit);
 }
 
@@ -285,7 +285,7 @@ pub(crate) fn listed<'a>(
         let address = |endpoint: &ApiEndpoint| {
             meant_ip(endpoint.addresses.first()?).filter(|ip| Family::of(*ip) == family)
         };
-        found.extend(slice.endpoints.iter().filter_map(|endpoint| {
+        found.extend(slice.endpoints.iter().flatten().filter_map(|endpoint| {
             let address = SocketAddr::new(address(endpoint)?, port);
             Some((address, endpoint))
         }));

@@ -20,6 +20,7 @@ use super::volumes::Storage;
 pub struct NodeChange {
     pub added: bool,
     pub labels: bool,
+    /// Also its cordon and its declared features.
     pub taints: bool,
     pub room: bool,
 }
@@ -121,7 +122,9 @@ impl Cluster {
             Some(before) => NodeChange {
                 added: false,
                 labels: before.labels != spec.labels,
-                taints: before.taints != spec.taints || before.unschedulable != spec.unschedulable,
+                taints: before.taints != spec.taints
+                    || before.unschedulable != spec.unschedulable
+                    || before.features != spec.features,
                 room: before.allocatable != spec.allocatable
                     || before.pods_limit != spec.pods_limit,
             },

@@ -127,6 +127,11 @@ impl Context {
         }
     }
 
+    /// The pod's extended resources that a DeviceClass serves.
+    pub fn claimable(&self) -> &[String] {
+        self.devices.as_ref().map_or(&[], |it| &it.claimable)
+    }
+
     /// Whether there are no such constraints.
     pub fn is_empty(&self) -> bool {
         self.affinity.is_none()

@@ -1,8 +1,10 @@
-//! The scheduler's copy of ResourceClaims, ResourceSlices and DeviceClasses, with the allocations that it has assumed.
-//! Invariant: a device in a stored or assumed allocation is not allocated again, except for admin access.
+//! The scheduler's copy of the objects of Dynamic Resource Allocation, with the allocations that it has assumed.
+//! Invariant: no device, capacity or counter in a stored or assumed allocation is allocated again, except for admin access.
 
+mod extended;
 pub mod filter;
 mod inventory;
+mod pick;
 mod request;
 mod search;
 #[cfg(test)]
@@ -14,7 +16,10 @@ use std::sync::Arc;
 use corten_api::rules::devices::allocation;
 use corten_client::ObjectName;
 use corten_client::cache::Change;
-use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::core::v1::ContainerExtendedResourceRequest;
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice,
+};
 
 use self::inventory::Slice;
 
@@ -23,14 +28,18 @@ pub enum Update {
     Claim(Change<ResourceClaim>),
     Slice(Change<ResourceSlice>),
     Class(Change<DeviceClass>),
+    Rule(Change<DeviceTaintRule>),
 }
 
 /// What must be written to one claim before its pod is bound.
 #[derive(Clone, Debug)]
 pub struct Reservation {
+    /// Without a UID, it is yet to be created.
     pub claim: Arc<ResourceClaim>,
     /// New, or the one that the claim has.
     pub allocation: AllocationResult,
+    /// For the pod's status, if this is the claim for its extended resources.
+    pub mappings: Option<Vec<ContainerExtendedResourceRequest>>,
 }
 
 /// The objects of `resource.k8s.io`.
@@ -38,6 +47,7 @@ pub struct Reservation {
 pub struct Devices {
     claims: HashMap<ObjectName, Arc<ResourceClaim>>,
     classes: HashMap<String, Arc<DeviceClass>>,
+    rules: HashMap<String, Arc<DeviceTaintRule>>,
     /// Ordered by name, so that allocations are reproducible.
     slices: BTreeMap<String, Slice>,
     /// Allocations that no watch event has shown yet, with the UID of the pod that writes them.
@@ -65,6 +75,14 @@ impl Devices {
                 let slice = change.object();
                 self.slices
                     .insert(ObjectName::of(&**slice).name, Slice::new(slice));
+            }
+            Update::Rule(Change::Deleted(rule)) => {
+                drop(self.rules.remove(&ObjectName::of(&*rule).name))
+            }
+            Update::Rule(change) => {
+                let rule = change.object();
+                self.rules
+                    .insert(ObjectName::of(&**rule).name, rule.clone());
             }
             Update::Class(Change::Deleted(class)) => {
                 drop(self.classes.remove(&ObjectName::of(&*class).name))

@@ -28,7 +28,9 @@ impl Budget {
         Self {
             namespace: budget.metadata.namespace().to_owned(),
             selector: selector::compile(selector),
-            allowed: status.map_or(0, |status| status.disruptions_allowed),
+            allowed: status
+                .and_then(|status| status.disruptions_allowed)
+                .unwrap_or(0),
             disrupted: disrupted
                 .into_iter()
                 .flat_map(|pods| pods.keys().cloned())

@@ -31,6 +31,7 @@ pub enum Reason {
     TooManyPods,
     Ports,
     NodeAffinity,
+    Features,
     Unschedulable,
     Taint {
         key: String,
@@ -55,7 +56,7 @@ pub mod waits {
     pub const PODS: u8 = 4;
     /// A claim, a volume or another storage object changed.
     pub const STORAGE: u8 = 8;
-    /// A ResourceClaim, ResourceSlice or DeviceClass changed.
+    /// A ResourceClaim, ResourceSlice, DeviceClass or DeviceTaintRule changed.
     pub const DEVICES: u8 = 16;
 }
 
@@ -69,6 +70,7 @@ impl Reason {
             Self::TooManyPods => "Too many pods".to_owned(),
             Self::Ports => "node(s) didn't have free ports for the requested pod ports".to_owned(),
             Self::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
+            Self::Features => "node(s) didn't match Pod's required features".to_owned(),
             Self::Unschedulable => "node(s) were unschedulable".to_owned(),
             Self::Taint { key, value } => {
                 format!("node(s) had untolerated taint {{{key}: {value}}}")
@@ -116,6 +118,7 @@ impl Reason {
             Self::TooManyPods => "too many pods".to_owned(),
             Self::Ports => "host port taken".to_owned(),
             Self::NodeAffinity => "node affinity/selector".to_owned(),
+            Self::Features => "required features".to_owned(),
             Self::Unschedulable => "cordoned".to_owned(),
             Self::Taint { key, value } if value.is_empty() => format!("taint {key}"),
             Self::Taint { key, value } => format!("taint {key}={value}"),
@@ -141,7 +144,7 @@ impl Reason {
                 let had = i128::from(*free.max(&0)) * 1_000 / i128::from(*wanted.max(&1));
                 2_000 - had
             }
-            Self::Ports => 100_000,
+            Self::Features | Self::Ports => 100_000,
             Self::NodeAffinity => 100_001,
             // These pass, unlike the taints that reserve a node.
             Self::Unschedulable => 100_002,
@@ -172,6 +175,7 @@ impl Reason {
             | Self::ExistingAntiAffinity
             | Self::Spread => true,
             Self::NodeAffinity
+            | Self::Features
             | Self::Unschedulable
             | Self::Taint { .. }
             | Self::Affinity
@@ -187,7 +191,9 @@ impl Reason {
             Self::Volumes(Conflict::InUse | Conflict::Limit) => waits::STORAGE | waits::ROOM,
             Self::Volumes(_) => waits::STORAGE,
             Self::Devices(_) => waits::DEVICES,
-            Self::NodeAffinity | Self::Unschedulable | Self::Taint { .. } => waits::NODE,
+            Self::NodeAffinity | Self::Unschedulable | Self::Features | Self::Taint { .. } => {
+                waits::NODE
+            }
             Self::Affinity
             | Self::AntiAffinity
             | Self::ExistingAntiAffinity

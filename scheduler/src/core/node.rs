@@ -18,6 +18,7 @@ pub struct NodeSpec {
     pub labels: LabelMap,
     pub taints: Vec<Taint>,
     pub unschedulable: bool,
+    pub features: Vec<String>,
     pub allocatable: Resources,
     pub pods_limit: usize,
     /// Sizes of images that are there, by each of their names.
@@ -53,6 +54,9 @@ impl NodeSpec {
                     ..taint.clone()
                 })
                 .collect(),
+            features: status
+                .and_then(|status| status.declared_features.clone())
+                .unwrap_or_default(),
             unschedulable: spec.and_then(|spec| spec.unschedulable).unwrap_or(false),
             allocatable: Resources::read(allocatable),
             pods_limit: pods.unwrap_or(0),
@@ -114,18 +118,23 @@ impl NodeInfo {
     }
 
     /// Whether the pod's requests fit in addition to those of placed pods and `extra`.
-    pub fn fits(&self, pod: &PodInfo, extra: Option<&NominatedUsage>) -> bool {
+    pub fn fits(
+        &self,
+        pod: &PodInfo,
+        extra: Option<&NominatedUsage>,
+        claimable: &[String],
+    ) -> bool {
         let Some(spec) = &self.spec else { return false };
         let count = self.pods.len() + extra.map_or(0, |extra| extra.count);
         if count + 1 > spec.pods_limit {
             return false;
         }
         let Some(extra) = extra else {
-            return fits_beside(&pod.requests, &spec.allocatable, &self.requested);
+            return fits_beside(&pod.requests, &spec.allocatable, &self.requested, claimable);
         };
         let mut used = self.requested.clone();
         used.add(&extra.requests, 1);
-        fits_beside(&pod.requests, &spec.allocatable, &used)
+        fits_beside(&pod.requests, &spec.allocatable, &used, claimable)
     }
 }
 
@@ -137,12 +146,17 @@ pub struct NominatedUsage {
     pub ports: Vec<HostPort>,
 }
 
-fn fits_beside(wanted: &Resources, total: &Resources, used: &Resources) -> bool {
+fn fits_beside(
+    wanted: &Resources,
+    total: &Resources,
+    used: &Resources,
+    claimable: &[String],
+) -> bool {
     let room = |wanted: i64, total: i64, used: i64| wanted <= 0 || wanted <= total - used;
     room(wanted.cpu_milli, total.cpu_milli, used.cpu_milli)
         && room(wanted.memory, total.memory, used.memory)
         && room(wanted.ephemeral, total.ephemeral, used.ephemeral)
-        && (wanted.extended.is_empty() || wanted.exceeding(total, used).next().is_none())
+        && (wanted.extended.is_empty() || wanted.exceeding(total, used, claimable).next().is_none())
 }
 
 #[cfg(test)]

@@ -97,11 +97,11 @@ fn candidates(
     let slots = nodes.len();
     let start = *next_start;
     let mut found = Vec::with_capacity(enough.min(slots));
-    let plain = context.is_empty();
+    let (plain, claimable) = (context.is_empty(), context.claimable());
     for step in 0..slots {
         let slot = (start + step) % slots;
         let node = &nodes[slot];
-        let free = verdicts.of(slot, node).allows() && has_room(node, reservations, pod);
+        let free = verdicts.of(slot, node).allows() && has_room(node, reservations, pod, claimable);
         if free && (plain || context.check(slot).is_none()) {
             found.push(slot);
             if found.len() >= enough {
@@ -127,12 +127,17 @@ pub(super) fn fits(
         ..
     } = cluster;
     statics.of(&pod.statics).of(slot, &nodes[slot]).allows()
-        && has_room(&nodes[slot], reservations, pod)
+        && has_room(&nodes[slot], reservations, pod, context.claimable())
         && context.check(slot).is_none()
 }
 
 /// Whether resources and host ports suffice, counting placed and nominated pods.
-fn has_room(node: &NodeInfo, reservations: &Reservations, pod: &PodInfo) -> bool {
+fn has_room(
+    node: &NodeInfo,
+    reservations: &Reservations,
+    pod: &PodInfo,
+    claimable: &[String],
+) -> bool {
     let reserved = reservations.before(node, pod);
     let port_reserved = || {
         reserved.as_ref().is_some_and(|extra| {
@@ -141,7 +146,7 @@ fn has_room(node: &NodeInfo, reservations: &Reservations, pod: &PodInfo) -> bool
                 .any(|port| extra.ports.iter().any(|other| other.conflicts(port)))
         })
     };
-    node.fits(pod, reserved.as_ref())
+    node.fits(pod, reserved.as_ref(), claimable)
         && (pod.ports.is_empty() || !(node.port_taken(pod) || port_reserved()))
 }
 
@@ -160,7 +165,9 @@ fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFi
         .filter_map(|(slot, node)| {
             let spec = node.spec.as_ref()?;
             let (verdict, by_context) = (verdicts.of(slot, node), context.check(slot));
-            let is_offered = |name| spec.allocatable.extended.contains_key(name);
+            let is_offered = |name| {
+                spec.allocatable.extended.contains_key(name) || context.claimable().contains(name)
+            };
             let is_wanted = verdict.selected
                 && pod.requests.extended.keys().all(is_offered)
                 && !by_context.as_ref().is_some_and(Reason::points_elsewhere);
@@ -172,7 +179,8 @@ fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFi
                     is_wanted,
                 });
             }
-            let mut reasons = by_room(pod, node, spec, reservations).into_iter();
+            let mut reasons =
+                by_room(pod, node, spec, reservations, context.claimable()).into_iter();
             // If nothing else failed, the cause is a host port reserved by a nominated pod.
             let first = reasons.next().or(by_context).unwrap_or(Reason::Ports);
             Some(NodeReasons {
@@ -200,7 +208,11 @@ fn by_statics(pod: &PodInfo, node: &NodeSpec, verdict: Verdict) -> Option<Reason
             value: taint.value.clone().unwrap_or_default(),
         });
     }
-    Some(Reason::NodeAffinity)
+    Some(if verdict.selected {
+        Reason::Features
+    } else {
+        Reason::NodeAffinity
+    })
 }
 
 /// The failures caused by resources and host ports.
@@ -209,6 +221,7 @@ fn by_room(
     node: &NodeInfo,
     spec: &NodeSpec,
     reservations: &Reservations,
+    claimable: &[String],
 ) -> Vec<Reason> {
     if !pod.ports.is_empty() && node.port_taken(pod) {
         return vec![Reason::Ports];
@@ -229,7 +242,7 @@ fn by_room(
     };
     reasons.extend(
         pod.requests
-            .exceeding(&spec.allocatable, &used)
+            .exceeding(&spec.allocatable, &used, claimable)
             .map(|short| Reason::Insufficient {
                 resource: match short.name {
                     "cpu" => Cow::Borrowed("cpu"),

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::devices;
+use corten_api::rules::devices::extended::ContainerRequest;
 use corten_api::rules::host_port::{self, HostPort};
 use corten_api::rules::node_affinity::{NodeTerm, RequiredNodeAffinity};
+use corten_api::rules::node_features;
 use corten_api::rules::selector::{self, LabelMap};
 use corten_api::selector::LabelSelector;
 use jiff::Timestamp;
@@ -18,13 +20,15 @@ use k8s_openapi::api::core::v1::{
 use super::resources::{Resources, pod_requests, pod_score_requests};
 use super::volumes::PodClaim;
 
-/// The constraints of a pod that depend only on a node's labels and taints.
+/// The constraints of a pod that depend only on a node's labels, taints and declared features.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StaticSpec {
     pub required: RequiredNodeAffinity,
     /// Preferred node affinity terms, with their weights.
     pub preferred: Vec<(i32, NodeTerm)>,
     pub tolerations: Tolerations,
+    /// What the node must declare.
+    pub features: &'static [&'static str],
 }
 
 /// A pod's tolerations as part of a hash key; the API type implements neither `Eq` nor `Hash`.
@@ -148,6 +152,8 @@ pub struct PodInfo {
     pub images: Vec<String>,
     pub claims: Vec<PodClaim>,
     pub device_claims: Vec<devices::PodClaim>,
+    /// The requests for extended resources, which a DeviceClass may serve.
+    pub device_requests: Vec<ContainerRequest>,
     pub statics: Arc<StaticSpec>,
     /// Required pod affinity and anti-affinity.
     pub affinity: Vec<Term>,
@@ -193,6 +199,7 @@ impl PodInfo {
                 .collect::<Vec<_>>()
         };
         let (spread_hard, spread_soft) = (spread("DoNotSchedule"), spread("ScheduleAnyway"));
+        let requests = pod_requests(pod);
         Self {
             uid: meta.uid().to_owned(),
             generation: meta.generation.unwrap_or(0),
@@ -209,16 +216,16 @@ impl PodInfo {
                 .map(|time| time.0),
             terminating: meta.deletion_timestamp.is_some(),
             preempted: is_preempted(pod),
-            requests: pod_requests(pod),
+            device_requests: match requests.extended.is_empty() {
+                true => Vec::new(),
+                false => ContainerRequest::all_of(spec),
+            },
+            requests,
             score_requests: pod_score_requests(pod),
             ports: host_port::of_pod(pod),
             claims: PodClaim::all_of(pod),
             device_claims: devices::PodClaim::all_of(pod),
-            images: spec
-                .containers
-                .iter()
-                .filter_map(|container| container.image.clone())
-                .collect(),
+            images: images(spec),
             statics: Arc::new(static_spec(spec)),
             affinity,
             anti_affinity,
@@ -241,6 +248,11 @@ impl PodInfo {
     /// `namespace/name`.
     pub fn full_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
+    }
+
+    /// Whether it has ResourceClaims, or may need one.
+    pub fn wants_devices(&self) -> bool {
+        !self.device_claims.is_empty() || !self.device_requests.is_empty()
     }
 
     /// Whether it has required inter-pod constraints.
@@ -287,6 +299,23 @@ fn terms(spec: &PodSpec, namespace: &str) -> (Vec<Term>, Vec<Term>, Vec<(i32, Te
     )
 }
 
+fn images(spec: &PodSpec) -> Vec<String> {
+    let containers = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .chain(&spec.containers);
+    let volumes = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|it| it.image.as_ref()?.reference.clone());
+    containers
+        .filter_map(|it| it.image.clone())
+        .chain(volumes)
+        .collect()
+}
+
 fn static_spec(spec: &PodSpec) -> StaticSpec {
     let affinity = spec
         .affinity
@@ -299,6 +328,7 @@ fn static_spec(spec: &PodSpec) -> StaticSpec {
     });
     StaticSpec {
         required: RequiredNodeAffinity::compile(spec),
+        features: node_features::to_schedule(spec),
         preferred: preferred
             .into_iter()
             .flatten()

@@ -198,7 +198,8 @@ impl Trial<'_> {
 
     fn fits(&self) -> bool {
         let reserved = self.cluster.reservations.before(&self.node, self.pod);
-        self.node.fits(self.pod, reserved.as_ref())
+        self.node
+            .fits(self.pod, reserved.as_ref(), self.context.claimable())
             && !self.node.port_taken(self.pod)
             && self.context.check(self.slot).is_none()
     }

@@ -59,11 +59,13 @@ impl Resources {
         }
     }
 
-    /// The resources for which `self` exceeds `allocatable` minus `used`.
+    /// The resources for which `self` exceeds `allocatable` minus `used`. Those in `claimable` come from a ResourceClaim
+    /// where the node has none.
     pub fn exceeding<'a>(
         &'a self,
         allocatable: &'a Self,
         used: &'a Self,
+        claimable: &'a [String],
     ) -> impl Iterator<Item = Shortage<'a>> {
         let basic = [
             ("cpu", self.cpu_milli, allocatable.cpu_milli, used.cpu_milli),
@@ -79,6 +81,8 @@ impl Resources {
             let of = |resources: &Self| resources.extended.get(name).copied().unwrap_or(0);
             (name.as_str(), *wanted, of(allocatable), of(used))
         });
+        let extended = extended
+            .filter(|(name, _, total, _)| *total > 0 || !claimable.iter().any(|it| it == name));
         basic
             .into_iter()
             .chain(extended)
@@ -134,9 +138,9 @@ mod tests {
             "status": {
                 "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
                 "initContainerStatuses": [{"name": "i", "image": "", "imageID": "", "ready": true, "restartCount": 0,
-                    "resources": requests("9")}],
+                    "resources": requests("100m"), "allocatedResources": {"cpu": "100m", "memory": "100"}}],
                 "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
-                    "resources": requests(has), "allocatedResources": {"cpu": promised}}],
+                    "resources": requests(has), "allocatedResources": {"cpu": promised, "memory": "100"}}],
             },
         });
         let pod: Pod = serde_json::from_value(pod).expect("a pod");

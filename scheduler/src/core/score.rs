@@ -18,6 +18,7 @@ const WEIGHT_POD_AFFINITY: i64 = 2;
 const WEIGHT_SPREAD: i64 = 2;
 const WEIGHT_LEAST_ALLOCATED: i64 = 1;
 const WEIGHT_BALANCED: i64 = 1;
+const WEIGHT_STORAGE: i64 = 1;
 const WEIGHT_IMAGES: i64 = 1;
 
 /// Image locality thresholds in bytes: smaller sizes score 0, and the score saturates at the maximum per container.
@@ -44,6 +45,10 @@ pub(super) fn totals(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize])
     add(WEIGHT_NODE_AFFINITY, preferences);
     add(WEIGHT_POD_AFFINITY, pod_affinity(cluster, pod, candidates));
     add(WEIGHT_SPREAD, spread(cluster, pod, candidates));
+    add(
+        WEIGHT_STORAGE,
+        super::volumes::score::by_capacity(cluster, pod, candidates),
+    );
     add(WEIGHT_IMAGES, images(cluster, pod, candidates));
     totals
 }
@@ -69,7 +74,7 @@ fn least_allocated(node: &NodeInfo, pod: &PodInfo) -> i64 {
     (cpu + memory) / 2
 }
 
-/// How alike the used shares of cpu and memory are after placing.
+/// How much more alike the pod makes the used shares of cpu and memory: from 50 to 100, and 75 for no change.
 fn balanced(node: &NodeInfo, pod: &PodInfo) -> i64 {
     let Some(spec) = &node.spec else { return 0 };
     if pod.requests.cpu_milli == 0 && pod.requests.memory == 0 {
@@ -78,13 +83,16 @@ fn balanced(node: &NodeInfo, pod: &PodInfo) -> i64 {
     // Shares in millionths: their halved difference is the standard deviation of two values. Memory in KiB, so that
     // the product stays far below 2^63.
     let share = |total: i64, used: i64| (used.max(0) * 1_000_000 / total.max(1)).min(1_000_000);
-    let cpu = share(
-        spec.allocatable.cpu_milli,
-        node.requested.cpu_milli + pod.requests.cpu_milli,
-    );
-    let memory = node.requested.memory + pod.requests.memory;
-    let memory = share(spec.allocatable.memory >> 10, memory >> 10);
-    (1_000_000 - (cpu - memory).abs() / 2) * SCORE_MAX / 1_000_000
+    let balance = |cpu: i64, memory: i64| {
+        let cpu = share(spec.allocatable.cpu_milli, node.requested.cpu_milli + cpu);
+        let memory = share(
+            spec.allocatable.memory >> 10,
+            (node.requested.memory + memory) >> 10,
+        );
+        (1_000_000 - (cpu - memory).abs() / 2) * SCORE_MAX / 1_000_000
+    };
+    let gain = balance(pod.requests.cpu_milli, pod.requests.memory) - balance(0, 0);
+    SCORE_MAX / 2 + (SCORE_MAX / 2 + gain) / 2
 }
 
 /// Soft taints (fewer is better) and preferred node affinity; `None` where all candidates are alike.

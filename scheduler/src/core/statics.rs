@@ -23,6 +23,8 @@ pub struct Verdict {
     pub tolerated: bool,
     /// The node is not cordoned, or the pod tolerates that.
     pub open: bool,
+    /// The node declares the features that the pod needs.
+    pub capable: bool,
     /// Untolerated PreferNoSchedule taints.
     pub soft_taints: u16,
     /// The sum of the weights of preferred terms that match.
@@ -32,7 +34,7 @@ pub struct Verdict {
 impl Verdict {
     /// Whether the pod may run there as far as labels and taints go.
     pub fn allows(&self) -> bool {
-        self.selected && self.tolerated && self.open
+        self.selected && self.tolerated && self.open && self.capable
     }
 }
 
@@ -52,6 +54,10 @@ impl StaticSpec {
             selected: self.required.matches(name, &node.labels),
             tolerated: self.untolerated(node).is_none(),
             open: !node.unschedulable || self.tolerates(&cordon()),
+            capable: self
+                .features
+                .iter()
+                .all(|wanted| node.features.iter().any(|it| it == wanted)),
             soft_taints: self.soft_taints(node),
             preference: preferences.map(|(weight, _)| weight).sum(),
         }
@@ -108,6 +114,7 @@ impl Verdicts<'_> {
                 selected: false,
                 tolerated: false,
                 open: false,
+                capable: false,
                 soft_taints: 0,
                 preference: 0,
             },

@@ -2,6 +2,7 @@
 //! Invariant: a volume or pool space that was promised to a claim is not offered to another.
 
 pub mod filter;
+pub(super) mod score;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;

@@ -53,7 +53,7 @@ pub(super) struct BindResult {
 /// Sends bindings.
 pub(super) struct Binder {
     creates: Creates,
-    recorder: Recorder,
+    pub(super) recorder: Recorder,
     results: mpsc::Sender<BindResult>,
     limit: usize,
     in_flight: usize,

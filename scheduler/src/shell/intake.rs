@@ -11,6 +11,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::{CachedPod, Event, State};
+use crate::core::devices::Update;
 use crate::core::disruption::Budget;
 use crate::core::explain::waits;
 use crate::core::node::NodeSpec;
@@ -29,8 +30,14 @@ impl State {
                 self.queue.wake(waits::STORAGE, Instant::now());
             }
             Event::Devices(update) => {
+                // A class can serve an extended resource of which no node had enough.
+                let room = if matches!(update, Update::Class(_)) {
+                    waits::ROOM
+                } else {
+                    0
+                };
                 self.cluster.devices.apply(update);
-                self.queue.wake(waits::DEVICES, Instant::now());
+                self.queue.wake(waits::DEVICES | room, Instant::now());
             }
             Event::BindResult(_) | Event::Look | Event::Stop => {}
         }
@@ -122,7 +129,8 @@ impl State {
             bits |= waits::NODE | waits::PODS;
         }
         if changed.room {
-            bits |= waits::ROOM;
+            // A new device plugin can serve what a class could not.
+            bits |= waits::ROOM | waits::DEVICES;
         }
         if bits != 0 {
             self.queue.wake(bits, Instant::now());

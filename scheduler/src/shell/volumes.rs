@@ -68,6 +68,7 @@ impl Watches {
             self.stream(|it| Event::Devices(devices::Update::Claim(it))),
             self.stream(|it| Event::Devices(devices::Update::Slice(it))),
             self.stream(|it| Event::Devices(devices::Update::Class(it))),
+            self.stream(|it| Event::Devices(devices::Update::Rule(it))),
         ])
     }
 

@@ -52,6 +52,8 @@ impl KubeApiserver {
             .arg(format!("--etcd-servers={servers}"))
             .arg(format!("--secure-port={port}"))
             .args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"])
+            // The reconciler refuses to advertise a loopback address.
+            .arg("--endpoint-reconciler-type=none")
             .arg(format!("--cert-dir={}", path("certs")))
             .arg(format!("--token-auth-file={}", path("tokens")))
             .arg(format!("--service-account-key-file={}", path("sa.pub")))

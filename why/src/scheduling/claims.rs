@@ -101,10 +101,8 @@ pub(super) fn device_claim(
             Some(name) => match snapshot.lookup::<ResourceClaim>(pod.metadata.namespace(), name)? {
                 Lookup::Absent => format!("the ResourceClaim {name} does not exist"),
                 Lookup::Found(claim) => {
-                    let requests = claim
-                        .spec
-                        .devices
-                        .iter()
+                    let requests = devices::requested(&claim)
+                        .into_iter()
                         .flat_map(|it| it.requests.iter().flatten());
                     let mut classes =
                         requests.filter_map(|it| Some(&it.exactly.as_ref()?.device_class_name));

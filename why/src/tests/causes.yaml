@@ -129,3 +129,39 @@
 # says: widget.example.com/blue: is not Ready
 # says: no paint
 - {kind: Widget, metadata: {name: blue}, status: {conditions: [{type: Ready, status: "False", reason: Dry, message: no paint}]}}
+
+# ask: pod/web
+# says: the ClusterTrustBundle roots does not exist
+- {kind: Pod, metadata: {name: web}, spec: {nodeName: h1, containers: [{name: web}]}, status: {phase: Pending}}
+- kind: Event
+  metadata: {name: e}
+  involvedObject: {uid: web}
+  reason: FailedMount
+  message: 'clustertrustbundle "roots" not found'
+
+# ask: pod/web
+# says: selects no ClusterTrustBundle of a.b/c
+- {kind: Pod, metadata: {name: web}, spec: {nodeName: h1, containers: [{name: web}]}, status: {phase: Pending}}
+- kind: Event
+  metadata: {name: e}
+  involvedObject: {uid: web}
+  reason: FailedMount
+  message: 'combination of signerName "a.b/c" and labelSelector matched zero ClusterTrustBundles'
+
+# ask: pod/web
+# says: the signer a.b/c has not issued
+- {kind: Pod, metadata: {name: web}, spec: {nodeName: h1, containers: [{name: web}]}, status: {phase: Pending}}
+- kind: Event
+  metadata: {name: e}
+  involvedObject: {uid: web}
+  reason: FailedMount
+  message: 'credential bundle is not issued yet by signer "a.b/c"'
+
+# ask: pod/web
+# says: the signer a.b/c has refused
+- {kind: Pod, metadata: {name: web}, spec: {nodeName: h1, containers: [{name: web}]}, status: {phase: Pending}}
+- kind: Event
+  metadata: {name: e}
+  involvedObject: {uid: web}
+  reason: FailedMount
+  message: 'PodCertificateRequest was permanently denied by signer "a.b/c": reason="Policy"'

@@ -93,15 +93,10 @@ fn with_progress(
         ObjectRef::of(deployment),
         deployment.status.clone().unwrap_or_default(),
     );
-    let desired = deployment.spec.as_ref().and_then(|it| it.replicas);
+    let desired = deployment.spec.replicas;
     let is_behind = status.updated_replicas.unwrap_or(0) < desired.unwrap_or(1);
     let progress = conditions::find(status.conditions.iter().flatten(), "Progressing");
-    if deployment
-        .spec
-        .as_ref()
-        .is_some_and(|it| it.paused == Some(true))
-        && is_behind
-    {
+    if deployment.spec.paused == Some(true) && is_behind {
         let cause = Cause::new("Paused", &object, "its rollout is paused")
             .fix("Resume it.", object.kubectl("rollout resume", ""));
         found.insert(0, cause.expected().into());
@@ -150,9 +145,8 @@ fn in_rollout(finding: &mut Finding, deployment: &Deployment, old: &ReplicaSet) 
             )
         })
     };
-    let Some(spec) = &deployment.spec else { return };
-    let is_same_size = requests(Some(&spec.template))
-        == requests(old.spec.as_ref().and_then(|it| it.template.as_ref()));
+    let spec = &deployment.spec;
+    let is_same_size = requests(Some(&spec.template)) == requests(old.spec.template.as_ref());
     let is_whole = deployment
         .status
         .as_ref()

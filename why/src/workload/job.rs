@@ -78,11 +78,7 @@ fn suspended(object: &ObjectRef) -> Cause {
 /// The findings of the Jobs that run, and of the latest.
 pub(super) fn cron_job(snapshot: &Snapshot, cron_job: &CronJob) -> Vec<Finding> {
     let (object, meta) = (ObjectRef::of(cron_job), &cron_job.metadata);
-    if cron_job
-        .spec
-        .as_ref()
-        .is_some_and(|it| it.suspend == Some(true))
-    {
+    if cron_job.spec.suspend == Some(true) {
         return under(&object, "starts no Jobs", [suspended(&object)]);
     }
     let mut jobs = snapshot.list::<Job>(meta.namespace()).unwrap_or_default();

@@ -35,7 +35,7 @@ pub(crate) struct Kind {
 /// All definitions by their full name, such as `io.k8s.api.apps.v1.Deployment`.
 pub(crate) fn read(dir: &Path) -> anyhow::Result<BTreeMap<String, Definition>> {
     let mut out = BTreeMap::new();
-    for path in super::rust_files(dir)? {
+    for path in super::files(dir, ".rs")? {
         let text = std::fs::read_to_string(&path)?;
         let Some(name) = text
             .strip_prefix("// Generated from definition ")

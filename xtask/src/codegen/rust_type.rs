@@ -1,4 +1,4 @@
-//! Types as the two crates write them, reduced to path, arguments. Not a Rust type checker.
+//! Types as k8s-openapi writes them, reduced to path, arguments. Not a Rust type checker.
 //! Invariant: `Option` and `Box` are peeled off, everything else is kept.
 
 use syn::{GenericArgument, PathArguments, Type};

@@ -25,8 +25,13 @@ pub(super) fn round_quantities(ty: &Type, field: &Field, value: &mut Value) {
 }
 
 /// Whether an empty list differs from an absent one. Autoscaler policies are defaulted only when absent.
+/// Clients generated before Kubernetes 1.37 refuse an EndpointSlice without `endpoints`.
 pub(super) fn means_empty(ty: &Type, field: &Field) -> bool {
-    ty.name == "io.k8s.api.autoscaling.v2.HPAScalingRules" && field.name == "policies"
+    matches!(
+        (ty.name, field.name),
+        ("io.k8s.api.autoscaling.v2.HPAScalingRules", "policies")
+            | ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
+    )
 }
 
 /// Combines duplicate JSON fields: structs and maps are merged, other values are replaced.

@@ -9,6 +9,7 @@ use corten_json::Value;
 
 use crate::field::{Errors, Path};
 use crate::json::Get;
+use crate::validation_rules::check_syntax_level;
 
 /// What an expression is for, which decides its variables and its result type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,6 +109,7 @@ impl Compiler {
         path: &Path<'_>,
         errors: &mut Errors,
     ) {
+        check_syntax_level(source, path, errors);
         if !source.trim().is_empty()
             && let Err(detail) = self.compile(source, purpose)
         {

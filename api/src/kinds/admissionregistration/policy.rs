@@ -10,11 +10,13 @@ use super::match_conditions::validate_match_conditions;
 use super::match_resources::{default_match_resources, validate_match_resources};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, object_at, same};
-use crate::strategy::{Generation, KindProperties, duration};
+use crate::strategy::{Generation, KindProperties, NameRule, duration};
 use crate::validation::names;
+use crate::validation_rules::check_syntax_level;
 
 /// For the kinds without a status: bindings and mutating policies.
 pub(super) static PROPERTIES: KindProperties = KindProperties {
+    name: NameRule::Admission,
     generation: Generation::Spec,
     unconditional_update: false,
     ..KindProperties::CLUSTER
@@ -137,6 +139,7 @@ fn validate_variable(
     }
     require_expression(variable, "expression", path, errors);
     let source = variable.text("expression");
+    check_syntax_level(source, &path.child("expression"), errors);
     if let Err(detail) = compiler.add_variable(variable)
         && !source.trim().is_empty()
     {

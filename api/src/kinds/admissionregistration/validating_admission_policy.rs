@@ -13,8 +13,7 @@ use crate::field::Errors;
 use crate::json::{Get, set};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource,
-    keep_client_metadata,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, keep_client_metadata,
 };
 
 /// `validatingadmissionpolicies` of admissionregistration.k8s.io/v1.
@@ -44,9 +43,7 @@ struct ValidatingAdmissionPolicy;
 
 static PROPERTIES: KindProperties = KindProperties {
     status: true,
-    generation: Generation::Spec,
-    unconditional_update: false,
-    ..KindProperties::CLUSTER
+    ..super::policy::PROPERTIES
 };
 
 impl Strategy for ValidatingAdmissionPolicy {

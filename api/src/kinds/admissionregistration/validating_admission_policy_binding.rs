@@ -129,7 +129,7 @@ fn validate_actions(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.invalid(path, spec.at("validationActions"), detail);
     }
     if actions.is_empty() {
-        errors.required(path, "at least one validation action is required");
+        errors.required(path, "");
     }
 }
 
@@ -199,9 +199,7 @@ mod tests {
             (
                 "validationActions",
                 Value::Null,
-                vec![
-                    "spec.validationActions: Required value: at least one validation action is required",
-                ],
+                vec!["spec.validationActions: Required value"],
             ),
             (
                 "validationActions",

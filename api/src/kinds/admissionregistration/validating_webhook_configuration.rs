@@ -46,6 +46,10 @@ impl Strategy for ValidatingWebhookConfiguration {
         validate_webhooks(new, Some(old), errors);
     }
 
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        super::webhook::warnings(object)
+    }
+
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         row(object, now)
     }

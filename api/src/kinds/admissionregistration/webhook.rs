@@ -10,8 +10,9 @@ use super::webhook_client::{default_client, validate_client};
 use super::{FAILURE_POLICIES, MATCH_POLICIES};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, same};
+use crate::kinds::registry;
 use crate::kinds::selectors::validate_label_selector;
-use crate::strategy::{Column, Generation, KindProperties, duration};
+use crate::strategy::{Column, Generation, KindProperties, NameRule, duration};
 use crate::validation::names;
 
 /// Supported versions of AdmissionReview.
@@ -24,6 +25,7 @@ const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
 pub(super) const REINVOCATION_POLICIES: &[&str] = &["IfNeeded", "Never"];
 
 pub(super) static PROPERTIES: KindProperties = KindProperties {
+    name: NameRule::Admission,
     generation: Generation::Content,
     unconditional_update: false,
     ..KindProperties::CLUSTER
@@ -34,6 +36,31 @@ pub(super) const COLUMNS: &[Column] = &[
     Column::integer("Webhooks", "Number of webhooks."),
     Column::AGE,
 ];
+
+/// Warns of rules that name a review, for which no webhook is called.
+pub(super) fn warnings(configuration: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (i, webhook) in configuration.list("webhooks").iter().enumerate() {
+        for (j, rule) in webhook.list("rules").iter().enumerate() {
+            let names = |key, name: &str| {
+                let list = rule.list(key);
+                list.iter().any(|it| it == name) && !list.iter().any(|it| it == "*")
+            };
+            let reviews = registry()
+                .all()
+                .filter(|kind| kind.kind.ends_with("Review"));
+            for review in
+                reviews.filter(|it| names("apiGroups", it.group) && names("resources", it.resource))
+            {
+                let resource = review.qualified_resource();
+                warnings.push(format!(
+"webhooks[{i}].rules[{j}]: {resource} is excluded from admission webhooks; this rule will have no effect"
+));
+            }
+        }
+    }
+    warnings
+}
 
 pub(super) fn row(object: &Value, now: Timestamp) -> Vec<Value> {
     let meta = object.at("metadata");

@@ -26,7 +26,7 @@ use crate::strategy::{
     Column, Generation, KindProperties, MetadataRule, ResourceDescriptor, Strategy, Subresource,
     keep_client_metadata,
 };
-use crate::structural::{PRESERVE, formats, visit_nodes};
+use crate::structural::{LIST_TYPE, PRESERVE, formats, visit_nodes};
 
 /// Keeps a deleted definition until its objects are gone.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -45,7 +45,16 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
     storage_prefix: "apiextensions.k8s.io/customresourcedefinitions",
     subresources: &[Subresource::status("CustomResourceDefinition")],
     verbs: ALL_VERBS,
-    columns: &[Column::NAME, Column::CREATED_AT],
+    columns: &[
+        Column::NAME,
+        Column::text("Scope", "Cluster or Namespaced."),
+        Column::text("Versions", "The served versions."),
+        Column::CREATED_AT,
+        Column::text("Group", "The API group.").wide(),
+        Column::text("Kind", "The kind of its objects.").wide(),
+        Column::text("ShortNames", "Abbreviations of the resource name.").wide(),
+        Column::boolean("Established", "Whether the kind is served.").wide(),
+    ],
     strategy: &CustomResourceDefinition,
 };
 
@@ -134,20 +143,31 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let mut unknown = BTreeSet::new();
+        let mut warnings = BTreeSet::new();
         for version in object.at("spec").list("versions") {
-            unknown_formats(version.at("schema").at("openAPIV3Schema"), &mut unknown);
+            schema_warnings(version.at("schema").at("openAPIV3Schema"), &mut warnings);
         }
-        unknown
-            .into_iter()
-            .map(|format| format!("unrecognized format {format:?}"))
-            .collect()
+        warnings.into_iter().collect()
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
+        let (spec, names) = (object.at("spec"), object.at("spec").at("names"));
+        let served = spec.list("versions").iter().filter(|it| it.flag("served"));
+        let mut versions = Vec::from_iter(served.map(|version| match version.flag("storage") {
+            true => format!("{}(storage)", version.text("name")),
+            false => version.text("name").to_owned(),
+        }));
+        versions.sort_unstable();
+        let short_names = names.list("shortNames").iter().filter_map(Value::as_str);
         vec![
             meta::name(object).into(),
+            spec.text("scope").into(),
+            versions.join(",").into(),
             meta::creation_timestamp(object).into(),
+            spec.text("group").into(),
+            names.text("kind").into(),
+            Vec::from_iter(short_names).join(",").into(),
+            status::is_true(object.at("status"), "Established").into(),
         ]
     }
 }
@@ -182,17 +202,25 @@ fn record_storage_version(object: &mut Value) {
     }
 }
 
-fn unknown_formats<'a>(node: &'a Value, unknown: &mut BTreeSet<&'a str>) {
+fn schema_warnings(node: &Value, warnings: &mut BTreeSet<String>) {
     let format = node
         .opt_text("format")
         .filter(|_| node.text("type") == "string");
-    unknown.extend(format.filter(|format| formats::named(format).is_none()));
+    let unknown = format.filter(|format| formats::named(format).is_none());
+    warnings.extend(unknown.map(|format| format!("unrecognized format {format:?}")));
+    if let ("set", items @ ("object" | "array")) =
+        (node.text(LIST_TYPE), node.at("items").text("type"))
+    {
+        warnings.insert(format!(
+"{LIST_TYPE}: set for items of type {items:?} is not supported by server-side apply or CEL validation rules"
+));
+    }
     let properties = node.entries("properties").map(|(_, child)| child);
     for child in properties
         .chain(node.opt("items"))
         .chain(node.opt("additionalProperties"))
     {
-        unknown_formats(child, unknown);
+        schema_warnings(child, warnings);
     }
 }
 

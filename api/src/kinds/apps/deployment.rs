@@ -56,10 +56,6 @@ impl Strategy for Deployment {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        pod::drop_disabled(new, old, "/spec/template/spec");
-    }
-
     fn default(&self, object: &mut Value) {
         let Some(spec) = object_at(object, "spec") else {
             return;

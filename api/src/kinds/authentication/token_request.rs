@@ -20,6 +20,15 @@ pub fn default(request: &mut Value) {
 /// Returns all validation errors of a TokenRequest.
 pub fn validate(request: &Value) -> Vec<FieldError> {
     let mut errors = Errors::new();
+    if !request.at("spec").is_empty_at("attestations") {
+        let detail = "attestations may only be specified with a webhook bound object reference";
+        errors.invalid(
+            &Path::new("spec.attestations"),
+            request.at("spec").at("attestations"),
+            detail,
+        );
+        return errors.finish();
+    }
     let path = Path::new("spec.expirationSeconds");
     let seconds = request.at("spec").int("expirationSeconds").unwrap_or(0);
     if seconds < EXPIRATION_SECONDS_MIN {

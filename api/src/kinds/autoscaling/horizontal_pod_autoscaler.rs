@@ -13,10 +13,15 @@ use corten_json::{Value, json};
 use jiff::Timestamp;
 
 use self::validate::{Options, validate_spec};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, object_at, set};
+use crate::kinds::conditions::drop_condition;
+use crate::level::ApiLevel;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, Subresource};
+use crate::strategy::{
+    Column, Generation, KindProperties, Operation, ResourceDescriptor, Strategy, Subresource,
+};
 
 /// `horizontalpodautoscalers` of autoscaling/v2.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -55,6 +60,7 @@ struct HorizontalPodAutoscaler;
 /// The rules of both versions.
 static PROPERTIES: KindProperties = KindProperties {
     status: true,
+    generation: Generation::SpecWith(Feature::HPAGeneration),
     ..KindProperties::NAMESPACED
 };
 
@@ -88,6 +94,15 @@ impl Strategy for HorizontalPodAutoscaler {
         }
     }
 
+    fn prepare_for_level(&self, new: &mut Value, operation: Operation<'_>, level: ApiLevel) {
+        if let Operation::Status(old) = operation
+            && !Feature::HPAScaleToZero.is_on(level)
+            && old.at("spec").int("minReplicas") != Some(0)
+        {
+            drop_condition(new, old, "ScaledToZero");
+        }
+    }
+
     fn init(&self, object: &mut Value) {
         set(object, "status", json!({"desiredReplicas": 0}));
     }
@@ -110,6 +125,11 @@ impl Strategy for HorizontalPodAutoscaler {
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
         let status = new.at("status");
         let path = Path::new("status");
+        let conditions = path.child("conditions");
+        for (i, condition) in status.list("conditions").iter().enumerate() {
+            let key = "observedGeneration";
+            errors.non_negative(&conditions.index(i).child(key), condition.int(key));
+        }
         for key in ["currentReplicas", "desiredReplicas"] {
             errors.non_negative(&path.child(key), status.int(key));
         }

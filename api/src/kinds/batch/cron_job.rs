@@ -59,10 +59,6 @@ impl Strategy for CronJob {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        crate::kinds::core::pod::drop_disabled(new, old, "/spec/jobTemplate/spec/template/spec");
-    }
-
     fn default(&self, object: &mut Value) {
         let Some(spec) = object_at(object, "spec") else {
             return;

@@ -11,14 +11,17 @@ use corten_json::Value;
 use jiff::Timestamp;
 
 pub use self::selector::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL, UID_LABELS};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
-use crate::json::{Get, default_to, items_at, object_at, set};
+use crate::json::{Get, default_to, items_at, keep, object_at, set};
 use crate::kinds::apps::workload::pod_name_warning;
 use crate::kinds::core::pod;
 use crate::kinds::table;
+use crate::level::ApiLevel;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
+    Column, Fields, Generation, KindProperties, Operation, ResourceDescriptor, Strategy,
+    Subresource, duration,
 };
 
 /// `jobs` of batch/v1.
@@ -66,8 +69,15 @@ impl Strategy for Job {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        pod::drop_disabled(new, old, "/spec/template/spec");
+    /// The controller clears the start time at a suspension. That of release 0.1 could not finish such a Job.
+    fn prepare_for_level(&self, new: &mut Value, operation: Operation<'_>, level: ApiLevel) {
+        if let Operation::Status(old) = operation
+            && !Feature::MutablePodResourcesForSuspendedJobs.is_on(level)
+            && old["spec"]["suspend"] == true
+            && let Some(status) = new.get_mut("status").filter(|it| !it.has("startTime"))
+        {
+            keep(status, old.at("status"), "startTime");
+        }
     }
 
     fn default(&self, object: &mut Value) {
@@ -111,11 +121,10 @@ impl Strategy for Job {
     }
 
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
-        validate::job(object, true, errors);
+        validate::job(object, errors);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        validate::job(new, selector::has_prefixed_labels(old), errors);
         validate::change(new, old, errors);
     }
 

@@ -2,7 +2,12 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
 
+/// The block type of a certificate.
+pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
+/// The bytes that fill a line of 64 characters.
+const LINE_BYTES: usize = 48;
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
@@ -15,6 +20,30 @@ pub(crate) struct Block<'a> {
     pub(crate) has_headers: bool,
     /// The data.
     pub(crate) bytes: Vec<u8>,
+}
+
+impl Block<'_> {
+    /// The data as a certificate, if it is exactly one.
+    pub(crate) fn certificate(&self) -> Option<X509Certificate<'_>> {
+        let (rest, certificate) = parse_x509_certificate(&self.bytes).ok()?;
+        rest.is_empty().then_some(certificate)
+    }
+}
+
+/// Each certificate of a string in canonical form, so that a reader with another parser sees what was validated.
+pub fn certificates(text: &str) -> impl Iterator<Item = String> {
+    blocks(text)
+        .filter(|block| block.label == CERTIFICATE)
+        .map(|block| encode_certificate(&block.bytes))
+}
+
+/// The block of a certificate that is given in DER.
+pub fn encode_certificate(der: &[u8]) -> String {
+    let lines: String = der
+        .chunks(LINE_BYTES)
+        .map(|line| STANDARD.encode(line) + "\n")
+        .collect();
+    format!("{BEGIN}{CERTIFICATE}{DASHES}\n{lines}{END}{CERTIFICATE}{DASHES}\n")
 }
 
 /// The blocks of a string, in order.

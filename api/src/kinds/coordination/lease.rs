@@ -6,7 +6,6 @@ use jiff::Timestamp;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::disabled::drop_unused;
 use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
 
@@ -43,11 +42,6 @@ static PROPERTIES: KindProperties = KindProperties {
 impl Strategy for Lease {
     fn properties(&self) -> &KindProperties {
         &PROPERTIES
-    }
-
-    /// Coordinated leader election is off.
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        drop_unused(new, old, "/spec", &[&["strategy"], &["preferredHolder"]]);
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {

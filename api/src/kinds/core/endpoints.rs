@@ -9,8 +9,9 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at};
 use crate::rules::keys::LABEL_ENDPOINTS_MANAGED_BY;
 use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::legacy_addresses::validate_ip;
 use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
-use crate::validation::addresses::{ip_warnings, meant_ip};
+use crate::validation::addresses::ip_warnings;
 use crate::validation::names;
 
 const CONTROLLER: &str = "endpoint-controller";
@@ -172,8 +173,7 @@ fn validate_address(address: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 /// Validates an endpoint IP, rejecting addresses that are local to a host.
 pub(crate) fn validate_endpoint_ip(text: &str, path: &Path<'_>, errors: &mut Errors) {
-    let Some(ip) = meant_ip(text) else {
-        errors.invalid(path, text, names::NOT_AN_IP);
+    let Some(ip) = validate_ip(text, path, errors) else {
         return;
     };
     if ip.is_unspecified() {

@@ -7,11 +7,11 @@ use super::pod::{validate_quantity, validate_taint_effect};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
 use crate::strategy::descriptor::{ALL_VERBS, PROXY};
-use crate::strategy::disabled::drop_unused;
+use crate::strategy::legacy_addresses::validate_cidr;
 use crate::strategy::{
     Column, Fields, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
 };
-use crate::validation::addresses::{range_warnings, sloppy_range};
+use crate::validation::addresses::range_warnings;
 use crate::validation::names;
 
 /// `nodes` of the core group.
@@ -77,15 +77,6 @@ impl Strategy for Node {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        drop_unused(
-            new,
-            old,
-            "",
-            &[&["spec/configSource"], &["status/declaredFeatures"]],
-        );
-    }
-
     fn default(&self, object: &mut Value) {
         if let Some(spec) = object
             .get_mut("spec")
@@ -137,13 +128,7 @@ impl Strategy for Node {
         let at = path.child("podCIDRs");
         for (i, cidr) in cidrs.iter().enumerate() {
             let cidr = cidr.as_str().unwrap_or("");
-            if sloppy_range(cidr).is_none() {
-                errors.invalid(
-                    &at.index(i),
-                    cidr,
-                    "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-                );
-            }
+            validate_cidr(cidr, &at.index(i), errors);
         }
         let is_ipv6 = |cidr: &Value| cidr.as_str().is_some_and(|text| text.contains(':'));
         if cidrs.len() > 2 || matches!(cidrs, [first, second] if is_ipv6(first) == is_ipv6(second))
@@ -184,9 +169,15 @@ impl Strategy for Node {
             );
         }
         if !old.is_empty_at("providerID") && new.text("providerID") != old.text("providerID") {
-            errors.forbidden(
+            let change = if new.is_empty_at("providerID") {
+                "cleared"
+            } else {
+                "modified"
+            };
+            errors.invalid(
                 &path.child("providerID"),
-                "node updates may not change providerID except from \"\" to valid",
+                &Value::Null,
+                format!("field cannot be {change} once set"),
             );
         }
         if new.text("externalID") != old.text("externalID") {
@@ -243,7 +234,10 @@ impl Strategy for Node {
             address(status, "InternalIP").into(),
             address(status, "ExternalIP").into(),
             known("osImage").into(),
-            known("kernelVersion").into(),
+            match status.at("nodeInfo").text("architecture") {
+                "" => known("kernelVersion").into(),
+                architecture => format!("{} ({architecture})", known("kernelVersion")).into(),
+            },
             known("containerRuntimeVersion").into(),
         ]
     }

@@ -10,15 +10,18 @@ use jiff::Timestamp;
 
 pub(crate) use self::validate::{validate_spec, validate_template};
 use self::validate::{validate_status, validate_update};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, set};
+use crate::kinds::conditions::drop_condition;
 use crate::kinds::core::persistent_volume::{access_modes, or_unset, phase, size};
+use crate::level::ApiLevel;
 use crate::quantity::Quantity;
 use crate::rules::keys::STORAGE_CLASS_BETA;
 use crate::rules::storage::class;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
+    Column, KindProperties, Operation, ResourceDescriptor, Strategy, Subresource, duration,
 };
 
 /// `persistentvolumeclaims` of v1.
@@ -71,6 +74,14 @@ impl Strategy for PersistentVolumeClaim {
         }
         if let Some(spec) = object_at(object, "spec") {
             default_spec(spec);
+        }
+    }
+
+    fn prepare_for_level(&self, new: &mut Value, operation: Operation<'_>, level: ApiLevel) {
+        if let Operation::Status(old) = operation
+            && !Feature::PersistentVolumeClaimUnusedSinceTime.is_on(level)
+        {
+            drop_condition(new, old, "Unused");
         }
     }
 

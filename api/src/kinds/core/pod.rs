@@ -6,9 +6,10 @@ pub mod binding;
 
 mod annotations;
 mod defaults;
-mod features;
+mod device_status;
 mod generations;
 mod label_keys;
+mod pod_level;
 mod resize;
 mod row;
 mod update;
@@ -22,7 +23,6 @@ use jiff::Timestamp;
 
 pub(crate) use defaults::canonicalize_quantities;
 pub use defaults::{default_spec, default_template};
-pub(crate) use features::drop_disabled;
 pub use validate::validate_spec;
 pub(crate) use validate::{
     validate_quantity, validate_resource_name, validate_resources, validate_taint_effect,
@@ -32,12 +32,13 @@ pub use warnings::warnings;
 
 use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, keep, object_at, same, set};
+use crate::level::ApiLevel;
 use crate::meta::format_time;
 use crate::rules;
 use crate::strategy::descriptor::{ALL_VERBS, CONNECT, CREATE, GET_PATCH_UPDATE, PROXY};
 use crate::strategy::{
-    Column, Fields, Generation, GracefulDelete, KindProperties, Request, ResourceDescriptor,
-    Strategy, Subresource, keep_but_metadata,
+    Column, Fields, Generation, GracefulDelete, KindProperties, Operation, Request,
+    ResourceDescriptor, Strategy, Subresource, keep_but_metadata,
 };
 
 /// `pods` of the core group.
@@ -114,11 +115,6 @@ impl Strategy for Pod {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        drop_disabled(new, old, "/spec");
-        features::drop_disabled_status(new, old);
-    }
-
     fn default(&self, object: &mut Value) {
         if let Some(spec) = object_at(object, "spec") {
             default_spec(spec);
@@ -136,9 +132,15 @@ impl Strategy for Pod {
         }
     }
 
+    fn prepare_for_level(&self, new: &mut Value, operation: Operation<'_>, level: ApiLevel) {
+        if matches!(operation, Operation::Create) {
+            // Admission may have added containers, volumes or an account.
+            self.default(new);
+        }
+        pod_level::prepare(new, operation, level);
+    }
+
     fn init(&self, object: &mut Value) {
-        // Admission may have added containers, volumes or an account.
-        self.default(object);
         label_keys::merge(object);
         let class = rules::json::qos_class(object.at("spec"));
         let mut status = json!({"phase": "Pending", "qosClass": class.name()});
@@ -181,6 +183,12 @@ impl Strategy for Pod {
             && status.is_empty_at("qosClass")
         {
             keep(status, old.at("status"), "qosClass");
+        }
+        // A client that does not know these fields must not cut the pod off from its claims.
+        for key in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
+            if let Some(status) = object_at(new, "status").filter(|it| !it.has(key)) {
+                keep(status, old.at("status"), key);
+            }
         }
         generations::keep_observed(new, old);
     }
@@ -239,7 +247,6 @@ impl Strategy for Pod {
             set(spec, "ephemeralContainers", containers);
             defaults::containers(spec, "ephemeralContainers");
         }
-        self.drop_disabled(new, old);
         grow_generation(new, old);
     }
 

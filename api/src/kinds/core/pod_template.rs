@@ -46,10 +46,6 @@ impl Strategy for PodTemplate {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        pod::drop_disabled(new, old, "/template/spec");
-    }
-
     fn default(&self, object: &mut Value) {
         if let Some(template) = object_at(object, "template") {
             pod::default_template(template);

@@ -57,10 +57,6 @@ impl Strategy for ReplicationController {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        pod::drop_disabled(new, old, "/spec/template/spec");
-    }
-
     fn default(&self, object: &mut Value) {
         let labels = object.at("spec").at("template").at("metadata").at("labels");
         let labels = labels.clone();

@@ -58,7 +58,7 @@ const AFFINITY_SECONDS: i64 = 10_800;
 struct Service;
 
 static PROPERTIES: KindProperties = KindProperties {
-    name: NameRule::Label1035,
+    name: NameRule::Service,
     status: true,
     create_on_update: true,
     ..KindProperties::NAMESPACED

@@ -10,7 +10,8 @@ use crate::rules::keys::LABEL_SLICE_MANAGED_BY;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::object_meta::validate_labels;
 use crate::strategy::{
-    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
+    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, declared_immutable,
+    duration,
 };
 use crate::validation::addresses::{ip_list_warnings, meant_ip};
 use crate::validation::names;
@@ -90,7 +91,7 @@ impl Strategy for EndpointSlice {
         if !same(new.at("endpoints"), old.at("endpoints")) {
             validate_endpoints(new, errors);
         }
-        immutable(
+        declared_immutable(
             new.at("addressType"),
             old.at("addressType"),
             &Path::new("addressType"),
@@ -174,7 +175,7 @@ fn validate_endpoint(endpoint: &Value, kind: &str, path: &Path<'_>, errors: &mut
     let addresses = endpoint.list("addresses");
     let list = path.child("addresses");
     if addresses.is_empty() {
-        errors.required(&list, "must contain at least 1 address");
+        errors.required(&list, "");
     } else if addresses.len() > ADDRESSES_MAX {
         errors.too_many(&list, addresses.len(), ADDRESSES_MAX);
     }
@@ -327,7 +328,7 @@ mod tests {
                 &EndpointSlice,
                 with(slice(), "/endpoints/0/addresses", json!([]))
             ),
-            ["endpoints[0].addresses: Required value: must contain at least 1 address"]
+            ["endpoints[0].addresses: Required value"]
         );
         assert_eq!(
             update(
@@ -335,7 +336,7 @@ mod tests {
                 with(slice(), "/addressType", json!("FQDN")),
                 slice()
             )[0],
-            "addressType: Invalid value: \"FQDN\": field is immutable"
+            "addressType: Invalid value: null: field is immutable"
         );
     }
 }

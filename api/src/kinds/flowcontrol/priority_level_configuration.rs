@@ -162,8 +162,7 @@ fn validate_spec(name: &str, spec: &Value, errors: &mut Errors) {
     match kind {
         "Exempt" => {
             if limited.is_some() {
-                let detail = "must be nil if the type is not Limited";
-                errors.forbidden(&path.child("limited"), detail);
+                errors.forbidden(&path.child("limited"), "");
             }
             if let Some(exempt) = exempt {
                 validate_part(exempt, &path.child("exempt"), errors);
@@ -171,16 +170,23 @@ fn validate_spec(name: &str, spec: &Value, errors: &mut Errors) {
         }
         "Limited" => {
             if exempt.is_some() {
-                let detail = "must be nil if the type is Limited";
-                errors.forbidden(&path.child("exempt"), detail);
+                errors.forbidden(&path.child("exempt"), "");
             }
             let at = path.child("limited");
             match limited {
-                None => errors.required(&at, "must not be empty when type is Limited"),
+                None => errors.required(&at, ""),
                 Some(limited) => validate_limited(limited, &at, errors),
             }
         }
-        _ => errors.not_supported(&path.child("type"), kind, &["Exempt", "Limited"]),
+        _ => {
+            errors.one_of(&path.child("type"), kind, &["Exempt", "Limited"]);
+            for key in ["exempt", "limited"]
+                .into_iter()
+                .filter(|key| spec.has(key))
+            {
+                errors.forbidden(&path.child(key), "");
+            }
+        }
     }
 }
 
@@ -191,17 +197,16 @@ fn validate_limited(limited: &Value, path: &Path<'_>, errors: &mut Errors) {
     let (kind, queuing) = (response.text("type"), response.opt("queuing"));
     let at_queuing = at.child("queuing");
     match (kind, queuing) {
-        ("Reject", Some(_)) => errors.forbidden(
-            &at_queuing,
-            "must be nil if limited.limitResponse.type is not Limited",
-        ),
-        ("Queue", None) => errors.required(
-            &at_queuing,
-            "must not be empty if limited.limitResponse.type is Limited",
-        ),
+        ("Reject", Some(_)) => errors.forbidden(&at_queuing, ""),
+        ("Queue", None) => errors.required(&at_queuing, ""),
         ("Queue", Some(queuing)) => validate_queuing(queuing, &at_queuing, errors),
         ("Reject", None) => {}
-        _ => errors.not_supported(&at.child("type"), kind, &["Queue", "Reject"]),
+        _ => {
+            errors.one_of(&at.child("type"), kind, &["Queue", "Reject"]);
+            if queuing.is_some() {
+                errors.forbidden(&at_queuing, "");
+            }
+        }
     }
     validate_lending(limited, path, errors);
     if let Some(percent) = limited.int("borrowingLimitPercent").filter(|p| *p < 0) {

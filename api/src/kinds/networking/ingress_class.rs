@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use super::{GROUP, validate_typed_reference};
 use crate::field::{Errors, Path};
 use crate::json::{Get, set};
+use crate::rules::ingress::DEFAULT_ANNOTATION;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
     Column, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
@@ -85,8 +86,10 @@ impl Strategy for IngressClass {
                 format!("{kind}{group}/{name}")
             }
         };
+        let is_default = meta.at("annotations").text(DEFAULT_ANNOTATION) == "true";
+        let suffix = if is_default { " (default)" } else { "" };
         vec![
-            meta.text("name").into(),
+            format!("{}{suffix}", meta.text("name")).into(),
             spec.text("controller").into(),
             parameters.into(),
             duration::age(meta.at("creationTimestamp"), now).into(),

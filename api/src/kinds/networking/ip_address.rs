@@ -7,7 +7,9 @@ use super::{GROUP, validate_segment};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, KindProperties, NameRule, ResourceDescriptor, Strategy, immutable};
+use crate::strategy::{
+    Column, KindProperties, NameRule, ResourceDescriptor, Strategy, declared_immutable,
+};
 use crate::validation::names;
 
 /// `ipaddresses` of networking.k8s.io/v1.
@@ -64,7 +66,7 @@ impl Strategy for IpAddress {
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let (new, old) = (new.at("spec"), old.at("spec"));
         let path = Path::new("spec.parentRef");
-        immutable(new.at("parentRef"), old.at("parentRef"), &path, errors);
+        declared_immutable(new.at("parentRef"), old.at("parentRef"), &path, errors);
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {

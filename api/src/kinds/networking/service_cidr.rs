@@ -39,8 +39,10 @@ const IMMUTABLE: &str = "field is immutable";
 
 struct ServiceCidr;
 
-/// The main resource may write the status here, as upstream lets it.
-static PROPERTIES: KindProperties = KindProperties::CLUSTER;
+static PROPERTIES: KindProperties = KindProperties {
+    status: true,
+    ..KindProperties::CLUSTER
+};
 
 impl Strategy for ServiceCidr {
     fn properties(&self) -> &KindProperties {
@@ -48,6 +50,10 @@ impl Strategy for ServiceCidr {
     }
 
     fn default(&self, object: &mut Value) {
+        object_at(object, "status");
+    }
+
+    fn init(&self, object: &mut Value) {
         object_at(object, "status");
     }
 

@@ -9,7 +9,9 @@ use crate::kinds::core::node_labels;
 use crate::kinds::core::pod::{validate_resources, validate_tolerations};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::object_meta::validate_labels;
-use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration, immutable};
+use crate::strategy::{
+    Column, KindProperties, ResourceDescriptor, Strategy, declared_immutable, duration,
+};
 use crate::validation::names;
 
 /// `runtimeclasses` of node.k8s.io/v1.
@@ -50,7 +52,11 @@ impl Strategy for RuntimeClass {
     fn validate(&self, object: &Value, errors: &mut Errors) {
         let handler = object.text("handler");
         let path = Path::new("handler");
-        errors.invalid_each(&path, handler, names::label(handler, false));
+        if handler.is_empty() {
+            errors.required(&path, "");
+        } else {
+            errors.invalid_each(&path, handler, names::label(handler, false));
+        }
         if let Some(overhead) = object.opt("overhead") {
             // Validated and reported as container limits.
             let limits = json!({"limits": overhead.at("podFixed")});
@@ -65,7 +71,7 @@ impl Strategy for RuntimeClass {
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         let (handler, before) = (new.at("handler"), old.at("handler"));
-        immutable(handler, before, &Path::new("handler"), errors);
+        declared_immutable(handler, before, &Path::new("handler"), errors);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -113,10 +119,7 @@ mod tests {
         let none: Vec<String> = vec![];
         assert_eq!(create(&RuntimeClass, class()), none);
         let found = create(&RuntimeClass, with(class(), "/handler", json!("")));
-        assert!(
-            found[0].starts_with("handler: Invalid value: \"\": a lowercase RFC 1123 label"),
-            "{found:?}"
-        );
+        assert_eq!(found, ["handler: Required value"]);
         let wild = json!({"podFixed": {"tea": "1"}});
         assert_eq!(
             create(&RuntimeClass, with(class(), "/overhead", wild)),
@@ -136,7 +139,7 @@ mod tests {
                 with(class(), "/handler", json!("kata")),
                 class()
             ),
-            ["handler: Invalid value: \"kata\": field is immutable"]
+            ["handler: Invalid value: null: field is immutable"]
         );
     }
 

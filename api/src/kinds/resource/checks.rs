@@ -4,14 +4,18 @@ use std::collections::BTreeSet;
 
 use corten_json::Value;
 
+use super::formats::{self, DRIVER_BYTES_MAX, POOL_NAME_BYTES_MAX};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::storage::validate_driver_name;
 use crate::rules::devices::selector::Selector;
 use crate::validation::names;
+use crate::validation_rules::check_syntax_level;
 
-/// Longest name of a pool of devices.
-const POOL_NAME_BYTES_MAX: usize = 253;
+/// In the status of a device or of a rule.
+pub(super) const CONDITIONS_MAX: usize = 8;
+const BINDING_CONDITIONS_MAX: usize = 4;
 /// Longest name of an attribute, without its domain.
 const IDENTIFIER_BYTES_MAX: usize = 32;
 const SELECTORS_MAX: usize = 32;
@@ -93,7 +97,22 @@ pub(super) fn qualified_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
 
 /// Checks such a name with its domain.
 pub(super) fn fully_qualified_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
-    qualified_name(name, path, errors);
+    match name.split('/').collect::<Vec<_>>()[..] {
+        [domain, id] if Feature::DeclarativeValidationBeta.is_on(errors.level()) => {
+            if domain.len() > DRIVER_BYTES_MAX {
+                errors.too_long(path, DRIVER_BYTES_MAX);
+            }
+            match domain {
+                "" => errors.invalid(path, "", "prefix must not be empty"),
+                _ => errors.invalid_each(path, domain, formats::long_name("prefix: ", domain)),
+            }
+            match id {
+                "" => errors.invalid(path, "", "name must not be empty"),
+                _ => identifier(id, path, errors),
+            }
+        }
+        _ => qualified_name(name, path, errors),
+    }
     if !name.contains('/') {
         let detail = "a fully qualified name must be a domain and a name separated by a slash";
         errors.invalid(path, name, detail);
@@ -108,6 +127,34 @@ fn identifier(id: &str, path: &Path<'_>, errors: &mut Errors) {
     let digit_first = id.as_bytes().first().is_none_or(u8::is_ascii_digit);
     if digit_first || !id.bytes().all(inner) {
         errors.invalid(path, id, IDENTIFIER);
+    }
+}
+
+/// Checks the binding conditions of a device, in a slice or in an allocation.
+pub(super) fn binding_conditions(device: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let (ready, failed) = ("bindingConditions", "bindingFailureConditions");
+    for (key, other) in [(ready, failed), (failed, ready)] {
+        let at = path.child(key);
+        let types = bounded(device.list(key), BINDING_CONDITIONS_MAX, &at, errors);
+        let types = || types.iter().filter_map(Value::as_str);
+        for (i, type_) in types().enumerate() {
+            errors.invalid_each(&at.index(i), type_, names::qualified_name(type_));
+            if key == failed && device.list(ready).iter().any(|it| it == type_) {
+                errors.invalid(
+                    &at.index(i),
+                    type_,
+                    format!("{failed} must not overlap with {ready}"),
+                );
+            }
+        }
+        unique(types(), &at, errors);
+        if device.is_empty_at(key) && !device.is_empty_at(other) {
+            errors.invalid(
+                &at,
+                device.at(key),
+                format!("{key} are required to use {other}"),
+            );
+        }
     }
 }
 
@@ -129,7 +176,8 @@ pub(super) fn selectors(selectors: &[Value], path: &Path<'_>, errors: &mut Error
             errors.too_long(&at, EXPRESSION_BYTES_MAX);
             continue;
         }
-        match Selector::compile(expression) {
+        check_syntax_level(expression, &at, errors);
+        match Selector::compile_at(errors.level(), expression) {
             Ok(selector) if selector.is_too_expensive() => {
                 errors.forbidden(&at, "too complex, exceeds cost limit")
             }
@@ -146,7 +194,7 @@ pub(super) fn configuration(config: &Value, stored: bool, path: &Path<'_>, error
         errors.required(&at, "");
         return;
     };
-    validate_driver_name(opaque.text("driver"), &at.child("driver"), errors);
+    formats::driver(opaque.text("driver"), &at.child("driver"), errors);
     let max = if stored { usize::MAX } else { OPAQUE_BYTES_MAX };
     raw_object(
         opaque.at("parameters"),

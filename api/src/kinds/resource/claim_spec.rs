@@ -3,9 +3,11 @@
 use corten_json::Value;
 
 use super::checks::{bounded, configuration, fully_qualified_name, label, selectors, unique};
+use super::formats::unique_by;
+use super::taints::{default_tolerations, validate_tolerations};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, set};
-use crate::strategy::disabled::Feature;
 use crate::validation::names;
 
 /// Also the most devices that a claim can be given.
@@ -13,6 +15,8 @@ pub(super) const REQUESTS_MAX: usize = 32;
 pub(super) const CONFIGS_MAX: usize = 32;
 const CONSTRAINTS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
+/// Upstream's text, although no field is set.
+const NO_ATTRIBUTE: &str = r#"exactly one of "matchAttribute" or "distinctAttribute" is required, but multiple fields are set"#;
 const REFERENCE: &str = "must be the name of a request in the claim or the name of a request and a subrequest \
     separated by '/'";
 
@@ -33,32 +37,13 @@ fn default_request(request: &mut Value) {
     if !request.is_object() {
         return;
     }
+    default_tolerations(request);
     default_to(request, "allocationMode", "ExactCount");
     let none = request.int("count").unwrap_or(0) == 0;
     if request.text("allocationMode") == "ExactCount" && none {
         set(request, "count", 1);
     }
 }
-
-/// Tolerations, consumable capacity and binding conditions, in a claim or in the `spec` of its template.
-pub(super) const DISABLED: [Feature; 3] = [
-    &[
-        "spec/devices/requests/*/exactly/tolerations",
-        "spec/devices/requests/*/firstAvailable/*/tolerations",
-    ],
-    &[
-        "spec/devices/requests/*/exactly/capacity",
-        "spec/devices/requests/*/firstAvailable/*/capacity",
-        "spec/devices/constraints/*/distinctAttribute",
-        "status/allocation/devices/results/*/shareID",
-        "status/allocation/devices/results/*/consumedCapacity",
-        "status/devices/*/shareID",
-    ],
-    &[
-        "status/allocation/devices/results/*/bindingConditions",
-        "status/allocation/devices/results/*/bindingFailureConditions",
-    ],
-];
 
 /// The names under which a claim's requests can be referred to.
 pub(super) struct RequestNames<'a>(Vec<(&'a str, Vec<&'a str>)>);
@@ -120,17 +105,13 @@ pub(super) fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) 
     for (i, request) in requests.iter().enumerate() {
         validate_request(request, &at.index(i), errors);
     }
-    unique(requests.iter().map(|r| r.text("name")), &at, errors);
+    unique_by(requests, &["name"], &at, errors);
     let at = path.child("constraints");
     let constraints = bounded(devices.list("constraints"), CONSTRAINTS_MAX, &at, errors);
     for (i, constraint) in constraints.iter().enumerate() {
         let at = at.index(i);
         known.check_all(constraint.list("requests"), &at.child("requests"), errors);
-        let attribute = at.child("matchAttribute");
-        match constraint.opt_text("matchAttribute") {
-            Some(name) => fully_qualified_name(name, &attribute, errors),
-            None => errors.required(&attribute, ""),
-        }
+        validate_attribute_names(constraint, &at, errors);
     }
     let at = path.child("config");
     let configs = bounded(devices.list("config"), CONFIGS_MAX, &at, errors);
@@ -138,6 +119,20 @@ pub(super) fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) 
         let at = at.index(i);
         known.check_all(config.list("requests"), &at.child("requests"), errors);
         configuration(config, false, &at, errors);
+    }
+}
+
+fn validate_attribute_names(constraint: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let keys = ["matchAttribute", "distinctAttribute"];
+    for key in keys.into_iter().filter(|key| constraint.has(key)) {
+        fully_qualified_name(constraint.text(key), &path.child(key), errors);
+    }
+    if keys.iter().any(|key| constraint.has(key)) {
+        return;
+    }
+    match Feature::DRAConsumableCapacity.is_on(errors.level()) {
+        true => errors.required(path, NO_ATTRIBUTE),
+        false => errors.required(&path.child("matchAttribute"), ""),
     }
 }
 
@@ -160,7 +155,7 @@ fn validate_request(request: &Value, path: &Path<'_>, errors: &mut Errors) {
                 label(alternative.text("name"), &at.child("name"), errors);
                 validate_devices(alternative, &at, errors);
             }
-            unique(alternatives.iter().map(|a| a.text("name")), &at, errors);
+            unique_by(alternatives, &["name"], &at, errors);
         }
     }
 }
@@ -185,4 +180,5 @@ fn validate_devices(request: &Value, path: &Path<'_>, errors: &mut Errors) {
         "All" | "ExactCount" => {}
         mode => errors.not_supported(&path.child("allocationMode"), mode, &["All", "ExactCount"]),
     }
+    validate_tolerations(request, path, errors);
 }

@@ -4,10 +4,10 @@ use corten_json::Value;
 
 use super::checks::{bounded, configuration, selectors};
 use super::claim_spec::CONFIGS_MAX;
+use super::formats::extended_resource;
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::disabled::drop_unused;
 use crate::strategy::{Column, Generation, KindProperties, ResourceDescriptor, Strategy};
 
 /// `deviceclasses` of resource.k8s.io/v1.
@@ -40,10 +40,6 @@ impl Strategy for DeviceClass {
         &PROPERTIES
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        drop_unused(new, old, "/spec", &[&["extendedResourceName"]]);
-    }
-
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
         validate_spec(object.at("spec"), &Value::Null, errors);
     }
@@ -64,6 +60,9 @@ fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
     let configs = bounded(spec.list("config"), CONFIGS_MAX, &at, errors);
     for (i, config) in configs.iter().enumerate() {
         configuration(config, stored, &at.index(i), errors);
+    }
+    if let Some(name) = spec.opt_text("extendedResourceName") {
+        extended_resource(name, &path.child("extendedResourceName"), errors);
     }
 }
 
@@ -109,10 +108,10 @@ mod tests {
     }
 
     #[test]
-    fn disabled_fields_and_rows() {
+    fn generation_and_row() {
         let mut object = class(json!({"extendedResourceName": "example.com/gpu"}));
         Operation::Create.prepare(&DeviceClass, &mut object);
-        assert_eq!(object["spec"], json!({}));
+
         assert_eq!(object["metadata"]["generation"], 1);
         let row = DeviceClass.row(&object, jiff::Timestamp::UNIX_EPOCH);
         assert_eq!(Value::Array(row), json!(["gpu", "<unknown>"]));

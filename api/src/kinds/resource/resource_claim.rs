@@ -8,13 +8,13 @@ use corten_json::Value;
 use jiff::Timestamp;
 
 use self::status::{drop_stale, validate_status};
-use super::claim_spec::{DISABLED, default_spec, validate_spec};
+use super::claim_spec::{default_spec, validate_spec};
+use super::taints::default_tolerations;
 use crate::field::{Errors, Path};
-use crate::json::{Get, set};
+use crate::json::{Get, items_at, same, set};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::disabled::drop_unused;
 use crate::strategy::{
-    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration, immutable,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
     keep_client_metadata,
 };
 
@@ -57,14 +57,13 @@ impl Strategy for ResourceClaim {
 
     fn default(&self, object: &mut Value) {
         object.get_mut("spec").map(default_spec);
+        if let Some(devices) = object.pointer_mut("/status/allocation/devices") {
+            items_at(devices, "results").for_each(default_tolerations);
+        }
     }
 
     fn init(&self, object: &mut Value) {
         set(object, "status", corten_json::json!({}));
-    }
-
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        drop_unused(new, old, "", &DISABLED);
     }
 
     fn carry_over_status(&self, new: &mut Value, old: &Value) {
@@ -77,7 +76,9 @@ impl Strategy for ResourceClaim {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        immutable(new.at("spec"), old.at("spec"), &Path::new("spec"), errors);
+        if !same(new.at("spec"), old.at("spec")) {
+            errors.invalid(&Path::new("spec"), &Value::Null, "field is immutable");
+        }
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {

@@ -2,11 +2,10 @@
 
 use corten_json::Value;
 
-use super::claim_spec::{DISABLED, default_spec, validate_spec};
+use super::claim_spec::{default_spec, validate_spec};
 use crate::field::{Errors, Path};
 use crate::json::{Get, object_at};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::disabled::drop_unused;
 use crate::strategy::object_meta::validate_bare_template;
 use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, immutable};
 
@@ -46,10 +45,6 @@ impl Strategy for ResourceClaimTemplate {
         if let Some(spec) = object_at(object, "spec") {
             object_at(spec, "metadata");
         }
-    }
-
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        drop_unused(new, old, "/spec", &DISABLED);
     }
 
     fn validate_new(&self, object: &Value, errors: &mut Errors) {

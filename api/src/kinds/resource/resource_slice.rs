@@ -1,22 +1,24 @@
 //! ResourceSlice: devices that a driver has on a node or on many, a part of a pool.
 
+mod counters;
 mod device;
+mod nodes;
+mod request_policy;
 
 use corten_json::Value;
 use jiff::Timestamp;
 
 use self::device::validate_device;
 use super::checks::{bounded, pool_name, unique};
+use super::taints::default_time;
 use crate::field::{Errors, Path};
-use crate::json::{Get, default_to, object_at};
-use crate::kinds::selectors::validate_node_selector;
+use crate::json::{Get, default_to, items_at, object_at};
 use crate::kinds::storage::validate_driver_name;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::disabled::{Feature, drop_unused};
 use crate::strategy::{
-    Column, Fields, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
+    Column, Fields, Generation, KindProperties, Request, ResourceDescriptor, Strategy, duration,
+    immutable,
 };
-use crate::validation::names;
 
 /// `resourceslices` of resource.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -43,6 +45,8 @@ pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
 };
 
 const DEVICES_MAX: usize = 128;
+/// If one has taints or counters, which take much room.
+const LARGE_DEVICES_MAX: usize = 64;
 
 struct ResourceSlice;
 
@@ -62,8 +66,14 @@ impl Strategy for ResourceSlice {
         }
     }
 
-    fn drop_disabled(&self, new: &mut Value, old: &Value) {
-        drop_unused(new, old, "/spec", &DISABLED);
+    fn record_request(&self, new: &mut Value, _old: Option<&Value>, request: &Request<'_>) {
+        let devices = new
+            .get_mut("spec")
+            .into_iter()
+            .flat_map(|spec| items_at(spec, "devices"));
+        for taint in devices.flat_map(|device| items_at(device, "taints")) {
+            default_time(taint, request.now);
+        }
     }
 
     fn validate(&self, object: &Value, errors: &mut Errors) {
@@ -71,13 +81,27 @@ impl Strategy for ResourceSlice {
         let spec = object.at("spec");
         validate_driver_name(spec.text("driver"), &path.child("driver"), errors);
         pool(spec.at("pool"), &path.child("pool"), errors);
-        nodes(spec, &path, errors);
+        nodes::validate_for_slice(spec, &path, errors);
+        if !spec.is_empty_at("sharedCounters") && !spec.is_empty_at("devices") {
+            errors.invalid(
+                &path,
+                "",
+                "only one of `sharedCounters` or `devices` is allowed",
+            );
+        }
+        let is_plain = |it: &Value| it.is_empty_at("taints") && it.is_empty_at("consumesCounters");
+        let max = match spec.list("devices").iter().all(is_plain) {
+            true => DEVICES_MAX,
+            false => LARGE_DEVICES_MAX,
+        };
         let at = path.child("devices");
-        let devices = bounded(spec.list("devices"), DEVICES_MAX, &at, errors);
+        let devices = bounded(spec.list("devices"), max, &at, errors);
         for (i, device) in devices.iter().enumerate() {
             validate_device(device, &at.index(i), errors);
+            nodes::validate_for_device(spec, device, &at.index(i), errors);
         }
         unique(devices.iter().map(|d| d.text("name")), &at, errors);
+        counters::SETS.validate(spec, &path, errors);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
@@ -104,6 +128,7 @@ impl Strategy for ResourceSlice {
         let spec = object.at("spec");
         fields.add("spec.nodeName", spec.text("nodeName"));
         fields.add("spec.driver", spec.text("driver"));
+        fields.add("spec.pool.name", spec.at("pool").text("name"));
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -118,28 +143,6 @@ impl Strategy for ResourceSlice {
     }
 }
 
-/// Taints, partitionable devices, binding conditions and consumable capacity.
-const DISABLED: [Feature; 4] = [
-    &["devices/*/taints"],
-    &[
-        "sharedCounters",
-        "perDeviceNodeSelection",
-        "devices/*/consumesCounters",
-        "devices/*/nodeName",
-        "devices/*/nodeSelector",
-        "devices/*/allNodes",
-    ],
-    &[
-        "devices/*/bindingConditions",
-        "devices/*/bindingFailureConditions",
-        "devices/*/bindsToNode",
-    ],
-    &[
-        "devices/*/allowMultipleAllocations",
-        "devices/*/capacity/*/requestPolicy",
-    ],
-];
-
 fn pool(pool: &Value, path: &Path<'_>, errors: &mut Errors) {
     pool_name(pool.text("name"), &path.child("name"), errors);
     let slices = pool.int("resourceSliceCount").unwrap_or(0);
@@ -153,58 +156,9 @@ fn pool(pool: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-/// Requires exactly one form of node selection.
-fn nodes(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let mut ways = Vec::new();
-    if let Some(name) = spec.opt_text("nodeName") {
-        let at = path.child("nodeName");
-        if name.is_empty() {
-            let detail = "must be either unset or set to a non-empty string";
-            errors.invalid(&at, name, detail);
-        } else {
-            ways.push("`nodeName`");
-            errors.invalid_each(&at, name, names::subdomain(name, false));
-        }
-    }
-    if let Some(selector) = spec.opt("nodeSelector") {
-        ways.push("`nodeSelector`");
-        let at = path.child("nodeSelector");
-        validate_node_selector(selector, &at, errors);
-        if selector.list("nodeSelectorTerms").len() != 1 {
-            errors.invalid(
-                &at.child("nodeSelectorTerms"),
-                selector.at("nodeSelectorTerms"),
-                "must have exactly one node selector term",
-            );
-        }
-    }
-    match spec.at("allNodes") {
-        Value::Bool(true) => ways.push("`allNodes`"),
-        Value::Bool(false) => {
-            let detail = "must be either unset or set to true";
-            errors.invalid(&path.child("allNodes"), false, detail);
-        }
-        _ => {}
-    }
-    // Only a slice that was stored with this field still has it.
-    if spec.flag("perDeviceNodeSelection") {
-        ways.push("`perDeviceNodeSelection`");
-    }
-    let one = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-    match ways.len() {
-        0 => errors.required(path, one),
-        1 => {}
-        _ => {
-            let given = format!("{{{}}}", ways.join(", "));
-            let detail = format!("{one}, but multiple fields are set");
-            errors.invalid(path, given, detail);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::strategy::Operation;
+
     use corten_json::json;
 
     use super::*;
@@ -243,8 +197,8 @@ mod tests {
             (
                 "/spec/devices/0/attributes",
                 json!({"a": {"bool": true, "int": 1}}),
-                "spec.devices[0].attributes[a]: Invalid value: {\"bool\":true,\"int\":1}: exactly one value must be \
-                 specified"
+                "spec.devices[0].attributes[a]: Invalid value: \"{int, bool}\": must specify exactly one of: `int`, \
+                 `bool`, `string`, `version`, `ints`, `bools`, `strings`, `versions`"
                     .to_owned(),
             ),
             (
@@ -282,16 +236,6 @@ mod tests {
     }
 
     #[test]
-    fn disabled_fields_are_dropped() {
-        let mut object = slice();
-        object["spec"]["sharedCounters"] = json!([{}]);
-        object["spec"]["devices"][0]["taints"] = json!([{}]);
-        object["spec"]["devices"][0]["capacity"]["memory"]["requestPolicy"] = json!({});
-        Operation::Create.prepare(&ResourceSlice, &mut object);
-        assert_eq!(object["spec"], slice()["spec"]);
-    }
-
-    #[test]
     fn rows_and_fields() {
         let object = slice();
         let row = ResourceSlice.row(&object, Timestamp::UNIX_EPOCH);
@@ -300,6 +244,7 @@ mod tests {
         let fields = Fields::of(&ResourceSlice, &object);
         assert_eq!(fields.get("spec.nodeName"), Some("n"));
         assert_eq!(fields.get("spec.driver"), Some("gpu.example.com"));
+        assert_eq!(fields.get("spec.pool.name"), Some("n"));
         let upper = with(slice(), "/spec/driver", json!("GPU"));
         assert_eq!(ResourceSlice.warnings(&upper).len(), 1);
     }

@@ -3,11 +3,14 @@
 use corten_json::{Value, json};
 use jiff::Timestamp;
 
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, object_at, remove, set};
+use crate::level::ApiLevel;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Generation, KindProperties, ResourceDescriptor, Strategy, duration, immutable,
+    Column, Generation, KindProperties, Operation, ResourceDescriptor, Strategy, duration,
+    immutable,
 };
 
 /// `csidrivers` of storage.k8s.io/v1.
@@ -74,6 +77,18 @@ impl Strategy for CsiDriver {
         default_absent(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
         if spec.is_empty_at("volumeLifecycleModes") {
             set(spec, "volumeLifecycleModes", json!(["Persistent"]));
+        }
+    }
+
+    fn prepare_for_level(&self, new: &mut Value, operation: Operation<'_>, level: ApiLevel) {
+        const KEY: &str = "preventPodSchedulingIfMissing";
+        // A driver from an earlier level gets no default: a write that changes nothing must not start a new generation.
+        let is_older = operation.old().is_some_and(|old| !old.at("spec").has(KEY));
+        if Feature::VolumeLimitScaling.is_on(level)
+            && !is_older
+            && let Some(spec) = object_at(new, "spec")
+        {
+            default_absent(spec, KEY, false);
         }
     }
 

@@ -8,8 +8,11 @@ use jiff::Timestamp;
 use super::validate_driver_name;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent, items_at, remove, set};
+use crate::level::ApiLevel;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration, immutable};
+use crate::strategy::{
+    Column, KindProperties, Operation, ResourceDescriptor, Strategy, duration, immutable,
+};
 use crate::validation::names;
 
 /// `csinodes` of storage.k8s.io/v1.
@@ -47,6 +50,13 @@ static PROPERTIES: KindProperties = KindProperties {
 impl Strategy for CsiNode {
     fn properties(&self) -> &KindProperties {
         &PROPERTIES
+    }
+
+    /// Go writes the status even though no level has its content.
+    fn prepare_for_level(&self, new: &mut Value, _operation: Operation<'_>, level: ApiLevel) {
+        if level >= ApiLevel::V37 {
+            set(new, "status", corten_json::json!({}));
+        }
     }
 
     /// Go serializes this list even when it is nil.

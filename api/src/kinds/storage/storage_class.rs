@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use corten_json::Value;
 use jiff::Timestamp;
 
-use super::{forbid_change, validate_parameters, validate_provisioner};
+use super::{validate_parameters, validate_provisioner};
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent};
 use crate::kinds::core::node_labels;
 use crate::rules::keys::{DEFAULT_STORAGE_CLASS, DEFAULT_STORAGE_CLASS_BETA};
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration, immutable};
+use crate::strategy::{
+    Column, KindProperties, ResourceDescriptor, Strategy, declared_immutable, duration,
+};
 use crate::validation::names;
 
 /// `storageclasses` of storage.k8s.io/v1.
@@ -86,11 +88,14 @@ impl Strategy for StorageClass {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        for key in ["parameters", "provisioner", "reclaimPolicy"] {
-            forbid_change(new, old, key, errors);
+        for key in [
+            "parameters",
+            "provisioner",
+            "reclaimPolicy",
+            "volumeBindingMode",
+        ] {
+            declared_immutable(new.at(key), old.at(key), &Path::new(key), errors);
         }
-        let mode = "volumeBindingMode";
-        immutable(new.at(mode), old.at(mode), &Path::new(mode), errors);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -255,17 +260,17 @@ mod tests {
             (
                 "/parameters",
                 json!({"a": "c"}),
-                "parameters: Forbidden: updates to parameters are forbidden.",
+                "parameters: Invalid value: null: field is immutable",
             ),
             (
                 "/provisioner",
                 json!("other"),
-                "provisioner: Forbidden: updates to provisioner are forbidden.",
+                "provisioner: Invalid value: null: field is immutable",
             ),
             (
                 "/volumeBindingMode",
                 json!("WaitForFirstConsumer"),
-                "volumeBindingMode: Invalid value: \"WaitForFirstConsumer\": field is immutable",
+                "volumeBindingMode: Invalid value: null: field is immutable",
             ),
         ] {
             let new = with(class(), pointer, value);

@@ -10,8 +10,8 @@ use crate::kinds::core::persistent_volume::{self, Context};
 use crate::kinds::core::volume_source;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration, immutable,
-    keep_client_metadata,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, declared_immutable,
+    duration, keep_client_metadata,
 };
 use crate::validation::names;
 
@@ -90,7 +90,7 @@ impl Strategy for VolumeAttachment {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        immutable(new.at("spec"), old.at("spec"), &Path::new("spec"), errors);
+        declared_immutable(new.at("spec"), old.at("spec"), &Path::new("spec"), errors);
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
@@ -112,9 +112,6 @@ impl Strategy for VolumeAttachment {
 
 fn validate_spec(spec: &Value, errors: &mut Errors) {
     let path = Path::new("spec");
-    if spec.is_empty_at("attacher") {
-        errors.required(&path.child("attacher"), "");
-    }
     let source = path.child("source");
     let one = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     let inline = spec.at("source").opt("inlineVolumeSpec");
@@ -151,8 +148,7 @@ fn validate_results(status: &Value, errors: &mut Errors) {
         };
         let at = path.child(key);
         if error.text("message").len() > MESSAGE_BYTES_MAX {
-            // Upstream reports the metadata size limit here.
-            errors.too_long(&at.child("message"), METADATA_BYTES_MAX);
+            errors.too_long(&at.child("message"), MESSAGE_BYTES_MAX);
         }
         if let Some(code) = error.int("errorCode").filter(|code| *code < 0) {
             let detail = format!("must be between 0 and {}, inclusive", i32::MAX);

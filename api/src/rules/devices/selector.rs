@@ -1,5 +1,5 @@
-//! CEL device selectors. They see one variable, `device`, with `driver`, `attributes[domain][name]` and
-//! `capacity[domain][name]`. An unknown domain is an empty map; an unknown name is an error.
+//! CEL device selectors. They see one variable, `device`, with `driver`, `allowMultipleAllocations`,
+//! `attributes[domain][name]` and `capacity[domain][name]`. An unknown domain is an empty map; an unknown name is an error.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -7,17 +7,23 @@ use std::sync::LazyLock;
 use corten_cel::{Bindings, Budget, Decl, Env, PER_CALL_LIMIT, Program, Type, Value};
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 
+use crate::features::Feature;
+use crate::level::ApiLevel;
+
 /// The limits of a ResourceSlice, which bound the estimated cost.
 const DOMAIN_BYTES_MAX: u64 = 63;
 const NAME_BYTES_MAX: u64 = 32;
 const VALUE_BYTES_MAX: u64 = 64;
 const ENTRIES_MAX: u64 = 32;
 
-static ENV: LazyLock<Env> = LazyLock::new(|| {
+static ENVS: LazyLock<[Env; ApiLevel::ALL.len()]> =
+    LazyLock::new(|| ApiLevel::ALL.map(environment));
+
+fn environment(level: ApiLevel) -> Env {
     let string = |max| Decl::string().with_max_size(max);
     let map = |key_max, value| Decl::keyed_map(string(key_max), value).with_max_size(ENTRIES_MAX);
     let by_domain = |value| map(DOMAIN_BYTES_MAX, map(NAME_BYTES_MAX, value));
-    let fields = [
+    let mut fields = vec![
         ("driver", string(DOMAIN_BYTES_MAX)),
         (
             "attributes",
@@ -25,10 +31,13 @@ static ENV: LazyLock<Env> = LazyLock::new(|| {
         ),
         ("capacity", by_domain(Decl::quantity())),
     ];
+    if Feature::DRAConsumableCapacity.is_on(level) {
+        fields.push(("allowMultipleAllocations", Decl::bool()));
+    }
     Env::new()
         .with_bind()
         .variable("device", Decl::object("kubernetes.DRADevice", fields))
-});
+}
 
 /// A compiled selector.
 #[derive(Clone, Debug)]
@@ -39,9 +48,14 @@ pub struct Selector(Program);
 pub struct Selectable(Value<'static>);
 
 impl Selector {
-    /// The error is the detail of a validation error.
+    /// Compiles a stored selector.
     pub fn compile(expression: &str) -> Result<Selector, String> {
-        let program = ENV
+        Self::compile_at(ApiLevel::LATEST, expression)
+    }
+
+    /// The error is the detail of a validation error.
+    pub fn compile_at(level: ApiLevel, expression: &str) -> Result<Selector, String> {
+        let program = ENVS[level.index()]
             .compile(expression)
             .map_err(|error| format!("compilation failed: {error}"))?;
         match program.result_type() {
@@ -97,6 +111,10 @@ impl Selectable {
                 ("driver", driver.into()),
                 ("attributes", attributes),
                 ("capacity", capacity),
+                (
+                    "allowMultipleAllocations",
+                    Value::Bool(super::capacity::is_shared(device)),
+                ),
             ],
             None,
         ))
@@ -147,6 +165,7 @@ mod tests {
         let select = |source| Selector::compile(source)?.matches(&device, &mut Budget::new(100));
         for source in [
             "device.attributes[device.driver].fast",
+            "!device.allowMultipleAllocations",
             "cel.bind(b, device.attributes['b.io'], b.firmware.isLessThan(semver('1.10.0')))",
             "device.capacity['a.io'].memory == quantity('2048Mi')",
             "!has(device.attributes['c.io'].fast) && !('c.io' in device.attributes)",

@@ -8,9 +8,10 @@ use jiff::{SignedDuration, Timestamp};
 use super::{Quantities, one};
 use crate::json::Get;
 use crate::meta;
+use crate::rules::devices::extended::is_device_resource;
 use crate::rules::json;
 use crate::rules::qos::QosClass;
-use crate::rules::resources::{Field, in_use, is_extended_resource};
+use crate::rules::resources::{Field, in_use};
 use crate::selector::Operator;
 
 /// The pod's quota usage; empty if it is terminal or released.
@@ -46,7 +47,7 @@ pub(super) fn is_tracked(name: &str) -> bool {
     let overcommitted = |name: &str| matches!(name, "cpu" | "memory" | "ephemeral-storage");
     let native = |name: &str| overcommitted(name) || name.starts_with("hugepages-");
     match name.split_once('.') {
-        Some(("requests", name)) => native(name) || is_extended_resource(name),
+        Some(("requests", name)) => native(name) || is_device_resource(name),
         Some(("limits", name)) => overcommitted(name),
         _ => native(name),
     }

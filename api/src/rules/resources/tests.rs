@@ -78,7 +78,7 @@ fn a_resize_counts_the_largest_of_desired_allocated_and_actual() {
         (app, container(5), 1, "1", "Deferred", [5, 10]),
         (app, container(5), 1, "3", "Infeasible", [3, 2]),
         (init, sidecar(5), 8, "5", "", [8, 16]),
-        (init, container(5), 8, "8", "Infeasible", [5, 10]),
+        (init, container(5), 8, "8", "Infeasible", [8, 16]),
     ] {
         let object = json!({"spec": {list: [container]}, "status": {
             "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
@@ -106,5 +106,37 @@ fn huge_requests_saturate() {
     let huge = json!({"resources": {"requests": {"memory": "1e30"}}});
     for pod in both_forms(&json!({"spec": {"containers": [huge, huge]}})) {
         assert_eq!(pod_request(&pod, "memory"), i64::MAX);
+    }
+}
+
+#[test]
+fn what_moves_between_containers_counts_once() {
+    let pair = |a, b| json!([{"name": "a", "resources": memory(a)}, {"name": "b", "resources": memory(b)}]);
+    let object =
+        json!({"spec": {"containers": pair(1, 9)}, "status": {"containerStatuses": pair(9, 1)}});
+    for pod in both_forms(&object) {
+        assert_eq!(bytes(&in_use(&pod, Field::Requests)), Some(10));
+    }
+}
+
+#[test]
+fn a_pod_level_resize_counts_the_largest_total_and_the_overhead_once() {
+    for (actual, allocated, reason, expected) in [
+        (8, "6", "", [8, 16]),
+        (2, "9", "", [9, 11]),
+        (2, "2", "Deferred", [6, 11]),
+        (2, "3", "Infeasible", [3, 4]),
+    ] {
+        let object = json!({
+            "spec": {"containers": [{}], "resources": memory(5), "overhead": {"memory": "1"}},
+            "status": {
+                "conditions": [{"type": "PodResizePending", "status": "True", "reason": reason}],
+                "resources": memory(actual), "allocatedResources": {"memory": allocated},
+            },
+        });
+        for pod in both_forms(&object) {
+            let used = [Field::Requests, Field::Limits].map(|field| bytes(&in_use(&pod, field)));
+            assert_eq!(used, expected.map(Some), "{object}");
+        }
     }
 }

@@ -58,6 +58,8 @@ struct State {
     info: Arc<RequestInfo>,
     user: Option<Arc<User>>,
     impersonated: Option<Arc<User>>,
+    /// The verb that allowed a constrained impersonation.
+    constraint: Option<String>,
     /// Set once user and target are known.
     selection: Option<Selection>,
     decision: Option<Decision>,
@@ -189,8 +191,10 @@ impl Record {
     }
 
     /// Sets the impersonated user.
-    pub fn impersonated(&self, user: &Arc<User>) {
-        self.state.lock().impersonated = Some(Arc::clone(user));
+    pub fn impersonated(&self, user: &Arc<User>, constraint: Option<String>) {
+        let mut state = self.state.lock();
+        state.impersonated = Some(Arc::clone(user));
+        state.constraint = constraint;
     }
 
     /// Sets verb and target, which a gRPC call has in its message, and writes the stage RequestReceived.
@@ -287,6 +291,13 @@ impl Record {
             annotations.insert("authorization.k8s.io/reason", decision.reason().into());
         }
         for (field, value) in [
+            (
+                "authenticationMetadata",
+                state
+                    .constraint
+                    .as_ref()
+                    .map(|verb| json!({"impersonationConstraint": verb})),
+            ),
             (
                 "impersonatedUser",
                 state.impersonated.as_deref().map(user_json),

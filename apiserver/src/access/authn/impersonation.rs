@@ -2,6 +2,8 @@
 //!
 //! Invariant: the resulting identity has only attributes that were requested and allowed, and none of the real user's.
 
+mod constrained;
+
 use std::collections::BTreeMap;
 
 use corten_api::status::Status;
@@ -10,8 +12,10 @@ use http::HeaderMap;
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::tokens;
-use crate::access::user::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, User};
-use crate::http::request;
+use crate::access::user::{
+    GROUP_AUTHENTICATED, GROUP_NODES, GROUP_UNAUTHENTICATED, NODE_USER_PREFIX, USER_ANONYMOUS, User,
+};
+use crate::http::request::{self, RequestInfo};
 
 const HEADER_USER: &str = "impersonate-user";
 const HEADER_GROUP: &str = "impersonate-group";
@@ -19,57 +23,66 @@ const HEADER_UID: &str = "impersonate-uid";
 const HEADER_EXTRA: &str = "impersonate-extra-";
 const GROUP_AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// The impersonated user, or `None` without impersonation headers. Fails with 403 if it is not allowed.
-pub async fn resolve(
-    headers: &HeaderMap,
+/// The identity that `user` acts as, and the verb of the constraint if one allowed it. Fails with 403 if nothing does.
+/// Without a `request`, only the verb `impersonate` counts.
+pub async fn authorize(
     user: &User,
+    mut wanted: User,
+    request: Option<&RequestInfo>,
     authorizer: &ClusterAuthorizer,
-) -> Result<Option<User>, Status> {
-    let Some(wanted) = wanted(headers)? else {
-        return Ok(None);
+) -> Result<(User, Option<String>), Status> {
+    let constraint = match request {
+        Some(request) => constrained::allowing_verb(user, &wanted, request, authorizer).await,
+        None => None,
     };
-    let mut required = Vec::new();
-    let mut require = |group, resource, subresource, namespace, name| {
-        let attributes = Attributes::resource(user, "impersonate", group, resource)
-            .in_namespace(namespace)
-            .named(name)
-            .with_subresource(subresource);
-        required.push(attributes);
-    };
-    let account = wanted
-        .name
-        .strip_prefix(tokens::USER_PREFIX)
-        .and_then(|rest| rest.split_once(':'));
-    match account {
-        Some((namespace, name)) => require("", "serviceaccounts", "", namespace, name),
-        None => require("", "users", "", "", &wanted.name),
+    if constraint.is_none() {
+        for attributes in identity_checks(user, "impersonate", "", &wanted) {
+            authorizer.require(&attributes).await?;
+        }
+    } else if wanted.name.starts_with(NODE_USER_PREFIX) {
+        wanted.groups.push(GROUP_NODES.to_owned());
     }
+    Ok((with_usual_groups(wanted), constraint))
+}
+
+/// One check for each attribute of `wanted`. `api_group` is that of users, service accounts and groups.
+fn identity_checks<'a>(
+    user: &'a User,
+    verb: &'a str,
+    api_group: &'a str,
+    wanted: &'a User,
+) -> Vec<Attributes<'a>> {
+    let check = |group, resource, name: &'a str| {
+        Attributes::resource(user, verb, group, resource).named(name)
+    };
+    let mut checks = vec![match account(&wanted.name) {
+        Some((namespace, name)) => {
+            check(api_group, "serviceaccounts", name).in_namespace(namespace)
+        }
+        None => check(api_group, "users", &wanted.name),
+    }];
     for group in &wanted.groups {
-        require("", "groups", "", "", group);
+        checks.push(check(api_group, "groups", group));
     }
     for (key, values) in &wanted.extra {
         for value in values {
-            require(GROUP_AUTHENTICATION, "userextras", key, "", value);
+            checks.push(check(GROUP_AUTHENTICATION, "userextras", value).with_subresource(key));
         }
     }
     if !wanted.uid.is_empty() {
-        require(GROUP_AUTHENTICATION, "uids", "", "", &wanted.uid);
+        checks.push(check(GROUP_AUTHENTICATION, "uids", &wanted.uid));
     }
-    for attributes in required {
-        authorizer.require(&attributes).await?;
-    }
-    Ok(Some(with_usual_groups(wanted)))
+    checks
 }
 
-fn account_namespace(user: &str) -> Option<&str> {
-    user.strip_prefix(tokens::USER_PREFIX)?
-        .split_once(':')
-        .map(|(namespace, _)| namespace)
+/// Namespace and name, if the user is a service account.
+fn account(user: &str) -> Option<(&str, &str)> {
+    user.strip_prefix(tokens::USER_PREFIX)?.split_once(':')
 }
 
 fn with_usual_groups(mut user: User) -> User {
     if user.groups.is_empty()
-        && let Some(namespace) = account_namespace(&user.name)
+        && let Some((namespace, _)) = account(&user.name)
     {
         user.groups.extend(tokens::groups_of(namespace));
     }
@@ -84,7 +97,8 @@ fn with_usual_groups(mut user: User) -> User {
     user
 }
 
-fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
+/// The identity that the headers ask for, not yet authorized; `None` without impersonation headers.
+pub fn wanted(headers: &HeaderMap) -> Result<Option<User>, Status> {
     let text = |value: &http::HeaderValue| {
         let text = value
             .to_str()

@@ -162,7 +162,11 @@ fn impersonation() {
     let bob = User::authenticated("bob", Vec::<String>::new());
     let root = User::authenticated("root", ["system:masters"]);
     let resolve = |user: &User, pairs: &[(&str, &str)]| {
-        futures::executor::block_on(impersonation::resolve(&headers(pairs), user, &live))
+        let Some(wanted) = impersonation::wanted(&headers(pairs))? else {
+            return Ok(None);
+        };
+        futures::executor::block_on(impersonation::authorize(user, wanted, None, &live))
+            .map(|(acting, _)| Some(acting))
     };
 
     assert_eq!(resolve(&bob, &[]).expect("nothing asked"), None);
@@ -250,5 +254,72 @@ fn tokens_are_stripped_from_websocket_subprotocols() {
         let left: Vec<_> = headers.get_all(&name).iter().collect();
         let expected: Vec<_> = expected.iter().collect();
         assert_eq!(left, expected, "{given:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_constraint_needs_the_identity_and_the_request_in_one_mode() {
+    let live = ClusterAuthorizer::new();
+    let rule = |verb: &str, resource: &str, names: &[&str]| json!({"apiGroups": ["*"], "verbs": [verb], "resources": [resource], "resourceNames": names});
+    let rules = [
+        rule(
+            "impersonate:user-info",
+            "*",
+            &["jane", "dev", "system:masters", "system:node:n3"],
+        ),
+        rule("impersonate-on:user-info:list", "pods", &[]),
+        rule("impersonate:serviceaccount", "serviceaccounts", &["sa"]),
+        rule("impersonate-on:serviceaccount:list", "services", &[]),
+        rule("impersonate:associated-node", "nodes", &[]),
+        rule("impersonate-on:associated-node:list", "pods", &[]),
+        rule("impersonate:arbitrary-node", "nodes", &["n2"]),
+        rule("impersonate-on:arbitrary-node:list", "nodes", &[]),
+    ];
+    live.apply(
+        "clusterroles",
+        Change::Set(json!({"metadata": {"name": "r"}, "rules": rules})),
+    );
+    let binding = json!({"metadata": {"name": "r"}, "roleRef": {"kind": "ClusterRole", "name": "r"},
+        "subjects": [{"kind": "Group", "name": "deputies"}]});
+    live.apply("clusterrolebindings", Change::Set(binding));
+    let mut deputy = User::authenticated("system:serviceaccount:a:deputy", ["deputies"]);
+    deputy.extra.insert(
+        "authentication.kubernetes.io/node-name".into(),
+        vec!["n1".into()],
+    );
+    for (name, group, path, mode) in [
+        ("jane", Some("dev"), "pods", Some("user-info")),
+        ("jane", Some("ops"), "pods", None),
+        ("jane", Some("system:masters"), "pods", None),
+        ("jane", None, "pods?watch=true", None),
+        ("jane", None, "services", None),
+        ("joe", None, "pods", None),
+        (
+            "system:serviceaccount:a:sa",
+            None,
+            "services",
+            Some("serviceaccount"),
+        ),
+        ("system:serviceaccount:a:sa", Some("dev"), "services", None),
+        ("system:node:n1", None, "pods", Some("associated-node")),
+        ("system:node:n1", Some("dev"), "pods", None),
+        ("system:node:n2", None, "nodes", Some("arbitrary-node")),
+        ("system:node:n2", None, "pods", None),
+        ("system:node:n3", None, "pods", None),
+    ] {
+        let wanted = User {
+            name: name.into(),
+            groups: Vec::from_iter(group.map(str::to_owned)),
+            ..User::default()
+        };
+        let uri = format!("/api/v1/{path}").parse().unwrap();
+        let request = crate::http::request::RequestInfo::resolve(&http::Method::GET, &uri);
+        let found = impersonation::authorize(&deputy, wanted, Some(&request), &live).await;
+        let found = found
+            .ok()
+            .map(|(acting, verb)| (acting.node_name().is_some(), verb));
+        let expected =
+            mode.map(|mode| (mode.ends_with("node"), Some(format!("impersonate:{mode}"))));
+        assert_eq!(found, expected, "{name} {group:?} {path}");
     }
 }

@@ -100,7 +100,7 @@ fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option
 }
 
 /// Whether only fields written by the garbage collector change. It does not have the permissions that the role grants.
-fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
+pub(crate) fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
         if let Some(metadata) = object["metadata"].as_object_mut() {

@@ -43,6 +43,7 @@ pub struct ClusterAuthorizer {
     /// Serializes writers of `policy`. Tracks each resource's keys, so that a reset can remove stale entries.
     writer: Mutex<KeysByResource>,
     pods: OnceLock<Arc<dyn BoundPods>>,
+    certificate_requests: OnceLock<Arc<dyn BoundPods>>,
     storage: RwLock<storage::Edges>,
     certificates: Arc<RwLock<ingress::Certificates>>,
     synced: watch::Sender<usize>,
@@ -59,6 +60,7 @@ impl Default for ClusterAuthorizer {
             policy: ArcSwap::default(),
             writer: Mutex::default(),
             pods: OnceLock::new(),
+            certificate_requests: OnceLock::new(),
             storage: RwLock::default(),
             certificates: Arc::default(),
             synced: watch::Sender::new(0),
@@ -85,6 +87,11 @@ impl ClusterAuthorizer {
     /// Says where the pods are. Only the first call counts, and before it no node has any.
     pub fn read_pods_from(&self, pods: Arc<dyn BoundPods>) {
         self.pods.get_or_init(|| pods);
+    }
+
+    /// The same for PodCertificateRequests.
+    pub fn read_certificate_requests_from(&self, requests: Arc<dyn BoundPods>) {
+        self.certificate_requests.get_or_init(|| requests);
     }
 
     /// The decision of the node authorizer, else of RBAC, else of the webhook.
@@ -243,6 +250,7 @@ impl Authorizer for ClusterAuthorizer {
         let by_node = node::authorize(
             &Graph {
                 pods: self.pods.get().map(|pods| &**pods),
+                certificate_requests: self.certificate_requests.get().map(|it| &**it),
                 storage: &self.storage.read(),
             },
             attributes,

@@ -16,6 +16,8 @@ use crate::objects::BoundPods;
 pub(super) struct Graph<'a> {
     /// `None` for an authorizer that no registry uses.
     pub(super) pods: Option<&'a dyn BoundPods>,
+    /// PodCertificateRequests, which name their node as pods do.
+    pub(super) certificate_requests: Option<&'a dyn BoundPods>,
     pub(super) storage: &'a storage::Edges,
 }
 
@@ -61,6 +63,9 @@ pub(super) fn authorize(graph: &Graph<'_>, attributes: &Attributes<'_>) -> Decis
                 Some(request.get_referent(Referent::ResourceClaim))
             }
             ("resource.k8s.io", "resourceslices") => Some(request.resource_slices()),
+            ("certificates.k8s.io", "podcertificaterequests") => {
+                Some(request.certificate_request())
+            }
             ("", "serviceaccounts") => Some(request.service_account()),
             ("", "nodes") => Some(request.node_object()),
             ("", "pods") => Some(request.pod()),
@@ -179,6 +184,34 @@ impl NodeRequest<'_> {
         }
     }
 
+    /// Admission checks that a new request is for a pod of this node.
+    fn certificate_request(&self) -> Decision {
+        let (asked, requests) = (self.attributes, self.graph.certificate_requests);
+        if !asked.subresource.is_empty() {
+            return no_opinion(
+                "nodes may not access the status subresource of PodCertificateRequests",
+            );
+        }
+        match asked.verb {
+            "create" => allow(),
+            "get"
+                if requests
+                    .is_some_and(|it| it.is_bound(self.node, asked.namespace, asked.name)) =>
+            {
+                allow()
+            }
+            "get" => no_opinion(&format!(
+                "no relationship found between node '{}' and this object",
+                self.node
+            )),
+            "list" | "watch" if self.selects_own_node() => allow(),
+            "list" | "watch" => no_opinion(
+                "can only list/watch podcertificaterequests with nodeName field selector",
+            ),
+            verb => no_opinion(&format!("nodes may not {verb} podcertificaterequests")),
+        }
+    }
+
     fn selects_own_node(&self) -> bool {
         let text = self.attributes.field_selector.unwrap_or_default();
         // Use the registry's parser: an escaped comma is part of a value.
@@ -248,6 +281,11 @@ const RULES: &[(&[&str], &str, &[&str])] = &[
         &["create", "get", "list", "watch"],
         "certificates.k8s.io",
         &["certificatesigningrequests"],
+    ),
+    (
+        &["get", "list", "watch"],
+        "certificates.k8s.io",
+        &["clustertrustbundles"],
     ),
     (
         &["get", "list", "watch"],

@@ -75,6 +75,11 @@ pub fn check(write: &Write<'_>) -> Result<(), String> {
         ("", "persistentvolumes" | "persistentvolumeclaims", _)
         | ("storage.k8s.io", "csinodes", _) => super::storage::restrict(write, node),
         ("", "serviceaccounts", "token") => token(write),
+        ("certificates.k8s.io", "podcertificaterequests", _)
+            if write.operation != Operation::Create =>
+        {
+            Err(format!("unexpected operation {:?}", write.operation))
+        }
         ("coordination.k8s.io", "leases", _) => lease(write, node),
         _ => Ok(()),
     }
@@ -106,6 +111,10 @@ fn pod(write: &Write<'_>, node: &str, subresource: &str) -> Result<(), String> {
                 ("/metadata/labels", "labels"),
                 ("/metadata/ownerReferences", "owner references"),
                 ("/status/resourceClaimStatuses", "resource claim statuses"),
+                (
+                    "/status/extendedResourceClaimStatus",
+                    "extended resource claim status",
+                ),
             ] {
                 if update.is_some_and(|(old, new)| old.pointer(field) != new.pointer(field)) {
                     return Err(format!(

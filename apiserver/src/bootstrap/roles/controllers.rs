@@ -59,6 +59,14 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
          create patch update | core,events.k8s.io | events",
     ),
     (
+        "device-taint-eviction-controller",
+        "delete get list watch | core | pods
+         patch update | core | pods/status
+         get list watch | resource.k8s.io | deviceclasses devicetaintrules resourceclaims resourceslices
+         patch update | resource.k8s.io | devicetaintrules/status
+         create patch update | core,events.k8s.io | events",
+    ),
+    (
         "disruption-controller",
         "get list watch | apps,extensions | deployments
          get list watch | apps,extensions | replicasets
@@ -104,8 +112,7 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
         "get list patch update watch | core | persistentvolumes
          patch update | core | persistentvolumeclaims/status
          get list watch | core | persistentvolumeclaims
-         create patch update | core,events.k8s.io | events
-         get | core | services",
+         create patch update | core,events.k8s.io | events",
     ),
     (
         "generic-garbage-collector",
@@ -132,6 +139,12 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
          create patch update | core,events.k8s.io | events",
     ),
     (
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        "attest | certificates.k8s.io | signers | kubernetes.io/kube-apiserver-serving
+         create delete list update watch | certificates.k8s.io | clustertrustbundles
+         create patch update | core,events.k8s.io | events",
+    ),
+    (
         "legacy-service-account-token-cleaner",
         "get | core | configmaps | kube-apiserver-legacy-service-account-token-tracking
          delete patch | core | secrets",
@@ -146,6 +159,7 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
         "node-controller",
         "delete get list patch update watch | core | nodes
          patch update | core | nodes/status
+         get list watch | coordination.k8s.io | leases
          patch update | core | pods/status
          delete get list watch | core | pods
          create patch update | core,events.k8s.io | events",
@@ -160,14 +174,17 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
          get list watch | storage.k8s.io | storageclasses
          list watch | core | nodes
          create patch update | core,events.k8s.io | events
-         watch | core | events
-         get | core | services",
+         watch | core | events",
     ),
     (
         "pod-garbage-collector",
         "delete list watch | core | pods
          get list watch | core | nodes
          patch | core | pods/status",
+    ),
+    (
+        "podcertificaterequestcleaner",
+        "delete get list watch | certificates.k8s.io | podcertificaterequests",
     ),
     (
         "pv-protection-controller",
@@ -177,6 +194,7 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
     (
         "pvc-protection-controller",
         "get list update watch | core | persistentvolumeclaims
+         update | core | persistentvolumeclaims/status
          get list watch | core | pods
          create patch update | core,events.k8s.io | events",
     ),
@@ -201,7 +219,7 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
         "get list watch | core | pods
          update | core | pods/finalizers
          create delete get list watch | resource.k8s.io | resourceclaims
-         patch update | resource.k8s.io | resourceclaims resourceclaims/status
+         patch update | resource.k8s.io | resourceclaims resourceclaims/binding resourceclaims/status
          patch update | core | pods/status
          create patch update | core,events.k8s.io | events",
     ),
@@ -262,6 +280,13 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
          delete update | core | persistentvolumeclaims
          update | core | pods/finalizers
          create patch update | core,events.k8s.io | events",
+    ),
+    (
+        "storage-version-migrator-controller",
+        "list patch | * | *
+         get | apiextensions.k8s.io | customresourcedefinitions
+         patch | apiextensions.k8s.io | customresourcedefinitions/status
+         update | storagemigration.k8s.io | storageversionmigrations/status",
     ),
     (
         "ttl-after-finished-controller",

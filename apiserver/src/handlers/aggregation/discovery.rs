@@ -12,6 +12,7 @@ use indexmap::IndexMap;
 use super::Routes;
 use super::backend::Backend;
 use super::registration::local_priorities;
+use crate::handlers::unstored::METRICS;
 
 /// Merges into an APIGroupList or an APIGroupDiscoveryList.
 pub(super) fn merge(document: &mut Value, routes: &Routes) {
@@ -46,6 +47,14 @@ pub(super) fn merge(document: &mut Value, routes: &Routes) {
         let group = &mut groups[position];
         let mut versions = group["versions"].as_array().cloned().unwrap_or_default();
         versions.retain(|known| version_of(known) != version);
+        if name == METRICS.name {
+            // Otherwise `kubectl top` would prefer the built-in v1 to the v1beta1 of a metrics-server.
+            versions.retain(|known| {
+                routes
+                    .by_name
+                    .contains_key(&format!("{}.{name}", version_of(known)))
+            });
+        }
         versions.push(entry);
         versions
             .sort_by(|a, b| version_priority(version_of(a)).cmp(&version_priority(version_of(b))));

@@ -35,8 +35,9 @@ pub(super) fn local_priorities(group: &str) -> (i64, i64) {
     found.map_or((1000, 100), |(_, rank)| (18_000 - 100 * rank, 15))
 }
 
-/// Repeats [`sync`] after each change of definitions or APIServices.
+/// Repeats [`sync`] after each change of definitions, APIServices or the API level.
 pub(crate) async fn run(registry: Arc<Registry>, shutdown: Shutdown) {
+    let mut level = registry.caches.level_changes();
     let mut definitions = registry.caches.catalog_changes();
     let mut api_services = registry
         .caches
@@ -52,6 +53,7 @@ pub(crate) async fn run(registry: Arc<Registry>, shutdown: Shutdown) {
             biased;
             () = shutdown.wait() => return,
             () = std::future::ready(()), if synced.is_err() => {}
+            _ = level.changed() => {}
             _ = definitions.changed() => {}
             _ = api_services.changed() => {}
         }
@@ -79,7 +81,7 @@ pub(crate) async fn sync(registry: &Registry) -> Result<(), Status> {
             )
         }));
     }
-    for kind in kinds::registry().all() {
+    for kind in kinds::served_at(registry.caches.level()).all() {
         wanted.insert(format!("{}.{}", kind.version, kind.group), BUILT_IN);
     }
     for item in Vec::from_iter(present.iter()) {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use corten_api::custom::{CustomKind, version_priority};
 use corten_api::handle::Descriptor;
+use corten_api::level::ApiLevel;
 use corten_api::status::Status;
 use corten_json::{Value, json};
 use http::{Request, Response};
@@ -15,9 +16,11 @@ use crate::handlers::discovery::{Encoded, Form, built_in, documents, send, wante
 use crate::http::request::Body;
 use crate::storage::cache::Catalog;
 
-/// `/apis` in each form, with the catalog that it was built from.
+/// `/apis` in each form and at each level, with the catalog that it was built from.
 #[derive(Default)]
-pub(super) struct Roots(Mutex<Vec<(Form, Weak<Catalog>, Encoded)>>);
+pub(super) struct Roots(Mutex<Vec<(Variant, Weak<Catalog>, Encoded)>>);
+
+type Variant = (Form, ApiLevel);
 
 impl Roots {
     pub(super) fn serve(
@@ -25,15 +28,20 @@ impl Roots {
         request: &Request<Body>,
         catalog: &Arc<Catalog>,
         kinds: &Published,
+        level: ApiLevel,
     ) -> Result<Response<Body>, Status> {
         let (form, catalog) = (wanted(request.headers())?, Arc::downgrade(catalog));
         let mut known = self.0.lock();
         known.retain(|(_, source, _)| source.ptr_eq(&catalog));
         let index = known
             .iter()
-            .position(|(of, ..)| *of == form)
+            .position(|(of, ..)| *of == (form, level))
             .unwrap_or_else(|| {
-                known.push((form, catalog, Encoded::of(&root(form, kinds))));
+                known.push((
+                    (form, level),
+                    catalog,
+                    Encoded::of(&root(form, kinds, level)),
+                ));
                 known.len() - 1
             });
         Ok(send(request, &known[index].2, form))
@@ -46,8 +54,13 @@ pub(super) fn serve_group(
     kinds: &Published,
     group: &str,
     version: Option<&str>,
+    level: ApiLevel,
 ) -> Response<Body> {
-    let mut document = built_in(request.uri().path().trim_end_matches('/'), Form::Classic);
+    let mut document = built_in(
+        request.uri().path().trim_end_matches('/'),
+        Form::Classic,
+        level,
+    );
     document["kind"] = version.map_or("APIGroup", |_| "APIResourceList").into();
     document["apiVersion"] = "v1".into();
     if let Some(version) = version {
@@ -65,8 +78,8 @@ pub(super) fn serve_group(
     send(request, &Encoded::of(&document), Form::Classic)
 }
 
-fn root(form: Form, kinds: &Published) -> Value {
-    let mut document = built_in("/apis", form);
+fn root(form: Form, kinds: &Published, level: ApiLevel) -> Value {
+    let mut document = built_in("/apis", form, level);
     for (name, versions) in kinds {
         if form == Form::Classic {
             add_versions(

@@ -8,6 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
 use corten_api::custom::CustomKind;
+use corten_api::level::ApiLevel;
 use corten_api::openapi::{self, V2_PROTOBUF, V3_PROTOBUF};
 use corten_api::status::Status;
 use corten_json::{Value, json};
@@ -18,7 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::{Published, published};
 use crate::handlers::openapi::{
-    Document, Form, V2_FORMS, V3_FORMS, V3_INDEX, accepted, send, send_body, send_hashed,
+    Document, Form, V2_FORMS, V3_FORMS, accepted, send, send_body, send_hashed, v3_index,
 };
 use crate::http::gzip::{Deflated, Deflater, Stream};
 use crate::http::request::Body;
@@ -29,6 +30,8 @@ use crate::storage::cache::Catalog;
 pub(super) struct Documents {
     /// The catalog that `parts` was last pruned for.
     catalog: Weak<Catalog>,
+    /// The level of the current request.
+    level: ApiLevel,
     /// By the hash of the kinds that they describe; the hash of no kinds stands for the built-in ones.
     parts: HashMap<(String, Dialect, Form), Arc<[Deflated]>>,
 }
@@ -46,7 +49,9 @@ impl Documents {
         request: &Request<Body>,
         catalog: &Arc<Catalog>,
         kinds: &Published,
+        level: ApiLevel,
     ) -> Result<Response<Body>, Status> {
+        self.level = level;
         self.prune(catalog);
         let all: Vec<CustomKind> = kinds
             .values()
@@ -55,7 +60,7 @@ impl Documents {
             .collect();
         let path = request.uri().path().trim_matches('/');
         let (dialect, form, protobuf) = match path {
-            "openapi/v3" => return Ok(send(request, &Document::of(&index(kinds)))),
+            "openapi/v3" => return Ok(send(request, &Document::of(&index(kinds, level)))),
             "openapi/v2" => (Dialect::V2, accepted(request, &V2_FORMS)?, V2_PROTOBUF),
             _ => (Dialect::V3, accepted(request, &V3_FORMS)?, V3_PROTOBUF),
         };
@@ -64,7 +69,7 @@ impl Documents {
         } else {
             protobuf
         });
-        let hash = hash(&all);
+        let hash = hash(&all, level);
         let etag =
             HeaderValue::try_from(format!("\"{hash}{form:?}\"")).map_err(Status::internal)?;
         let body = |compressed| {
@@ -82,9 +87,10 @@ impl Documents {
     }
 
     fn v3(&mut self, kinds: &[CustomKind], form: Form) -> Arc<[Deflated]> {
+        let level = self.level;
         self.parts(kinds, Dialect::V3, form, || {
             let gvk = kinds[0].gvk();
-            let document = openapi::custom::v3(&gvk.group, &gvk.version, kinds);
+            let document = openapi::custom::v3(&gvk.group, &gvk.version, kinds, level);
             vec![match form {
                 Form::Json => document.to_string().into_bytes(),
                 Form::Protobuf => openapi::v3_protobuf(&document),
@@ -93,9 +99,10 @@ impl Documents {
     }
 
     fn v2(&mut self, kinds: &[CustomKind], form: Form) -> Vec<Arc<[Deflated]>> {
+        let level = self.level;
         let sources = [&[][..]].into_iter().chain(kinds.chunks(1));
         sources
-            .map(|kind| self.parts(kind, Dialect::V2, form, || v2_parts(kind, form)))
+            .map(|kind| self.parts(kind, Dialect::V2, form, || v2_parts(kind, form, level)))
             .collect()
     }
 
@@ -108,7 +115,7 @@ impl Documents {
     ) -> Arc<[Deflated]> {
         let parts = self
             .parts
-            .entry((hash(kinds), dialect, form))
+            .entry((hash(kinds, self.level), dialect, form))
             .or_insert_with(|| {
                 let mut deflater = Deflater::default();
                 build()
@@ -123,20 +130,26 @@ impl Documents {
         if std::mem::replace(&mut self.catalog, Arc::downgrade(catalog)).ptr_eq(&self.catalog) {
             return;
         }
-        let mut current = HashSet::from([hash(&[])]);
+        let mut current = HashSet::from([hash(&[], self.level)]);
         for kinds in published(catalog, None, None)
             .values()
             .flat_map(|versions| versions.values())
         {
-            current.extend(kinds.chunks(1).chain([&kinds[..]]).map(hash));
+            current.extend(
+                kinds
+                    .chunks(1)
+                    .chain([&kinds[..]])
+                    .map(|kinds| hash(kinds, self.level)),
+            );
         }
         self.parts.retain(|(hash, ..), _| current.contains(hash));
     }
 }
 
 /// Changes whenever the description of these kinds does, and is the same on all servers of a release.
-fn hash(kinds: &[CustomKind]) -> String {
+fn hash(kinds: &[CustomKind], level: ApiLevel) -> String {
     let mut digest = Sha256::new_with_prefix(env!("CARGO_PKG_VERSION"));
+    digest.update(level.to_string());
     for kind in kinds {
         let (definition, version) = (kind.definition(), &kind.version().name);
         digest.update(format!(
@@ -147,13 +160,12 @@ fn hash(kinds: &[CustomKind]) -> String {
     hex::encode_upper(digest.finalize())
 }
 
-fn index(kinds: &Published) -> Value {
-    let mut index = V3_INDEX.value();
+fn index(kinds: &Published, level: ApiLevel) -> Value {
+    let mut index = v3_index(level).value();
     for (group, versions) in kinds {
         for (version, kinds) in versions {
             let path = format!("apis/{group}/{version}");
-            index["paths"][&path] =
-                json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={}", hash(kinds))});
+            index["paths"][&path] = json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={}", hash(kinds, level))});
         }
     }
     index
@@ -161,9 +173,9 @@ fn index(kinds: &Published) -> Value {
 
 /// The parts of one custom kind or, without one, of the built-in document. In JSON they are the paths, the definitions
 /// and the document's end.
-fn v2_parts(kind: &[CustomKind], form: Form) -> Vec<Vec<u8>> {
+fn v2_parts(kind: &[CustomKind], form: Form, level: ApiLevel) -> Vec<Vec<u8>> {
     let mut document = if kind.is_empty() {
-        openapi::v2()
+        openapi::v2(level)
     } else {
         openapi::custom::v2_fragment(kind)
     };

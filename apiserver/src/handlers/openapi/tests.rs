@@ -7,7 +7,7 @@ use crate::http::request::empty;
 
 fn get(path: &str, accept: &str) -> Result<Response<Body>, Status> {
     let request = Request::get(path).header(ACCEPT, accept).body(empty());
-    serve(&request.expect("a request"))
+    serve(&request.expect("a request"), ApiLevel::LATEST)
 }
 
 /// The media type of the response, or the code of the error.

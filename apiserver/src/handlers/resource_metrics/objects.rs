@@ -6,8 +6,6 @@ use corten_json::{Value, json};
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use super::API_VERSION;
-
 /// For agents of the previous release, which do not report theirs.
 const WINDOW_DEFAULT_MILLIS: u32 = 10_000;
 
@@ -82,7 +80,7 @@ impl Stats {
     fn header(&self, kind: &str) -> Value {
         let seconds = f64::from(self.cpu.window_millis.unwrap_or(WINDOW_DEFAULT_MILLIS)) / 1000.0;
         json!({
-            "kind": kind, "apiVersion": API_VERSION, "metadata": {},
+            "kind": kind, "metadata": {},
             "timestamp": self.cpu.time.to_string(), "window": format!("{seconds}s"),
         })
     }

@@ -12,7 +12,7 @@ use super::{Operation, Review};
 use crate::access::authz::{Attributes, Authorizer as _, Decision};
 use crate::registry::Registry;
 
-const GROUP: &str = "certificates.k8s.io";
+pub(super) const GROUP: &str = "certificates.k8s.io";
 const RESOURCE: &str = "certificatesigningrequests";
 /// The superuser group.
 const MASTERS: &str = "system:masters";
@@ -38,7 +38,7 @@ pub(super) fn validate(
     }
 }
 
-fn signer(object: &Value) -> &str {
+pub(super) fn signer(object: &Value) -> &str {
     object.at("spec").text("signerName")
 }
 
@@ -52,22 +52,23 @@ fn restrict_subject(review: &Review<'_>, new: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Requires permission for `verb` on the signer or on `<domain>/*`.
+/// The names under which a role can grant a verb on a signer.
+pub(super) fn names_of(signer: &str) -> [String; 2] {
+    let domain = signer.split('/').next().unwrap_or_default();
+    [signer.to_owned(), format!("{domain}/*")]
+}
+
+/// Requires permission for `verb` on the signer.
 fn require(
     registry: &Registry,
     review: &Review<'_>,
     verb: &'static str,
     old: &Value,
 ) -> Result<(), Status> {
-    let authorizer = registry.authorizer();
     let signer = signer(old);
-    let domain = signer
-        .split_once('/')
-        .map(|(domain, _)| format!("{domain}/*"));
-    let names = [Some(signer.to_owned()), domain];
-    for name in names.iter().flatten() {
+    for name in &names_of(signer) {
         let attributes = Attributes::resource(&review.context.user, verb, GROUP, "signers");
-        if let Decision::Allow(_) = authorizer.authorize(&attributes.named(name)) {
+        if let Decision::Allow(_) = registry.authorizer().authorize(&attributes.named(name)) {
             return Ok(());
         }
     }

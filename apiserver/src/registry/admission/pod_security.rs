@@ -11,6 +11,7 @@ mod tests;
 
 use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
+use corten_api::level::ApiLevel;
 use corten_api::status::Status;
 use corten_json::Value;
 
@@ -124,7 +125,7 @@ fn check_policy(
     let Some((level, version)) = found.filter(|(level, _)| *level != Level::Privileged) else {
         return Ok(None);
     };
-    let violations = evaluate(level, &Pod::read(pod)?);
+    let violations = evaluate(level, &Pod::read(pod)?, registry.caches().level());
     Ok((!violations.is_empty())
         .then(|| format!("\"{}:{version}\": {}", level.name(), describe(&violations))))
 }
@@ -139,15 +140,15 @@ fn policy(labels: &Value, mode: &str) -> (Level, String) {
 }
 
 /// All violations, in upstream's order: baseline's by name, then restricted's.
-fn evaluate(level: Level, pod: &Pod) -> Vec<Violation> {
+fn evaluate(level: Level, pod: &Pod, api_level: ApiLevel) -> Vec<Violation> {
     match level {
         Level::Privileged => Vec::new(),
         Level::Baseline => {
-            let mut found = baseline::shared(pod);
+            let mut found = baseline::shared(pod, api_level);
             found.extend(baseline::replaced_by_restricted(pod));
             found.into_values().collect()
         }
-        Level::Restricted => baseline::shared(pod)
+        Level::Restricted => baseline::shared(pod, api_level)
             .into_values()
             .chain(restricted::all_of(pod))
             .collect(),

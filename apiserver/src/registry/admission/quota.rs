@@ -22,6 +22,8 @@ struct Charge<'a> {
     target: &'a Target,
     new: &'a Value,
     old: Option<&'a Value>,
+    /// The usage that depends on other objects.
+    extended: &'a Quantities,
     now: Timestamp,
 }
 
@@ -35,14 +37,21 @@ pub(super) async fn charge(
     if !is_charged(review, new, old) {
         return Ok(());
     }
+    let resized = without_stale_conditions(review, new, old);
+    let new = resized.as_ref().unwrap_or(new);
     let (target, now) = (review.target, review.context.now);
     let snapshot = registry.caches().builtin("", "resourcequotas").snapshot();
     let cached = snapshot.range(Some(&target.namespace), None);
     let mut cached: Vec<Value> = cached.map(|item| item.value()).collect();
+    let extended = match !cached.is_empty() && review.is("resource.k8s.io", "resourceclaims") {
+        true => extended_usage(registry, &target.namespace, new),
+        false => Quantities::new(),
+    };
     if !(Charge {
         target,
         new,
         old,
+        extended: &extended,
         now,
     })
     .apply(&mut cached)?
@@ -58,12 +67,31 @@ pub(super) async fn charge(
             target,
             new,
             old,
+            extended: &extended,
             now,
         }
         .apply(quotas)
     };
     registry.modify_batched(&quotas, Arc::new(change)).await?;
     Ok(())
+}
+
+fn extended_usage(registry: &Registry, namespace: &str, claim: &Value) -> Quantities {
+    let classes = registry
+        .caches()
+        .builtin("resource.k8s.io", "deviceclasses")
+        .snapshot();
+    let pods = registry.caches().builtin("", "pods").snapshot();
+    let resource_of = |class: &str| {
+        let class = classes.get("", class)?.value();
+        class
+            .at("spec")
+            .opt_text("extendedResourceName")
+            .map(str::to_owned)
+    };
+    quota::extended_usage_of_claim(claim, resource_of, |name| {
+        Some(pods.get(namespace, name)?.value())
+    })
 }
 
 impl Charge<'_> {
@@ -109,12 +137,27 @@ fn is_claim_status(review: &Review<'_>) -> bool {
         && review.operation == Operation::Update
 }
 
+/// A pod with a new size, without the node's verdict on the size before. That verdict decides which amounts count.
+fn without_stale_conditions(
+    review: &Review<'_>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Option<Value> {
+    old.filter(|old| review.is_resize() && old["spec"] != new["spec"])?;
+    let mut pod = new.clone();
+    pod.get_mut("status")?
+        .as_object_mut()?
+        .remove("conditions")?;
+    Some(pod)
+}
+
 /// The quota's usage with the charge added; `None` if it does not change.
 fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, Status> {
     let Charge {
         target,
         new,
         old,
+        extended,
         now,
     } = *charge;
     let descriptor = &target.descriptor;
@@ -126,7 +169,9 @@ fn used_after(charge: &Charge<'_>, quota: &Value) -> Result<Option<Quantities>, 
         if !quota::matches_scopes(quota.at("spec"), group, resource, object) {
             return Quantities::new();
         }
-        let all = quota::usage(group, resource, object, now).into_iter();
+        let all = quota::usage(group, resource, object, now)
+            .into_iter()
+            .chain(extended.clone());
         all.filter(|(name, _)| hard.contains_key(name)).collect()
     };
     let (after, before) = (usage(new), old.map(usage).unwrap_or_default());

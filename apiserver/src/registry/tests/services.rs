@@ -215,9 +215,16 @@ async fn ready_cidrs_are_allocated_from_and_existing_addresses_are_kept() {
             .contains("the provided network does not match the current range")
     );
     let made = range("more", "203.0.113.0/24");
-    api.create("networking.k8s.io", "servicecidrs", "", made)
+    api.create("networking.k8s.io", "servicecidrs", "", made.clone())
         .await;
     let ranges = Target::of("networking.k8s.io", "servicecidrs", "", "more").unwrap();
+    let mut status = ranges.clone();
+    status.subresource = "status".into();
+    let ready = made.to_string();
+    api.registry
+        .patch(&context, &status, PatchKind::Merge, ready.as_bytes())
+        .await
+        .unwrap();
     let known = || AddressPool::of(api.registry.caches(), "10.96.0.0/24".parse().unwrap()).unwrap();
     while !known().contains("203.0.113.10".parse().unwrap()) {
         tokio::time::sleep(Duration::from_millis(5)).await;

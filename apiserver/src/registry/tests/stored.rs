@@ -71,10 +71,10 @@ async fn a_field_of_a_later_release_does_not_fail_a_strict_write() {
     let api = TestApi::start().await;
     let target = Target::of("storage.k8s.io", "csidrivers", "", "d").unwrap();
     let driver = json!({"metadata": {"name": "d"}, "spec": {}});
-    let change = json!({"spec": {"preventPodSchedulingIfMissing": true}});
+    let change = json!({"spec": {"future": true}});
     let read = store(&api, &target, driver, change).await;
     for driver in [read.clone(), relabel(&api, &target, read).await] {
-        assert_eq!(driver["spec"].get("preventPodSchedulingIfMissing"), None);
+        assert_eq!(driver["spec"].get("future"), None);
     }
 }
 

@@ -4,6 +4,7 @@
 //! Other resources go to `rest`, or to `streaming` for stream subresources. Other paths go to `discovery`, `openapi` or the
 //! admin endpoints. An unknown path gets a 404 Status.
 
+use corten_api::level::ApiLevel;
 use corten_api::status::Status;
 use corten_json::json;
 use http::{Method, Request, Response};
@@ -103,17 +104,29 @@ impl FilterChain {
                 .await
                 .map(|body| body.map_err(|never| match never {}).boxed_unsync()));
         }
-        self.path(&request)
+        // Health checks and metrics must not wait for the store.
+        let first = request.uri().path().split('/').nth(1);
+        let describes_api = matches!(
+            first,
+            Some("" | "api" | "apis" | "openapi" | "version" | "statusz")
+        );
+        let level = match &self.publisher {
+            Some(publisher) if describes_api => publisher.level().await?,
+            _ => ApiLevel::LATEST,
+        };
+        self.path(&request, level)
     }
 
-    fn path(&self, request: &Request<Body>) -> Result<Response<Body>, Status> {
+    fn path(&self, request: &Request<Body>, level: ApiLevel) -> Result<Response<Body>, Status> {
         if request.method() != Method::GET && request.method() != Method::HEAD {
             return Err(Status::method_not_supported());
         }
         let path = request.uri().path();
         match path.trim_end_matches('/') {
-            "" => return Ok(respond::json(&json!({"paths": discovery::paths()}))),
-            "/version" => return Ok(respond::json(&version::document())),
+            "" => return Ok(respond::json(&json!({"paths": discovery::paths(level)}))),
+            "/version" => return Ok(respond::json(&version::document(level))),
+            "/statusz" => return self.zpages.statusz(request.headers(), level),
+            "/flagz" => return self.zpages.flagz(request.headers()),
             "/.well-known/openid-configuration" => return self.openid(request, true),
             "/openid/v1/jwks" => return self.openid(request, false),
             _ => {}
@@ -123,10 +136,10 @@ impl FilterChain {
             || path == "/apis"
             || path.starts_with("/apis/")
         {
-            return discovery::serve(request);
+            return discovery::serve(request, level);
         }
         if path.starts_with("/openapi/") {
-            return openapi::serve(request);
+            return openapi::serve(request, level);
         }
         let respond = self
             .admin

@@ -10,6 +10,7 @@ use crate::access::authn::Authenticator;
 use crate::access::authn::bearer::StaticTokens;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::handlers::streaming::Streaming;
+use crate::handlers::zpages::ZPages;
 use crate::objects::fake::Fake;
 
 /// Has no tokens, objects or agents, and uses one handler for REST and gRPC.
@@ -24,6 +25,7 @@ pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Par
         authorizer: Arc::clone(&authorizer),
         audit: audit::Log::default(),
         admin: AdminServer::new("test"),
+        zpages: ZPages::new(&corten_json::Value::Null),
         rest: Arc::clone(&handler),
         grpc: handler,
         publisher: None,

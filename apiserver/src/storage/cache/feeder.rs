@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
 use super::{Caches, Item, ResourceCache};
-use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision};
+use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision, level};
 
 /// Interval between bookmarks, from which watchers can resume.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(20);
@@ -165,7 +165,10 @@ fn is_stalled(before: Revision, now: Revision, current: Revision) -> bool {
 
 async fn load(caches: &Caches) -> Result<Revision, Error> {
     let started = Instant::now();
+    caches.store.raise_api_level(caches.level_min).await?;
     let revision = caches.store.current_revision().await?;
+    let stored = caches.store.get(level::KEY).await?;
+    caches.observe_level(stored.as_ref().map(|stored| &*stored.value));
     let loads: Vec<BoxFuture<'_, _>> = caches
         .by_prefix
         .values()
@@ -231,6 +234,10 @@ fn apply(caches: &Caches, changes: Vec<Change>) {
     };
     let mut changes = changes.into_iter().peekable();
     while let Some(change) = changes.next() {
+        if change.key == level::KEY {
+            caches.observe_level(change.value.and_then(Result::ok).as_deref());
+            continue;
+        }
         let (built_in, catalog) = (caches.by_key(&change.key), caches.catalog());
         let custom = built_in.map_or_else(|| catalog.by_key(&change.key), |_| None);
         let Some(cache) = built_in.or(custom.map(|objects| &objects.cache)) else {

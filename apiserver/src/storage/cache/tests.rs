@@ -441,3 +441,16 @@ fn a_name_is_looked_up_without_a_scan() {
     assert_eq!(candidates(Some("n"), Some("n/c")), "");
     assert_eq!(candidates(None, None), "abc", "each namespace may have one");
 }
+
+// A 504 became an ERROR event, after which a client that could have resumed listed everything again.
+#[tokio::test(start_paused = true)]
+async fn clients_of_a_loading_server_are_told_to_retry() {
+    let store = crate::storage::Endpoints::in_process(corten_store::memory::channel());
+    let caches = Caches::new(Store::new(store, None));
+    for error in [
+        caches.wait_for(Revision::new(5)).await.unwrap_err(),
+        caches.loaded_level().await.unwrap_err(),
+    ] {
+        assert_eq!(corten_api::status::Status::from(error).code(), 429);
+    }
+}

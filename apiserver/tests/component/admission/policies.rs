@@ -4,7 +4,7 @@ use super::*;
 use crate::harness::until;
 
 const VALIDATING: &str = "v1/validatingadmission";
-const MUTATING: &str = "v1beta1/mutatingadmission";
+const MUTATING: &str = "v1/mutatingadmission";
 
 fn policy(resource: &str, spec: Value) -> Value {
     with_spec(
@@ -503,4 +503,32 @@ async fn a_policy_sees_a_token_request_with_its_defaults() {
         409,
         "does not match the UID of the service account",
     );
+}
+
+#[tokio::test]
+async fn a_mutating_policy_is_one_object_in_both_versions() {
+    let api = start().await;
+    configure(
+        &api,
+        MUTATING,
+        policy("pods", mutation("Object{}")),
+        json!({}),
+    )
+    .await;
+    for (resource, name) in [("policies", "p"), ("policybindings", "b")] {
+        for version in ["v1beta1", "v1"] {
+            let all = format!("{GROUP}/{version}/mutatingadmission{resource}");
+            let label = json!({"metadata": {"labels": {"via": version}}});
+            let patched = expect(&patch(&api, &format!("{all}/{name}"), label).await, 200, "");
+            assert_eq!(
+                patched["apiVersion"],
+                format!("admissionregistration.k8s.io/{version}")
+            );
+            assert_eq!(patched["metadata"]["generation"], 1);
+            assert_eq!(
+                get(&api, &all).await["items"][0]["metadata"],
+                patched["metadata"]
+            );
+        }
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::conditions::find_true;
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
@@ -12,6 +13,7 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
 
 use super::behavior::{History, tolerated};
 use super::metric::{Reading, describe, evaluate};
@@ -22,6 +24,9 @@ use crate::autoscaler::targets::Workload;
 const ABLE: &str = "AbleToScale";
 const ACTIVE: &str = "ScalingActive";
 const LIMITED: &str = "ScalingLimited";
+const AT_ZERO: &str = "ScaledToZero";
+
+const BELOW_MINIMUM: &str = "Current number of replicas below Spec.MinReplicas";
 
 /// Reason and message.
 pub(super) type SelectorError = (&'static str, String);
@@ -47,15 +52,17 @@ pub(super) struct Decision {
     pub(super) status: HorizontalPodAutoscalerStatus,
     /// Type, reason and message.
     pub(super) events: Vec<(EventKind, String, String)>,
+    generation: Option<i64>,
     now: Timestamp,
 }
 
 impl Decision {
     pub(super) fn new(hpa: &Hpa, now: Timestamp) -> Self {
         Self {
-            spec: hpa.spec.clone().unwrap_or_default(),
+            spec: hpa.spec.clone(),
             status: hpa.status.clone().unwrap_or_default(),
             events: Vec::new(),
+            generation: hpa.metadata.generation,
             now,
         }
     }
@@ -69,7 +76,11 @@ impl Decision {
     }
 
     pub(super) fn needs_metrics(&self, workload: &Workload) -> bool {
-        (self.min()..=self.spec.max_replicas).contains(&workload.replicas)
+        match workload.replicas {
+            // A user who scales the target to zero turns autoscaling off.
+            0 => find_true(self.status.conditions.iter().flatten(), AT_ZERO).is_some(),
+            replicas => (self.min()..=self.spec.max_replicas).contains(&replicas),
+        }
     }
 
     /// Returns the change to write, whose result goes to [`Decision::rescaled`].
@@ -84,6 +95,7 @@ impl Decision {
         history.begin(from, self.now);
         self.status.current_replicas = Some(from).filter(|count| *count != 0);
         self.status.current_metrics = None;
+        self.status.observed_generation = self.generation;
         let (to, reason) = if self.needs_metrics(&observation.workload) {
             let proposed = self.propose(observation);
             let (proposal, metric) = proposed
@@ -92,6 +104,7 @@ impl Decision {
             let stable = self.stabilize(from, proposal, history);
             let reason = match stable > from {
                 true => format!("{metric} above target"),
+                false if from < self.min() => BELOW_MINIMUM.to_owned(),
                 false => "All metrics below target".to_owned(),
             };
             (self.limit(from, stable, history), reason)
@@ -100,10 +113,7 @@ impl Decision {
             self.set(ACTIVE, false, "ScalingDisabled", message);
             (0, String::new())
         } else if from < self.min() {
-            (
-                self.min(),
-                "Current number of replicas below Spec.MinReplicas".to_owned(),
-            )
+            (self.min(), BELOW_MINIMUM.to_owned())
         } else {
             (
                 self.spec.max_replicas,
@@ -115,6 +125,12 @@ impl Decision {
             return None;
         }
         Some(Rescale { from, to, reason })
+    }
+
+    /// The write that must precede a scale to zero. If it came afterwards and were lost, the target would stay there.
+    pub(super) fn announce_zero(&mut self, hpa: &Hpa) -> Action {
+        self.set_at_zero(true);
+        write_status(hpa, &self.status)
     }
 
     pub(super) fn rescaled(
@@ -135,6 +151,7 @@ impl Decision {
         self.status.last_scale_time = Some(Time(self.now));
         let message = format!("the HPA controller was able to update the target scale to {to}");
         self.set(ABLE, true, "SucceededRescale", &message);
+        self.set_at_zero(*to == 0);
         self.events
             .push((EventKind::Normal, "SuccessfulRescale".to_owned(), summary));
     }
@@ -146,10 +163,7 @@ impl Decision {
         };
         let mut plan = Plan::of(self.events.into_iter().map(event));
         if hpa.status.as_ref() != Some(&self.status) {
-            plan.push(Action::update_status(&Hpa {
-                status: Some(self.status),
-                ..hpa.clone()
-            }));
+            plan.push(write_status(hpa, &self.status));
         }
         plan
     }
@@ -246,7 +260,15 @@ impl Decision {
         let (lowest, highest) = history
             .reachable(&self.spec, current, self.now)
             .into_inner();
-        let size = wanted.clamp(lowest.max(self.min()), highest.min(self.spec.max_replicas));
+        // Only a target at zero is below the minimum here. With `behavior`, upstream does not report that as a limit.
+        let lowest = lowest.max(match self.spec.behavior {
+            Some(_) => self.min().min(current),
+            None => self.min(),
+        });
+        let size = match wanted < lowest {
+            true => lowest,
+            false => wanted.min(highest).min(self.spec.max_replicas),
+        };
         let (reason, why) = match size < wanted {
             _ if size == wanted => ("DesiredWithinRange", "within the acceptable range"),
             true if size == self.spec.max_replicas => {
@@ -270,7 +292,16 @@ impl Decision {
             reason,
             &format!("the desired replica count is {why}"),
         );
-        size
+        size.max(self.min())
+    }
+
+    fn set_at_zero(&mut self, holds: bool) {
+        let (reason, verb) = match holds {
+            true => (AT_ZERO, "scaled"),
+            false => ("NotScaledToZero", "did not scale"),
+        };
+        let message = format!("the HPA controller {verb} the workload to zero");
+        self.set(AT_ZERO, holds, reason, &message);
     }
 
     fn min(&self) -> i32 {
@@ -286,4 +317,14 @@ impl Decision {
         self.events
             .push((EventKind::Warning, reason.to_owned(), message.to_owned()));
     }
+}
+
+/// A patch, because a reconcile may write twice.
+fn write_status(hpa: &Hpa, status: &HorizontalPodAutoscalerStatus) -> Action {
+    let mut patch = json!({"metadata": {"uid": hpa.metadata.uid}, "status": status});
+    // Only a null removes a field.
+    patch["status"]["currentReplicas"] = json!(status.current_replicas);
+    patch["status"]["currentMetrics"] = json!(status.current_metrics);
+    patch["status"]["observedGeneration"] = json!(status.observed_generation);
+    Action::merge_status(hpa, patch)
 }

@@ -174,3 +174,41 @@ fn during_a_resize_the_actual_request_counts() {
         json!([{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]);
     assert_eq!(on_cpu(None, &pods, 1).size_after(0, &[500]), 2);
 }
+
+/// An autoscaler that wants one pod for each item of a queue, and may have none.
+fn on_queue(replicas: i32) -> Simulation {
+    let source = json!({"metric": {"name": "queue"}, "target": {"averageValue": "1"}});
+    let spec = json!({"minReplicas": 0, "maxReplicas": 20, "metrics": [{"type": "External", "external": source}]});
+    Simulation::new(&spec, &[], replicas)
+}
+
+fn size_for_queue(simulation: &mut Simulation, second: i64, length: &str) -> i32 {
+    simulation.step(&json!({"second": second, "readings": [[{"value": length}]]}));
+    simulation.replicas
+}
+
+#[test]
+fn a_target_leaves_zero_only_if_the_autoscaler_put_it_there() {
+    assert_eq!(size_for_queue(&mut on_queue(0), 0, "3"), 0);
+    let mut simulation = on_queue(1);
+    let steps = [(0, "0"), (301, "0"), (316, "0"), (331, "3")];
+    assert_eq!(
+        steps.map(|(second, length)| size_for_queue(&mut simulation, second, length)),
+        [1, 0, 0, 3]
+    );
+    simulation.replicas = 0;
+    assert_eq!(size_for_queue(&mut simulation, 346, "3"), 0);
+}
+
+#[test]
+fn a_raised_minimum_overrides_the_rate_limit_at_zero() {
+    for length in ["0", "15"] {
+        let mut simulation = on_queue(1);
+        assert_eq!(
+            [0, 301].map(|second| size_for_queue(&mut simulation, second, "0")),
+            [1, 0]
+        );
+        simulation.hpa.spec.min_replicas = Some(9);
+        assert_eq!(size_for_queue(&mut simulation, 316, length), 9);
+    }
+}

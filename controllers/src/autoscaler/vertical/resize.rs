@@ -59,7 +59,7 @@ pub(super) fn check(
     }
     let specs = horizontal
         .iter()
-        .filter_map(|hpa| hpa.spec.as_ref())
+        .map(|hpa| &hpa.spec)
         .filter(|spec| same(&spec.scale_target_ref));
     for metric in specs.flat_map(|spec| spec.metrics.iter().flatten()) {
         let of_pod = metric.resource.as_ref().map(|it| (None, &it.name));

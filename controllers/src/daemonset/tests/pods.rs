@@ -56,10 +56,7 @@ fn a_pod_is_made_for_its_node() {
 fn an_unlimited_toleration_replaces_a_timed_one() {
     let short = json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]);
     let set = set(json!({"spec": {"template": {"spec": {"tolerations": short}}}}));
-    let spec = set
-        .spec
-        .and_then(|spec| spec.template.spec)
-        .expect("a spec");
+    let spec = set.spec.template.spec.expect("a spec");
     let all = pod::tolerations(&spec);
     assert_eq!(all.len(), 6);
     assert_eq!(all[0].toleration_seconds, None);

@@ -12,9 +12,7 @@ fn stored(change: Value) -> StatefulSet {
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
         "status": {"phase": "Pending"},
     }]);
-    if let Some(spec) = &mut set.spec {
-        spec.volume_claim_templates = serde_json::from_value(template).expect("templates");
-    }
+    set.spec.volume_claim_templates = serde_json::from_value(template).expect("templates");
     set
 }
 
@@ -50,11 +48,9 @@ fn pod_owner(name: &str, uid: &str) -> Value {
 #[test]
 fn claims_come_before_their_pod() {
     let mut set = stored(json!({}));
-    if let Some(spec) = &mut set.spec {
-        let volumes = json!([{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]);
-        let template = spec.template.spec.get_or_insert_default();
-        template.volumes = serde_json::from_value(volumes).expect("volumes");
-    }
+    let volumes = json!([{"name": "data", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]);
+    let template = set.spec.template.spec.get_or_insert_default();
+    template.volumes = serde_json::from_value(volumes).expect("volumes");
     let plan = plan_of(&controller(set, vec![], vec![], vec![]));
     assert_eq!(
         summarize(&plan)[1..],
@@ -207,9 +203,7 @@ fn owners_follow_the_policy() {
     .enumerate()
     {
         let mut set = stored(policy(deleted, scaled));
-        if let Some(spec) = &mut set.spec {
-            spec.replicas = Some(replicas);
-        }
+        set.spec.replicas = Some(replicas);
         let about = format!("{number}: {deleted} {scaled} {replicas} {before}");
         let plan = plan(set, vec![mounting("web-0", "up")], vec![claim(0, before)]);
         let after = after.map(|owners| owners.into_iter().map(str::to_owned).collect());

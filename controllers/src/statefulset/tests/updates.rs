@@ -75,23 +75,18 @@ fn outdated_pods_are_replaced_highest_ordinal_first() {
 #[test]
 fn broken_pods_do_not_keep_the_update_from_a_parallel_set() {
     for (max, pods, expected) in [
-        // One by one, only the pods above count. Source: kube-controller-manager 1.34.3.
-        (1, of(&["r1:starting"; 3]), vec!["delete pods d/web-2"]),
+        // Outdated pods that are unavailable all go, whatever the limit.
         (
             1,
-            of(&["r1:starting", "r1:starting", "r2"]),
-            vec!["delete pods d/web-1"],
+            of(&["r1:starting", "r1:starting", "r2:starting"]),
+            vec!["delete pods d/web-1", "delete pods d/web-0"],
         ),
         (
             1,
             of(&["r1", "r1:starting", "r1"]),
-            vec!["delete pods d/web-2"],
+            vec!["delete pods d/web-1"],
         ),
-        (
-            1,
-            of(&["r1:starting", "r1:starting", "r2:starting"]),
-            vec![],
-        ),
+        (1, of(&["r2:starting", "r1", "r1"]), vec![]),
         (1, of(&["r1", "r1", "r1:going"]), vec![]),
         // With a higher limit, no available pod goes beyond it.
         (
@@ -102,7 +97,11 @@ fn broken_pods_do_not_keep_the_update_from_a_parallel_set() {
         (
             2,
             of(&["r1:starting"; 3]),
-            vec!["delete pods d/web-2", "delete pods d/web-1"],
+            vec![
+                "delete pods d/web-2",
+                "delete pods d/web-1",
+                "delete pods d/web-0",
+            ],
         ),
         (
             2,
@@ -244,4 +243,15 @@ fn a_terminating_set_counts_its_pods_after_its_revisions_are_gone() {
     let plan = plan_of(&controller(going, row(&["going"]), vec![], vec![]));
     assert!(summarize(&plan).is_empty());
     assert_eq!(status(&plan)["replicas"], 1);
+}
+
+#[test]
+fn an_on_delete_update_is_complete_once_all_pods_are_new_and_ready() {
+    for (last, current) in [("r1", "r1"), ("r2:starting", "r1"), ("r2", "r2")] {
+        let strategy = json!({"type": "OnDelete", "rollingUpdate": null});
+        let set =
+            set(json!({"spec": {"updateStrategy": strategy}, "status": {"currentRevision": "r1"}}));
+        let plan = plan(set, of(&["r2", "r2", last]));
+        assert_eq!(status(&plan)["currentRevision"], current, "{last}");
+    }
 }

@@ -1,4 +1,4 @@
-//! Raises the store's cluster level once an upgrade has soaked. Until then `helm rollback` finds data that it can read.
+//! Raises the store's cluster level and the API level once an upgrade has soaked. Until then `helm rollback` finds data that it can read.
 //!
 //! The keeper runs the same image as the store, so its own highest level is the one that the members are waiting for.
 
@@ -16,8 +16,10 @@ use crate::hosted::members::Connection;
 /// Keys in the state Secret: the level that all pods support, and since when (RFC 3339).
 const LEVEL: &str = "level";
 const SINCE: &str = "level-since";
+/// Without a quorum the store does not answer, and the other steps of a pass must still run.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Records that all store pods support `level`. Restarts of the same release do not reset the clock.
+/// Records that all store and API server pods support `level`. Restarts of the same release do not reset the clock.
 pub(super) fn start_soak(state: &mut Data, level: u32, now: Timestamp) {
     if state.insert(LEVEL.to_owned(), level.to_string()) != Some(level.to_string()) {
         state.insert(SINCE.to_owned(), now.to_string());
@@ -46,6 +48,10 @@ pub(super) async fn finalize_after(soak: Duration, state: &Data, store: &Connect
         })
         .await?;
         tracing::info!(cluster_level = level, "finalized the store's cluster level");
+    } else {
+        // A pass later, when the store's level keeps the previous release from starting.
+        let raised = corten_apiserver::raise_api_level(store.channel.clone());
+        tokio::time::timeout(RAISE_TIMEOUT, raised).await??;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -23,6 +23,7 @@ pub(super) struct Management {
     secrets: Api<Secret>,
     services: Api<Service>,
     sets: Api<StatefulSet>,
+    deployments: Api<Deployment>,
     pods: Api<Pod>,
 }
 
@@ -54,6 +55,7 @@ impl Management {
             secrets: Api::namespaced(client.clone(), &plane.namespace),
             services: Api::namespaced(client.clone(), &plane.namespace),
             sets: Api::namespaced(client.clone(), &plane.namespace),
+            deployments: Api::namespaced(client.clone(), &plane.namespace),
             pods: Api::namespaced(client, &plane.namespace),
             plane: plane.clone(),
         })
@@ -63,13 +65,26 @@ impl Management {
         Ok(self.services.get(&self.plane.object("api")).await?)
     }
 
+    /// Whether no API server has an earlier template.
+    pub(super) async fn api_rolled_out(&self) -> Result<bool> {
+        let found = self
+            .deployments
+            .get_opt(&self.plane.object("apiserver"))
+            .await?;
+        Ok(found.is_some_and(|it| {
+            let status = it.status.unwrap_or_default();
+            status.observed_generation == it.metadata.generation
+                && status.updated_replicas.unwrap_or(0) == status.replicas.unwrap_or(0)
+        }))
+    }
+
     pub(super) async fn store_set(&self) -> Result<StoreSet> {
         let set = self.sets.get(&self.plane.object("store")).await?;
         ensure!(
             set.metadata.deletion_timestamp.is_none(),
             "the store's StatefulSet is being deleted"
         );
-        let replicas = set.spec.and_then(|spec| spec.replicas).unwrap_or(1);
+        let replicas = set.spec.replicas.unwrap_or(1);
         let status = set.status.unwrap_or_default();
         let mut found = StoreSet {
             uid: set.metadata.uid.unwrap_or_default(),

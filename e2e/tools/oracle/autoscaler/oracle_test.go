@@ -54,9 +54,15 @@ var (
 //go:linkname reconcile k8s.io/kubernetes/pkg/controller/podautoscaler.(*HorizontalController).reconcileAutoscaler
 func reconcile(*podautoscaler.HorizontalController, context.Context, *autoscaling.HorizontalPodAutoscaler, string) error
 
+// The controller takes an autoscaler that was never enqueued for deleted.
+//
+//go:linkname enqueue k8s.io/kubernetes/pkg/controller/podautoscaler.(*HorizontalController).enqueueHPA
+func enqueue(*podautoscaler.HorizontalController, any)
+
 func TestOracle(t *testing.T) {
 	factory := informers.NewSharedInformerFactory(nil, 0)
 	controller := newController(t.Context(), factory)
+	enqueue(controller, &autoscaling.HorizontalPodAutoscaler{})
 	cache := factory.Core().V1().Pods().Informer().GetIndexer()
 	requests, responses := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	for number := 0; requests.More(); number++ {
@@ -74,6 +80,7 @@ func TestOracle(t *testing.T) {
 
 func run(controller *podautoscaler.HorizontalController, asked scenario, key string) (outcomes []outcome) {
 	start, hpa := time.Now(), &autoscaling.HorizontalPodAutoscaler{Spec: asked.Spec}
+	hpa.Generation = 1
 	for _, input = range asked.Steps {
 		time.Sleep(time.Until(start.Add(time.Duration(input.Second) * time.Second)))
 		output = outcome{Replicas: input.Replicas, Status: hpa.Status, Events: []string{}}

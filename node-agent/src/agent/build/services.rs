@@ -24,6 +24,7 @@ use crate::network::cni::{self, CniConfig, CniNetwork};
 use crate::network::{BridgeNetwork, NetworkConfig, Repair, RouteReconciler};
 use crate::traits::{ObjectSource, PodNetwork};
 use crate::volumes::Volumes;
+use crate::volumes::certificates::Certificates;
 use crate::volumes::csi::Storage;
 
 /// Maximum concurrent image pulls.
@@ -92,7 +93,11 @@ pub(super) async fn start(
     let objects: Arc<dyn ObjectSource> = objects;
     let services = Services {
         images,
-        volumes: Arc::new(Volumes::new(objects).with_storage(storage)),
+        volumes: Arc::new(
+            Volumes::new(objects)
+                .with_storage(storage)
+                .with_certificates(Certificates::new(client, recorder, stop)),
+        ),
         devices: Some(devices),
         network: network(config, node, recorder, stop).await?,
         cgroups: runtime.cgroups.clone(),

@@ -326,7 +326,7 @@ fn namespaces(inputs: &ContainerInputs<'_>, privileged: bool) -> Vec<LinuxNamesp
 }
 
 fn limits(inputs: &ContainerInputs<'_>, privileged: bool) -> LinuxResources {
-    let numbers = resources::of_container(inputs.container);
+    let numbers = resources::of_container(inputs.pod, inputs.container);
     let mut cpu = LinuxCpu::default();
     cpu.set_shares(Some(numbers.cpu_shares))
         .set_period(Some(resources::CPU_PERIOD_US))

@@ -1,7 +1,7 @@
 //! Requests and limits as cgroup numbers, and the OOM score. Pure.
 
 use corten_api::rules::qos::QosClass;
-use corten_api::rules::quantity;
+use corten_api::rules::quantity::{self, ResourceList};
 use corten_api::rules::resources::{Field, enforced_limit, of_containers, pod_request};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 
@@ -30,8 +30,43 @@ fn quota(milli: i64) -> i64 {
 }
 
 /// The numbers of one container.
-pub fn of_container(container: &Container) -> ContainerResources {
-    of_requirements(&container.resources.clone().unwrap_or_default())
+pub fn of_container(pod: &Pod, container: &Container) -> ContainerResources {
+    of_requirements(&effective(pod, container))
+}
+
+/// A container's resources with the limits that it inherits. A process sees only its own cgroup, and runtimes such as
+/// the JVM size themselves by that.
+pub fn effective(pod: &Pod, container: &Container) -> ResourceRequirements {
+    inherit(
+        container.resources.clone().unwrap_or_default(),
+        pod_limits(pod, &container.name),
+    )
+}
+
+/// The pod-level limits that a container can inherit. An ephemeral one gets none, because it is never resized.
+pub fn pod_limits(pod: &Pod, container: &str) -> ResourceList {
+    let spec = pod.spec.as_ref().filter(|spec| {
+        spec.ephemeral_containers
+            .iter()
+            .flatten()
+            .all(|it| it.name != container)
+    });
+    let mut limits = spec
+        .and_then(|it| it.resources.as_ref()?.limits.clone())
+        .unwrap_or_default();
+    limits.retain(|name, _| name == "cpu" || name == "memory");
+    limits
+}
+
+/// Adds those of `limits` that `own` lacks.
+pub fn inherit(mut own: ResourceRequirements, limits: ResourceList) -> ResourceRequirements {
+    for (name, limit) in limits {
+        own.limits
+            .get_or_insert_default()
+            .entry(name)
+            .or_insert(limit);
+    }
+    own
 }
 
 /// The huge pages that a container may have, in bytes, by their size as the runtime writes it (`2MB`).

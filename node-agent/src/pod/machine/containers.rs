@@ -10,6 +10,15 @@ use crate::probes::ProbeKind;
 
 impl PodMachine {
     pub(super) fn plan_containers(&mut self, now: Now) {
+        if !self.is_restarting_all() {
+            self.plan_init_and_apps(now);
+        }
+        for at in self.positions(ContainerKind::Ephemeral) {
+            self.plan_container(at, now);
+        }
+    }
+
+    fn plan_init_and_apps(&mut self, now: Now) {
         if !self.initialized {
             self.initialized = self.plan_init(now);
         } else {
@@ -21,9 +30,6 @@ impl PodMachine {
             for at in self.positions(ContainerKind::App) {
                 self.plan_container(at, now);
             }
-        }
-        for at in self.positions(ContainerKind::Ephemeral) {
-            self.plan_container(at, now);
         }
     }
 

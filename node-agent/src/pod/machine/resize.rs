@@ -12,9 +12,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use super::{PodMachine, SetupState};
 use crate::cgroup::GroupLimits;
 use crate::container::spec;
-use crate::container::spec::resources::of_pod;
+use crate::container::spec::resources::{effective, of_pod};
 use crate::pod::resize::{
     ContainerResize, ERROR, Pending, Progress, Verdict, is_sized, message, must_restart, same_size,
+    totals,
 };
 use crate::pod::types::{Action, Now};
 
@@ -30,6 +31,8 @@ pub struct Resize {
     pub progress: Option<Progress>,
     /// The limits of the pod cgroup; `None` if unknown.
     group: Option<GroupLimits>,
+    /// The pod's totals before the resize in progress.
+    before: Option<ResourceRequirements>,
     /// An attempt is in flight.
     working: bool,
     /// The allocation changed during the attempt, so its result is outdated.
@@ -53,6 +56,7 @@ impl Resize {
             pending: Pending::shown(pod),
             progress: Progress::shown(pod),
             group: Some(of_pod(pod, None)),
+            before: Progress::shown(pod).and_then(|_| pod.status.as_ref()?.resources.clone()),
             working: false,
             outdated: false,
             retry_at: Duration::ZERO,
@@ -86,6 +90,7 @@ impl PodMachine {
                 });
                 self.resize.retry_at = now.mono;
                 self.resize.outdated = self.resize.working;
+                self.resize.before.get_or_insert_with(|| totals(&self.pod));
                 self.pod = allocation.onto(&self.pod);
                 self.allocation = allocation;
                 for (_, container) in spec::containers(&self.pod) {
@@ -141,7 +146,14 @@ impl PodMachine {
         let grace = self.grace();
         for at in 0..self.containers.len() {
             let container = &self.containers[at];
-            if self.is_resized(at) && must_restart(&container.spec, &container.resources) {
+            if container.kind != spec::ContainerKind::Init
+                && self.is_resized(at)
+                && must_restart(
+                    &container.spec,
+                    &container.resources,
+                    &effective(&self.pod, &container.spec),
+                )
+            {
                 let name = container.name().to_owned();
                 let text = format!("Container {name} resize requires restart");
                 self.report(EventKind::Normal, "Killing", text, Some(&name));
@@ -155,7 +167,7 @@ impl PodMachine {
     fn is_resized(&self, at: usize) -> bool {
         let container = &self.containers[at];
         let stays = container.run().is_some_and(|run| run.stop.is_none());
-        let allocated = container.spec.resources.clone().unwrap_or_default();
+        let allocated = effective(&self.pod, &container.spec);
         stays && is_sized(container.kind) && !same_size(&container.resources, &allocated)
     }
 
@@ -192,11 +204,21 @@ impl PodMachine {
             container: container.name().to_owned(),
             attempt: container.restart_count,
             from: container.resources.clone(),
-            to: container.spec.resources.clone().unwrap_or_default(),
+            to: effective(&self.pod, &container.spec),
         }
     }
 
+    /// The value of `status.resources`, given the pod's allocated totals.
+    pub(crate) fn actual_totals(
+        &self,
+        allocated: &ResourceRequirements,
+    ) -> Option<ResourceRequirements> {
+        let actual = self.resize.before.as_ref().unwrap_or(allocated);
+        (*actual != ResourceRequirements::default()).then(|| actual.clone())
+    }
+
     fn resize_done(&mut self) {
+        self.resize.before = None;
         if let Some(progress) = self.resize.progress.take() {
             let text = message("completed", &self.pod, progress.generation, None);
             self.report(EventKind::Normal, "ResizeCompleted", text, None);

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 
 use super::{PodMachine, positive_seconds};
 use crate::container::spec::ContainerKind;
+use crate::container::spec::resources::effective;
 use crate::pod::backoff::Backoff;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
@@ -53,7 +54,7 @@ impl PodMachine {
             return;
         }
         container.state = State::Creating;
-        container.resources = container.spec.resources.clone().unwrap_or_default();
+        container.resources = effective(&self.pod, &container.spec);
         self.actions.push(Action::Start {
             container: name.to_owned(),
             attempt,
@@ -73,6 +74,10 @@ impl PodMachine {
             return;
         };
         let container = &mut self.containers[at];
+        // A restart of all containers abandons pulls, so a later one may have succeeded.
+        if !matches!(container.state, State::Pulling | State::Waiting { .. }) {
+            return;
+        }
         let image = container.spec.image.clone().unwrap_or_default();
         container.image_backoff.tried(now.mono);
         let delay = container.image_backoff.delay(now.mono);

@@ -81,3 +81,93 @@ fn a_container_stopped_by_a_probe_restarts_even_after_exit_code_0() {
         assert_eq!(fixture.phase(), phase, "{policy}");
     }
 }
+
+/// `i` has completed, `c` runs and restarts all when it fails, and the image of `d` is being pulled.
+fn restarting_all() -> Fixture {
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}});
+    let app = |name| json!({"name": name, "restartPolicy": "Never", "restartPolicyRules": [rule]});
+    let mut fixture = Fixture::ready(
+        json!({"restartPolicy": "Never", "initContainers": [{"name": "i"}], "containers": [app("c"), app("d")]}),
+    );
+    fixture.sandbox();
+    fixture.run("i", 0);
+    fixture.exit("i", 0, 0);
+    assert_eq!(fixture.run("c", 0), [pull("d")]);
+    fixture
+}
+
+fn holds(fixture: &mut Fixture, condition: &str) -> bool {
+    let status = fixture.status();
+    fixture.machine.remember(&status);
+    status
+        .conditions
+        .iter()
+        .flatten()
+        .any(|it| it.type_ == condition && it.status == "True")
+}
+
+fn image_of_d() -> Event {
+    Event::ImageReady {
+        container: "d".to_owned(),
+        image: Box::default(),
+        pulled: None,
+    }
+}
+
+#[test]
+fn all_containers_are_killed_before_the_first_starts_again() {
+    let mut fixture = restarting_all();
+    fixture.run("d", 0);
+    assert!(matches!(&fixture.exit("c", 0, 42)[..], [Action::Kill { id, .. }] if id == "d-0"));
+    assert_eq!(fixture.later(1), []);
+    assert!(holds(&mut fixture, "AllContainersRestarting"));
+    assert_eq!(
+        fixture.waiting(0).as_deref(),
+        Some("RestartingAllContainers")
+    );
+    assert_eq!(fixture.exit("d", 0, 137), [pull("i")]);
+    assert!(!holds(&mut fixture, "AllContainersRestarting"));
+    assert!(holds(&mut fixture, "Initialized"));
+    fixture.run("i", 1);
+    assert_eq!(fixture.exit("i", 1, 0), [pull("c")]);
+    fixture.run("c", 1);
+    assert_eq!(fixture.exit("c", 1, 42), [], "the second restart backs off");
+    assert_eq!(
+        fixture.machine.wake_at(fixture.now()),
+        Some(Duration::from_secs(10_011))
+    );
+    assert!(
+        matches!(&fixture.later(10)[..], [Action::Remove { .. }, Action::Remove { .. }, next] if *next == pull("i"))
+    );
+}
+
+#[test]
+fn a_pull_from_before_the_restart_of_all_starts_nothing() {
+    let mut fixture = restarting_all();
+    assert_eq!(fixture.exit("c", 0, 42), [pull("i")]);
+    assert_eq!(fixture.send(image_of_d()), []);
+}
+
+#[test]
+fn a_restart_of_all_waits_for_a_container_that_is_being_created() {
+    let mut fixture = restarting_all();
+    fixture.send(image_of_d());
+    assert_eq!(fixture.exit("c", 0, 42), []);
+    let failed = Event::CreateFailed {
+        container: "d".to_owned(),
+        attempt: 0,
+        reason: "CreateContainerError",
+        message: String::new(),
+    };
+    assert_eq!(fixture.send(failed), [pull("i")]);
+}
+
+#[test]
+fn a_deleted_pod_does_not_restart_all_containers() {
+    let mut fixture = restarting_all();
+    fixture.delete(30);
+    assert_eq!(
+        fixture.exit("c", 0, 143),
+        [Action::RemoveSandbox, Action::TeardownVolumes]
+    );
+}

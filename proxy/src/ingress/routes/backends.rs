@@ -234,7 +234,7 @@ fn candidates(
             .flatten()
             .find(|it| it.name.as_deref().unwrap_or_default() == port_name);
         let port = port.and_then(|it| u16::try_from(it.port?).ok());
-        found.extend(slice.endpoints.iter().filter_map(|endpoint| {
+        found.extend(slice.endpoints.iter().flatten().filter_map(|endpoint| {
             let address = SocketAddr::new(meant_ip(endpoint.addresses.first()?)?, port?);
             Some((address, endpoint.conditions.clone().unwrap_or_default()))
         }));

@@ -1,13 +1,17 @@
 //! On which nodes a pod's ResourceClaims are available or can be allocated.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules::devices::extended::Layout;
 use corten_api::rules::devices::{
-    CONSUMERS_MAX, PodClaim, allocation, consumers, has_finalizer, is_reserved_for,
+    CONSUMERS_MAX, PodClaim, allocation, binding, consumers, has_finalizer, is_reserved_for,
+    requested,
 };
 use corten_client::ObjectName;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
+use super::extended::Extended;
 use super::inventory::{Inventory, Nodes};
 use super::request::{self, Request};
 use super::search::Search;
@@ -30,9 +34,14 @@ pub enum Conflict {
     SearchLimit,
 }
 
-/// By slot, the conflict, or how far the node's devices are from the preferred alternatives.
+/// How a pod's claims fare on each node.
 #[derive(Clone, Debug)]
-pub struct Verdicts(Arc<[Result<usize, Conflict>]>);
+pub struct Verdicts {
+    /// The conflict, or how far the node's devices are from the preferred alternatives.
+    by_slot: Vec<Result<usize, Conflict>>,
+    /// The extended resources that a node need not advertise.
+    pub claimable: Vec<String>,
+}
 
 /// A pod's claims, ready to be checked against nodes.
 struct Demand<'d> {
@@ -59,36 +68,53 @@ impl Conflict {
 impl Verdicts {
     /// `None` for a pod without claims.
     pub fn of(cluster: &Cluster, pod: &PodInfo) -> Option<Self> {
-        if pod.device_claims.is_empty() {
+        if !pod.wants_devices() {
             return None;
         }
-        let each = Demand::of(&cluster.devices, pod).and_then(|demand| {
-            let mut search = Search::new(&demand.requests);
-            let verdicts =
-                cluster
-                    .nodes
+        let extended = Extended::of(&cluster.devices, pod);
+        if pod.device_claims.is_empty() && extended.claimable.is_empty() {
+            return None;
+        }
+        let mut slots_by_resources: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (slot, node) in cluster.nodes.iter().enumerate() {
+            slots_by_resources
+                .entry(extended.on(node))
+                .or_default()
+                .push(slot);
+        }
+        let mut by_slot = vec![Ok(0); cluster.nodes.len()];
+        for (resources, slots) in slots_by_resources {
+            let claim = extended.claim(&resources);
+            let checked = Demand::of(&cluster.devices, pod, claim.as_ref()).and_then(|demand| {
+                let mut search = Search::new(&demand.requests);
+                for slot in &slots {
+                    by_slot[*slot] = match demand.check(pod, cluster.node(*slot), &mut search) {
+                        Err(everywhere @ Conflict::Claim(_)) => return Err(everywhere),
+                        verdict => verdict,
+                    };
+                }
+                Ok(())
+            });
+            if let Err(conflict) = checked {
+                slots
                     .iter()
-                    .map(|node| match demand.check(pod, node, &mut search) {
-                        Err(everywhere @ Conflict::Claim(_)) => Err(everywhere),
-                        verdict => Ok(verdict),
-                    });
-            verdicts.collect()
-        });
-        Some(Self(each.unwrap_or_else(|conflict| {
-            vec![Err(conflict); cluster.nodes.len()].into()
-        })))
+                    .for_each(|slot| by_slot[*slot] = Err(conflict.clone()));
+            }
+        }
+        let claimable = extended.claimable.into_iter().map(str::to_owned).collect();
+        Some(Self { by_slot, claimable })
     }
 
     /// The conflict on a node, if any.
     pub fn check(&self, slot: usize) -> Option<Conflict> {
-        self.0[slot].clone().err()
+        self.by_slot[slot].clone().err()
     }
 
     /// Adds to the score of each candidate node that offers more preferred alternatives than the worst one.
     pub fn add_scores(&self, candidates: &[usize], totals: &mut [i64]) {
         let ranks = candidates
             .iter()
-            .map(|slot| self.0[*slot].clone().unwrap_or_default());
+            .map(|slot| self.by_slot[*slot].clone().unwrap_or_default());
         let (best, worst) = (
             ranks.clone().min().unwrap_or(0),
             ranks.clone().max().unwrap_or(0),
@@ -105,20 +131,25 @@ pub fn reservations(
     pod: &PodInfo,
     slot: usize,
 ) -> Result<Vec<Reservation>, Conflict> {
-    let demand = Demand::of(&cluster.devices, pod)?;
+    let (node, extended) = (cluster.node(slot), Extended::of(&cluster.devices, pod));
+    let resources = extended.on(node);
+    let extended_claim = extended.claim(&resources);
+    let demand = Demand::of(&cluster.devices, pod, extended_claim.as_ref())?;
     let mut search = Search::new(&demand.requests);
-    demand.check(pod, cluster.node(slot), &mut search)?;
+    demand.check(pod, node, &mut search)?;
     let each = demand.claims.iter().enumerate().map(|(position, claim)| {
         let picks: Vec<_> = search
             .picks
             .iter()
-            .copied()
             .filter(|pick| pick.alternative.claim == position)
+            .cloned()
             .collect();
-        let new = || request::allocation_of(claim.spec.devices.as_ref(), &picks);
+        let new = || request::allocation_of(requested(claim), &picks, &node.name);
+        let is_extended = extended_claim.iter().any(|it| Arc::ptr_eq(it, claim));
         Reservation {
             claim: Arc::clone(claim),
             allocation: allocation(claim).cloned().unwrap_or_else(new),
+            mappings: is_extended.then(|| Layout::new(&pod.device_requests, &resources).mappings),
         }
     });
     Ok(each.collect())
@@ -131,6 +162,7 @@ pub fn held_only_by(cluster: &Cluster, pod: &PodInfo) -> Vec<Arc<ResourceClaim>>
         .iter()
         .filter_map(|entry| usable(&cluster.devices, pod, entry).ok());
     claims
+        .chain(Extended::of(&cluster.devices, pod).existing)
         .filter(|claim| {
             has_finalizer(claim) && matches!(consumers(claim), [only] if only.uid == pod.uid)
         })
@@ -139,11 +171,19 @@ pub fn held_only_by(cluster: &Cluster, pod: &PodInfo) -> Vec<Arc<ResourceClaim>>
 }
 
 impl<'d> Demand<'d> {
-    fn of(devices: &'d Devices, pod: &PodInfo) -> Result<Self, Conflict> {
+    fn of(
+        devices: &'d Devices,
+        pod: &PodInfo,
+        extended: Option<&'d Arc<ResourceClaim>>,
+    ) -> Result<Self, Conflict> {
         let everywhere = |text: String| Conflict::Claim(text.into());
         let (mut claims, mut allocated, mut requests) = (Vec::new(), Vec::new(), Vec::new());
-        for entry in &pod.device_claims {
-            let claim = usable(devices, pod, entry).map_err(everywhere)?;
+        let named = pod
+            .device_claims
+            .iter()
+            .map(|entry| usable(devices, pod, entry));
+        for claim in named.chain(extended.map(|claim| available(devices, pod, claim))) {
+            let claim = claim.map_err(everywhere)?;
             if claims
                 .iter()
                 .any(|known: &&Arc<_>| Arc::ptr_eq(known, claim))
@@ -152,7 +192,7 @@ impl<'d> Demand<'d> {
             }
             if let Some(existing) = allocation(claim) {
                 allocated.push(Nodes::new(existing.node_selector.as_ref()));
-            } else if let Some(spec) = &claim.spec.devices {
+            } else if let Some(spec) = requested(claim) {
                 for wanted in spec.requests.iter().flatten() {
                     requests.push(
                         request::compile(devices, claims.len(), spec, wanted)
@@ -176,7 +216,7 @@ impl<'d> Demand<'d> {
     }
 
     fn check(
-        &self,
+        &'d self,
         pod: &PodInfo,
         node: &NodeInfo,
         search: &mut Search<'d>,
@@ -208,17 +248,31 @@ fn usable<'d>(
         .as_ref()
         .ok_or_else(|| format!("the ResourceClaim for {:?} is not created yet", entry.entry))?;
     let key = ObjectName::new(&pod.namespace, name);
-    let problem = match devices.claims.get(&key) {
-        None => "not found",
-        Some(claim) if claim.metadata.deletion_timestamp.is_some() => "is being deleted",
-        Some(claim) if !entry.accepts(claim, &pod.uid) => "was not created for this pod",
-        Some(claim)
-            if consumers(claim).len() >= CONSUMERS_MAX && !is_reserved_for(claim, &pod.uid) =>
-        {
-            "has too many consumers"
-        }
-        Some(_) if devices.assumed.contains_key(&key) => "is in the process of being allocated",
-        Some(claim) => return Ok(claim),
+    match devices.claims.get(&key) {
+        None => Err(format!("resourceclaim {name:?} not found")),
+        Some(claim) if entry.accepts(claim, &pod.uid) => available(devices, pod, claim),
+        Some(_) => Err(format!(
+            "resourceclaim {name:?} was not created for this pod"
+        )),
+    }
+}
+
+fn available<'d>(
+    devices: &Devices,
+    pod: &PodInfo,
+    claim: &'d Arc<ResourceClaim>,
+) -> Result<&'d Arc<ResourceClaim>, String> {
+    let (key, joins) = (ObjectName::of(&**claim), !is_reserved_for(claim, &pod.uid));
+    let problem = if claim.metadata.deletion_timestamp.is_some() {
+        "is being deleted"
+    } else if joins && consumers(claim).len() >= CONSUMERS_MAX {
+        "has too many consumers"
+    } else if joins && binding::failure(claim).is_some() {
+        "has a device that failed to bind"
+    } else if devices.assumed.contains_key(&key) {
+        "is in the process of being allocated"
+    } else {
+        return Ok(claim);
     };
-    Err(format!("resourceclaim {name:?} {problem}"))
+    Err(format!("resourceclaim {:?} {problem}", key.name))
 }

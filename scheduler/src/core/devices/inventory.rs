@@ -1,26 +1,40 @@
-//! The devices that each node can reach. Invariant: of a pool, only the newest generation counts, and only once all of
-//! its slices are there and its device names are unique.
+//! The devices that each node can reach, and what is left of them. Invariant: of a pool, only the newest generation counts,
+//! and only once all of its slices are there, its names are unique, and its devices consume only counters that exist.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use corten_api::quantity::Quantity;
+use corten_api::rules::devices::capacity::{amount, is_shared};
 use corten_api::rules::devices::selector::Selectable;
-use corten_api::rules::devices::{allocation, results};
+use corten_api::rules::devices::{DeviceId, allocation, id_of, results};
 use corten_api::rules::node_affinity::NodeTerm;
+use corten_api::rules::quantity::entries;
 use corten_api::rules::selector::LabelMap;
 use k8s_openapi::api::core::v1::NodeSelector;
-use k8s_openapi::api::resource::v1::{Device, ResourceSlice, ResourceSliceSpec};
+use k8s_openapi::api::resource::v1::{
+    Counter, Device, DeviceTaintRule, ResourceSlice, ResourceSliceSpec,
+};
 
 use super::Devices;
 
-/// Driver, pool and device name.
-pub(super) type DeviceId<'d> = (&'d str, &'d str, &'d str);
+/// Amounts by `set/counter`.
+type Counters = Vec<(String, Quantity)>;
 
-/// A ResourceSlice, prepared for selectors.
+/// A ResourceSlice, prepared for the search.
 #[derive(Clone, Debug)]
 pub(super) struct Slice {
     object: Arc<ResourceSlice>,
-    selectable: Vec<Selectable>,
+    prepared: Vec<Prepared>,
+    nodes: Nodes,
+    counters: Counters,
+}
+
+/// What is computed once for a device.
+#[derive(Clone, Debug)]
+pub(super) struct Prepared {
+    pub(super) selectable: Selectable,
+    pub(super) counters: Counters,
     nodes: Nodes,
 }
 
@@ -28,20 +42,31 @@ pub(super) struct Slice {
 #[derive(Clone, Debug)]
 pub(super) struct Nodes(Option<Vec<NodeTerm>>);
 
+/// What stored and assumed allocations hold of one device.
+#[derive(Default)]
+pub(super) struct Held<'d> {
+    whole: bool,
+    pub(super) capacity: BTreeMap<&'d str, Quantity>,
+}
+
 /// A device that a node can reach.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'d> {
     pub(super) id: DeviceId<'d>,
     pub(super) slice: &'d ResourceSliceSpec,
     pub(super) device: &'d Device,
-    pub(super) selectable: &'d Selectable,
-    pub(super) in_use: bool,
+    pub(super) prepared: &'d Prepared,
+    pub(super) held: Option<&'d Held<'d>>,
+    /// The position of its pool, and that pool's free counters.
+    pub(super) pool: usize,
+    pub(super) free: &'d HashMap<&'d str, Quantity>,
 }
 
 /// What one node can reach.
 #[derive(Default)]
 pub(super) struct Reachable<'d> {
     pub(super) devices: Vec<Candidate<'d>>,
+    pub(super) rules: &'d [&'d DeviceTaintRule],
     /// A pool is incomplete or invalid, so "all devices" is not defined.
     pub(super) partial: bool,
 }
@@ -49,28 +74,42 @@ pub(super) struct Reachable<'d> {
 /// A snapshot for one scheduling attempt.
 #[derive(Default)]
 pub(super) struct Inventory<'d> {
-    /// Current slices and whether their pool is usable, by `nodeName`. Those without one are under "".
-    slices: HashMap<&'d str, Vec<(&'d Slice, bool)>>,
-    in_use: HashSet<DeviceId<'d>>,
+    /// Current slices and the position of their pool, by `nodeName`. Those without one are under "".
+    slices: HashMap<&'d str, Vec<(&'d Slice, usize)>>,
+    /// The free counters of each pool; `None` if it is not usable.
+    pools: Vec<Option<HashMap<&'d str, Quantity>>>,
+    held: HashMap<DeviceId<'d>, Held<'d>>,
+    rules: Vec<&'d DeviceTaintRule>,
 }
 
 impl Slice {
     pub(super) fn new(object: &Arc<ResourceSlice>) -> Self {
         let spec = &object.spec;
+        let prepare = |device: &Device| {
+            let consumed = device.consumes_counters.iter().flatten();
+            Prepared {
+                selectable: Selectable::new(&spec.driver, device),
+                counters: consumed
+                    .flat_map(|it| counters(&it.counter_set, &it.counters))
+                    .collect(),
+                nodes: Nodes::new(device.node_selector.as_ref()),
+            }
+        };
+        let sets = spec.shared_counters.iter().flatten();
         Slice {
             object: object.clone(),
-            selectable: spec
-                .devices
-                .iter()
-                .flatten()
-                .map(|device| Selectable::new(&spec.driver, device))
-                .collect(),
+            prepared: spec.devices.iter().flatten().map(prepare).collect(),
             nodes: Nodes::new(spec.node_selector.as_ref()),
+            counters: sets
+                .flat_map(|it| counters(&it.name, &it.counters))
+                .collect(),
         }
     }
 
-    fn devices(&self) -> &[Device] {
-        self.object.spec.devices.as_deref().unwrap_or_default()
+    fn devices(&self) -> impl Iterator<Item = (DeviceId<'_>, &Device, &Prepared)> {
+        let spec = &self.object.spec;
+        let devices = spec.devices.iter().flatten().zip(&self.prepared);
+        devices.map(|(it, prepared)| ((&*spec.driver, &*spec.pool.name, &*it.name), it, prepared))
     }
 }
 
@@ -92,8 +131,35 @@ impl Nodes {
     }
 }
 
+impl Candidate<'_> {
+    /// Whether no part of it is left. Its driver may have begun or ceased to share it since it was allocated.
+    pub(super) fn is_taken(&self) -> bool {
+        self.held
+            .is_some_and(|held| held.whole || !is_shared(self.device))
+    }
+}
+
 impl<'d> Inventory<'d> {
     pub(super) fn new(devices: &'d Devices) -> Self {
+        let mut inventory = Inventory {
+            rules: devices.rules.values().map(|it| &**it).collect(),
+            ..Inventory::default()
+        };
+        let stored = devices
+            .claims
+            .values()
+            .filter_map(|claim| allocation(claim));
+        let allocated = stored
+            .chain(devices.assumed.values().map(|(_, assumed)| assumed))
+            .flat_map(results);
+        for result in allocated.filter(|result| result.admin_access != Some(true)) {
+            let held = inventory.held.entry(id_of(result)).or_default();
+            held.whole |= result.share_id.is_none();
+            for (name, share) in entries(result.consumed_capacity.as_ref()) {
+                let sum = held.capacity.entry(name).or_insert(Quantity::ZERO);
+                *sum = sum.plus(share);
+            }
+        }
         let mut pools: BTreeMap<(&str, &str), Vec<&Slice>> = BTreeMap::new();
         for slice in devices.slices.values() {
             let spec = &slice.object.spec;
@@ -102,69 +168,107 @@ impl<'d> Inventory<'d> {
                 .or_default()
                 .push(slice);
         }
-        let mut inventory = Inventory::default();
-        for mut pool in pools.into_values() {
+        for (position, mut pool) in pools.into_values().enumerate() {
             let newest = pool
                 .iter()
                 .map(|slice| slice.object.spec.pool.generation)
                 .max();
             pool.retain(|slice| Some(slice.object.spec.pool.generation) == newest);
-            let mut names = HashSet::new();
-            let usable = pool.iter().all(|slice| {
-                slice.object.spec.pool.resource_slice_count == pool.len() as i64
-                    && slice
-                        .devices()
-                        .iter()
-                        .all(|device| names.insert(&device.name))
-            });
+            inventory.pools.push(inventory.free_counters(&pool));
             for slice in pool {
                 let node = slice.object.spec.node_name.as_deref().unwrap_or_default();
                 inventory
                     .slices
                     .entry(node)
                     .or_default()
-                    .push((slice, usable));
+                    .push((slice, position));
             }
         }
-        let stored = devices
-            .claims
-            .values()
-            .filter_map(|claim| allocation(claim));
-        let allocated = stored
-            .chain(devices.assumed.values().map(|(_, assumed)| assumed))
-            .flat_map(results);
-        let exclusive = allocated.filter(|result| result.admin_access != Some(true));
-        inventory.in_use = exclusive
-            .map(|result| (&*result.driver, &*result.pool, &*result.device))
-            .collect();
         inventory
     }
 
-    pub(super) fn reachable(&self, node: &str, labels: &LabelMap) -> Reachable<'d> {
-        let mut reachable = Reachable::default();
+    /// `None` if the pool is incomplete or invalid.
+    fn free_counters(&self, pool: &[&'d Slice]) -> Option<HashMap<&'d str, Quantity>> {
+        let (mut free, mut sets, mut names) = (HashMap::new(), HashSet::new(), HashSet::new());
+        for &slice in pool {
+            let spec = &slice.object.spec;
+            let is_valid = spec.pool.resource_slice_count == pool.len() as i64
+                && spec
+                    .shared_counters
+                    .iter()
+                    .flatten()
+                    .all(|it| sets.insert(&it.name))
+                && spec
+                    .devices
+                    .iter()
+                    .flatten()
+                    .all(|it| names.insert(&it.name));
+            if !is_valid {
+                return None;
+            }
+            free.extend(
+                slice
+                    .counters
+                    .iter()
+                    .map(|(name, total)| (name.as_str(), *total)),
+            );
+        }
+        for (id, _, prepared) in pool.iter().flat_map(|slice| slice.devices()) {
+            let is_held = !prepared.counters.is_empty() && self.held.contains_key(&id);
+            for (name, consumed) in &prepared.counters {
+                let left = free.get_mut(name.as_str())?;
+                if is_held {
+                    *left = left.minus(*consumed);
+                }
+            }
+        }
+        Some(free)
+    }
+
+    pub(super) fn reachable(&'d self, node: &str, labels: &LabelMap) -> Reachable<'d> {
+        let mut reachable = Reachable {
+            rules: &self.rules,
+            ..Reachable::default()
+        };
         let slices = [node, ""]
             .into_iter()
             .filter_map(|key| self.slices.get(key))
             .flatten();
-        for &(slice, usable) in slices.filter(|(slice, _)| slice.nodes.contains(node, labels)) {
-            reachable.partial |= !usable;
-            let spec = &slice.object.spec;
-            for (device, selectable) in slice
-                .devices()
-                .iter()
-                .zip(&slice.selectable)
-                .filter(|_| usable)
-            {
-                let id = (&*spec.driver, &*spec.pool.name, &*device.name);
+        for &(slice, pool) in slices.filter(|(slice, _)| slice.nodes.contains(node, labels)) {
+            let mut devices = slice.devices().filter(|(_, device, prepared)| {
+                device.node_name.iter().all(|it| it == node)
+                    && prepared.nodes.contains(node, labels)
+            });
+            let slice = &slice.object.spec;
+            let Some(free) = &self.pools[pool] else {
+                reachable.partial |=
+                    slice.per_device_node_selection != Some(true) || devices.next().is_some();
+                continue;
+            };
+            for (id, device, prepared) in devices {
+                let held = self.held.get(&id);
                 reachable.devices.push(Candidate {
                     id,
-                    slice: spec,
+                    slice,
                     device,
-                    selectable,
-                    in_use: self.in_use.contains(&id),
+                    prepared,
+                    held,
+                    pool,
+                    free,
                 });
             }
         }
+        // A device that is ready is better than one that the pod must wait for.
+        reachable
+            .devices
+            .sort_by_key(|it| it.device.binding_conditions.is_some());
         reachable
     }
+}
+
+fn counters(set: &str, values: &BTreeMap<String, Counter>) -> Counters {
+    values
+        .iter()
+        .map(|(name, it)| (format!("{set}/{name}"), amount(&it.value)))
+        .collect()
 }

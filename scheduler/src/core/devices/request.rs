@@ -3,14 +3,16 @@
 use corten_api::rules::devices::refers_to;
 use corten_api::rules::devices::selector::Selector;
 use corten_api::rules::node_affinity::NAME_FIELD;
+use corten_api::rules::quantity::ResourceList;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceClaim,
-    DeviceClass, DeviceRequest, DeviceRequestAllocationResult, DeviceSelector,
+    DeviceClass, DeviceRequest, DeviceRequestAllocationResult, DeviceSelector, DeviceToleration,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::Devices;
-use super::search::Pick;
+use super::pick::Pick;
 
 /// The alternatives of one request, the preferred one first. `exactly` is a single alternative.
 pub(super) type Request<'d> = Vec<Alternative<'d>>;
@@ -27,8 +29,19 @@ pub(super) struct Alternative<'d> {
     /// `None` asks for all matching devices.
     pub(super) count: Option<usize>,
     pub(super) admin_access: bool,
-    /// The `matchAttribute` constraints that cover it, with their positions in the claim.
-    pub(super) constraints: Vec<(usize, &'d str)>,
+    pub(super) tolerations: &'d [DeviceToleration],
+    pub(super) capacity: Option<&'d ResourceList>,
+    /// Those that cover it.
+    pub(super) constraints: Vec<Constraint<'d>>,
+}
+
+/// An attribute in which the devices of some requests must all agree, or all differ.
+#[derive(PartialEq)]
+pub(super) struct Constraint<'d> {
+    /// In the claim.
+    position: usize,
+    pub(super) attribute: &'d str,
+    pub(super) distinct: bool,
 }
 
 /// Fails if a class is missing or a stored selector does not compile.
@@ -36,89 +49,117 @@ pub(super) fn compile<'d>(
     devices: &'d Devices,
     claim: usize,
     spec: &'d DeviceClaim,
-    request: &DeviceRequest,
+    request: &'d DeviceRequest,
 ) -> Result<Request<'d>, String> {
-    let alternative =
-        |name: String, class: &str, own: &Option<Vec<DeviceSelector>>, count: Option<i64>| {
-            let class = devices
-                .classes
-                .get(class)
-                .ok_or_else(|| format!("request {name}: device class {class} does not exist"))?;
-            let sources = class
-                .spec
-                .selectors
-                .iter()
-                .chain(own)
-                .flatten()
-                .filter_map(|selector| selector.cel.as_ref());
-            let selectors: Result<_, String> = sources
-                .map(|cel| Selector::compile(&cel.expression))
-                .collect();
-            let constraints = spec
-                .constraints
-                .iter()
-                .flatten()
-                .enumerate()
-                .filter(|(_, it)| covers(&it.requests, &name));
-            Ok(Alternative {
+    // The documented limit. Validation lets more pass, and each is copied into every result.
+    const TOLERATIONS_MAX: usize = 16;
+    // `exactly` and a subrequest are two types with the same fields.
+    macro_rules! alternative {
+        ($name:expr, $source:expr, $admin_access:expr) => {{
+            let (name, source) = ($name, $source);
+            let (class, selectors) =
+                selectors(devices, &source.device_class_name, &source.selectors)
+                    .map_err(|error| format!("request {name}: {error}"))?;
+            if source.tolerations.iter().flatten().count() > TOLERATIONS_MAX {
+                return Err(format!(
+                    "request {name}: more than {TOLERATIONS_MAX} tolerations"
+                ));
+            }
+            // Validation leaves the count at 0 exactly when the mode is `All`.
+            let count = source.count.filter(|count| *count > 0);
+            Alternative {
                 claim,
                 class,
-                selectors: selectors.map_err(|error| format!("request {name}: {error}"))?,
-                // Validation leaves the count at 0 exactly when the mode is `All`.
-                count: count
-                    .and_then(|count| count.try_into().ok())
-                    .filter(|count| *count > 0),
-                admin_access: request
-                    .exactly
-                    .as_ref()
-                    .is_some_and(|exactly| exactly.admin_access == Some(true)),
-                constraints: constraints
-                    .filter_map(|(position, it)| Some((position, it.match_attribute.as_deref()?)))
-                    .collect(),
+                selectors,
+                count: count.and_then(|count| count.try_into().ok()),
+                admin_access: $admin_access,
+                tolerations: source.tolerations.as_deref().unwrap_or_default(),
+                capacity: source.capacity.as_ref().and_then(|it| it.requests.as_ref()),
+                constraints: constraints(spec, &name),
                 name,
-            })
-        };
-    let exactly = request.exactly.iter().map(|it| {
-        alternative(
-            request.name.clone(),
-            &it.device_class_name,
-            &it.selectors,
-            it.count,
-        )
-    });
-    let listed = request.first_available.iter().flatten().map(|it| {
-        alternative(
-            format!("{}/{}", request.name, it.name),
-            &it.device_class_name,
-            &it.selectors,
-            it.count,
-        )
-    });
-    exactly.chain(listed).collect()
+            }
+        }};
+    }
+    let mut all = Vec::new();
+    if let Some(exactly) = &request.exactly {
+        let admin_access = exactly.admin_access == Some(true);
+        all.push(alternative!(request.name.clone(), exactly, admin_access));
+    }
+    for listed in request.first_available.iter().flatten() {
+        let name = format!("{}/{}", request.name, listed.name);
+        all.push(alternative!(name, listed, false));
+    }
+    Ok(all)
 }
 
-/// The `status.allocation` for the picks of one claim.
-pub(super) fn allocation_of(spec: Option<&DeviceClaim>, picks: &[Pick<'_>]) -> AllocationResult {
-    let results = picks.iter().map(
-        |Pick {
-             alternative,
-             candidate,
-         }| DeviceRequestAllocationResult {
-            request: alternative.name.clone(),
-            driver: candidate.slice.driver.clone(),
-            pool: candidate.slice.pool.name.clone(),
-            device: candidate.device.name.clone(),
-            admin_access: alternative.admin_access.then_some(true),
-            ..Default::default()
-        },
-    );
+fn selectors<'d>(
+    devices: &'d Devices,
+    class: &str,
+    own: &Option<Vec<DeviceSelector>>,
+) -> Result<(&'d DeviceClass, Vec<Selector>), String> {
+    let class = devices
+        .classes
+        .get(class)
+        .ok_or_else(|| format!("device class {class} does not exist"))?;
+    let lists = class.spec.iter().flat_map(|it| &it.selectors).chain(own);
+    let sources = lists.flatten().filter_map(|selector| selector.cel.as_ref());
+    let compiled = sources.map(|cel| Selector::compile(&cel.expression));
+    Ok((class, compiled.collect::<Result<_, _>>()?))
+}
+
+fn constraints<'d>(spec: &'d DeviceClaim, request: &str) -> Vec<Constraint<'d>> {
+    let all = spec.constraints.iter().flatten().enumerate();
+    let covering = all.filter(|(_, it)| covers(&it.requests, request));
+    let compiled = covering.filter_map(|(position, it)| {
+        Some(Constraint {
+            position,
+            attribute: it
+                .match_attribute
+                .as_deref()
+                .or(it.distinct_attribute.as_deref())?,
+            distinct: it.match_attribute.is_none(),
+        })
+    });
+    compiled.collect()
+}
+
+/// The `status.allocation` for the picks of one claim. The shell adds the time, and fills in the empty share IDs.
+pub(super) fn allocation_of(
+    spec: Option<&DeviceClaim>,
+    picks: &[Pick<'_>],
+    node: &str,
+) -> AllocationResult {
     let devices = DeviceAllocationResult {
-        results: non_empty(results.collect()),
+        results: non_empty(picks.iter().map(result_of).collect()),
         config: non_empty(configuration(spec, picks)),
     };
     AllocationResult {
         devices: Some(devices),
-        node_selector: node_selector(picks),
+        node_selector: node_selector(picks, node),
+        ..Default::default()
+    }
+}
+
+fn result_of(pick: &Pick<'_>) -> DeviceRequestAllocationResult {
+    let (alternative, device) = (pick.alternative, pick.candidate.device);
+    let share = pick.share.iter().flat_map(|share| share.iter());
+    let consumed = ResourceList::from_iter(
+        share.map(|(name, it)| ((*name).to_owned(), Quantity(it.to_string()))),
+    );
+    DeviceRequestAllocationResult {
+        request: alternative.name.clone(),
+        driver: pick.candidate.slice.driver.clone(),
+        pool: pick.candidate.slice.pool.name.clone(),
+        device: device.name.clone(),
+        admin_access: alternative.admin_access.then_some(true),
+        tolerations: non_empty(alternative.tolerations.to_vec()),
+        binding_conditions: device.binding_conditions.clone().and_then(non_empty),
+        binding_failure_conditions: device
+            .binding_failure_conditions
+            .clone()
+            .and_then(non_empty),
+        share_id: pick.share.as_ref().map(|_| String::new()),
+        consumed_capacity: Some(consumed).filter(|it| !it.is_empty()),
         ..Default::default()
     }
 }
@@ -146,7 +187,7 @@ fn configuration(
     };
     let mut all = Vec::new();
     for (class, requests) in classes {
-        let configs = class.spec.config.iter().flatten();
+        let configs = class.spec.iter().flat_map(|it| &it.config).flatten();
         all.extend(
             configs.map(|config| entry("FromClass", Some(requests.clone()), config.opaque.clone())),
         );
@@ -166,23 +207,31 @@ fn configuration(
     all
 }
 
-/// The nodes that reach all picked devices. A slice's selector has one term, so the terms can be joined.
-fn node_selector(picks: &[Pick<'_>]) -> Option<NodeSelector> {
+/// The nodes that reach all picked devices. Selectors of one term can be joined; any other ties the claim to `node`.
+fn node_selector(picks: &[Pick<'_>], node: &str) -> Option<NodeSelector> {
     let (mut labels, mut fields) = (Vec::new(), Vec::new());
-    let mut slices: Vec<_> = picks.iter().map(|pick| pick.candidate.slice).collect();
-    slices.dedup_by(|a, b| std::ptr::eq(*a, *b));
-    if let Some(node) = slices.iter().find_map(|slice| slice.node_name.clone()) {
+    let candidates = || picks.iter().map(|pick| pick.candidate);
+    let selectors = candidates().filter_map(|it| {
+        it.slice
+            .node_selector
+            .as_ref()
+            .or(it.device.node_selector.as_ref())
+    });
+    let mut selectors = Vec::from_iter(selectors);
+    selectors.dedup();
+    let is_local = candidates().any(|it| {
+        it.slice.node_name.is_some()
+            || it.device.node_name.is_some()
+            || it.device.binds_to_node == Some(true)
+    });
+    if is_local || selectors.iter().any(|it| it.node_selector_terms.len() != 1) {
         fields.push(NodeSelectorRequirement {
             key: NAME_FIELD.to_owned(),
             operator: "In".to_owned(),
-            values: Some(vec![node]),
+            values: Some(vec![node.to_owned()]),
         });
     } else {
-        for term in slices
-            .iter()
-            .flat_map(|slice| &slice.node_selector)
-            .flat_map(|it| &it.node_selector_terms)
-        {
+        for term in selectors.iter().flat_map(|it| &it.node_selector_terms) {
             labels.extend(term.match_expressions.iter().flatten().cloned());
             fields.extend(term.match_fields.iter().flatten().cloned());
         }

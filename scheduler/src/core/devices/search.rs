@@ -3,32 +3,27 @@
 
 use std::collections::HashMap;
 
-use corten_api::rules::devices::DEVICES_MAX;
-use corten_api::rules::devices::selector::attribute;
+use corten_api::rules::devices::{DEVICES_MAX, DeviceId};
 use corten_cel::{Budget, RUNTIME_BUDGET};
 
 use super::filter::Conflict;
-use super::inventory::{Candidate, DeviceId, Reachable};
+use super::inventory::{Candidate, Reachable};
+use super::pick::{Earlier, Pick};
 use super::request::{Alternative, Request};
 
 /// A step looks at one device. No other pod is scheduled meanwhile, so both limits are fractions of a second.
 const NODE_STEPS_MAX: usize = 200_000;
 const ATTEMPT_STEPS_MAX: usize = 5_000_000;
+/// Checking so many counters or shared capacities of a device takes about as long as a step.
+const AMOUNTS_PER_STEP: usize = 4;
 /// The devices of all claims of a pod. It bounds the recursion.
 const PICKS_MAX: usize = 256;
-
-/// A device chosen for a request.
-#[derive(Clone, Copy)]
-pub(super) struct Pick<'d> {
-    pub(super) alternative: &'d Alternative<'d>,
-    pub(super) candidate: Candidate<'d>,
-}
 
 /// The state of one scheduling attempt, shared by its nodes.
 pub(super) struct Search<'d> {
     requests: &'d [Request<'d>],
-    /// Selector results by claim, request name and device.
-    selected: HashMap<(usize, &'d str, DeviceId<'d>), bool>,
+    /// Whether a device suits a request, by claim, request name and device.
+    selected: HashMap<(usize, &'d str, DeviceId<'d>), Option<Pick<'d>>>,
     budget: Budget,
     steps: usize,
     step_limit: usize,
@@ -42,7 +37,6 @@ type Found = Result<Option<usize>, Conflict>;
 /// The request that is being filled.
 struct Goal<'g, 'd> {
     node: &'g Reachable<'d>,
-    alternative: &'d Alternative<'d>,
     later: &'d [Request<'d>],
 }
 
@@ -82,15 +76,8 @@ impl<'d> Search<'d> {
                 .count();
             let room = (DEVICES_MAX - in_claim).min(PICKS_MAX - self.picks.len());
             if (1..=room).contains(&count)
-                && let Some(ranks) = self.choose(
-                    &Goal {
-                        node,
-                        alternative,
-                        later,
-                    },
-                    &matching,
-                    count,
-                )?
+                && let Some(ranks) =
+                    self.choose(&Goal { node, later }, &Vec::from_iter(&matching), count)?
             {
                 return Ok(Some(rank + ranks));
             }
@@ -99,22 +86,20 @@ impl<'d> Search<'d> {
     }
 
     /// Tries each combination of `count` of the candidates once.
-    fn choose(&mut self, goal: &Goal<'_, 'd>, candidates: &[Candidate<'d>], count: usize) -> Found {
+    fn choose(&mut self, goal: &Goal<'_, 'd>, candidates: &[&Pick<'d>], count: usize) -> Found {
         if count == 0 {
             return self.satisfy(goal.node, goal.later);
         }
-        self.spend(candidates.len())?;
-        let pick = |candidate| Pick {
-            alternative: goal.alternative,
-            candidate,
-        };
-        let open: Vec<_> = candidates
-            .iter()
-            .copied()
-            .filter(|candidate| self.allows(pick(*candidate)))
-            .collect();
+        let amounts = candidates.iter().map(|it| {
+            it.alternative.constraints.len() * self.picks.len()
+                + it.candidate.prepared.counters.len()
+                + it.share.as_ref().map_or(0, |share| share.len())
+        });
+        self.spend(candidates.len() + amounts.sum::<usize>() / AMOUNTS_PER_STEP)?;
+        let earlier = Earlier::new(&self.picks);
+        let open = Vec::from_iter(candidates.iter().copied().filter(|it| earlier.allow(it)));
         for first in 0..(open.len() + 1).saturating_sub(count) {
-            self.picks.push(pick(open[first]));
+            self.picks.push(open[first].clone());
             if let Some(ranks) = self.choose(goal, &open[first + 1..], count - 1)? {
                 return Ok(Some(ranks));
             }
@@ -123,41 +108,11 @@ impl<'d> Search<'d> {
         Ok(None)
     }
 
-    /// Whether the device is free, and agrees with the earlier picks under each shared constraint.
-    fn allows(
-        &self,
-        Pick {
-            alternative,
-            candidate,
-        }: Pick<'d>,
-    ) -> bool {
-        let value = |of: &Candidate<'d>, name| attribute(&of.slice.driver, of.device, name);
-        let compatible = |earlier: &Pick<'d>| {
-            let (other, distinct) = (earlier.alternative, earlier.candidate.id != candidate.id);
-            if other.claim != alternative.claim {
-                return distinct || other.admin_access || alternative.admin_access;
-            }
-            let mut shared = alternative
-                .constraints
-                .iter()
-                .filter(|it| other.constraints.contains(it));
-            distinct
-                && shared
-                    .all(|(_, name)| value(&earlier.candidate, name) == value(&candidate, name))
-        };
-        (alternative.admin_access || !candidate.in_use)
-            && alternative
-                .constraints
-                .iter()
-                .all(|(_, name)| value(&candidate, name).is_some())
-            && self.picks.iter().all(compatible)
-    }
-
     fn matching(
         &mut self,
         node: &Reachable<'d>,
         alternative: &'d Alternative<'d>,
-    ) -> Result<Vec<Candidate<'d>>, Conflict> {
+    ) -> Result<Vec<Pick<'d>>, Conflict> {
         self.spend(node.devices.len())?;
         let mut matching = Vec::new();
         // Devices in use matter for "all": one of them makes it impossible.
@@ -165,15 +120,17 @@ impl<'d> Search<'d> {
         for candidate in node
             .devices
             .iter()
-            .filter(|candidate| with_used || !candidate.in_use)
+            .filter(|candidate| with_used || !candidate.is_taken())
         {
             let key = (alternative.claim, &*alternative.name, candidate.id);
-            let selected = match self.selected.get(&key) {
-                Some(known) => *known,
-                None => self.select(alternative, candidate)?,
-            };
-            self.selected.insert(key, selected);
-            matching.extend(selected.then_some(*candidate));
+            if let Some(known) = self.selected.get(&key) {
+                matching.extend(known.clone());
+                continue;
+            }
+            let selected = self.select(alternative, candidate)?.then_some(*candidate);
+            let pick = selected.and_then(|it| Pick::new(alternative, it, node.rules));
+            matching.extend(pick.clone());
+            self.selected.insert(key, pick);
         }
         Ok(matching)
     }
@@ -186,7 +143,7 @@ impl<'d> Search<'d> {
         let mut results = alternative
             .selectors
             .iter()
-            .map(|it| it.matches(candidate.selectable, &mut self.budget));
+            .map(|it| it.matches(&candidate.prepared.selectable, &mut self.budget));
         results.find(|result| *result != Ok(true)).unwrap_or(Ok(true)).map_err(|error| {
             let (request, (driver, pool, device)) = (&alternative.name, candidate.id);
             Conflict::Claim(format!("request {request}: CEL runtime error on device {driver}/{pool}/{device}: {error}").into())

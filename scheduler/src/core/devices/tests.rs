@@ -179,3 +179,87 @@ fn a_failing_selector_is_reported_instead_of_skipped() {
         "request fast: CEL runtime error on device d.io/a/a0: no such key: fast."
     );
 }
+
+#[test]
+fn a_tainted_device_needs_a_toleration_and_makes_all_impossible() {
+    let mut slice = slice("a", &[0, 0]);
+    slice["devices"][0]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]);
+    slice["devices"][1]["taints"] = json!([{"key": "k", "effect": "None"}]);
+    let (cluster, mut one) = (&mut cluster(&[slice]), claim(&[(1, "numa == 0")]));
+    let without_selector = json!({"taint": {"key": "r", "effect": "NoExecute"}});
+    cluster
+        .devices
+        .apply(Update::Rule(added("r", without_selector)));
+    assert_eq!(schedule(cluster, "all", &claim(&[(0, "numa == 0")])), FULL);
+    assert_eq!(
+        ["p", "q"].map(|it| schedule(cluster, it, &one)),
+        ["a1", FULL]
+    );
+    one["requests"][0]["exactly"]["tolerations"] = json!([{"key": "k"}]);
+    assert_eq!(schedule(cluster, "q", &one), "a0");
+}
+
+/// A pool with 4 cores in the set `gpu`. The "zone" of a device is how many of `set` it consumes.
+fn partitions(set: &str, sizes: &[i64]) -> [Value; 2] {
+    let cores = |count: i64| json!({"cores": {"value": count.to_string()}});
+    let mut slices = [slice("a", sizes), slice("a", &[])];
+    for (position, size) in sizes.iter().enumerate() {
+        slices[0]["devices"][position]["consumesCounters"] =
+            json!([{"counterSet": set, "counters": cores(*size)}]);
+    }
+    slices[1]["sharedCounters"] = json!([{"name": "gpu", "counters": cores(4)}]);
+    for slice in &mut slices {
+        slice["pool"]["resourceSliceCount"] = json!(2);
+    }
+    slices
+}
+
+#[test]
+fn partitions_never_consume_more_than_their_counters() {
+    let one = claim(&[(1, "numa > 0")]);
+    assert_eq!(
+        schedule(&mut cluster(&partitions("unknown", &[1])), "p", &one),
+        FULL
+    );
+    let cluster = &mut cluster(&partitions("gpu", &[4, 2, 3, 1, 1]));
+    assert_eq!(schedule(cluster, "p", &claim(&[(2, "numa > 0")])), "a1 a3");
+    assert_eq!(
+        ["q", "r"].map(|it| schedule(cluster, it, &one)),
+        ["a4", FULL]
+    );
+}
+
+#[test]
+fn shares_add_up_to_the_capacity_and_consume_counters_once() {
+    let mut slices = partitions("gpu", &[3, 1]);
+    for device in slices[0]["devices"].as_array_mut().unwrap() {
+        device["allowMultipleAllocations"] = json!(true);
+        device["capacity"] = json!({"memory": {"value": "3"}});
+    }
+    let mut two = claim(&[(1, "numa > 0"), (1, "numa < 9")]);
+    for request in two["requests"].as_array_mut().unwrap() {
+        request["exactly"]["capacity"] = json!({"requests": {"memory": "1"}});
+    }
+    let filling = &mut cluster(&slices);
+    assert_eq!(
+        ["p", "q", "r", "s"].map(|it| schedule(filling, it, &two)),
+        ["a0 a0", "a0 a1", "a1 a1", FULL]
+    );
+    two["constraints"] = json!([{"distinctAttribute": "d.io/numa"}]);
+    assert_eq!(schedule(&mut cluster(&slices), "p", &two), "a0 a1");
+}
+
+#[test]
+fn the_devices_of_a_claim_are_reached_by_one_node_and_ready_ones_come_first() {
+    let mut slice = slice("a", &[0; 4]);
+    (slice["nodeName"], slice["perDeviceNodeSelection"]) = (Value::Null, json!(true));
+    for (position, node) in ["b", "a", "b", "b"].iter().enumerate() {
+        slice["devices"][position]["nodeName"] = json!(node);
+    }
+    slice["devices"][0]["bindingConditions"] = json!(["Attached"]);
+    let (cluster, two) = (&mut cluster(&[slice]), claim(&[(2, "numa == 0")]));
+    assert_eq!(
+        ["p", "q"].map(|it| schedule(cluster, it, &two)),
+        ["a2 a3", FULL]
+    );
+}

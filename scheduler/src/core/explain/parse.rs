@@ -6,10 +6,11 @@ use corten_api::rules::quantity::base_units;
 use super::{Conflict, DETAILS_LEAD, DeviceConflict, Reason};
 
 /// The reasons whose text has no variable part.
-const PLAIN: [Reason; 17] = [
+const PLAIN: [Reason; 18] = [
     Reason::TooManyPods,
     Reason::Ports,
     Reason::NodeAffinity,
+    Reason::Features,
     Reason::Unschedulable,
     Reason::Affinity,
     Reason::AntiAffinity,

@@ -10,7 +10,7 @@ use corten_api::rules::storage::volume::NodeAffinity;
 use corten_api::rules::storage::{self, NO_PROVISIONER, claim, format_size, local, volume};
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::StorageClass;
+use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 
 use super::{Binding, PodClaim, Storage};
 use crate::core::cluster::Cluster;
@@ -27,6 +27,8 @@ pub enum Conflict {
     /// Too little capacity; for local volumes with the needed and the free bytes.
     NoSpace(Option<(i64, i64)>),
     Limit,
+    /// The node lacks a driver that has `preventPodSchedulingIfMissing`. Has the message.
+    NoDriver(Arc<str>),
     /// Another pod uses a ReadWriteOncePod claim.
     InUse,
 }
@@ -41,10 +43,12 @@ pub struct Verdicts {
 }
 
 /// A pod's claims, resolved.
-struct Demand<'a> {
-    storage: &'a Storage,
+pub(super) struct Demand<'a> {
+    pub(super) storage: &'a Storage,
     pod: &'a PodInfo,
     bound: Vec<NodeAffinity>,
+    /// The drivers that a node must have.
+    drivers: Vec<&'a str>,
     /// Smallest first, so that a small claim does not leave a large one without its volume.
     unbound: Vec<Unbound<'a>>,
     /// The bytes of local volumes that are being provisioned, by node.
@@ -64,7 +68,7 @@ impl Conflict {
     /// The text in the summary; tools match upstream's.
     pub fn text(&self) -> &str {
         match self {
-            Self::Claim(text) => text,
+            Self::Claim(text) | Self::NoDriver(text) => text,
             Self::Affinity => "node(s) didn't match PersistentVolume's node affinity",
             Self::NoVolume => "node(s) didn't find available persistent volumes to bind",
             Self::NoSpace(_) => "node(s) did not have enough free storage",
@@ -87,6 +91,7 @@ impl Conflict {
             Self::Claim(_) | Self::InUse => "claim".to_owned(),
             Self::Affinity => "volume node affinity".to_owned(),
             Self::NoVolume => "no volume".to_owned(),
+            Self::NoDriver(_) => "no CSI driver".to_owned(),
             Self::Limit => "too many volumes".to_owned(),
         }
     }
@@ -159,7 +164,7 @@ pub fn bindings(cluster: &Cluster, pod: &PodInfo, slot: usize) -> Vec<Binding> {
 }
 
 impl<'a> Demand<'a> {
-    fn of(storage: &'a Storage, pod: &'a PodInfo) -> Result<Self, String> {
+    pub(super) fn of(storage: &'a Storage, pod: &'a PodInfo) -> Result<Self, String> {
         let (mut bound, mut unbound) = (Vec::new(), Vec::new());
         for used in &pod.claims {
             let claim = usable_claim(storage, pod, used)?;
@@ -201,10 +206,19 @@ impl<'a> Demand<'a> {
             bound,
             unbound,
             promised,
+            drivers: pod
+                .claims
+                .iter()
+                .filter_map(|it| required_driver(storage, it))
+                .collect(),
         })
     }
 
-    fn on(&self, node: &NodeInfo) -> Result<Vec<Binding>, Conflict> {
+    pub(super) fn has_unbound(&self) -> bool {
+        !self.unbound.is_empty()
+    }
+
+    pub(super) fn on(&self, node: &NodeInfo) -> Result<Vec<Binding>, Conflict> {
         let (name, labels) = (
             node.name.as_str(),
             &node.spec.as_ref().ok_or(Conflict::Affinity)?.labels,
@@ -255,17 +269,33 @@ impl<'a> Demand<'a> {
                 volume: found.map(|(it, _)| Arc::clone(it)),
             });
         }
+        self.check_drivers(name)?;
         self.check_limits(node)?;
         Ok(bindings)
     }
 
-    fn check_pool(&self, node: &str, needed: i64) -> Result<(), Conflict> {
+    fn check_drivers(&self, node: &str) -> Result<(), Conflict> {
+        let is_installed = |name: &str| {
+            self.storage
+                .nodes
+                .get(node)
+                .is_some_and(|it| it.spec.drivers.iter().any(|it| it.name == name))
+        };
+        match self.drivers.iter().find(|name| !is_installed(name)) {
+            Some(name) => Err(Conflict::NoDriver(
+                format!("{name} CSI driver is not installed on the node").into(),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// In bytes; `None` if the node offers no local volumes.
+    pub(super) fn free_in_pool(&self, node: &str) -> Option<i64> {
         let (pool, size) = self
             .storage
             .nodes
             .get(node)
-            .and_then(|it| local::pool(it))
-            .ok_or(Conflict::NoSpace(None))?;
+            .and_then(|it| local::pool(it))?;
         let taken: i128 = self
             .storage
             .reserved
@@ -273,7 +303,11 @@ impl<'a> Demand<'a> {
             .into_iter()
             .chain(self.promised.get(node))
             .sum();
-        let free = i64::try_from(i128::from(size) - taken).unwrap_or(0).max(0);
+        Some(i64::try_from(i128::from(size) - taken).unwrap_or(0).max(0))
+    }
+
+    fn check_pool(&self, node: &str, needed: i64) -> Result<(), Conflict> {
+        let free = self.free_in_pool(node).ok_or(Conflict::NoSpace(None))?;
         if needed <= free {
             Ok(())
         } else {
@@ -290,21 +324,31 @@ impl<'a> Demand<'a> {
     ) -> Result<(), Conflict> {
         let driver = self.storage.drivers.get(&class.provisioner);
         let fits = driver.is_none_or(|it| it.spec.storage_capacity != Some(true))
-            || self.storage.capacities.values().any(|it| {
-                let largest = it.maximum_volume_size.as_ref().or(it.capacity.as_ref());
-                class.metadata.name.as_ref() == Some(&it.storage_class_name)
-                    && it
-                        .node_topology
-                        .as_ref()
-                        .is_some_and(|nodes| selects(nodes, Some(labels)))
-                    && largest.and_then(|size| quantity::whole(&size.0))
-                        >= Some(claim::requested(claim))
-            });
+            || self.fitting(claim, class, labels).next().is_some();
         if fits {
             Ok(())
         } else {
             Err(Conflict::NoSpace(None))
         }
+    }
+
+    /// The published capacities that have room for a claim on a node with these labels.
+    pub(super) fn fitting(
+        &self,
+        claim: &PersistentVolumeClaim,
+        class: &StorageClass,
+        labels: &LabelMap,
+    ) -> impl Iterator<Item = &Arc<CSIStorageCapacity>> {
+        self.storage.capacities.values().filter(move |it| {
+            let largest = it.maximum_volume_size.as_ref().or(it.capacity.as_ref());
+            class.metadata.name.as_ref() == Some(&it.storage_class_name)
+                && it
+                    .node_topology
+                    .as_ref()
+                    .is_some_and(|nodes| selects(nodes, Some(labels)))
+                && largest.and_then(|size| quantity::whole(&size.0))
+                    >= Some(claim::requested(claim))
+        })
     }
 
     /// Counts distinct volumes, including those that no pod uses but that are not detached yet.
@@ -394,6 +438,20 @@ impl<'a> Unbound<'a> {
             reserved,
         }
     }
+}
+
+fn required_driver<'a>(storage: &'a Storage, used: &PodClaim) -> Option<&'a str> {
+    let claim = storage.claims.get(&used.name)?;
+    let name = match claim::volume_name(claim) {
+        Some(name) => &volume::csi(storage.volumes.get(name)?)?.driver,
+        None => &storage.class_of(claim)?.provisioner,
+    };
+    storage
+        .drivers
+        .get(name)?
+        .spec
+        .prevent_pod_scheduling_if_missing?
+        .then_some(name)
 }
 
 fn usable_claim<'a>(

@@ -190,3 +190,53 @@ fn claims_that_are_missing_unbound_or_in_exclusive_use_hold_a_pod_back() {
     cluster.remove_pod("0");
     assert_eq!(schedule(cluster, "00"), node);
 }
+
+#[test]
+fn the_node_with_most_free_storage_wins() {
+    for (large, small) in [("a", "b"), ("b", "a")] {
+        for driver in [local::DRIVER, "example.com"] {
+            let cluster = &mut cluster(driver, "ReadWriteOnce");
+            add(
+                cluster,
+                Update::Driver,
+                driver,
+                json!({"spec": {"storageCapacity": true}}),
+            );
+            for (node, size) in [(large, "10Gi"), (small, "2Gi")] {
+                add(
+                    cluster,
+                    Update::Node,
+                    node,
+                    json!({"metadata": {"annotations": {local::POOL: node, local::POOL_SIZE: size}}}),
+                );
+                let nodes = json!({"matchLabels": {"kubernetes.io/hostname": node}});
+                add(
+                    cluster,
+                    Update::Capacity,
+                    node,
+                    json!({"storageClassName": "s", "capacity": size, "nodeTopology": nodes}),
+                );
+            }
+            assert_eq!(schedule(cluster, "0"), large, "{driver}");
+        }
+    }
+}
+
+#[test]
+fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
+    let cluster = &mut cluster("d", "ReadWriteOnce");
+    add(
+        cluster,
+        Update::Driver,
+        "d",
+        json!({"spec": {"preventPodSchedulingIfMissing": true}}),
+    );
+    refused(cluster, "0", "2 d CSI driver is not installed on the node");
+    add(
+        cluster,
+        Update::Node,
+        "b",
+        json!({"spec": {"drivers": [{"name": "d"}]}}),
+    );
+    assert_eq!(schedule(cluster, "0"), "b");
+}

@@ -71,7 +71,7 @@ pub(super) fn validate(root: &Value, path: &Path<'_>, errors: &mut Errors) {
     require_declared(root, root, path, path, errors);
     // Rules have types only in a structural schema.
     if errors.len() == before {
-        for error in validation_rules::check_schema(root, path) {
+        for error in validation_rules::check_schema(root, path, errors.level()) {
             errors.push(error);
         }
     }

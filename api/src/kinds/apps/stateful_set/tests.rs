@@ -231,9 +231,9 @@ fn most_of_the_spec_is_immutable() {
         let new = with(stateful_set(), pointer, value);
         let errors = update(&StatefulSet, new, stateful_set());
         assert_eq!(errors.len(), 1, "{errors:?}");
-        assert!(errors[0].starts_with(
-            "spec: Forbidden: updates to statefulset spec for fields other than 'replicas', 'ordinals',"
-        ));
+        let field = pointer.split('/').nth(2).unwrap();
+        assert!(errors[0].starts_with(&format!("spec.{field}: Invalid value: ")));
+        assert!(errors[0].ends_with(": field is immutable"));
     }
 }
 

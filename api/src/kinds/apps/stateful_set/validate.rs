@@ -6,22 +6,19 @@ use corten_json::{Value, json};
 
 use super::claim;
 use crate::field::{Errors, Path};
-use crate::json::{Get, keep, object_at, remove, same, set};
+use crate::json::{Get, object_at, remove, set};
 use crate::kinds::apps::workload::{
     is_zero, validate_int_or_percent, validate_non_negative, validate_selector,
     validate_selector_matches, validate_template_life, validate_template_spec,
 };
+use crate::strategy::immutable;
 use crate::validation::names;
 
-/// The fields of the spec that an update may change.
-const CHANGEABLE: &[&str] = &[
-    "replicas",
-    "template",
-    "updateStrategy",
-    "minReadySeconds",
-    "ordinals",
-    "revisionHistoryLimit",
-    "persistentVolumeClaimRetentionPolicy",
+const IMMUTABLE: &[&str] = &[
+    "selector",
+    "volumeClaimTemplates",
+    "serviceName",
+    "podManagementPolicy",
 ];
 
 /// How much of a spec is validated. Objects stored before a check was added must remain updatable.
@@ -37,7 +34,7 @@ pub(super) enum Depth {
 
 /// Checks an update.
 pub(super) fn change(new: &Value, old: &Value, errors: &mut Errors) {
-    let mut before = Errors::new();
+    let mut before = Errors::at(errors.level());
     spec(old, Depth::Update, &mut before);
     let depth = if before.is_empty() {
         Depth::Update
@@ -45,16 +42,9 @@ pub(super) fn change(new: &Value, old: &Value, errors: &mut Errors) {
         Depth::UpdateOfBroken
     };
     spec(new, depth, errors);
-    let mut rest = new.clone();
-    for key in CHANGEABLE {
-        keep(&mut rest, old, key);
-    }
-    if !same(&rest, old) {
-        errors.forbidden(
-            &Path::new("spec"),
-            "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', \
-             'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden",
-        );
+    let path = Path::new("spec");
+    for key in IMMUTABLE {
+        immutable(new.at(key), old.at(key), &path.child(key), errors);
     }
 }
 

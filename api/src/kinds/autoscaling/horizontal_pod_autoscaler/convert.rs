@@ -11,7 +11,7 @@ use corten_json::{Map, Value, json};
 use self::metrics::{METRICS, STATUSES, from_v1, into_v1};
 use super::{DEFAULT_CPU_PERCENT, DESCRIPTOR as V2, cpu_utilization, v1};
 use crate::decode::{self, FieldValidation};
-use crate::json::{Get, object_at, remove, set};
+use crate::json::{Get, keep, object_at, remove, set};
 use crate::meta::GroupVersionKind;
 use crate::strategy::ResourceDescriptor;
 
@@ -33,7 +33,14 @@ const ANNOTATIONS: [&str; 6] = [
 const SPEC: &[&str] = &["scaleTargetRef", "minReplicas", "maxReplicas"];
 const STATUS: &[&str] = &["observedGeneration", "lastScaleTime"];
 /// The fields of a condition.
-const CONDITION: &[&str] = &["type", "status", "lastTransitionTime", "reason", "message"];
+const CONDITION: &[&str] = &[
+    "type",
+    "status",
+    "lastTransitionTime",
+    "reason",
+    "message",
+    "observedGeneration",
+];
 
 /// Takes the annotations out that only the older version has.
 pub(super) fn drop_annotations(object: &mut Value) {
@@ -189,6 +196,7 @@ fn condition_into_v1(condition: &Value) -> Value {
             set(&mut older, optional, condition.text(optional));
         }
     }
+    keep(&mut older, condition, "observedGeneration");
     older
 }
 

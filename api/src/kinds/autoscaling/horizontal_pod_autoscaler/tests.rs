@@ -1,7 +1,7 @@
 //! Tests of autoscaler defaults, validation, printing and conversion.
 
 use super::*;
-use crate::field::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, create_at, update, with};
 use crate::strategy::Operation;
 
 const V1: &dyn Strategy = v1::DESCRIPTOR.strategy;
@@ -95,7 +95,6 @@ fn mistakes_in_the_spec_are_named() {
             "/spec/minReplicas",
             json!(0),
             vec![
-                "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1",
                 "spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to \
                  zero replicas",
             ],
@@ -242,7 +241,6 @@ fn updates_tolerate_existing_invalid_values() {
     assert_eq!(
         update(&HorizontalPodAutoscaler, odd, autoscaler()),
         [
-            "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1",
             "spec.scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify API group",
         ]
     );
@@ -436,4 +434,36 @@ fn the_older_version_keeps_spec_and_status_apart() {
     V1.encode_for_storage(&mut new);
     assert_eq!(new["spec"], stored()["spec"]);
     assert_eq!(new["status"].get("conditions"), None);
+}
+
+#[test]
+fn scaling_to_zero_needs_level_37() {
+    let source = json!({"metric": {"name": "q"}, "target": {"type": "Value", "value": "1"}});
+    let mut object = with_metric(json!({"type": "External", "external": source}));
+    object["spec"]["minReplicas"] = json!(0);
+    assert_eq!(create(&HorizontalPodAutoscaler, object.clone()), [""; 0]);
+    assert_eq!(
+        create_at(ApiLevel::V35, &HorizontalPodAutoscaler, object),
+        ["spec.minReplicas: Invalid value: 0: must be greater than or equal to 1"]
+    );
+}
+
+#[test]
+fn generations_and_the_zero_condition_need_level_37() {
+    for (level, expected) in [
+        (ApiLevel::V35, [None; 2]),
+        (ApiLevel::V37, [Some(1), Some(2)]),
+    ] {
+        let mut old = autoscaler();
+        Operation::Create.prepare_at(level, &HorizontalPodAutoscaler, &mut old);
+        let mut new = with(old.clone(), "/spec/maxReplicas", json!(9));
+        Operation::Update(&old).prepare_at(level, &HorizontalPodAutoscaler, &mut new);
+        assert_eq!(
+            [&old, &new].map(|it| it["metadata"].int("generation")),
+            expected
+        );
+        new["status"]["conditions"] = json!([{"type": "ScaledToZero", "status": "False"}]);
+        Operation::Status(&old).prepare_at(level, &HorizontalPodAutoscaler, &mut new);
+        assert_eq!(new["status"].has("conditions"), level == ApiLevel::V37);
+    }
 }

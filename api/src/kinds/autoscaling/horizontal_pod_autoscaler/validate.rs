@@ -3,6 +3,7 @@
 
 use corten_json::Value;
 
+use crate::features::Feature;
 use crate::field::errors::NOT_NEGATIVE;
 use crate::field::{Errors, Path};
 use crate::json::Get;
@@ -46,7 +47,8 @@ enum ApiVersion {
 /// Checks that are relaxed because of the old object or the scale target.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Options {
-    replicas_min: i64,
+    /// An object that already scales to zero may do so at any level.
+    had_zero_minimum: bool,
     target: ApiVersion,
     described: ApiVersion,
 }
@@ -72,11 +74,7 @@ impl Options {
             old.list("metrics").iter().any(described)
         });
         Self {
-            // Scaling to zero is behind a disabled feature gate; only objects that already use it may keep it.
-            replicas_min: match old.and_then(|old| old.int("minReplicas")) {
-                Some(0) => 0,
-                _ => 1,
-            },
+            had_zero_minimum: old.and_then(|old| old.int("minReplicas")) == Some(0),
             target: if unchanged {
                 ApiVersion::Unchecked
             } else if target.text("kind") == "ReplicationController" {
@@ -98,14 +96,7 @@ pub(super) fn validate_spec(spec: &Value, options: Options, errors: &mut Errors)
     let path = Path::new("spec");
     let min = spec.int("minReplicas");
     let max = spec.int("maxReplicas").unwrap_or(0);
-    if let Some(min) = min.filter(|min| *min < options.replicas_min) {
-        let detail = format!("must be greater than or equal to {}", options.replicas_min);
-        errors.invalid(&path.child("minReplicas"), min, detail);
-    }
     let at = path.child("maxReplicas");
-    if max < 1 {
-        errors.invalid(&at, max, "must be greater than 0");
-    }
     if min.is_some_and(|min| max < min) {
         errors.invalid(&at, max, "must be greater than or equal to `minReplicas`");
     }
@@ -130,6 +121,18 @@ pub(super) fn validate_spec(spec: &Value, options: Options, errors: &mut Errors)
             let at = path.child("behavior");
             validate_rules(rules, &at.child(direction), errors);
         }
+    }
+    let allows_zero = options.had_zero_minimum || Feature::HPAScaleToZero.is_on(errors.level());
+    let lowest = i64::from(!allows_zero);
+    if let Some(min) = min.filter(|min| *min < lowest) {
+        let detail = format!("must be greater than or equal to {lowest}");
+        errors.invalid(&path.child("minReplicas"), min, detail);
+    }
+    let at = path.child("maxReplicas");
+    match max {
+        ..0 => errors.invalid(&at, max, "must be greater than or equal to 1"),
+        0 => errors.required(&at, ""),
+        _ => {}
     }
 }
 

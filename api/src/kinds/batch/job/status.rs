@@ -275,8 +275,8 @@ impl Update<'_> {
             && !resumes
             && !self.spec.flag("suspend")
         {
-            let detail = "startTime cannot be removed for unsuspended job";
-            errors.required(&STATUS.child("startTime"), detail);
+            let detail = "field is immutable for unsuspended job once set";
+            errors.invalid(&STATUS.child("startTime"), self.new.at("startTime"), detail);
         }
         let (met, was_met) = (
             self.is("SuccessCriteriaMet"),

@@ -3,7 +3,8 @@
 use corten_json::json;
 
 use super::*;
-use crate::field::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, update, update_at, with};
+use crate::level::ApiLevel;
 use crate::strategy::Operation;
 
 fn job() -> Value {
@@ -441,7 +442,7 @@ fn terminal_conditions_must_be_consistent() {
         ),
         (
             json!({}),
-            "status.startTime: Required value: startTime cannot be removed for unsuspended job",
+            "status.startTime: Invalid value: null: field is immutable for unsuspended job once set",
         ),
     ];
     for (new, expected) in cases {
@@ -514,4 +515,42 @@ fn row() {
     object["status"]["completionTime"] = json!("2024-01-01T00:00:40Z");
     object["status"]["conditions"] = conditions(&["SuccessCriteriaMet", "Complete"]);
     assert_eq!(cells(&object), json!(["pi", "Complete", "1/1 of 4", "10s"]));
+}
+
+#[test]
+fn a_suspended_job_without_active_pods_can_be_resized_from_level_37() {
+    let stopped = json!([{"type": "Suspended", "status": "True"}]);
+    let time = "2024-01-01T00:00:00Z";
+    for (suspend, status, errors) in [
+        (true, json!({}), [1, 0]),
+        (
+            true,
+            json!({"startTime": time, "conditions": stopped}),
+            [1, 0],
+        ),
+        (true, json!({"startTime": time}), [1, 1]),
+        (true, json!({"active": 1, "conditions": stopped}), [1, 1]),
+        (false, json!({"conditions": stopped}), [1, 1]),
+    ] {
+        let mut old = made(with(job(), "/spec/suspend", json!(suspend)));
+        old["status"] = status;
+        let new = with(
+            old.clone(),
+            "/spec/template/spec/containers/0/resources",
+            json!({"requests": {"cpu": "2"}}),
+        );
+        let count = |level| update_at(level, &Job, new.clone(), old.clone()).len();
+        assert_eq!(ApiLevel::ALL.map(count), errors, "{old}");
+    }
+}
+
+#[test]
+fn a_suspended_job_keeps_its_start_time_until_level_37() {
+    let old = json!({"spec": {"suspend": true}, "status": {"startTime": "2026-01-01T00:00:00Z"}});
+    let kept = crate::level::ApiLevel::ALL.map(|level| {
+        let mut new = json!({"status": {"active": 0}});
+        Operation::Status(&old).prepare_at(level, &Job, &mut new);
+        new["status"]["startTime"].is_string()
+    });
+    assert_eq!(kept, [true, false]);
 }

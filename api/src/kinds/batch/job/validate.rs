@@ -3,10 +3,12 @@
 use corten_json::Value;
 
 use super::{policies, selector};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
-use crate::json::{Get, keep, object_at};
+use crate::json::{Get, items_at, keep, object_at};
 use crate::kinds::apps::workload::{validate_non_negative, validate_template_spec};
 use crate::names;
+use crate::rules::conditions;
 use crate::strategy::immutable;
 
 /// The list of the indexes that are done must fit into a status.
@@ -39,9 +41,9 @@ const IMMUTABLE: &[&str] = &[
     "successPolicy",
 ];
 
-/// Checks a Job. `prefixed` asks for the generated labels that have a prefix.
-pub(super) fn job(job: &Value, prefixed: bool, errors: &mut Errors) {
-    selector::validate_generated(job, prefixed, errors);
+/// Checks a new Job.
+pub(super) fn job(job: &Value, errors: &mut Errors) {
+    selector::validate_generated(job, true, errors);
     let body = job.at("spec");
     spec(body, &Path::new("spec"), errors);
     selector::validate(body, errors);
@@ -49,23 +51,42 @@ pub(super) fn job(job: &Value, prefixed: bool, errors: &mut Errors) {
 }
 
 /// Checks an update.
-pub(super) fn change(new: &Value, old: &Value, errors: &mut Errors) {
-    let started = old.at("status").has("startTime");
-    let (new, old) = (new.at("spec"), old.at("spec"));
+pub(super) fn change(job: &Value, stored: &Value, errors: &mut Errors) {
+    if !Feature::MutablePodResourcesForSuspendedJobs.is_on(errors.level()) {
+        // The release of this level refuses every update of a Job that has lost these labels.
+        selector::validate_generated(job, selector::has_prefixed_labels(stored), errors);
+    }
+    let (new, old) = (job.at("spec"), stored.at("spec"));
     let path = Path::new("spec");
+    spec(new, &path, errors);
+    selector::validate(new, errors);
     completions_change(new, old, errors);
     let stays = |key: &str, errors: &mut Errors| {
         immutable(new.at(key), old.at(key), &path.child(key), errors);
     };
     stays("selector", errors);
-    if old.flag("suspend") && !started {
-        let before = with_directives_of(new.at("template"), old.at("template"));
-        immutable(new.at("template"), &before, &path.child("template"), errors);
-    } else {
-        stays("template", errors);
-    }
+    template_change(new.at("template"), stored, errors);
     for key in IMMUTABLE {
         stays(key, errors);
+    }
+    host_names(job, errors);
+}
+
+/// Queue controllers may place and size a suspended Job while it has no active pods.
+fn template_change(new: &Value, stored: &Value, errors: &mut Errors) {
+    let (spec, status) = (stored.at("spec"), stored.at("status"));
+    let (old, path) = (spec.at("template"), Path::new("spec.template"));
+    let is_new = !status.has("startTime");
+    let is_stopped = conditions::find_true(status.list("conditions"), "Suspended").is_some();
+    let is_idle = (is_new || is_stopped) && status.int("active").unwrap_or(0) == 0;
+    let resizes = Feature::MutablePodResourcesForSuspendedJobs.is_on(errors.level());
+    match (spec.flag("suspend"), resizes) {
+        (true, true) if is_idle => {
+            let before = with_resources_of(new.at("spec"), with_directives_of(new, old).at("spec"));
+            immutable(new.at("spec"), &before, &path.child("spec"), errors);
+        }
+        (true, false) if is_new => immutable(new, &with_directives_of(new, old), &path, errors),
+        _ => immutable(new, old, &path, errors),
     }
 }
 
@@ -213,8 +234,18 @@ fn completions_change(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-/// The old template with the new one's scheduling directives, which queue controllers may set before a suspended Job
-/// starts.
+/// The old pod spec with the resources of the new one's containers.
+fn with_resources_of(new: &Value, old: &Value) -> Value {
+    let mut mixed = old.clone();
+    for list in ["initContainers", "containers"] {
+        for (container, from) in items_at(&mut mixed, list).zip(new.list(list)) {
+            keep(container, from, "resources");
+        }
+    }
+    mixed
+}
+
+/// The old template with the new one's scheduling directives.
 fn with_directives_of(new: &Value, old: &Value) -> Value {
     let mut mixed = old.clone();
     if let Some(meta) = object_at(&mut mixed, "metadata") {

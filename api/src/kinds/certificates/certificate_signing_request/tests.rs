@@ -201,9 +201,10 @@ fn an_approval_decision_is_final() {
     );
     assert_eq!(
         write(APPROVAL, &decided(&["Approved", "Denied"]), &approved).1,
-        [
-            "status.conditions: Invalid value: \"Denied\": Approved and Denied conditions are mutually exclusive"
-        ]
+        [concat!(
+            r#"status.conditions: Invalid value: "{conditions[{\"type\": \"Approved\"}], conditions[{\"type\": \"Denied\"}]}": "#,
+            r#"must specify at most one of: `conditions[{"type": "Approved"}]`, `conditions[{"type": "Denied"}]`"#
+        )]
     );
     let mut doubtful = decided(&["Approved", "Approved", ""]);
     doubtful["status"]["conditions"][0]["status"] = json!("False");

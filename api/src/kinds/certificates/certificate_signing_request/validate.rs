@@ -6,7 +6,7 @@ use super::DECISIONS;
 use super::contents::{certificate_error, request_error};
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};
-use crate::names::{DNS_LABEL_MAX, DNS_SUBDOMAIN_MAX, dns1123_label, dns1123_subdomain};
+use crate::kinds::certificates::signer::validate_signer_name;
 use crate::quote::quote;
 use crate::rules::keys::SIGNER_LEGACY;
 
@@ -14,8 +14,6 @@ use crate::rules::keys::SIGNER_LEGACY;
 const TRUE_ONLY: &[&str] = &["Approved", "Denied", "Failed"];
 /// The minimum certificate lifetime.
 const EXPIRATION_SECONDS_MIN: i64 = 600;
-/// Longest signer: a subdomain, and a path that may name a namespaced resource in it.
-const SIGNER_BYTES_MAX: usize = 2 * DNS_SUBDOMAIN_MAX + DNS_LABEL_MAX + 2;
 
 /// Key usages, in the order in which errors list them.
 const USAGES: &[&str] = &[
@@ -137,48 +135,6 @@ fn has_duplicates(texts: &[&str]) -> bool {
     texts.iter().enumerate().any(repeated)
 }
 
-/// Checks the name of a signer: `domain/path`.
-fn validate_signer_name(name: &str, path: &Path<'_>, errors: &mut Errors) {
-    if name.is_empty() {
-        errors.required(path, "");
-        return;
-    }
-    let parts: Vec<&str> = name.split('/').collect();
-    let [domain, rest] = parts[..] else {
-        let detail =
-            "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        errors.invalid(path, name, detail);
-        return;
-    };
-    if domain.len() > DNS_SUBDOMAIN_MAX {
-        errors.too_long(path, DNS_SUBDOMAIN_MAX);
-    }
-    first_bad_label(domain, dns1123_label, path, errors);
-    if !domain.contains('.') {
-        let detail = "should be a domain with at least two segments separated by dots";
-        errors.invalid(path, domain, detail);
-    }
-    first_bad_label(rest, dns1123_subdomain, path, errors);
-    if name.len() > SIGNER_BYTES_MAX {
-        errors.too_long(path, SIGNER_BYTES_MAX);
-    }
-}
-
-fn first_bad_label(
-    text: &str,
-    rule: fn(&str) -> crate::names::Messages,
-    path: &Path<'_>,
-    errors: &mut Errors,
-) {
-    let mut labels = text.split('.').map(|label| (label, rule(label)));
-    if let Some((label, details)) = labels.find(|(_, details)| !details.is_empty()) {
-        for error in details {
-            let detail = format!("validating label {}: {error}", quote(label));
-            errors.invalid(path, text, detail);
-        }
-    }
-}
-
 fn validate_conditions(status: &Value, old: Option<&Value>, errors: &mut Errors) {
     let path = Path::new("status.conditions");
     let before = old.map(types).unwrap_or_default();
@@ -198,8 +154,10 @@ fn validate_conditions(status: &Value, old: Option<&Value>, errors: &mut Errors)
         let other = DECISIONS.iter().find(|decision| **decision != kind);
         let excluded = DECISIONS.contains(&kind) && other.is_some_and(|other| seen.contains(other));
         if excluded && !both_before {
-            let detail = "Approved and Denied conditions are mutually exclusive";
-            errors.invalid(&path, kind, detail);
+            let [approved, denied] =
+                ["Approved", "Denied"].map(|it| format!(r#"conditions[{{"type": "{it}"}}]"#));
+            let detail = format!("must specify at most one of: `{approved}`, `{denied}`");
+            errors.invalid(&path, format!("{{{approved}, {denied}}}"), detail);
         }
         if seen.contains(&kind) && !has_duplicates(&before) {
             errors.duplicate(&at.child("type"), kind);

@@ -7,8 +7,6 @@ use crate::json::{Get, default_absent, default_to, items_at, object_at, remove, 
 use crate::kinds::core::persistent_volume_claim;
 use crate::kinds::core::volume_source::default_source;
 use crate::quantity::Quantity;
-use crate::rules::json;
-use crate::rules::resources::{Field, of_containers};
 
 /// Mode of files in volumes: 0644.
 const FILE_MODE: i64 = 0o644;
@@ -64,39 +62,6 @@ pub(super) fn pod_only(spec: &mut Value) {
     if spec.flag("hostNetwork") {
         host_ports(spec);
     }
-    pod_level_resources(spec);
-}
-
-/// Completes `spec.resources`. A huge page limit is that of the containers. If there is any limit, a request is that of
-/// the containers, or else the limit; huge pages, which cannot be overcommitted, always take the limit.
-fn pod_level_resources(spec: &mut Value) {
-    let given = spec.at("resources");
-    if given.is_empty_at("limits") && given.is_empty_at("requests") {
-        return;
-    }
-    let typed = json::spec_resources(spec);
-    let resources = &mut spec["resources"];
-    let is_huge = |name: &str| name.starts_with("hugepages-");
-    let is_shared = |name: &str| matches!(name, "cpu" | "memory");
-    let add = |resources: &mut Value, list: &str, name: &str, quantity: Quantity| {
-        if let Some(list) = object_at(resources, list) {
-            default_absent(list, name, quantity.to_string());
-        }
-    };
-    for (name, limit) in of_containers(&typed, Field::Limits) {
-        if is_huge(name) && !resources.at("requests").has(name) {
-            add(resources, "limits", name, limit);
-        }
-    }
-    if resources.is_empty_at("limits") {
-        return;
-    }
-    for (name, request) in of_containers(&typed, Field::Requests) {
-        if is_shared(name) {
-            add(resources, "requests", name, request);
-        }
-    }
-    requests_from_limits(resources, |name| is_shared(name) || is_huge(name));
 }
 
 /// Adds the status fields that Go always serializes, which some clients assume are present.
@@ -224,7 +189,7 @@ fn host_ports(spec: &mut Value) {
     }
 }
 
-fn requests_from_limits(resources: &mut Value, which: impl Fn(&str) -> bool) {
+pub(super) fn requests_from_limits(resources: &mut Value, which: impl Fn(&str) -> bool) {
     if resources.is_empty_at("limits") {
         return;
     }
@@ -344,31 +309,6 @@ mod tests {
         for (mut volume, expected) in cases {
             default_volume(&mut volume);
             assert_eq!(volume, expected);
-        }
-    }
-
-    #[test]
-    fn pod_level_requests_are_those_of_the_containers_before_the_limits() {
-        let defaulted = |resources: Value| {
-            let mut spec = json!({
-                "resources": resources,
-                "initContainers": [{"resources": {"requests": {"cpu": "300m"}}}],
-                "containers": [{"resources": {"requests": {"cpu": "100m"}, "limits": {"hugepages-2Mi": "4Mi"}}}],
-            });
-            pod_only(&mut spec);
-            spec["resources"].take()
-        };
-        assert_eq!(
-            defaulted(json!({"limits": {"cpu": "2", "memory": "1Gi"}})),
-            json!({
-                "limits": {"cpu": "2", "memory": "1Gi", "hugepages-2Mi": "4Mi"},
-                "requests": {"cpu": "300m", "memory": "1Gi", "hugepages-2Mi": "4Mi"},
-            })
-        );
-        let given = json!({"limits": {"cpu": "2"}, "requests": {"cpu": "1"}});
-        assert_eq!(defaulted(given)["requests"]["cpu"], "1");
-        for unchanged in [json!({}), json!({"requests": {"hugepages-2Mi": "4Mi"}})] {
-            assert_eq!(defaulted(unchanged.clone()), unchanged);
         }
     }
 

@@ -1,4 +1,4 @@
-//! In-place resize: `pods/resize` changes only the CPU and memory of app containers and sidecars. The node agent
+//! In-place resize: `pods/resize` changes only the CPU and memory of the pod and its containers. The node agent
 //! decides whether a resize fits and reports that in the status.
 //!
 //! Invariant: a resize never changes the QoS class and never removes a request or limit.
@@ -6,11 +6,13 @@
 use corten_json::Value;
 
 use super::validate_spec;
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, items_at, keep, object_at, same, set};
-use crate::rules::json::{is_sidecar, qos_class, spec_resources};
+use crate::rules::json::{is_sidecar, qos_class, restarting_init_policies, spec_resources};
 use crate::rules::keys::MIRROR_POD;
 use crate::rules::resources::has_pod_level;
+use crate::strategy::disabled::rejects_value_in_use;
 
 /// The subresource.
 pub(super) const RESIZE: &str = "resize";
@@ -21,7 +23,7 @@ const POD: Path<'static> = Path::new("[]");
 /// The resources that can change while a container runs.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Drops all changes except container resources. A container list that does not match the old one is kept for
+/// Drops all changes except resources. A container list that does not match the old one is kept for
 /// validation to reject.
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let mut kept = old.clone();
@@ -33,6 +35,7 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
             for key in lists {
                 merge_resources(spec, wanted, key);
             }
+            keep(spec, wanted, "resources");
         }
     } else if let Some(spec) = new.get("spec") {
         set(&mut kept, "spec", spec.clone());
@@ -66,8 +69,9 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
     let (spec, before) = (new.at("spec"), old.at("spec"));
     let path = Path::new("spec");
     validate_spec(spec, &path, errors);
+    errors.retain(|error| !rejects_value_in_use(error, old));
     if let Some(why) = never_resized(old) {
-        *errors = Errors::new();
+        *errors = Errors::at(errors.level());
         errors.forbidden(&POD, why);
         return;
     }
@@ -82,7 +86,24 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
     if !node_knows_resizes(old) {
         errors.forbidden(&path, "Pod running on node without support for resize");
     }
-    if has_pod_level(&spec_resources(spec)) || has_pod_level(&spec_resources(before)) {
+    if Feature::InPlacePodLevelResourcesVerticalScaling.is_on(errors.level()) {
+        nothing_removed(
+            "pod-level resource",
+            spec,
+            before,
+            &path.child("resources"),
+            errors,
+        );
+        if !same(
+            masked(spec, before).at("resources"),
+            masked(before, before).at("resources"),
+        ) {
+            errors.forbidden(
+                &path,
+                "only cpu and memory resources are mutable at pod-level",
+            );
+        }
+    } else if has_pod_level(&spec_resources(spec)) || has_pod_level(&spec_resources(before)) {
         errors.forbidden(
             &POD,
             "resize of pods with pod-level resources is forbidden when \
@@ -135,49 +156,59 @@ fn same_containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Error
 }
 
 fn containers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let resizes_init = Feature::InPlacePodVerticalScalingInitContainers.is_on(errors.level());
+    let pairs = |key| new.list(key).iter().zip(old.list(key)).enumerate();
+    let changes_more = |new, old| !same(&masked(new, old), &masked(old, old));
     for key in ["initContainers", "containers"] {
         let at = path.child(key);
-        for (i, (new, old)) in new.list(key).iter().zip(old.list(key)).enumerate() {
-            if key == "containers" || is_sidecar(old) {
-                let at = at.index(i);
-                nothing_removed(new, old, &at.child("resources"), errors);
+        for (i, (new, old)) in pairs(key) {
+            if key == "containers" || is_sidecar(old) || resizes_init {
+                nothing_removed(
+                    "resource",
+                    new,
+                    old,
+                    &at.index(i).child("resources"),
+                    errors,
+                );
             }
         }
     }
-    for key in ["containers", "initContainers"] {
-        for (new, old) in new.list(key).iter().zip(old.list(key)) {
-            let (new, detail) = match key {
-                "containers" => (
-                    masked(new, old),
-                    "only cpu and memory resources are mutable",
-                ),
-                _ if is_sidecar(new) => (
-                    masked(new, old),
-                    "only cpu and memory resources for sidecar containers are mutable",
-                ),
-                _ => (
-                    new.clone(),
-                    "resources for non-sidecar init containers are immutable",
-                ),
-            };
-            if !same(&new, old) {
-                errors.forbidden(path, detail);
-            }
+    for (_, (new, old)) in pairs("containers") {
+        if changes_more(new, old) {
+            errors.forbidden(path, "only cpu and memory resources are mutable");
+        }
+    }
+    let at = path.child("initContainers");
+    for (i, (new, old)) in pairs("initContainers").filter(|(_, (new, old))| !same(new, old)) {
+        if !is_sidecar(new) && !resizes_init {
+            errors.forbidden(
+                path,
+                "resources for non-sidecar init containers are immutable",
+            );
+            continue;
+        }
+        if changes_more(new, old) {
+            let detail = "only cpu and memory resources for init or sidecar containers are mutable";
+            errors.forbidden(&at.index(i), detail);
+        }
+        for _ in restarting_init_policies(new) {
+            let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+            errors.forbidden(&at.index(i), detail);
         }
     }
 }
 
-fn nothing_removed(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+fn nothing_removed(what: &str, new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     for key in ["requests", "limits"] {
         let (new, old) = (new.at("resources").at(key), old.at("resources"));
         if old.entries(key).any(|(name, _)| !new.has(name)) {
-            let detail = format!("resource {key} cannot be removed");
+            let detail = format!("{what} {key} cannot be removed");
             errors.forbidden(&path.child(key), detail);
         }
     }
 }
 
-/// A container with cpu and memory as they were.
+/// A container or pod spec with cpu and memory as they were.
 fn masked(new: &Value, old: &Value) -> Value {
     let mut masked = new.clone();
     for key in ["requests", "limits"] {

@@ -1,6 +1,7 @@
 //! Tests of pods as a whole: one mistake at a time in a good pod, updates, and what the server adds.
 
 mod faults;
+mod levels;
 mod upstream;
 
 use corten_json::{Value, json};

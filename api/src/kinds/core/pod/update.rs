@@ -7,6 +7,8 @@ use super::annotations;
 use super::validate::{INT32_MAX, ephemeral_containers, validate_tolerations};
 use crate::field::{Errors, Path};
 use crate::json::{Get, differences, items_at, keep, same};
+use crate::rules::json::may_restart_all;
+use crate::strategy::legacy_addresses::validate_status_ip;
 use crate::validation::names;
 
 const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
@@ -240,7 +242,11 @@ pub(super) fn validate_status(new: &Value, old: &Value, errors: &mut Errors) {
                 "OnFailure" => ended.int("exitCode").unwrap_or(0) == 0,
                 _ => false,
             };
-            if stays && !restarts && !container.at("state").has("terminated") {
+            if stays
+                && !restarts
+                && !container.at("state").has("terminated")
+                && !may_restart_all(old.at("spec"))
+            {
                 let at = at.index(i);
                 errors.forbidden(
                     &at.child("state"),
@@ -266,11 +272,10 @@ fn status_lists(pod: &Value, path: &Path<'_>, errors: &mut Errors) {
         let at = path.child(key);
         for (i, ip) in status.list(key).iter().enumerate() {
             let ip = ip.text("ip");
-            if ip.parse::<std::net::IpAddr>().is_err() {
-                errors.invalid(&at.index(i), ip, names::NOT_AN_IP);
-            }
+            validate_status_ip(ip, &at.index(i), errors);
         }
     }
+    super::device_status::validate(pod, path, errors);
     let at = path.child("resourceClaimStatuses");
     for (i, claim) in status.list("resourceClaimStatuses").iter().enumerate() {
         let name = claim.text("name");

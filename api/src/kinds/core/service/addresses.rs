@@ -7,8 +7,8 @@ use corten_json::{Value, json};
 use crate::field::{Errors, Path};
 use crate::json::{Get, remove, same, set};
 use crate::rules::ip::Family;
+use crate::strategy::legacy_addresses::validate_ip;
 use crate::validation::addresses::meant_ip;
-use crate::validation::names;
 
 const FAMILIES: &[&str] = &["IPv4", "IPv6"];
 const POLICIES: &[&str] = &[PREFER_DUAL, REQUIRE_DUAL, SINGLE];
@@ -163,8 +163,8 @@ fn validate_ips(spec: &Value, at: &Path<'_>, errors: &mut Errors) -> bool {
                 let detail = "'None' must be the first and only value";
                 errors.invalid(at, spec.at("clusterIPs"), detail);
             }
-        } else if family_of(ip).is_none() {
-            errors.invalid(&at.index(i), ip, names::NOT_AN_IP);
+        } else {
+            validate_ip(ip.as_str().unwrap_or(""), &at.index(i), errors);
         }
     }
     let valid = errors.len() == before;

@@ -8,8 +8,8 @@ use crate::json::Get;
 use crate::kinds::core::endpoints::validate_endpoint_ip;
 use crate::rules::ip::SOURCE_RANGES;
 use crate::rules::keys::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
+use crate::strategy::legacy_addresses::{validate_cidr, validate_status_ip};
 use crate::strategy::object_meta::validate_labels;
-use crate::validation::addresses::sloppy_range;
 use crate::validation::names;
 
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
@@ -282,10 +282,7 @@ fn load_balancer(service: &Value, kind: &str, path: &Path<'_>, errors: &mut Erro
 
 /// A range may have blanks around it.
 fn validate_range(range: &str, path: &Path<'_>, errors: &mut Errors) {
-    let range = range.trim();
-    if sloppy_range(range).is_none() {
-        errors.invalid(path, range, names::NOT_A_CIDR);
-    }
+    validate_cidr(range.trim(), path, errors);
 }
 
 /// Checks what an update may not change.
@@ -335,8 +332,8 @@ pub(crate) fn validate_load_balancer_ingress(
     for (i, ingress) in ingresses.iter().enumerate() {
         let at = path.index(i);
         let ip = ingress.text("ip");
-        if !ip.is_empty() && ip.parse::<std::net::IpAddr>().is_err() {
-            errors.invalid(&at.child("ip"), ip, names::NOT_AN_IP);
+        if !ip.is_empty() {
+            validate_status_ip(ip, &at.child("ip"), errors);
         }
         let hostname = ingress.text("hostname");
         if !hostname.is_empty() {

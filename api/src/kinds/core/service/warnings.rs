@@ -21,7 +21,8 @@ pub(super) fn of(service: &Value) -> Vec<String> {
         let at = Path::new("spec.clusterIPs");
         warnings.extend(ip_list_warnings(spec.list("clusterIPs"), &at));
     }
-    if kind == "ClusterIP" && spec.text("clusterIP") == "None" {
+    let is_headless = kind == "ClusterIP" && spec.text("clusterIP") == "None";
+    if is_headless {
         let ignored = [
             ("loadBalancerIP", !spec.is_empty_at("loadBalancerIP")),
             ("externalIPs", !spec.is_empty_at("externalIPs")),
@@ -33,6 +34,11 @@ pub(super) fn of(service: &Value) -> Vec<String> {
     }
     let at = Path::new("spec.externalIPs");
     warnings.extend(ip_list_warnings(spec.list("externalIPs"), &at));
+    if !spec.is_empty_at("externalIPs") && !is_headless && kind != "ExternalName" {
+        let text =
+            "spec.externalIPs is deprecated and may no longer be implemented in some clusters";
+        warnings.push(text.to_owned());
+    }
     let at = Path::new("spec.loadBalancerIP");
     warnings.extend(ip_warnings(spec.text("loadBalancerIP"), &at));
     let at = Path::new("spec.loadBalancerSourceRanges");

@@ -48,19 +48,19 @@ fn invalid_fields_are_reported() {
     let queuing = "spec.limited.limitResponse.queuing";
     let cases = [
         (
-            "/spec/type",
-            json!("Free"),
+            "/spec",
+            json!({"type": "Free"}),
             "spec.type: Unsupported value: \"Free\": supported values: \"Exempt\", \"Limited\"".to_owned(),
         ),
         (
             "/spec/limited",
             Value::Null,
-            format!("{limited}: Required value: must not be empty when type is Limited"),
+            format!("{limited}: Required value"),
         ),
         (
             "/spec/exempt",
             json!({}),
-            "spec.exempt: Forbidden: must be nil if the type is Limited".to_owned(),
+            "spec.exempt: Forbidden".to_owned(),
         ),
         (
             "/spec/limited/nominalConcurrencyShares",
@@ -82,16 +82,16 @@ fn invalid_fields_are_reported() {
         (
             "/spec/limited/limitResponse/type",
             json!("Reject"),
-            format!("{queuing}: Forbidden: must be nil if limited.limitResponse.type is not Limited"),
+            format!("{queuing}: Forbidden"),
         ),
         (
             "/spec/limited/limitResponse/queuing",
             Value::Null,
-            format!("{queuing}: Required value: must not be empty if limited.limitResponse.type is Limited"),
+            format!("{queuing}: Required value"),
         ),
         (
-            "/spec/limited/limitResponse/type",
-            json!("Wait"),
+            "/spec/limited/limitResponse",
+            json!({"type": "Wait"}),
             "spec.limited.limitResponse.type: Unsupported value: \"Wait\": supported values: \"Queue\", \"Reject\""
                 .to_owned(),
         ),

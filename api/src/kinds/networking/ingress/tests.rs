@@ -3,7 +3,8 @@
 use corten_json::{Value, json};
 
 use super::*;
-use crate::field::errors::testing::{create, update, with};
+use crate::field::errors::testing::{create, create_at, update_at, with};
+use crate::level::ApiLevel::V35;
 use crate::strategy::Operation;
 
 fn ingress() -> Value {
@@ -146,9 +147,9 @@ fn existing_relaxed_names_are_tolerated() {
     let name = "/spec/rules/0/http/paths/0/backend/service/name";
     let digit = || with(ingress(), name, json!("1web"));
     let none: Vec<String> = vec![];
-    assert_eq!(create(&Ingress, digit()).len(), 1);
-    assert_eq!(update(&Ingress, digit(), ingress()).len(), 1);
-    assert_eq!(update(&Ingress, digit(), digit()), none);
+    assert_eq!(create_at(V35, &Ingress, digit()).len(), 1);
+    assert_eq!(update_at(V35, &Ingress, digit(), ingress()).len(), 1);
+    assert_eq!(update_at(V35, &Ingress, digit(), digit()), none);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use corten_json::Value;
 
 use super::CLASS_ANNOTATION;
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::networking::validate_typed_reference;
@@ -16,8 +17,9 @@ const PATH_TYPES: &[&str] = &["Exact", "ImplementationSpecific", "Prefix"];
 const BAD_SEQUENCES: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
 const BAD_ENDS: [&str; 2] = ["/..", "/."];
 
-/// Checks the `spec`. `relaxed` lets the names of Services begin with a digit.
+/// Checks the `spec`. `relaxed` lets the names of Services begin with a digit at any API level.
 pub(super) fn validate_spec(spec: &Value, relaxed: bool, errors: &mut Errors) {
+    let relaxed = relaxed || Feature::RelaxedServiceNameValidation.is_on(errors.level());
     let path = Path::new("spec");
     let rules = spec.list("rules");
     let backend = spec.opt("defaultBackend");

@@ -55,7 +55,7 @@ fn invalid_fields_are_reported() {
         (
             "/spec/ingress/0/ports/0",
             json!({"port": 90, "endPort": 80}),
-            "spec.ingress[0].ports[0].endPort: Invalid value: 90: must be greater than or equal to `port`",
+            "spec.ingress[0].ports[0].endPort: Invalid value: 80: must be greater than or equal to `port`",
         ),
         (
             "/spec/ingress/0/ports/0",

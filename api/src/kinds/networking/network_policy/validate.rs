@@ -5,7 +5,7 @@ use corten_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::selectors::validate_label_selector;
-use crate::validation::addresses::sloppy_range;
+use crate::strategy::legacy_addresses::validate_cidr;
 use crate::validation::names;
 
 /// The traffic directions, each with its peer field.
@@ -78,8 +78,7 @@ fn validate_port(port: &Value, path: &Path<'_>, errors: &mut Errors) {
                 return;
             };
             if end < number {
-                // The value shown is the first port, as upstream shows it.
-                errors.invalid(&at_end, number, "must be greater than or equal to `port`");
+                errors.invalid(&at_end, end, "must be greater than or equal to `port`");
             }
             errors.invalid_each_of(&at_end, end, names::port(end));
         }
@@ -113,15 +112,13 @@ fn validate_block(block: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.required(&at, "");
         return;
     }
-    let Some(range) = sloppy_range(text) else {
-        errors.invalid(&at, text, names::NOT_A_CIDR);
+    let Some(range) = validate_cidr(text, &at, errors) else {
         return;
     };
     let at = path.child("except");
     for (i, except) in block.list("except").iter().enumerate() {
         let text = except.as_str().unwrap_or("");
-        let Some(except) = sloppy_range(text) else {
-            errors.invalid(&at.index(i), text, names::NOT_A_CIDR);
+        let Some(except) = validate_cidr(text, &at.index(i), errors) else {
             continue;
         };
         let inside = range.contains(&except.trunc().addr());

@@ -2,29 +2,31 @@
 
 use std::collections::BTreeSet;
 
-use corten_json::Value;
+use corten_json::{Value, json};
 
 use crate::field::{Errors, Path};
-use crate::json::{Get, object_at, remove};
+use crate::json::{Get, object_at, remove, same};
 use crate::kinds::conditions::validate_conditions;
 use crate::kinds::resource::checks::{
-    OPAQUE_BYTES_MAX, bounded, configuration, label, pool_name, raw_object, unique,
+    CONDITIONS_MAX, OPAQUE_BYTES_MAX, binding_conditions, bounded, configuration, label, pool_name,
+    raw_object, unique,
 };
 use crate::kinds::resource::claim_spec::{CONFIGS_MAX, REQUESTS_MAX, RequestNames};
+use crate::kinds::resource::formats::{self, unique_by};
+use crate::kinds::resource::taints::validate_tolerations;
 use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
 use crate::rules::devices::CONSUMERS_MAX;
-use crate::strategy::immutable;
 
-const CONDITIONS_MAX: usize = 8;
+const ID_KEYS: [&str; 4] = ["driver", "pool", "device", "shareID"];
 const ADDRESSES_MAX: usize = 16;
 /// Bounds of the strings that describe an interface.
 const INTERFACE_TEXTS: [(&str, usize); 2] = [("interfaceName", 256), ("hardwareAddress", 128)];
 
-/// A device: driver, pool and name.
+/// A device, or one share of it.
 fn id(device: &Value) -> String {
-    let keys = ["driver", "pool", "device"];
-    keys.map(|key| device.text(key)).join("/")
+    let parts = ID_KEYS.map(|key| device.text(key));
+    parts[..3 + usize::from(device.has("shareID"))].join("/")
 }
 
 fn results(status: &Value) -> &[Value] {
@@ -70,12 +72,14 @@ pub(super) fn validate_status(new: &Value, old: &Value, errors: &mut Errors) {
     }
     let at = path.child("allocation");
     match (status.opt("allocation"), before.opt("allocation")) {
-        (Some(after), Some(before)) => immutable(after, before, &at, errors),
+        (Some(after), Some(before)) if !same(after, before) => {
+            errors.invalid(&at, &Value::Null, "field cannot be modified once set")
+        }
         (Some(allocation), None) => {
             let known = RequestNames::of(new.at("spec"));
             validate_allocation(allocation, &known, &at, errors);
         }
-        (None, _) => {}
+        _ => {}
     }
 }
 
@@ -89,7 +93,7 @@ fn users(status: &Value, path: &Path<'_>, errors: &mut Errors) {
             }
         }
     }
-    unique(users.iter().map(|user| user.text("uid")), path, errors);
+    unique_by(users, &["uid"], path, errors);
 }
 
 fn devices(status: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -97,10 +101,13 @@ fn devices(status: &Value, path: &Path<'_>, errors: &mut Errors) {
     let devices = status.list("devices");
     for (i, device) in devices.iter().enumerate() {
         let at = path.index(i);
-        names(device, &at, errors);
-        let id = id(device);
-        if !given.contains(&id) {
-            errors.invalid(&at, id, "must be an allocated device in the claim");
+        validate_driver_name(device.text("driver"), &at.child("driver"), errors);
+        pool_name(device.text("pool"), &at.child("pool"), errors);
+        name_and_share(device, &at, errors);
+        if !given.contains(&id(device)) {
+            let [driver, pool, name, share] = ID_KEYS.map(|key| device.text(key));
+            let shown = json!({"Driver": driver, "Pool": pool, "Device": name, "ShareID": share});
+            errors.invalid(&at, &shown, "must be an allocated device in the claim");
         }
         let conditions = device.list("conditions");
         let conditions_path = at.child("conditions");
@@ -113,14 +120,14 @@ fn devices(status: &Value, path: &Path<'_>, errors: &mut Errors) {
         }
         network(device.at("networkData"), &at.child("networkData"), errors);
     }
-    let ids: Vec<String> = devices.iter().map(id).collect();
-    unique(ids.iter().map(String::as_str), path, errors);
+    unique_by(devices, &ID_KEYS, path, errors);
 }
 
-fn names(device: &Value, path: &Path<'_>, errors: &mut Errors) {
-    validate_driver_name(device.text("driver"), &path.child("driver"), errors);
-    pool_name(device.text("pool"), &path.child("pool"), errors);
+fn name_and_share(device: &Value, path: &Path<'_>, errors: &mut Errors) {
     label(device.text("device"), &path.child("device"), errors);
+    if let Some(share) = device.opt_text("shareID") {
+        formats::uuid(share, &path.child("shareID"), errors);
+    }
 }
 
 fn network(data: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -159,7 +166,11 @@ fn validate_allocation(
     for (i, result) in results.iter().enumerate() {
         let at = at.index(i);
         known.check(result.text("request"), &at.child("request"), errors);
-        names(result, &at, errors);
+        formats::driver(result.text("driver"), &at.child("driver"), errors);
+        formats::pool(result.text("pool"), &at.child("pool"), errors);
+        name_and_share(result, &at, errors);
+        binding_conditions(result, &at, errors);
+        validate_tolerations(result, &at, errors);
     }
     let at = devices_path.child("config");
     // From the class and from the claim.

@@ -31,10 +31,10 @@ fn status_update(new: &Value, old: &Value) -> (Value, Vec<String>) {
 }
 
 #[test]
-fn defaults_and_disabled_fields() {
+fn counts_and_operators_have_defaults() {
     let mut object = claim(json!({
         "requests": [
-            {"name": "a", "exactly": {"deviceClassName": "c", "tolerations": [{}], "capacity": {}}},
+            {"name": "a", "exactly": {"deviceClassName": "c", "tolerations": [{}]}},
             {"name": "b", "firstAvailable": [{"name": "x", "deviceClassName": "c", "allocationMode": "All"}]},
         ],
         "constraints": [{"distinctAttribute": "d/a"}],
@@ -45,10 +45,11 @@ fn defaults_and_disabled_fields() {
         object["spec"]["devices"],
         json!({
             "requests": [
-                {"name": "a", "exactly": {"deviceClassName": "c", "allocationMode": "ExactCount", "count": 1}},
+                {"name": "a", "exactly": {"deviceClassName": "c", "allocationMode": "ExactCount", "count": 1,
+                    "tolerations": [{"operator": "Equal"}]}},
                 {"name": "b", "firstAvailable": [{"name": "x", "deviceClassName": "c", "allocationMode": "All"}]},
             ],
-            "constraints": [{}],
+            "constraints": [{"distinctAttribute": "d/a"}],
         })
     );
     assert_eq!(object["status"], json!({}));
@@ -102,10 +103,6 @@ fn invalid_fields_are_reported() {
             ),
         ),
         (
-            beside("constraints", json!({})),
-            "spec.devices.constraints[0].matchAttribute: Required value".to_owned(),
-        ),
-        (
             beside(
                 "constraints",
                 json!({"requests": ["b"], "matchAttribute": "d/a"}),
@@ -123,7 +120,9 @@ fn invalid_fields_are_reported() {
     let twice = json!({"name": "a", "exactly": {"deviceClassName": "c"}});
     assert_eq!(
         create(&ResourceClaim, claim(json!({"requests": [twice, twice]}))),
-        ["spec.devices.requests[1]: Duplicate value: \"a\""]
+        [
+            r#"spec.devices.requests[1]: Duplicate value: {"name":"a","exactly":{"deviceClassName":"c","allocationMode":"ExactCount","count":1}}"#
+        ]
     );
 }
 
@@ -170,7 +169,7 @@ fn devices_of_a_claim_have_a_status_while_it_has_them() {
     assert_eq!(
         status_update(&foreign, &allocated()).1,
         [
-            "status.devices[0]: Invalid value: \"gpu.example.com/n/gpu-9\": must be an allocated device in the claim"
+            r#"status.devices[0]: Invalid value: {"Driver":"gpu.example.com","Pool":"n","Device":"gpu-9","ShareID":""}: must be an allocated device in the claim"#
         ]
     );
     let crooked = with(

@@ -1,13 +1,16 @@
-//! One device: its name, attributes by which it can be chosen, and capacities.
+//! One device: its name, attributes by which it can be chosen, capacities, taints and counters.
 
 use corten_json::{Map, Value};
 
+use super::{counters, request_policy};
 use crate::field::{Errors, Path};
 use crate::json::Get;
-use crate::kinds::resource::checks::{label, qualified_name};
+use crate::kinds::resource::checks::{binding_conditions, bounded, label, qualified_name};
+use crate::kinds::resource::taints::validate_taint;
 
 const ATTRIBUTES_AND_CAPACITIES_MAX: usize = 32;
 const VALUE_BYTES_MAX: usize = 64;
+const TAINTS_MAX: usize = 16;
 
 /// Checks a device.
 pub(super) fn validate_device(device: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -22,14 +25,27 @@ pub(super) fn validate_device(device: &Value, path: &Path<'_>, errors: &mut Erro
     }
     let at = path.child("attributes");
     for (name, attribute) in device.entries("attributes") {
-        let at = at.key(name);
         qualified_name(name, &at, errors);
-        validate_attribute(attribute, &at, errors);
+        validate_attribute(attribute, &at.key(name), errors);
     }
     let at = path.child("capacity");
-    for (name, _) in device.entries("capacity") {
-        qualified_name(name, &at.key(name), errors);
+    for (name, capacity) in device.entries("capacity") {
+        qualified_name(name, &at, errors);
+        let at = at.key(name);
+        let at = at.child("requestPolicy");
+        if device.flag("allowMultipleAllocations") {
+            request_policy::validate(capacity, &at, errors);
+        } else if capacity.has("requestPolicy") {
+            errors.forbidden(&at, "allowMultipleAllocations must be true");
+        }
     }
+    let at = path.child("taints");
+    let taints = bounded(device.list("taints"), TAINTS_MAX, &at, errors);
+    for (i, taint) in taints.iter().enumerate() {
+        validate_taint(taint, &at.index(i), errors);
+    }
+    binding_conditions(device, path, errors);
+    counters::CONSUMPTIONS.validate(device, path, errors);
 }
 
 fn validate_attribute(attribute: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -44,12 +60,18 @@ fn validate_attribute(attribute: &Value, path: &Path<'_>, errors: &mut Errors) {
             errors.too_long(&at, VALUE_BYTES_MAX);
         }
     }
-    let kinds = ["bool", "int", "string", "version"];
-    let detail = "exactly one value must be specified";
-    match kinds.iter().filter(|key| attribute.has(key)).count() {
-        0 => errors.invalid(path, "", detail),
-        1 => {}
-        _ => errors.invalid(path, attribute, detail),
+    let kinds = [
+        "int", "bool", "string", "version", "ints", "bools", "strings", "versions",
+    ];
+    let one = || format!("one of: `{}`", kinds.join("`, `"));
+    match &Vec::from_iter(kinds.into_iter().filter(|key| attribute.has(key)))[..] {
+        [] => errors.invalid(path, "", format!("must specify {}", one())),
+        [_] => {}
+        given => errors.invalid(
+            path,
+            format!("{{{}}}", given.join(", ")),
+            format!("must specify exactly {}", one()),
+        ),
     }
 }
 

@@ -91,26 +91,3 @@ async fn apply_rejects_duplicate_list_keys() {
         "failed to create typed patch object (/a; /v1, Kind=ConfigMap): .metadata.finalizers: duplicate entries for key [=\"a/b\"]"
     );
 }
-
-#[tokio::test]
-async fn leading_zeros_do_not_make_an_ip_address_distinct() {
-    let api = TestApi::start().await;
-    let path = "/api/v1/namespaces/default/services";
-    let service = |name: &str, ip: &str| json!({"metadata": {"name": name}, "spec": {"clusterIP": ip, "ports": [{"port": 80}]}});
-    let made = post(&api, path, &service("a", "010.096.0.5")).await;
-    let warnings: Vec<_> = made.headers().get_all("warning").iter().cloned().collect();
-    assert_eq!(
-        (made.status().as_u16(), warnings.len()),
-        (201, 1),
-        "{warnings:?}"
-    );
-    let again = json_of(post(&api, path, &service("b", "10.96.0.5")).await).await;
-    assert_eq!(again["code"], 422);
-    assert!(
-        again["message"]
-            .as_str()
-            .unwrap()
-            .contains("already allocated"),
-        "{again}"
-    );
-}

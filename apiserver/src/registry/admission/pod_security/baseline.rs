@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::features::Feature;
+use corten_api::level::ApiLevel;
 use k8s_openapi::api::core::v1::{SELinuxOptions, SecurityContext};
 
 use super::Violation;
@@ -38,6 +40,11 @@ const SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_rmem",
     "net.ipv4.tcp_wmem",
 ];
+/// Those that [`Feature::SafeTcpSysctls`] adds.
+const TCP_SYSCTLS: [&str; 2] = [
+    "net.ipv4.tcp_slow_start_after_idle",
+    "net.ipv4.tcp_notsent_lowat",
+];
 const SELINUX_TYPES: [&str; 5] = [
     "",
     "container_t",
@@ -50,8 +57,8 @@ const APPARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.i
 type Check = fn(&Pod) -> Option<Violation>;
 
 /// Violations of the checks that also apply at the restricted level, by check name.
-pub(super) fn shared(pod: &Pod) -> BTreeMap<&'static str, Violation> {
-    let checks: [(&'static str, Check); 9] = [
+pub(super) fn shared(pod: &Pod, api_level: ApiLevel) -> BTreeMap<&'static str, Violation> {
+    let checks: [(&'static str, Check); 8] = [
         ("appArmorProfile", app_armor),
         ("hostNamespaces", host_namespaces),
         ("hostPorts", host_ports),
@@ -59,10 +66,11 @@ pub(super) fn shared(pod: &Pod) -> BTreeMap<&'static str, Violation> {
         ("privileged", privileged),
         ("procMount", proc_mount),
         ("seLinuxOptions", selinux),
-        ("sysctls", sysctls),
         ("windowsHostProcess", windows),
     ];
-    found(&checks, pod)
+    let mut found = found(&checks, pod);
+    found.extend(sysctls(pod, api_level).map(|it| ("sysctls", it)));
+    found
 }
 
 /// Violations of the checks that the restricted level replaces with stricter ones.
@@ -234,11 +242,12 @@ fn seccomp(pod: &Pod) -> Option<Violation> {
     Some(Violation::new("seccompProfile", detail))
 }
 
-fn sysctls(pod: &Pod) -> Option<Violation> {
+fn sysctls(pod: &Pod, api_level: ApiLevel) -> Option<Violation> {
     let all = pod.spec.security_context.as_ref()?.sysctls.iter().flatten();
     let names: Vec<&str> = all
         .map(|it| it.name.as_str())
         .filter(|name| !SYSCTLS.contains(name))
+        .filter(|name| !(TCP_SYSCTLS.contains(name) && Feature::SafeTcpSysctls.is_on(api_level)))
         .collect();
     (!names.is_empty()).then(|| Violation::new("forbidden sysctls", names.join(", ")))
 }

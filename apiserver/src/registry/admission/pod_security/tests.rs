@@ -28,7 +28,11 @@ fn says(level: Level, pointer: &str, value: Value) -> String {
         };
     }
     at[last] = value;
-    describe(&evaluate(level, &Pod::read(&pod).expect("a pod")))
+    describe(&evaluate(
+        level,
+        &Pod::read(&pod).expect("a pod"),
+        ApiLevel::LATEST,
+    ))
 }
 
 #[test]

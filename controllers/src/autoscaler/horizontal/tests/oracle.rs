@@ -75,8 +75,10 @@ impl Generator {
         let metrics: Vec<Value> = (0..self.pick(&[1, 1, 1, 2, 3]))
             .map(|_| self.metric())
             .collect();
+        let needs_pods = |it: &Value| it["type"] != "Object" && it["type"] != "External";
+        let lowest = i32::from(metrics.iter().all(needs_pods));
         let mut spec = json!({"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"},
-            "minReplicas": self.pick(&[0, 1, 1, 1, 2, 3]), "maxReplicas": self.pick(&[3, 8, 20, 100]), "metrics": metrics});
+            "minReplicas": self.pick(&[lowest, lowest, lowest, 1, 2, 3]), "maxReplicas": self.pick(&[3, 8, 20, 100]), "metrics": metrics});
         if self.chance(65) {
             spec["behavior"] =
                 json!({"scaleUp": self.rules(Some(0)), "scaleDown": self.rules(None)});
@@ -84,6 +86,7 @@ impl Generator {
         let count = self.pick(&[0, 1, 1, 2, 2, 3, 3, 4, 4, 5, 7]);
         let pods: Vec<Value> = pods(count).into_iter().map(|pod| self.vary(pod)).collect();
         let mut simulation = Simulation::new(&spec, &pods, count.max(1) as i32);
+        simulation.hpa.metadata.generation = Some(1);
         let (mut steps, mut outcomes, mut second) = (Vec::new(), Vec::new(), 0);
         for _ in 0..STEPS {
             if self.chance(8) {

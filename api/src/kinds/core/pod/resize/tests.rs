@@ -43,11 +43,7 @@ fn only_cpu_and_memory_change() {
     let cases: &[(&str, Value, &[&str])] = &[
         ("/spec/containers/0/resources", all.clone(), &[]),
         ("/spec/initContainers/0/resources", all.clone(), &[]),
-        (
-            "/spec/initContainers/1/resources",
-            all,
-            &["spec: Forbidden: resources for non-sidecar init containers are immutable"],
-        ),
+        ("/spec/initContainers/1/resources", all, &[]),
         (
             "/spec/containers/0/resources/requests/cpu",
             json!("1"),
@@ -63,7 +59,9 @@ fn only_cpu_and_memory_change() {
         (
             "/spec/initContainers/0/resources/requests/ephemeral-storage",
             json!("2Gi"),
-            &["spec: Forbidden: only cpu and memory resources for sidecar containers are mutable"],
+            &[
+                "spec.initContainers[0]: Forbidden: only cpu and memory resources for init or sidecar containers are mutable",
+            ],
         ),
         (
             "/spec/containers/1/resources",
@@ -76,7 +74,7 @@ fn only_cpu_and_memory_change() {
             &[
                 "spec.initContainers[0].resources.requests: Forbidden: resource requests cannot be removed",
                 "spec.initContainers[0].resources.limits: Forbidden: resource limits cannot be removed",
-                "spec: Forbidden: only cpu and memory resources for sidecar containers are mutable",
+                "spec.initContainers[0]: Forbidden: only cpu and memory resources for init or sidecar containers are mutable",
             ],
         ),
         (
@@ -173,11 +171,6 @@ fn some_pods_are_never_resized() {
             running,
             "spec: Forbidden: Pod running on node without support for resize",
         ),
-        (
-            "/spec/resources",
-            json!({"requests": {"cpu": "2"}}),
-            "[]: Forbidden: resize of pods with pod-level resources is forbidden when InPlacePodLevelResourcesVerticalScalingEnabled feature gate is disabled",
-        ),
     ] {
         let old = with(pod(), pointer, value);
         let (_, errors) = resized(&more(&old), &old);
@@ -261,7 +254,7 @@ fn policies_of_resizes_are_checked() {
             json!([policy("cpu", "RestartContainer")]),
             "Never",
             vec![format!(
-                "{at}: Invalid value: \"RestartContainer\": must be 'NotRequired' when `restartPolicy` is 'Never'"
+                "{at}: Invalid value: \"RestartContainer\": must be 'NotRequired' when pod `restartPolicy` is 'Never'"
             )],
         ),
     ] {

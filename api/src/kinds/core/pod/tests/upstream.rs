@@ -115,7 +115,7 @@ fn pods_that_upstream_accepts_are_accepted() {
             {"maxSkew": 1, "topologyKey": "no label key", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector},
         ]}),
         json!({"dnsConfig": {"searches": ["dc_1._sites.corp.example", "_tcp.a.example.", "."]}}),
-        json!({"dnsConfig": {"nameservers": ["010.0.0.1"]}, "hostAliases": [{"ip": "192.000.2.1", "hostnames": ["a"]}]}),
+        json!({"dnsConfig": {"nameservers": ["10.0.0.1"]}, "hostAliases": [{"ip": "2001:DB8::1", "hostnames": ["a"]}]}),
     ] {
         assert_eq!(complained(fields.clone()), Vec::<String>::new(), "{fields}");
     }

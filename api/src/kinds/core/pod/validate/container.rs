@@ -4,9 +4,11 @@ use corten_json::Value;
 
 use super::volume::{Volumes, mounts};
 use super::{env, probe, resources, security};
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
-use crate::rules::json::is_sidecar;
+use crate::rules::json::{is_sidecar, restarting_init_policies};
+use crate::rules::pod::RESTART_ALL;
 use crate::validation::names;
 
 const PULL_POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
@@ -90,6 +92,17 @@ fn init(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Error
                 errors.forbidden(
                     &at.child(key),
                     "may not be set for init containers without restartPolicy=Always",
+                );
+            }
+        }
+        if Feature::InPlacePodVerticalScalingInitContainers.is_on(errors.level()) {
+            let list = at.child("resizePolicy");
+            for j in restarting_init_policies(container) {
+                let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+                errors.invalid(
+                    &list.index(j).child("restartPolicy"),
+                    "RestartContainer",
+                    detail,
                 );
             }
         }
@@ -219,13 +232,18 @@ fn restart_policy(container: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
     let list = path.child("restartPolicyRules");
     if rules.len() > MOST_RULES {
-        errors.too_long(&list, MOST_RULES);
+        errors.too_many(&list, rules.len(), MOST_RULES);
     }
+    let actions: &[&str] = match Feature::RestartAllContainersOnContainerExits.is_on(errors.level())
+    {
+        true => &["Restart", RESTART_ALL],
+        false => &["Restart"],
+    };
     for (i, rule) in rules.iter().enumerate() {
         let at = list.index(i);
         let action = rule.text("action");
-        if action != "Restart" {
-            errors.not_supported(&at.child("action"), action, &["Restart"]);
+        if !actions.contains(&action) {
+            errors.not_supported(&at.child("action"), action, actions);
         }
         let codes = at.child("exitCodes");
         match rule.opt("exitCodes").map(|codes| codes.text("operator")) {
@@ -235,8 +253,9 @@ fn restart_policy(container: &Value, path: &Path<'_>, errors: &mut Errors) {
                 errors.not_supported(&codes.child("operator"), other, &["In", "NotIn"]);
             }
         }
-        if rule.at("exitCodes").list("values").len() > MOST_EXIT_CODES {
-            errors.too_long(&codes.child("values"), MOST_EXIT_CODES);
+        let count = rule.at("exitCodes").list("values").len();
+        if count > MOST_EXIT_CODES {
+            errors.too_many(&codes.child("values"), count, MOST_EXIT_CODES);
         }
     }
 }

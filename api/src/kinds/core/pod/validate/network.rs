@@ -5,7 +5,7 @@ use corten_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::names::search_domain;
-use crate::validation::addresses::sloppy_ip;
+use crate::strategy::legacy_addresses::validate_ip;
 use crate::validation::names;
 
 const NAMESERVERS_MAX: usize = 3;
@@ -37,9 +37,7 @@ pub(super) fn dns(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
     for (i, server) in servers.iter().enumerate() {
         let text = server.as_str().unwrap_or("");
-        if sloppy_ip(text).is_none() {
-            errors.invalid(&list.index(i), text, names::NOT_AN_IP);
-        }
+        validate_ip(text, &list.index(i), errors);
     }
     searches(config, &at.child("searches"), errors);
     let list = at.child("options");
@@ -104,9 +102,7 @@ pub(super) fn host_aliases(aliases: &[Value], path: &Path<'_>, errors: &mut Erro
     for (i, alias) in aliases.iter().enumerate() {
         let at = path.index(i);
         let ip = alias.text("ip");
-        if sloppy_ip(ip).is_none() {
-            errors.invalid(&at.child("ip"), ip, names::NOT_AN_IP);
-        }
+        validate_ip(ip, &at.child("ip"), errors);
         let list = at.child("hostnames");
         for (i, hostname) in alias.list("hostnames").iter().enumerate() {
             let hostname = hostname.as_str().unwrap_or("");

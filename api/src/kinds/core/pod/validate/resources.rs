@@ -50,7 +50,7 @@ pub(super) fn resize_policy(
         errors.one_of(path, name, &["cpu", "memory"]);
         errors.one_of(path, restart, &["NotRequired", "RestartContainer"]);
         if pod_restart_policy == "Never" && restart != "NotRequired" {
-            let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.invalid(path, restart, detail);
         }
     }

@@ -18,11 +18,6 @@ pub(super) fn pod(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     for (i, group) in context.list("supplementalGroups").iter().enumerate() {
         id(group, &groups.index(i), errors);
     }
-    if spec.flag("shareProcessNamespace") && spec.flag("hostPID") {
-        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
-        let path = path.child("securityContext");
-        errors.invalid(&path.child("shareProcessNamespace"), true, detail);
-    }
     sysctls(context.list("sysctls"), spec, &at.child("sysctls"), errors);
     if let Some(policy) = context.opt_text("fsGroupChangePolicy") {
         errors.one_of(
@@ -46,6 +41,10 @@ pub(super) fn pod(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     seccomp(seccomp_profile, &at.child("seccompProfile"), errors);
     let app_armor_profile = context.at("appArmorProfile");
     app_armor(app_armor_profile, &at.child("appArmorProfile"), errors);
+    if spec.flag("shareProcessNamespace") && spec.flag("hostPID") {
+        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
+        errors.invalid(&path.child("shareProcessNamespace"), true, detail);
+    }
     if spec.at("hostUsers").as_bool() == Some(false) {
         let shared = [
             ("hostNetwork", "hostNetwork"),

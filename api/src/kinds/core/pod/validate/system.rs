@@ -48,19 +48,17 @@ pub(super) fn system(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     } else if !supported.contains(&system) {
         errors.not_supported(&at, system, &supported);
     }
-    if system == "windows" {
-        for key in POD.iter().filter(|key| is_set(spec.at(key))) {
-            errors.forbidden(&path.child(key), WINDOWS);
-        }
-        if spec.has("resources") {
-            errors.forbidden(&path.child("resources"), "may not be set for a windows pod");
-        }
+    if system == "windows" && spec.has("resources") {
+        errors.forbidden(&path.child("resources"), "may not be set for a windows pod");
     }
     each_context(spec, path, &mut |context, of_pod, at| match system {
         "windows" => {
             let unknown = if of_pod { POD_CONTEXT } else { CONTEXT };
             for key in unknown.iter().filter(|key| context.has(key)) {
                 errors.forbidden(&at.child(key), WINDOWS);
+            }
+            for key in POD.iter().filter(|key| of_pod && is_set(spec.at(key))) {
+                errors.forbidden(&path.child(key), WINDOWS);
             }
         }
         "linux" if context.has("windowsOptions") => {

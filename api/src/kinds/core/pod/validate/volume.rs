@@ -1,9 +1,11 @@
 //! Validation of a pod's volumes and volume mounts.
 
+mod certificates;
 mod source;
 
 use corten_json::Value;
 
+use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::core::volume_source::validate_no_backsteps;
@@ -48,6 +50,14 @@ pub(super) fn volumes<'a>(
         }
         if errors.len() == before {
             good.0.push(volume);
+        }
+        // The volume stays mountable, because an update of a template may keep this error.
+        if volume
+            .opt("image")
+            .is_some_and(|it| it.is_empty_at("reference"))
+            && Feature::ImageVolumeReferenceValidation.is_on(errors.level())
+        {
+            errors.required(&path.index(i).child("image").child("reference"), "");
         }
     }
     good
@@ -228,7 +238,7 @@ pub(super) fn files_of_variables(spec: &Value, path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// Checks what volumes of pods must have and those of templates need not: an image, an account for tokens, and names for the claims that
+/// Checks what volumes of pods must have and those of templates need not: an image (at level 35), an account for tokens, and names for the claims that
 /// are made for them.
 pub(crate) fn of_pod(pod: &Value, errors: &mut Errors) {
     let (name, spec) = (pod.at("metadata").text("name"), pod.at("spec"));
@@ -239,6 +249,7 @@ pub(crate) fn of_pod(pod: &Value, errors: &mut Errors) {
         if volume
             .opt("image")
             .is_some_and(|it| it.is_empty_at("reference"))
+            && !Feature::ImageVolumeReferenceValidation.is_on(errors.level())
         {
             errors.required(&at.child("image").child("reference"), "");
         }

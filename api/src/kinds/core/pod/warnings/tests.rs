@@ -28,7 +28,7 @@ fn questionable_values_produce_warnings() {
             }],
         },
     });
-    let address = "non-standard IP address \"010.0.0.1\" will be considered invalid in a future Kubernetes release: use \"10.0.0.1\"";
+    let address = "non-standard IP address \"010.0.0.1\" is invalid: use \"10.0.0.1\"";
     let expected = [
         "spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \"kubernetes.io/os\" instead",
         "spec.topologySpreadConstraints[0].labelSelector: a null labelSelector results in matching no pod",

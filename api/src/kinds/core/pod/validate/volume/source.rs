@@ -3,7 +3,7 @@
 
 use corten_json::Value;
 
-use super::file_path;
+use super::{certificates, file_path};
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::core::persistent_volume_claim;
@@ -237,6 +237,11 @@ fn projected(value: &Value, path: &Path<'_>, errors: &mut Errors) {
                     items(value, &at, errors);
                 }
                 "downwardAPI" => downward(value, &at, errors),
+                "clusterTrustBundle" => {
+                    certificates::trust_bundle(value, &at, errors);
+                    required_file(value, &at, errors);
+                }
+                "podCertificate" => certificates::pod_certificate(value, &at, errors),
                 "serviceAccountToken" => token(value, &at, errors),
                 _ => {}
             }
@@ -274,7 +279,10 @@ fn unique_files(value: &Value, path: &Path<'_>, errors: &mut Errors) {
         let listed = ["secret", "configMap", "downwardAPI"]
             .into_iter()
             .flat_map(|kind| source.at(kind).list("items"));
-        let files = listed.map(|item| item.text("path"));
+        let files = listed
+            .chain(source.opt("clusterTrustBundle"))
+            .map(|item| item.text("path"))
+            .chain(certificates::FILES.map(|key| source.at("podCertificate").text(key)));
         for file in files.filter(|file| !file.is_empty()) {
             if seen.contains(&file) {
                 errors.invalid(path, file, "conflicting duplicate paths");

@@ -1,0 +1,132 @@
+//! What not every [`ApiLevel`] has: kinds, fields and newly valid values. The names are those of upstream's feature gates.
+//!
+//! Invariant: this table alone says from which level a feature is on. Other code asks [`Feature::is_on`].
+
+mod fields;
+
+pub use fields::drop_disabled;
+
+use crate::level::ApiLevel;
+
+const V37: Option<ApiLevel> = Some(ApiLevel::V37);
+/// Off by default upstream, or listed under "Not built" in docs/status.md.
+const NEVER: Option<ApiLevel> = None;
+
+struct Row {
+    feature: Feature,
+    since: Option<ApiLevel>,
+    /// A field is `GoStruct.jsonName`, wherever that struct is used. A resource is `group/version/plural`.
+    adds: &'static [&'static str],
+}
+
+macro_rules! features {
+    ($($name:ident: $since:ident $adds:expr;)*) => {
+        /// A feature that is off at some level.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Feature {
+            $(#[doc = concat!("Upstream's gate `", stringify!($name), "`.")] $name,)*
+        }
+
+        const TABLE: &[Row] = &[$(Row { feature: Feature::$name, since: $since, adds: &$adds },)*];
+    };
+}
+
+features! {
+    CELEscapedFields: V37 [];
+    ClusterTrustBundle: V37 ["certificates.k8s.io/v1/clustertrustbundles", "VolumeProjection.clusterTrustBundle"];
+    ConstrainedImpersonation: V37 [];
+    DRAConsumableCapacity: V37 [
+        "Device.allowMultipleAllocations", "DeviceCapacity.requestPolicy", "DeviceConstraint.distinctAttribute",
+        "ExactDeviceRequest.capacity", "DeviceSubRequest.capacity", "AllocatedDeviceStatus.shareID",
+        "DeviceRequestAllocationResult.shareID", "DeviceRequestAllocationResult.consumedCapacity",
+    ];
+    DRADeviceBindingConditions: V37 [
+        "Device.bindsToNode", "Device.bindingConditions", "Device.bindingFailureConditions",
+        "DeviceRequestAllocationResult.bindingConditions", "DeviceRequestAllocationResult.bindingFailureConditions",
+    ];
+    DRADeviceTaintRules: V37 ["resource.k8s.io/v1/devicetaintrules"];
+    DRADeviceTaints: V37 ["Device.taints", "ExactDeviceRequest.tolerations", "DeviceSubRequest.tolerations"];
+    DRAExtendedResource: V37 ["DeviceClassSpec.extendedResourceName", "PodStatus.extendedResourceClaimStatus"];
+    DRAPartitionableDevices: V37 [
+        "ResourceSliceSpec.perDeviceNodeSelection", "ResourceSliceSpec.sharedCounters",
+        "Device.consumesCounters", "Device.nodeName", "Device.nodeSelector", "Device.allNodes",
+    ];
+    DRAResourceClaimGranularStatusAuthorization: V37 [];
+    DeclarativeValidationBeta: V37 [];
+    HPAGeneration: V37 ["HorizontalPodAutoscalerCondition.observedGeneration"];
+    HPAScaleToZero: V37 [];
+    InPlacePodLevelResourcesVerticalScaling: V37 ["PodStatus.allocatedResources", "PodStatus.resources"];
+    InPlacePodVerticalScalingInitContainers: V37 [];
+    KubeletInUserNamespace: V37 ["NodeSystemInfo.runningInUserNamespace"];
+    ManifestBasedAdmissionControlConfig: V37 [];
+    MutablePodResourcesForSuspendedJobs: V37 [];
+    MutatingAdmissionPolicy: V37 [
+        "admissionregistration.k8s.io/v1/mutatingadmissionpolicies",
+        "admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings",
+    ];
+    NodeDeclaredFeatures: V37 ["NodeStatus.declaredFeatures"];
+    PersistentVolumeClaimUnusedSinceTime: V37 [];
+    PodCertificateRequest: V37 ["certificates.k8s.io/v1/podcertificaterequests", "VolumeProjection.podCertificate"];
+    RelaxedServiceNameValidation: V37 [];
+    PodLevelResourcesFixDefaulting: V37 [];
+    // Upstream made these four changes without a gate.
+    BindingNodeNameValidation: V37 [];
+    ImageVolumeReferenceValidation: V37 [];
+    PodResizeValidator: V37 [];
+    SafeTcpSysctls: V37 [];
+    RestartAllContainersOnContainerExits: V37 [];
+    ResourceHealthStatus: V37 ["ContainerStatus.allocatedResourcesStatus", "ResourceHealth.message"];
+    StorageVersionMigrator: V37 ["storagemigration.k8s.io/v1/storageversionmigrations"];
+    StrictIPCIDRValidation: V37 [];
+    VolumeLimitScaling: V37 ["CSIDriverSpec.preventPodSchedulingIfMissing"];
+
+    AtomicWriteVolumeUserFields: NEVER [
+        "ConfigMapVolumeSource.defaultUser", "DownwardAPIVolumeSource.defaultUser", "ProjectedVolumeSource.defaultUser",
+        "SecretVolumeSource.defaultUser", "ClusterTrustBundleProjection.user", "DownwardAPIVolumeFile.user",
+        "KeyToPath.user", "PodCertificateProjection.user", "ServiceAccountTokenProjection.user",
+    ];
+    CSIVolumeHealth: NEVER ["CSINode.status", "PersistentVolumeClaimStatus.healthStatus", "PodStatus.volumeHealth"];
+    ContainerStopSignals: NEVER ["Lifecycle.stopSignal"];
+    CoordinatedLeaderElection: NEVER ["LeaseSpec.strategy", "LeaseSpec.preferredHolder"];
+    DRADerivedAttributes: NEVER ["ExactDeviceRequest.derivedAttributes", "DeviceSubRequest.derivedAttributes"];
+    DRADeviceCompatibilityGroups: NEVER ["DeviceCounterConsumption.compatibilityGroups"];
+    DRAListTypeAttributes: NEVER [
+        "DeviceAttribute.bools", "DeviceAttribute.ints", "DeviceAttribute.strings", "DeviceAttribute.versions",
+    ];
+    DRANodeAllocatableResources: NEVER ["Device.nodeAllocatableResources", "PodStatus.nodeAllocatableResourceClaimStatuses"];
+    DRAOptionalNodeOperations: NEVER ["ResourceSliceSpec.skipNodeOperations", "DeviceRequestAllocationResult.skipNodeOperations"];
+    DRAPartitionableDevicesType: NEVER ["ResourceSliceSpec.partitionTypeAttribute"];
+    DynamicKubeletConfig: NEVER ["NodeSpec.configSource"];
+    EmptyDirVolumeMode: NEVER ["EmptyDirVolumeSource.mode"];
+    EvictionRequestAPI: NEVER ["PodSpec.evictionResponders"];
+    GRPCContainerProbeTLS: NEVER ["GRPCAction.mode"];
+    GenericWorkload: NEVER ["PodSpec.schedulingGroup"];
+    H2CContainerProbe: NEVER ["HTTPGetAction.protocol"];
+    ImageVolumeWithDigest: NEVER ["VolumeMountStatus.volumeStatus"];
+    InPlacePodVerticalScalingSchedulerPreemption: NEVER ["NodeSpec.podPreemptionPolicy"];
+    VolumeBindMountOptions: NEVER ["VolumeMount.bindMountOptions"];
+    WorkloadWithJob: NEVER ["JobSpec.scheduling"];
+}
+
+impl Feature {
+    /// Whether a cluster at `level` has the feature.
+    pub fn is_on(self, level: ApiLevel) -> bool {
+        TABLE[self as usize]
+            .since
+            .is_some_and(|since| since <= level)
+    }
+
+    /// The feature that adds a field (`GoStruct.jsonName`) or a resource (`group/version/plural`); `None` if every level has it.
+    pub fn adding(name: &str) -> Option<Self> {
+        TABLE
+            .iter()
+            .find(|row| row.adds.contains(&name))
+            .map(|row| row.feature)
+    }
+
+    /// All fields and resources of the table.
+    #[cfg(test)]
+    pub(crate) fn additions() -> impl Iterator<Item = &'static str> {
+        TABLE.iter().flat_map(|row| row.adds).copied()
+    }
+}

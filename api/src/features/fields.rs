@@ -1,0 +1,119 @@
+//! Drops the fields of features that are off. The schema says where they can occur.
+//!
+//! Invariant: an object that already uses a feature keeps it. A server that saw the level rise earlier may have written it,
+//! and dropping a field of an immutable spec would refuse every later update, even the removal of a finalizer.
+
+use std::sync::LazyLock;
+
+use corten_json::Value;
+
+use super::{Feature, TABLE};
+use crate::json::{Get, remove};
+use crate::level::ApiLevel;
+use crate::schema::{self, Field, Shape, Type};
+
+/// A bit for each row of the table.
+type FeatureSet = u128;
+const _: () = assert!(TABLE.len() <= FeatureSet::BITS as usize);
+
+/// A field that belongs to a feature, or leads to one that does.
+struct Gated {
+    field: &'static Field,
+    own: FeatureSet,
+    below: FeatureSet,
+}
+
+/// For each type, in the order of the schema.
+static GATED: LazyLock<Vec<Vec<Gated>>> = LazyLock::new(|| {
+    let mut types: Vec<Vec<Gated>> = schema::types().iter().map(own_features).collect();
+    let mut within: Vec<FeatureSet> = Vec::new();
+    // Types can be recursive, so the sets grow until they are stable.
+    loop {
+        let union = |fields: &Vec<Gated>| fields.iter().fold(0, |set, it| set | it.own | it.below);
+        let grown: Vec<FeatureSet> = types.iter().map(union).collect();
+        if grown == within {
+            break;
+        }
+        within = grown;
+        for gated in types.iter_mut().flatten() {
+            gated.below = gated.field.shape.object().map_or(0, |ty| within[ty.index]);
+        }
+    }
+    for fields in &mut types {
+        fields.retain(|gated| gated.own | gated.below != 0);
+        fields.shrink_to_fit();
+    }
+    types
+});
+
+fn own_features(ty: &'static Type) -> Vec<Gated> {
+    let gated = |field: &'static Field| Gated {
+        field,
+        own: Feature::adding(&format!("{}.{}", ty.go_name(), field.name)).map_or(0, bit),
+        below: 0,
+    };
+    ty.fields().iter().map(gated).collect()
+}
+
+fn bit(feature: Feature) -> FeatureSet {
+    1 << (feature as usize)
+}
+
+/// Removes from `new`, an object of type `ty`, each feature that is off at `level` and that `old` does not use.
+/// `old` is null for a new object.
+pub fn drop_disabled(ty: &Type, new: &mut Value, old: &Value, level: ApiLevel) {
+    let off = TABLE.iter().filter(|row| !row.feature.is_on(level));
+    let added = used(ty, new, old, off.fold(0, |set, row| set | bit(row.feature)));
+    if added != 0 {
+        remove_all(ty, new, added & !used(ty, old, &Value::Null, added));
+    }
+}
+
+/// Which of the `wanted` features the object uses, outside the parts that it shares with `except`. Those stay unparsed.
+fn used(ty: &Type, object: &Value, except: &Value, wanted: FeatureSet) -> FeatureSet {
+    let mut found = 0;
+    for gated in GATED[ty.index]
+        .iter()
+        .filter(|it| (it.own | it.below) & wanted != 0)
+    {
+        let (value, except) = (object.at(gated.field.name), except.at(gated.field.name));
+        if value.is_null() || value == except {
+            continue;
+        }
+        found |= gated.own & wanted;
+        let Some(inner) = gated.field.shape.object() else {
+            continue;
+        };
+        let add = |set, item| set | used(inner, item, &Value::Null, wanted);
+        found |= match (&gated.field.shape, value) {
+            (Shape::List(_), Value::Array(items)) => items.iter().fold(0, add),
+            (Shape::Map(_), Value::Object(map)) => map.values().fold(0, add),
+            _ => used(inner, value, except, wanted),
+        };
+    }
+    found
+}
+
+fn remove_all(ty: &Type, object: &mut Value, features: FeatureSet) {
+    for Gated { field, own, below } in &GATED[ty.index] {
+        if own & features != 0 {
+            remove(object, field.name);
+        }
+        if below & features == 0 || object.is_empty_at(field.name) {
+            continue;
+        }
+        let (Some(inner), Some(value)) = (field.shape.object(), object.get_mut(field.name)) else {
+            continue;
+        };
+        let clear = |item: &mut Value| remove_all(inner, item, features);
+        match (&field.shape, value) {
+            (Shape::List(_), Value::Array(items)) => items.iter_mut().for_each(clear),
+            (Shape::Map(_), Value::Object(map)) => map.values_mut().for_each(clear),
+            (_, value) => clear(value),
+        }
+        // An init container may not have a lifecycle, even an empty one.
+        if field.name == "lifecycle" && object.is_empty_at(field.name) {
+            remove(object, field.name);
+        }
+    }
+}

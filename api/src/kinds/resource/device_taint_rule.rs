@@ -1,0 +1,120 @@
+//! DeviceTaintRule: taints the devices that it selects, as if their driver had done so.
+
+use corten_json::{Value, json};
+use jiff::Timestamp;
+
+use super::checks::{CONDITIONS_MAX, bounded, label, pool_name};
+use super::taints::{default_time, validate_taint};
+use crate::field::{Errors, Path};
+use crate::json::{Get, remove, set};
+use crate::kinds::conditions::validate_conditions;
+use crate::kinds::storage::validate_driver_name;
+use crate::strategy::descriptor::ALL_VERBS;
+use crate::strategy::{
+    Column, Generation, KindProperties, Request, ResourceDescriptor, Strategy, Subresource,
+    duration, keep_client_metadata,
+};
+
+/// `devicetaintrules` of resource.k8s.io/v1.
+pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
+    group: "resource.k8s.io",
+    version: "v1",
+    kind: "DeviceTaintRule",
+    list_kind: "DeviceTaintRuleList",
+    resource: "devicetaintrules",
+    singular: "devicetaintrule",
+    short_names: &[],
+    categories: &[],
+    namespaced: false,
+    storage_prefix: "devicetaintrules",
+    subresources: &[Subresource::status("DeviceTaintRule")],
+    verbs: ALL_VERBS,
+    columns: &[
+        Column::NAME,
+        Column::text("Key", "The key of the taint."),
+        Column::text("Value", "The value of the taint."),
+        Column::text("Effect", "What it does to claims that do not tolerate it."),
+        Column::text("TimeAdded", "Since when it has this effect."),
+        Column::AGE,
+    ],
+    strategy: &DeviceTaintRule,
+};
+
+struct DeviceTaintRule;
+
+static PROPERTIES: KindProperties = KindProperties {
+    status: true,
+    generation: Generation::Spec,
+    unconditional_update: false,
+    ..KindProperties::CLUSTER
+};
+
+impl Strategy for DeviceTaintRule {
+    fn properties(&self) -> &KindProperties {
+        &PROPERTIES
+    }
+
+    fn init(&self, object: &mut Value) {
+        set(object, "status", json!({}));
+    }
+
+    fn record_request(&self, new: &mut Value, old: Option<&Value>, request: &Request<'_>) {
+        let Some(taint) = new.pointer_mut("/spec/taint") else {
+            return;
+        };
+        // Otherwise the time under another effect would count against the tolerations.
+        if let Some(before) = old.map(|it| it.at("spec").at("taint"))
+            && before.at("effect") != taint.at("effect")
+            && before.at("timeAdded") == taint.at("timeAdded")
+        {
+            remove(taint, "timeAdded");
+        }
+        default_time(taint, request.now);
+    }
+
+    fn carry_over_status(&self, new: &mut Value, old: &Value) {
+        keep_client_metadata(new, old);
+    }
+
+    fn validate(&self, object: &Value, errors: &mut Errors) {
+        let (selector, at) = (
+            object.at("spec").at("deviceSelector"),
+            Path::new("spec.deviceSelector"),
+        );
+        if let Some(name) = selector.opt_text("driver") {
+            validate_driver_name(name, &at.child("driver"), errors);
+        }
+        if let Some(name) = selector.opt_text("pool") {
+            pool_name(name, &at.child("pool"), errors);
+        }
+        if let Some(name) = selector.opt_text("device") {
+            label(name, &at.child("device"), errors);
+        }
+        validate_taint(
+            object.at("spec").at("taint"),
+            &Path::new("spec.taint"),
+            errors,
+        );
+    }
+
+    fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
+        let (conditions, at) = (
+            new.at("status").list("conditions"),
+            Path::new("status.conditions"),
+        );
+        validate_conditions(conditions, &at, errors);
+        bounded(conditions, CONDITIONS_MAX, &at, errors);
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let (meta, taint) = (object.at("metadata"), object.at("spec").at("taint"));
+        vec![
+            meta.text("name").into(),
+            taint.text("key").into(),
+            taint.text("value").into(),
+            taint.text("effect").into(),
+            duration::age(taint.at("timeAdded"), now).into(),
+            duration::age(meta.at("creationTimestamp"), now).into(),
+        ]
+    }
+}

@@ -1,0 +1,88 @@
+//! Which nodes reach the devices of a slice. Either the slice says so in exactly one way, or each of its devices does.
+
+use corten_json::Value;
+
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::kinds::selectors::validate_node_selector;
+use crate::validation::names;
+
+const KEYS: [&str; 4] = [
+    "nodeName",
+    "nodeSelector",
+    "allNodes",
+    "perDeviceNodeSelection",
+];
+const PER_DEVICE: &str = "`perDeviceNodeSelection` is set to true in the ResourceSlice spec";
+
+pub(super) fn validate_for_slice(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let given = ways(
+        spec,
+        "must be either unset or set to a non-empty string",
+        path,
+        errors,
+    );
+    if let Some(selector) = spec.opt("nodeSelector")
+        && selector.list("nodeSelectorTerms").len() != 1
+    {
+        errors.invalid(
+            &path.child("nodeSelector").child("nodeSelectorTerms"),
+            selector.at("nodeSelectorTerms"),
+            "must have exactly one node selector term",
+        );
+    }
+    let one = format!("exactly one of `{}` is required", KEYS.join("`, `"));
+    require_one(&given, &one, ", but multiple fields are set", path, errors);
+}
+
+pub(super) fn validate_for_device(
+    spec: &Value,
+    device: &Value,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
+    if spec.flag("perDeviceNodeSelection") {
+        let given = ways(device, "must not be empty", path, errors);
+        let one = format!(
+            "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when {PER_DEVICE}"
+        );
+        require_one(&given, &one, "", path, errors);
+    } else if KEYS.iter().any(|key| device.has(key)) {
+        let detail =
+            format!("`nodeName`, `nodeSelector` and `allNodes` can only be set if {PER_DEVICE}");
+        errors.invalid(path, &Value::Null, detail);
+    }
+}
+
+/// Checks each of the fields, and returns those that select nodes.
+fn ways(holder: &Value, if_empty: &str, path: &Path<'_>, errors: &mut Errors) -> Vec<&'static str> {
+    let mut given = Vec::new();
+    for key in KEYS.into_iter().filter(|key| holder.has(key)) {
+        let (value, at) = (holder.at(key), path.child(key));
+        if value == "" {
+            errors.invalid(&at, value, if_empty);
+        } else if value.as_bool() == Some(false) {
+            errors.invalid(&at, value, "must be either unset or set to true");
+        } else {
+            given.push(key);
+            if let Some(name) = value.as_str() {
+                errors.invalid_each(&at, name, names::subdomain(name, false));
+            } else if value.is_object() {
+                validate_node_selector(value, &at, errors);
+            }
+        }
+    }
+    given
+}
+
+fn require_one(given: &[&str], rule: &str, if_more: &str, path: &Path<'_>, errors: &mut Errors) {
+    match given {
+        [] => errors.required(path, rule),
+        [_] => {}
+        _ => errors.invalid(
+            path,
+            format!("{{`{}`}}", given.join("`, `")),
+            format!("{rule}{if_more}"),
+        ),
+    }
+}

@@ -1,0 +1,71 @@
+//! The API level: the Kubernetes release that a cluster behaves as. See docs/decisions/0045.
+//!
+//! Invariant: at a level, nothing is stored that the release which introduced that level cannot handle.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// A minor version of Kubernetes. As text and in configuration files it is the number, such as `37`.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(try_from = "u32", into = "u32")]
+pub enum ApiLevel {
+    /// Corten 0.1, which stores no level.
+    V35 = 35,
+    /// Corten 0.2.
+    #[default]
+    V37 = 37,
+}
+
+impl ApiLevel {
+    /// The levels that this release can serve, in ascending order.
+    pub const ALL: [Self; 2] = [Self::V35, Self::V37];
+    /// The level of a cluster that has stored none.
+    pub const OLDEST: Self = Self::V35;
+    /// The level of a new cluster.
+    pub const LATEST: Self = Self::V37;
+
+    /// The position in [`Self::ALL`], for tables with a value for each level.
+    pub fn index(self) -> usize {
+        Self::ALL.partition_point(|level| *level < self)
+    }
+}
+
+/// A level that this release cannot serve.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("this release serves the API levels {oldest} and {latest}, not {0:?}", oldest = ApiLevel::OLDEST, latest = ApiLevel::LATEST)]
+pub struct UnknownLevel(String);
+
+impl FromStr for ApiLevel {
+    type Err = UnknownLevel;
+
+    fn from_str(text: &str) -> Result<Self, UnknownLevel> {
+        let known = Self::ALL
+            .into_iter()
+            .find(|level| level.to_string() == text);
+        known.ok_or_else(|| UnknownLevel(text.to_owned()))
+    }
+}
+
+impl TryFrom<u32> for ApiLevel {
+    type Error = UnknownLevel;
+
+    fn try_from(minor: u32) -> Result<Self, UnknownLevel> {
+        minor.to_string().parse()
+    }
+}
+
+impl From<ApiLevel> for u32 {
+    fn from(level: ApiLevel) -> Self {
+        level as Self
+    }
+}
+
+impl fmt::Display for ApiLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        u32::from(*self).fmt(f)
+    }
+}

@@ -1,0 +1,77 @@
+//! Binding conditions: a device that must first be attached holds back the binding of its pod until the driver reports it.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, ResourceClaim};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+use super::{allocated_devices, allocation, id_of};
+use crate::rules::conditions::find_true;
+
+/// From the allocation on; upstream's default.
+const TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
+
+/// Whether all binding conditions are true. The error says why they never will be.
+pub fn is_ready(claim: &ResourceClaim, now: Timestamp) -> Result<bool, String> {
+    if let Some(failed) = failure(claim) {
+        return Err(format!(
+            "device binding failed: {}: {}",
+            failed.reason, failed.message
+        ));
+    }
+    let ready = allocated_devices(claim).iter().all(|device| {
+        let mut wanted = device.binding_conditions.iter().flatten();
+        wanted.all(|type_| reported(claim, device, type_).is_some())
+    });
+    match allocation(claim).and_then(|it| it.allocation_timestamp.as_ref()) {
+        Some(since) if !ready && now.duration_since(since.0) > TIMEOUT => {
+            Err("device binding timeout".to_owned())
+        }
+        _ => Ok(ready),
+    }
+}
+
+/// The first failure condition that is true.
+pub fn failure(claim: &ResourceClaim) -> Option<&Condition> {
+    allocated_devices(claim).iter().find_map(|device| {
+        let mut types = device.binding_failure_conditions.iter().flatten();
+        types.find_map(|type_| reported(claim, device, type_))
+    })
+}
+
+fn reported<'c>(
+    claim: &'c ResourceClaim,
+    device: &DeviceRequestAllocationResult,
+    type_: &str,
+) -> Option<&'c Condition> {
+    let mut statuses = claim.status.as_ref()?.devices.iter().flatten();
+    let status = statuses.find(|it| {
+        (&*it.driver, &*it.pool, &*it.device) == id_of(device) && it.share_id == device.share_id
+    })?;
+    find_true(status.conditions.iter().flatten(), type_)
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+    use crate::rules::typed;
+
+    #[test]
+    fn only_a_device_that_is_still_awaited_times_out() {
+        let after = |seconds, conditions: &[&str]| {
+            let result = json!({"request": "r", "driver": "d", "pool": "p", "device": "a", "bindingConditions": conditions});
+            let allocation = json!({"allocationTimestamp": "1970-01-01T00:00:00Z", "devices": {"results": [result]}});
+            is_ready(
+                &typed(&json!({"status": {"allocation": allocation}})),
+                Timestamp::from_second(seconds).unwrap(),
+            )
+        };
+        assert_eq!(after(600, &["Attached"]), Ok(false));
+        assert_eq!(
+            after(601, &["Attached"]),
+            Err("device binding timeout".to_owned())
+        );
+        assert_eq!(after(601, &[]), Ok(true));
+    }
+}

@@ -1,0 +1,92 @@
+//! Device taints, from a ResourceSlice or a DeviceTaintRule: which keep a device from being allocated, and when they evict.
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::resource::v1::{DeviceTaint, DeviceTaintRule, DeviceToleration};
+
+use super::DeviceId;
+
+/// The effect that also evicts the pods which use the device.
+pub const NO_EXECUTE: &str = "NoExecute";
+
+/// Whether the rule taints the device. Without a selector it taints none, and with an empty one all.
+pub fn selects(rule: &DeviceTaintRule, (driver, pool, device): DeviceId<'_>) -> bool {
+    let fits = |wanted: &Option<String>, name: &str| wanted.as_ref().is_none_or(|it| it == name);
+    let selector = rule.spec.device_selector.as_ref();
+    selector.is_some_and(|it| {
+        fits(&it.driver, driver) && fits(&it.pool, pool) && fits(&it.device, device)
+    })
+}
+
+/// Whether the taint keeps its device from a request with these tolerations. An unknown effect is like `None`.
+pub fn blocks(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> bool {
+    matches!(&*taint.effect, "NoSchedule" | NO_EXECUTE)
+        && !tolerations.iter().any(|it| tolerates(it, taint))
+}
+
+/// When the taint evicts the users of a device that was allocated with these tolerations; `None` is never.
+///
+/// A toleration without an effect covers NoExecute, as the API says. Otherwise its pods would be scheduled and evicted forever.
+pub fn evicts_at(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
+    if taint.effect != NO_EXECUTE {
+        return None;
+    }
+    let matching = tolerations.iter().filter(|it| tolerates(it, taint));
+    // `None` is the least, so one toleration without a limit is enough.
+    let seconds = matching
+        .map(|it| it.toleration_seconds)
+        .min()
+        .unwrap_or(Some(0))?;
+    let added = taint
+        .time_added
+        .as_ref()
+        .map_or(Timestamp::UNIX_EPOCH, |it| it.0);
+    added
+        .checked_add(SignedDuration::from_secs(seconds.max(0)))
+        .ok()
+}
+
+fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
+    fn text(field: &Option<String>) -> &str {
+        field.as_deref().unwrap_or_default()
+    }
+    ["", &taint.effect].contains(&text(&toleration.effect))
+        && ["", &taint.key].contains(&text(&toleration.key))
+        && (text(&toleration.operator) == "Exists" || text(&toleration.value) == text(&taint.value))
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+    use crate::rules::typed;
+
+    #[test]
+    fn the_shortest_toleration_decides_unless_one_has_no_limit() {
+        let taint = typed(
+            &json!({"key": "k", "value": "v", "effect": NO_EXECUTE, "timeAdded": "1970-01-01T00:01:40Z"}),
+        );
+        let timed = |seconds: i64| json!({"operator": "Exists", "effect": NO_EXECUTE, "tolerationSeconds": seconds});
+        for (given, blocked, second) in [
+            (json!([]), true, Some(100)),
+            (json!([{"key": "k", "value": "other"}]), true, Some(100)),
+            (
+                json!([{"operator": "Exists", "effect": "NoSchedule"}]),
+                true,
+                Some(100),
+            ),
+            (json!([timed(30), timed(20)]), false, Some(120)),
+            (json!([timed(-5)]), false, Some(100)),
+            (json!([timed(i64::MAX)]), false, None),
+            (json!([timed(30), {"key": "k", "value": "v"}]), false, None),
+        ] {
+            let tolerations: Vec<DeviceToleration> = typed(&given);
+            assert_eq!(blocks(&taint, &tolerations), blocked, "{given}");
+            assert_eq!(
+                evicts_at(&taint, &tolerations).map(Timestamp::as_second),
+                second,
+                "{given}"
+            );
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Validates IP addresses and CIDRs in the fields that took ambiguous forms before API level 37.
+//!
+//! Invariant: a value stays valid in the field where it is stored. Upstream grants that for fewer fields.
+
+use std::net::IpAddr;
+
+use corten_json::Value;
+use ipnet::IpNet;
+
+use crate::features::Feature;
+use crate::field::{Errors, FieldError, Path};
+use crate::json::Get;
+use crate::validation::addresses::{ip_ambiguity, meant_ip, range_ambiguity, sloppy_range};
+use crate::validation::names::{NOT_A_CIDR, NOT_AN_IP};
+
+/// Returns the address, if the text can be read as one.
+pub(crate) fn validate_ip(text: &str, path: &Path<'_>, errors: &mut Errors) -> Option<IpAddr> {
+    let ip = meant_ip(text);
+    match ip {
+        None => errors.invalid(path, text, NOT_AN_IP),
+        Some(_) => refuse(ip_ambiguity(text), text, path, errors),
+    }
+    ip
+}
+
+/// Refuses leading zeros at every level, because the readers of a status cannot parse them.
+pub(crate) fn validate_status_ip(text: &str, path: &Path<'_>, errors: &mut Errors) {
+    match text.parse::<IpAddr>() {
+        Ok(_) => refuse(ip_ambiguity(text), text, path, errors),
+        Err(_) => errors.invalid(path, text, ip_ambiguity(text).unwrap_or(NOT_AN_IP)),
+    }
+}
+
+/// Returns the range, if the text can be read as one.
+pub(crate) fn validate_cidr(text: &str, path: &Path<'_>, errors: &mut Errors) -> Option<IpNet> {
+    let range = sloppy_range(text);
+    match range {
+        None => errors.invalid(path, text, NOT_A_CIDR),
+        Some(_) => refuse(range_ambiguity(text), text, path, errors),
+    }
+    range
+}
+
+fn refuse(ambiguity: Option<&str>, text: &str, path: &Path<'_>, errors: &mut Errors) {
+    if let Some(detail) = ambiguity
+        && Feature::StrictIPCIDRValidation.is_on(errors.level())
+    {
+        errors.invalid_unless_stored(path, text, detail);
+    }
+}
+
+/// Whether `old` has the error's value at the error's path, with any list indexes.
+pub(super) fn is_stored(error: &FieldError, old: &Value) -> bool {
+    let text = error.value.as_ref().and_then(Value::as_str).unwrap_or("");
+    if let Some(key) = error.path.strip_prefix("metadata.annotations[") {
+        let list = old
+            .at("metadata")
+            .at("annotations")
+            .text(key.trim_end_matches(']'));
+        return list.split(',').any(|item| item.trim() == text);
+    }
+    let steps = error
+        .path
+        .split('.')
+        .filter_map(|step| step.split('[').next());
+    holds(old, &Vec::from_iter(steps), text)
+}
+
+fn holds(value: &Value, steps: &[&str], text: &str) -> bool {
+    match (value, steps) {
+        (Value::Array(items), _) => items.iter().any(|item| holds(item, steps, text)),
+        // Upstream's paths are inexact: they have `LoadBalancerSourceRanges`, and `podIPs[0]` without `.ip`.
+        (Value::Object(fields), [step, rest @ ..]) => fields.iter().any(|(key, field)| {
+            key.as_str().eq_ignore_ascii_case(step) && holds(field, rest, text)
+        }),
+        (_, []) => value.as_str().unwrap_or(value.text("ip")).trim() == text,
+        _ => false,
+    }
+}

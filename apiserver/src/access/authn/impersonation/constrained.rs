@@ -1,0 +1,99 @@
+//! Constrained impersonation (KEP-5284): `impersonate:MODE` allows an identity, and `impersonate-on:MODE:VERB` a request.
+//!
+//! Invariant: both are needed in the same mode, and no mode gives `system:masters`.
+
+use corten_api::names::{dns1123_label, dns1123_subdomain, http_path};
+
+use super::{GROUP_AUTHENTICATION, account, identity_checks};
+use crate::access::authz::Attributes;
+use crate::access::authz::live::ClusterAuthorizer;
+use crate::access::user::{GROUP_MASTERS, NODE_USER_PREFIX, User};
+use crate::http::request::RequestInfo;
+
+/// Where a bound token has the node of its pod.
+const EXTRA_NODE_NAME: &str = "authentication.kubernetes.io/node-name";
+const ASSOCIATED_NODE: &str = "associated-node";
+
+/// The verb `impersonate:MODE` of the first mode that lets `user` send `request` as `wanted`.
+pub(super) async fn allowing_verb(
+    user: &User,
+    wanted: &User,
+    request: &RequestInfo,
+    authorizer: &ClusterAuthorizer,
+) -> Option<String> {
+    'modes: for &mode in modes(user, wanted) {
+        let verb = format!("impersonate:{mode}");
+        let on_request = format!("impersonate-on:{mode}:{}", request.verb);
+        let mut checks = vec![Attributes {
+            verb: &on_request,
+            ..Attributes::of_request(user, request)
+        }];
+        // These streams need `create` of whoever opens them.
+        let on_stream = format!("impersonate-on:{mode}:create");
+        if request.resource == "pods"
+            && matches!(
+                request.subresource.as_str(),
+                "exec" | "attach" | "portforward"
+            )
+        {
+            checks.push(Attributes {
+                verb: &on_stream,
+                ..Attributes::of_request(user, request)
+            });
+        }
+        let nodes = Attributes::resource(user, &verb, GROUP_AUTHENTICATION, "nodes");
+        match wanted.name.strip_prefix(NODE_USER_PREFIX) {
+            Some(_) if mode == ASSOCIATED_NODE => checks.push(nodes.named("*")),
+            Some(node) => checks.push(nodes.named(node)),
+            None => checks.extend(identity_checks(user, &verb, GROUP_AUTHENTICATION, wanted)),
+        }
+        for check in &checks {
+            if !authorizer.decide(check).await.is_allowed() {
+                continue 'modes;
+            }
+        }
+        return Some(verb);
+    }
+    None
+}
+
+/// The modes that apply. Nodes and service accounts can only be named: their other attributes are fixed.
+fn modes(user: &User, wanted: &User) -> &'static [&'static str] {
+    let only_named = |name: &str| {
+        wanted.uid.is_empty()
+            && wanted.groups.is_empty()
+            && wanted.extra.is_empty()
+            && dns1123_subdomain(name).is_empty()
+    };
+    let runs_on = |node: &str| {
+        account(&user.name).is_some()
+            && user
+                .extra
+                .get(EXTRA_NODE_NAME)
+                .is_some_and(|own| *own == [node])
+    };
+    match (
+        wanted.name.strip_prefix(NODE_USER_PREFIX),
+        account(&wanted.name),
+    ) {
+        (Some(node), _) if only_named(node) && runs_on(node) => {
+            &[ASSOCIATED_NODE, "arbitrary-node"]
+        }
+        (Some(node), _) if only_named(node) => &["arbitrary-node"],
+        (_, Some((namespace, name))) if only_named(name) && dns1123_label(namespace).is_empty() => {
+            &["serviceaccount"]
+        }
+        (None, None) if is_ordinary(wanted) => &["user-info"],
+        _ => &[],
+    }
+}
+
+fn is_ordinary(wanted: &User) -> bool {
+    let is_valid = |(key, values): (&String, &Vec<String>)| {
+        let (domain, path) = key.split_once('/').unwrap_or_default();
+        dns1123_subdomain(domain).is_empty()
+            && http_path(path).is_empty()
+            && !values.iter().any(String::is_empty)
+    };
+    !wanted.in_group(GROUP_MASTERS) && !wanted.in_group("") && wanted.extra.iter().all(is_valid)
+}

@@ -1,0 +1,108 @@
+//! The rights that an update of a ResourceClaim's status needs besides `resourceclaims/status`.
+//!
+//! Invariant: a driver can change neither the allocation, nor the consumers, nor what another driver reports.
+
+use corten_api::account_token::USER_PREFIX;
+use corten_api::features::Feature;
+use corten_api::field::{FieldError, Path};
+use corten_api::json::Get;
+use corten_api::rules::devices::status::{allocated_node, changed_drivers, changes_binding};
+use corten_api::status::Status;
+use corten_json::Value;
+
+use super::Review;
+use crate::access::authz::{Attributes, forbidden};
+use crate::access::user::User;
+use crate::registry::Registry;
+
+const GROUP: &str = "resource.k8s.io";
+const RESOURCE: &str = "resourceclaims";
+/// In the extras of a token that is bound to a pod or a node.
+const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
+
+/// A refusal is a validation error (422), as upstream.
+pub(super) async fn authorize(
+    registry: &Registry,
+    review: &Review<'_>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Result<(), Status> {
+    let (target, user) = (review.target, &*review.context.user);
+    let kind = (target.descriptor.group(), target.descriptor.resource());
+    let ((GROUP, RESOURCE), Some(old)) = (kind, old) else {
+        return Ok(());
+    };
+    if !Feature::DRAResourceClaimGranularStatusAuthorization.is_on(registry.caches().level()) {
+        return Ok(());
+    }
+    let (new, old) = (new.at("status"), old.at("status"));
+    let verb = if review.context.is_patch {
+        "patch"
+    } else {
+        "update"
+    };
+    let mut errors = Vec::new();
+    // Devices belong to no namespace, so neither does the right to hand them out.
+    if changes_binding(new, old)
+        && let Some(why) = refusal(
+            registry,
+            Attributes::resource(user, verb, GROUP, RESOURCE).with_subresource("binding"),
+        )
+        .await
+    {
+        let what = "status.allocation or status.reservedFor";
+        errors.push(error("status.allocation", what, "binding", verb, &why));
+    }
+    let drivers = Vec::from_iter(changed_drivers(new, old));
+    let verbs = driver_verbs(user, new, verb);
+    for driver in drivers {
+        let mut refusals = Vec::new();
+        for verb in &verbs {
+            let asked =
+                Attributes::resource(user, verb, GROUP, RESOURCE).with_subresource("driver");
+            refusals.extend(
+                refusal(
+                    registry,
+                    asked.in_namespace(&target.namespace).named(driver),
+                )
+                .await,
+            );
+        }
+        if let Some(why) = refusals.first().filter(|_| refusals.len() == verbs.len()) {
+            let (path, verbs) = ("status.devices", format!("[{}]", verbs.join(" ")));
+            errors.push(error(path, path, "driver", &verbs, why));
+        }
+    }
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(Status::invalid(&target.group_kind(), &target.name, &errors)),
+    }
+}
+
+async fn refusal(registry: &Registry, asked: Attributes<'_>) -> Option<Status> {
+    let decision = registry.authorizer().decide(&asked).await;
+    (!decision.is_allowed()).then(|| forbidden(&asked, decision.reason()))
+}
+
+/// Any one of them is enough.
+fn driver_verbs(user: &User, status: &Value, verb: &str) -> Vec<String> {
+    let on_node = user.name.starts_with(USER_PREFIX)
+        && allocated_node(status)
+            .is_some_and(|node| user.extra.get(NODE_NAME).is_some_and(|it| *it == [node]));
+    let scopes = on_node
+        .then_some("associated-node")
+        .into_iter()
+        .chain(["arbitrary-node"]);
+    scopes.map(|scope| format!("{scope}:{verb}")).collect()
+}
+
+fn error(path: &str, what: &str, subresource: &str, verb: &str, why: &Status) -> FieldError {
+    let right = format!(r#"resource="{RESOURCE}/{subresource}", verb="{verb}""#);
+    FieldError::forbidden(
+        &Path::new(path),
+        format!(
+            "changing {what} requires {right} permission: {}",
+            why.message
+        ),
+    )
+}

@@ -1,0 +1,52 @@
+//! The API level as this server has observed it. Invariant: it is at least as new as the caches.
+
+use corten_api::level::{ApiLevel, UnknownLevel};
+use tokio::sync::watch;
+
+use super::{Caches, Error};
+use crate::storage::{self, Revision};
+
+/// `None` until it is loaded.
+pub(super) type Observed = Option<Result<ApiLevel, UnknownLevel>>;
+
+impl Caches {
+    /// The level, for code that runs within a write. Until it is loaded this is the oldest, which must not reach a client:
+    /// see [`Self::loaded_level`].
+    pub fn level(&self) -> ApiLevel {
+        match *self.level.borrow() {
+            Some(Ok(level)) => level,
+            _ => ApiLevel::OLDEST,
+        }
+    }
+
+    /// The level, once it is loaded. Fails if that takes too long, or if this release does not know it.
+    pub async fn loaded_level(&self) -> Result<ApiLevel, Error> {
+        if self.level.borrow().is_none() {
+            Box::pin(self.wait_for(Revision::ZERO)).await?;
+        }
+        let observed = self.level.borrow().clone();
+        Ok(observed.ok_or(Error::Loading)??)
+    }
+
+    /// Returns once the cluster has reached `wanted`. Cancel-safe.
+    pub async fn wait_for_level(&self, wanted: ApiLevel) {
+        let mut changes = self.level_changes();
+        let reached = changes.wait_for(|now| matches!(now, Some(Ok(level)) if *level >= wanted));
+        drop(reached.await);
+    }
+
+    pub(crate) fn level_changes(&self) -> watch::Receiver<Observed> {
+        self.level.subscribe()
+    }
+
+    pub(super) fn observe_level(&self, value: Option<&[u8]>) {
+        let level = storage::level::parse(value);
+        match &level {
+            Ok(level) => tracing::info!(api_level = %level, "serving the cluster's API level"),
+            Err(error) => {
+                tracing::error!(%error, "refusing requests; start this server from a newer release")
+            }
+        }
+        self.level.send_replace(Some(level));
+    }
+}

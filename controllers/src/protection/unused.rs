@@ -1,0 +1,116 @@
+//! The condition `Unused` of bound claims, whose transition time tells since when no pod has needed them. Watches claims
+//! and pods; writes the claims' status. Unlike for protection, unscheduled pods count and finished ones do not.
+
+use std::time::Duration;
+
+use corten_api::rules::{self, conditions};
+use corten_client::ObjectName;
+use corten_client::cache::{Cache, Caches, Change};
+use corten_client::runner::{Action, Controller, Plan};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::View;
+use crate::claims::{claims_of_pod, refers_to};
+use crate::starter::Starter;
+
+const UNUSED: &str = "Unused";
+/// The index of pods by [`needed_claims`].
+const BY_NEEDED_CLAIM: &str = "needed-claim";
+/// At API level 35 the server drops the condition, and no watch reports that the level has risen.
+const RETRY_DROPPED: Duration = Duration::from_secs(600);
+
+struct Unused {
+    claims: Cache<PersistentVolumeClaim>,
+    pods: Cache<Pod>,
+}
+
+pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
+    let index = |pod: &Pod| needed_claims(pod).iter().map(ToString::to_string).collect();
+    let controller = Unused {
+        claims: caches.of(),
+        pods: caches.of().with_index(BY_NEEDED_CLAIM, index),
+    };
+    let runner = starter
+        .runner(controller)
+        .watch(&caches.of::<PersistentVolumeClaim>(), Unused::of_claim)
+        .watch(&caches.of::<Pod>(), Unused::of_pod);
+    starter.spawn(runner);
+}
+
+impl Unused {
+    fn of_claim(&self, change: &Change<PersistentVolumeClaim>) -> Vec<ObjectName> {
+        vec![ObjectName::of(&**change.object())]
+    }
+
+    fn of_pod(&self, change: &Change<Pod>) -> Vec<ObjectName> {
+        let Change::Updated { old, new } = change else {
+            return claims_of_pod(change.object());
+        };
+        let (before, now) = (needed_claims(old), needed_claims(new));
+        match before == now && old.metadata.uid == new.metadata.uid {
+            true => Vec::new(),
+            false => [before, now].concat(),
+        }
+    }
+}
+
+impl Controller for Unused {
+    type Key = ObjectName;
+    type View = Option<View<PersistentVolumeClaim>>;
+
+    fn name(&self) -> &'static str {
+        "persistentvolumeclaim-unused-controller"
+    }
+
+    fn view(&self, key: &ObjectName) -> Self::View {
+        let object = self.claims.get_named(key).filter(|claim| {
+            claim.metadata.deletion_timestamp.is_none()
+                && rules::storage::claim::phase(claim) == "Bound"
+        })?;
+        let pods = self.pods.by_index(BY_NEEDED_CLAIM, &key.to_string());
+        let used = pods.iter().any(|pod| refers_to(pod, &object));
+        Some(View { object, used })
+    }
+
+    fn plan(&self, view: &Self::View, now: Timestamp) -> Plan {
+        let Some(View { object, used }) = view else {
+            return Plan::nothing();
+        };
+        let (status, reason, subject) = match used {
+            true => ("False", "PodUsingPVC", "A pod is"),
+            false => ("True", "NoPodsUsingPVC", "No pods are"),
+        };
+        let mut claim = (**object).clone();
+        let all = claim
+            .status
+            .get_or_insert_default()
+            .conditions
+            .get_or_insert_default();
+        if conditions::find(all.iter(), UNUSED).is_some_and(|it| it.status == status) {
+            return Plan::nothing();
+        }
+        let condition = PersistentVolumeClaimCondition {
+            type_: UNUSED.to_owned(),
+            status: status.to_owned(),
+            reason: Some(reason.to_owned()),
+            message: Some(format!("{subject} currently referencing this PVC")),
+            last_transition_time: Some(Time(now)),
+            last_probe_time: None,
+        };
+        conditions::set(all, condition);
+        let mut plan = Plan::of([Action::update_status(&claim)]);
+        // Cleanup tools delete claims that are reported as unused.
+        plan.needs_fresh_caches = !used;
+        plan.requeue(RETRY_DROPPED);
+        plan
+    }
+}
+
+fn needed_claims(pod: &Pod) -> Vec<ObjectName> {
+    match rules::pod::is_terminal(pod) {
+        true => Vec::new(),
+        false => claims_of_pod(pod),
+    }
+}

@@ -1,0 +1,139 @@
+//! The health that DRA drivers report for their devices.
+//!
+//! Invariant: a report holds only while its stream is open, and until its timeout. After that the health is unknown.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use corten_base::shutdown::{Shutdown, spawn_until};
+use corten_proto::plugins::dra_health::{
+    self, Report, WatchRequest, dra_resource_health_client as v1alpha1_client, v1_client,
+};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::plugins::Plugin;
+
+const SERVICE: &str = "v1.DRAResourceHealth";
+/// For a report that names none; the kubelet's value.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_secs(5);
+/// The API's limit.
+const MESSAGE_BYTES_MAX: usize = 1024;
+/// Far more than a node has, but a driver that makes up names cannot fill the memory.
+const DEVICES_MAX: usize = 16_384;
+
+/// Health and message, by the driver's socket and by `driver/pool/device`.
+pub(super) type Reports = BTreeMap<PathBuf, BTreeMap<String, (&'static str, String)>>;
+
+pub(super) struct Health {
+    pub(super) reports: watch::Sender<Reports>,
+    /// Stops the task that follows the driver at each socket.
+    followers: Mutex<HashMap<PathBuf, Shutdown>>,
+    stop: Shutdown,
+}
+
+impl Health {
+    pub(super) fn new(stop: &Shutdown) -> Self {
+        Self {
+            reports: watch::Sender::default(),
+            followers: Mutex::default(),
+            stop: stop.clone(),
+        }
+    }
+
+    pub(super) fn follow(&self, plugin: &Plugin) {
+        self.forget(plugin);
+        let (plugin, reports, gone) = (plugin.clone(), self.reports.clone(), Shutdown::new());
+        self.followers
+            .lock()
+            .insert(plugin.socket.clone(), gone.clone());
+        spawn_until("device-health", &self.stop, async move {
+            loop {
+                let ended = tokio::select! {
+                    biased;
+                    () = gone.wait() => Ok(()),
+                    // Cancel-safe: what it has published is removed below.
+                    ended = Box::pin(receive(&plugin, &reports)) => ended,
+                };
+                reports.send_if_modified(|all| all.remove(&plugin.socket).is_some());
+                if gone.is_triggered()
+                    || ended.is_err_and(|it| it.code() == tonic::Code::Unimplemented)
+                {
+                    return;
+                }
+                if tokio::time::timeout(RETRY, gone.wait()).await.is_ok() {
+                    return;
+                }
+            }
+        });
+    }
+
+    pub(super) fn forget(&self, plugin: &Plugin) {
+        if let Some(gone) = self.followers.lock().remove(&plugin.socket) {
+            gone.trigger();
+        }
+    }
+}
+
+/// Older drivers serve v1alpha1, and need not list it.
+async fn receive(plugin: &Plugin, reports: &watch::Sender<Reports>) -> tonic::Result<()> {
+    let (channel, request) = (plugin.channel.clone(), WatchRequest {});
+    let response = if plugin.versions.iter().any(|it| it == SERVICE) {
+        v1_client::DraResourceHealthClient::new(channel)
+            .node_watch_resources(request)
+            .await
+    } else {
+        v1alpha1_client::DraResourceHealthClient::new(channel)
+            .node_watch_resources(request)
+            .await
+    };
+    let mut stream = response?.into_inner();
+    let mut known: BTreeMap<String, (Instant, Report)> = BTreeMap::new();
+    loop {
+        let next = known
+            .values()
+            .map(|(until, _)| *until)
+            .fold(Instant::now() + TIMEOUT, Instant::min);
+        if let Ok(message) = tokio::time::timeout_at(next, stream.message()).await {
+            let Some(message) = message? else {
+                return Ok(());
+            };
+            for mut report in message.devices {
+                let device = report.device.take().unwrap_or_default();
+                let id = format!("{}/{}/{}", plugin.name, device.pool, device.name);
+                report.message = report.message
+                    [..report.message.floor_char_boundary(MESSAGE_BYTES_MAX)]
+                    .to_owned();
+                if known.len() < DEVICES_MAX || known.contains_key(&id) {
+                    known.insert(id, (Instant::now() + timeout(&report), report));
+                }
+            }
+        }
+        known.retain(|_, (until, _)| *until > Instant::now());
+        let shown = known
+            .iter()
+            .map(|(id, (_, it))| (id.clone(), (name(it.health()), it.message.clone())));
+        let shown = BTreeMap::from_iter(shown);
+        reports.send_if_modified(|all| {
+            all.insert(plugin.socket.clone(), shown.clone()) != Some(shown)
+        });
+    }
+}
+
+fn timeout(report: &Report) -> Duration {
+    match report.timeout_seconds {
+        ..=0 => TIMEOUT,
+        seconds => Duration::from_secs(seconds.min(i32::MAX.into()).unsigned_abs()),
+    }
+}
+
+fn name(health: dra_health::Health) -> &'static str {
+    match health {
+        dra_health::Health::Unknown => "Unknown",
+        dra_health::Health::Healthy => "Healthy",
+        dra_health::Health::Unhealthy => "Unhealthy",
+    }
+}

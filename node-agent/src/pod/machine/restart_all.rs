@@ -1,0 +1,131 @@
+//! The action `RestartAllContainers`: kills the containers and starts again from the first init container, in the same
+//! sandbox and with the same volumes. Ephemeral containers keep running. Pure.
+//!
+//! Invariant: no container starts while a superseded run is alive, and the exit of such a run decides nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use corten_client::events::EventKind;
+
+use super::PodMachine;
+use crate::container::spec::ContainerKind;
+use crate::pod::container::{ContainerMachine, State};
+use crate::pod::types::{Action, Now};
+
+/// The kubelet's reason in the state of a superseded run.
+pub const RESTARTING_ALL: &str = "RestartingAllContainers";
+pub const RESTARTING_ALL_MESSAGE: &str =
+    "The container is removed because RestartAllContainers in place";
+
+/// By container, the first attempt after the latest restart of all.
+pub type FirstAttempts = BTreeMap<String, u32>;
+
+/// The latest restart of all containers.
+#[derive(Clone, Debug, Default)]
+pub struct RestartAll {
+    /// Checkpointed; empty if there was no such restart.
+    pub first_attempts: FirstAttempts,
+    /// The end of the crash back-off of the container that caused it.
+    pub(super) resume_at: Duration,
+}
+
+impl RestartAll {
+    /// Whether the container's current run is from before the restart.
+    pub fn supersedes(&self, container: &ContainerMachine) -> bool {
+        let first = self.first_attempts.get(container.name());
+        first.is_some_and(|first| container.restart_count < *first)
+    }
+}
+
+impl PodMachine {
+    /// Whether containers are being killed, or wait for the back-off.
+    pub fn is_restarting_all(&self) -> bool {
+        self.stop.is_none()
+            && self
+                .containers
+                .iter()
+                .any(|it| self.restart_all.supersedes(it))
+    }
+
+    pub(super) fn plan_restart_all(&mut self, now: Now) {
+        let is_cause =
+            |it: &ContainerMachine| it.restarts_all() && !self.restart_all.supersedes(it);
+        if let Some(cause) = self.containers.iter().position(is_cause) {
+            self.supersede_all(cause, now);
+        }
+        let superseded: Vec<usize> = (0..self.containers.len())
+            .filter(|at| self.restart_all.supersedes(&self.containers[*at]))
+            .collect();
+        let resumes = self.restart_all.resume_at <= now.mono
+            && superseded.iter().all(|at| self.containers[*at].is_quiet());
+        for at in superseded {
+            let stop = self.containers[at].run().and_then(|run| run.stop.as_ref());
+            if resumes {
+                self.reset_container(at);
+            } else if !stop.is_some_and(|stop| stop.killed) {
+                self.stop_container(at, Duration::ZERO, "pod", now);
+            }
+        }
+        // In every plan, because adoption reads the real exits again.
+        for container in &mut self.containers {
+            if self.restart_all.first_attempts.get(container.name())
+                == Some(&container.restart_count)
+                && let Some(last) = &mut container.last
+            {
+                RESTARTING_ALL.clone_into(&mut last.reason);
+                (last.exit.exit_code, last.exit.message) =
+                    (137, Some(RESTARTING_ALL_MESSAGE.to_owned()));
+            }
+        }
+    }
+
+    fn supersede_all(&mut self, cause: usize, now: Now) {
+        let container = &mut self.containers[cause];
+        let Some(ended) = container.ended() else {
+            return;
+        };
+        let name = container.name().to_owned();
+        let text = format!(
+            "Container {name} exited with code {}, all containers will be restarted",
+            ended.exit.exit_code
+        );
+        self.restart_all.resume_at = container.restart_at(ended).max(now.mono);
+        container.backoff.tried(self.restart_all.resume_at);
+        self.report(EventKind::Normal, RESTARTING_ALL, text, Some(&name));
+        for container in self
+            .containers
+            .iter_mut()
+            .filter(|it| it.kind != ContainerKind::Ephemeral)
+        {
+            if container.state == State::Pulling {
+                container.state =
+                    ContainerMachine::new(container.kind, container.spec.clone()).state;
+            }
+            let has_run = !matches!(container.state, State::Waiting { .. });
+            let first = container.restart_count + u32::from(has_run);
+            self.restart_all
+                .first_attempts
+                .insert(container.name().to_owned(), first);
+        }
+    }
+
+    fn reset_container(&mut self, at: usize) {
+        self.initialized = false;
+        let container = &mut self.containers[at];
+        let name = container.name().to_owned();
+        if container.ended().is_some()
+            && let Some(old) = container.last.take()
+        {
+            self.actions.push(Action::Remove {
+                container: name.clone(),
+                id: old.id,
+            });
+        }
+        container.run_again();
+        // A creation that failed has not used up its attempt.
+        self.restart_all
+            .first_attempts
+            .insert(name, container.restart_count);
+    }
+}

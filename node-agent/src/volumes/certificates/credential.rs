@@ -1,0 +1,189 @@
+//! An issued certificate with its key. A record of its times in the pod's directory lets a restarted agent go on with
+//! the files in the volume, so that neither the signer nor the pod notices the restart.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use corten_api::kinds::certificates::pem;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::certificates::v1::PodCertificateRequest;
+use k8s_openapi::api::core::v1::PodCertificateProjection;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::key::Key;
+use crate::supervisor::record::{read_json, write_json};
+
+/// Spreads the renewals of pods that started together. Same as upstream.
+const JITTER_MAX: Duration = Duration::from_secs(300);
+/// A renewal that takes longer gets an event. Same as upstream.
+const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
+
+/// Contents by path within the volume.
+pub(super) type Files = BTreeMap<String, String>;
+
+pub(super) struct Credential {
+    pub(super) files: Files,
+    /// `None` for adopted files whose times are unknown.
+    record: Option<Record>,
+    /// The reason of the last warning.
+    warned: &'static str,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    /// Of the files, because the agent may be killed between writing the record and writing them.
+    digest: String,
+    renew_at: Timestamp,
+    expires_at: Timestamp,
+}
+
+impl Credential {
+    /// `None` unless the request was issued.
+    pub(super) fn issued(
+        source: &PodCertificateProjection,
+        key: &Key,
+        request: &PodCertificateRequest,
+    ) -> Option<Self> {
+        let status = request.status.as_ref()?;
+        let chain: String = pem::certificates(status.certificate_chain.as_ref()?).collect();
+        let contents = [key.pem.clone() + &chain, key.pem.clone(), chain];
+        let files = paths(source).into_iter().zip(contents);
+        let files = files
+            .filter_map(|(path, content)| Some((path?.clone(), content)))
+            .collect();
+        let jitter = JITTER_MAX.mul_f64(rand::random());
+        let record = Some(Record {
+            digest: digest(&files),
+            renew_at: status
+                .begin_refresh_at
+                .as_ref()?
+                .0
+                .checked_add(jitter)
+                .ok()?,
+            expires_at: status.not_after.as_ref()?.0,
+        });
+        Some(Self {
+            files,
+            record,
+            warned: "",
+        })
+    }
+
+    /// What an earlier agent has written into the volume since the host started.
+    pub(super) fn adopt(
+        source: &PodCertificateProjection,
+        volume: &Path,
+        record: &Path,
+    ) -> Option<Self> {
+        let read = |path: &String| {
+            Some((
+                path.clone(),
+                std::fs::read_to_string(volume.join(path)).ok()?,
+            ))
+        };
+        let files = paths(source)
+            .into_iter()
+            .flatten()
+            .map(read)
+            .collect::<Option<Files>>()?;
+        let record = read_json::<Record>(record)
+            .ok()
+            .filter(|it| it.digest == digest(&files));
+        Some(Self {
+            files,
+            record,
+            warned: "",
+        })
+    }
+
+    pub(super) fn write_record(&self, path: &Path) {
+        // Without the record, a restarted agent only renews early.
+        let _ = write_json(path, &self.record);
+    }
+
+    pub(super) fn is_due(&self, now: Timestamp) -> bool {
+        self.record.as_ref().is_none_or(|it| it.renew_at <= now)
+    }
+
+    /// The reason and message of an event about a late renewal, each of them once.
+    pub(super) fn take_warning(&mut self, now: Timestamp) -> Option<(&'static str, &'static str)> {
+        let record = self.record.as_ref()?;
+        let (reason, message) = if now > record.expires_at {
+            ("CertificateExpired", "PodCertificate expired")
+        } else if now.duration_since(record.renew_at) > OVERDUE {
+            (
+                "CertificateOverdueForRefresh",
+                "PodCertificate refresh overdue",
+            )
+        } else {
+            return None;
+        };
+        (std::mem::replace(&mut self.warned, reason) != reason).then_some((reason, message))
+    }
+}
+
+/// Of key and chain together, of the key, and of the chain.
+fn paths(source: &PodCertificateProjection) -> [Option<&String>; 3] {
+    [
+        &source.credential_bundle_path,
+        &source.key_path,
+        &source.certificate_chain_path,
+    ]
+    .map(|path| path.as_ref().filter(|it| !it.is_empty()))
+}
+
+fn digest(files: &Files) -> String {
+    hex::encode(
+        files
+            .values()
+            .fold(Sha256::new(), Sha256::chain_update)
+            .finalize(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn renewal_follows_the_signers_times_as_long_as_the_files_are_the_recorded_ones() {
+        let source = from_value(json!({"keyPath": "key"})).unwrap();
+        let status = json!({"certificateChain": "", "beginRefreshAt": "1970-01-01T00:30:00Z", "notAfter": "1970-01-01T01:00:00Z"});
+        let request = from_value(json!({"status": status})).unwrap();
+        let key = Key {
+            pem: "new".to_owned(),
+            stub: Vec::new(),
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let record = dir.path().join("record");
+        Credential::issued(&source, &key, &request)
+            .unwrap()
+            .write_record(&record);
+        assert!(Credential::adopt(&source, dir.path(), &record).is_none());
+        let adopt = |content: &str| {
+            std::fs::write(dir.path().join("key"), content).unwrap();
+            Credential::adopt(&source, dir.path(), &record).unwrap()
+        };
+        assert!(adopt("old").is_due(Timestamp::UNIX_EPOCH));
+        let mut credential = adopt("new");
+        for (minute, is_due, warning) in [
+            (29, false, None),
+            (35, true, None),
+            (46, true, Some("CertificateOverdueForRefresh")),
+            (47, true, None),
+            (61, true, Some("CertificateExpired")),
+        ] {
+            let now = Timestamp::from_second(60 * minute).unwrap();
+            assert_eq!(credential.is_due(now), is_due, "{minute}");
+            assert_eq!(
+                credential.take_warning(now).map(|it| it.0),
+                warning,
+                "{minute}"
+            );
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The claim for a pod's extended resources. It asks for those that a class serves and the node does not advertise.
+//!
+//! Invariant: once it exists, it holds on every node. The pod's status may name it already, and that cannot be undone.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use corten_api::rules::MetaExt;
+use corten_api::rules::devices::extended::{ANNOTATION, Layout, claim_name, class_of};
+use corten_api::rules::devices::{FINALIZER, owning_pod, requested};
+use corten_client::ObjectName;
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use serde_json::{from_value, json};
+
+use super::Devices;
+use crate::core::node::NodeInfo;
+use crate::core::pod::PodInfo;
+
+/// The extended resources of one pod.
+pub(super) struct Extended<'d> {
+    devices: &'d Devices,
+    pod: &'d PodInfo,
+    /// The claim of an earlier attempt, whose binding failed.
+    pub(super) existing: Option<&'d Arc<ResourceClaim>>,
+    /// The resources that the claim can have.
+    pub(super) claimable: BTreeSet<&'d str>,
+}
+
+impl<'d> Extended<'d> {
+    pub(super) fn of(devices: &'d Devices, pod: &'d PodInfo) -> Self {
+        let name = ObjectName::new(&pod.namespace, claim_name(&pod.name, &pod.uid));
+        let existing = devices
+            .claims
+            .get(&name)
+            .filter(|it| owning_pod(it).is_some_and(|(_, uid)| uid == pod.uid));
+        let served = pod.device_requests.iter().filter(|wanted| {
+            match existing.and_then(|it| requested(it)) {
+                Some(spec) => spec
+                    .requests
+                    .iter()
+                    .flatten()
+                    .any(|it| it.name == wanted.name),
+                None => class_name(devices, &wanted.resource).is_some(),
+            }
+        });
+        let claimable = served.map(|it| it.resource.as_str()).collect();
+        Self {
+            devices,
+            pod,
+            existing,
+            claimable,
+        }
+    }
+
+    /// The resources that the claim has on this node.
+    pub(super) fn on(&self, node: &NodeInfo) -> BTreeSet<&'d str> {
+        let is_advertised = |name: &str| {
+            node.spec
+                .iter()
+                .any(|it| it.allocatable.extended.contains_key(name))
+        };
+        let claimable = self.claimable.iter().copied();
+        claimable
+            .filter(|name| self.existing.is_some() || !is_advertised(name))
+            .collect()
+    }
+
+    /// `None` if the pod needs none.
+    pub(super) fn claim(&self, resources: &BTreeSet<&str>) -> Option<Arc<ResourceClaim>> {
+        if resources.is_empty() {
+            return None;
+        } else if self.existing.is_some() {
+            return self.existing.cloned();
+        }
+        let pod = self.pod;
+        let requests = Layout::new(&pod.device_requests, resources)
+            .requests
+            .into_iter()
+            .map(|it| {
+                let class = class_name(self.devices, &it.resource);
+                json!({"name": it.name, "exactly": {"deviceClassName": class, "count": it.count}})
+            });
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid, "controller": true});
+        let metadata = json!({"namespace": pod.namespace, "name": claim_name(&pod.name, &pod.uid),
+            "annotations": {ANNOTATION: "true"}, "finalizers": [FINALIZER], "ownerReferences": [owner]});
+        let claim = json!({"metadata": metadata, "spec": {"devices": {"requests": Vec::from_iter(requests)}}});
+        Some(Arc::new(
+            from_value(claim).expect("it has the shape of a claim"),
+        ))
+    }
+}
+
+fn class_name<'d>(devices: &'d Devices, resource: &str) -> Option<&'d str> {
+    class_of(resource, devices.classes.values().map(|it| &**it)).map(|it| it.metadata.name())
+}

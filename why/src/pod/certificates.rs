@@ -1,0 +1,55 @@
+//! Why a volume lacks its trust bundle or its certificate.
+
+use crate::finding::{Cause, kubectl};
+use crate::owner::Case;
+use crate::text::{between, quote};
+
+/// `None` unless the agent's message is about one of these.
+pub(super) fn cause(case: &Case<'_>, message: &str) -> Option<Cause> {
+    let cause =
+        |reason, summary: String| Cause::new(reason, &case.owner.object, summary).evidence(message);
+    let named = |words: &str| between(message, words, "\"");
+    if let Some(signer) = named(" by signer \"") {
+        let selector = quote(&format!("spec.podName={}", case.object.name));
+        let requests = format!(
+            "{} get podcertificaterequests --field-selector {selector}",
+            kubectl(&case.object.namespace)
+        );
+        return Some(if message.contains("was permanently") {
+            cause(
+                "CertificateRefused",
+                format!("the signer {signer} has refused its certificate"),
+            )
+            .inspect(
+                "The answer is final. Remove its reason, then replace the pod.",
+                requests,
+            )
+        } else {
+            cause(
+                "CertificatePending",
+                format!("the signer {signer} has not issued its certificate"),
+            )
+            .inspect(
+                "No signer is built in. Check that this one runs and may sign.",
+                requests,
+            )
+        });
+    }
+    let (summary, advice) = match named("clustertrustbundle \"") {
+        Some(name) => (
+            format!("the ClusterTrustBundle {name} does not exist"),
+            "Create it, or correct the name.",
+        ),
+        None => (
+            format!(
+                "its volume selects no ClusterTrustBundle of {}",
+                named("combination of signerName \"")?
+            ),
+            "Compare signer and labels. No labelSelector selects nothing, and {} selects all.",
+        ),
+    };
+    Some(cause("MissingTrustBundle", summary).inspect(
+        advice,
+        format!("{} get clustertrustbundles --show-labels", kubectl("")),
+    ))
+}

@@ -1,0 +1,69 @@
+//! Reads what only Go's structs tell: which fields are pointers, and which are written even when they are zero.
+//! Not a Go parser: it relies on gofmt's layout.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// How a struct declares a field.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Declaration {
+    pub(crate) pointer: bool,
+    /// Its JSON tag has neither `omitempty` nor `omitzero`.
+    pub(crate) always_written: bool,
+}
+
+/// The fields of a package, by struct and name in JSON.
+pub(crate) fn read(
+    package: &Path,
+) -> anyhow::Result<BTreeMap<String, BTreeMap<String, Declaration>>> {
+    let mut structs: BTreeMap<String, BTreeMap<String, Declaration>> = BTreeMap::new();
+    for path in super::files(package, ".go")? {
+        if path.parent() != Some(package) || path.to_string_lossy().ends_with("_test.go") {
+            continue;
+        }
+        let text = std::fs::read_to_string(&path)?;
+        let mut holder = None;
+        for line in text.lines() {
+            structs.extend(derived(line, package)?);
+            if line.starts_with(|first: char| !first.is_whitespace()) {
+                holder = line
+                    .strip_prefix("type ")
+                    .and_then(|it| it.strip_suffix(" struct {"));
+            } else if let Some(holder) = holder {
+                structs
+                    .entry(holder.to_owned())
+                    .or_default()
+                    .extend(field(line));
+            }
+        }
+    }
+    Ok(structs)
+}
+
+/// A struct that is defined as its namesake in a sibling package: `type MatchCondition v1.MatchCondition`.
+fn derived(
+    line: &str,
+    package: &Path,
+) -> anyhow::Result<Option<(String, BTreeMap<String, Declaration>)>> {
+    let Some((name, source)) = line
+        .strip_prefix("type ")
+        .and_then(|it| it.split_once(" v1."))
+    else {
+        return Ok(None);
+    };
+    if name != source || package.ends_with("v1") {
+        return Ok(None);
+    }
+    Ok(read(&package.with_file_name("v1"))?.remove_entry(name))
+}
+
+fn field(line: &str) -> Option<(String, Declaration)> {
+    let (declared, tags) = line.split("//").next()?.split_once('`')?;
+    let mut options = tags.split_once("json:\"")?.1.split('"').next()?.split(',');
+    let name = options.next()?.to_owned();
+    let declaration = Declaration {
+        pointer: declared.split_whitespace().last()?.starts_with('*'),
+        always_written: !options.any(|option| matches!(option, "omitempty" | "omitzero")),
+    };
+    Some((name, declaration))
+}
