@@ -1,16 +1,20 @@
-//! Periodic compaction of history older than five to ten minutes.
+//! Periodic compaction of the history that is older than five minutes.
 //!
-//! Several servers share the work through one key; the one whose guarded write succeeds compacts. Invariant: a revision
-//! is compacted only a whole interval after it was current, so that watches and pages have that long to come back.
+//! Several servers share the work through one key, which lists the revisions of the latest rounds. The one whose guarded
+//! write succeeds compacts. Invariant: a revision is compacted only `ROUNDS_KEPT` whole intervals after it was current,
+//! so that watches and pages have that long to come back.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use corten_base::shutdown::Shutdown;
 
 use super::{Committed, Error, ROOT, Revision, Store, Txn};
 
-/// As upstream: paged lists and watches rely on it.
-const EVERY: Duration = Duration::from_secs(300);
+/// A revision lasts for three to four rounds: upstream's five minutes at least, and well under the ten after which
+/// clients expect a continue token to have expired. One round in five minutes would use up all ten.
+const EVERY: Duration = Duration::from_secs(100);
+const ROUNDS_KEPT: usize = 3;
 
 /// Compacts until shutdown.
 pub async fn compact_regularly(store: Store, shutdown: Shutdown) {
@@ -42,14 +46,13 @@ async fn round(
 ) -> Result<Option<Revision>, Error> {
     let present = store.get(key).await?;
     let current = store.current_revision().await?;
-    let value = bytes::Bytes::from(current.to_string());
     let (txn, compactable) = match present {
-        None => (Txn::create(key, value, None), None),
+        None => (Txn::create(key, advance(b"", current).0, None), None),
         Some(stored) if seen == Some(stored.mod_revision) => {
-            let text = std::str::from_utf8(&stored.value).unwrap_or("");
+            let (value, compactable) = advance(&stored.value, current);
             (
                 Txn::update(key, value, stored.mod_revision, None),
-                Revision::parse(text).ok(),
+                compactable,
             )
         }
         // Another server did this round's work.
@@ -63,4 +66,38 @@ async fn round(
         tracing::debug!(revision = %compactable, "compacted the store");
     }
     Ok(Some(revision))
+}
+
+/// The key's next value, and the revision that drops out of it. The value has the revisions, oldest first, between spaces.
+fn advance(stored: &[u8], current: Revision) -> (Bytes, Option<Revision>) {
+    let words = std::str::from_utf8(stored).unwrap_or("").split_whitespace();
+    let mut kept = Vec::from_iter(words.filter_map(|word| Revision::parse(word).ok()));
+    kept.push(current);
+    let compactable = kept
+        .drain(..kept.len().saturating_sub(ROUNDS_KEPT))
+        .next_back();
+    let words = Vec::from_iter(kept.iter().map(Revision::to_string));
+    (words.join(" ").into(), compactable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The conformance suite waits ten minutes for a continue token to expire, and asks every 20 s.
+    #[test]
+    fn a_revision_is_kept_for_five_minutes_and_gone_within_nine() {
+        // The revision is the time in seconds. Release 0.1 has left a single one.
+        let (mut stored, mut compacted) = (Bytes::from("1"), 1);
+        for now in (1..20).map(|round| 1 + round * EVERY.as_secs()) {
+            assert!(now - compacted <= 540, "at {now} s");
+            let current = Revision::parse(&now.to_string()).expect("a revision");
+            let (next, compactable) = advance(&stored, current);
+            stored = next;
+            if let Some(revision) = compactable {
+                compacted = revision.to_string().parse().expect("a number");
+                assert!(now - compacted >= 300, "at {now} s");
+            }
+        }
+    }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Snapshot;
 use crate::storage::Revision;
 
-/// Equals the compaction interval; a continue token stays valid for one to two intervals.
+/// As long as the store keeps every revision.
 const KEEP_FOR: Duration = Duration::from_secs(300);
 /// Maximum number of snapshots. Each pins only the objects that have changed since.
 const SNAPSHOTS_MAX: usize = 64;
