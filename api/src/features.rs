@@ -53,6 +53,8 @@ features! {
     ];
     DRAResourceClaimGranularStatusAuthorization: V37 [];
     DeclarativeValidationBeta: V37 [];
+    // Upstream has it off by default.
+    GenericWorkload: V37 ["scheduling.k8s.io/v1beta1/podgroups", "scheduling.k8s.io/v1beta1/workloads", "PodSpec.schedulingGroup"];
     HPAGeneration: V37 ["HorizontalPodAutoscalerCondition.observedGeneration"];
     HPAScaleToZero: V37 [];
     InPlacePodLevelResourcesVerticalScaling: V37 ["PodStatus.allocatedResources", "PodStatus.resources"];
@@ -86,6 +88,7 @@ features! {
         "KeyToPath.user", "PodCertificateProjection.user", "ServiceAccountTokenProjection.user",
     ];
     CSIVolumeHealth: NEVER ["CSINode.status", "PersistentVolumeClaimStatus.healthStatus", "PodStatus.volumeHealth"];
+    CompositePodGroup: NEVER ["PodGroupSpec.parentCompositePodGroupName", "WorkloadSpec.compositePodGroupTemplates"];
     ContainerStopSignals: NEVER ["Lifecycle.stopSignal"];
     CoordinatedLeaderElection: NEVER ["LeaseSpec.strategy", "LeaseSpec.preferredHolder"];
     DRADerivedAttributes: NEVER ["ExactDeviceRequest.derivedAttributes", "DeviceSubRequest.derivedAttributes"];
@@ -96,14 +99,18 @@ features! {
     DRANodeAllocatableResources: NEVER ["Device.nodeAllocatableResources", "PodStatus.nodeAllocatableResourceClaimStatuses"];
     DRAOptionalNodeOperations: NEVER ["ResourceSliceSpec.skipNodeOperations", "DeviceRequestAllocationResult.skipNodeOperations"];
     DRAPartitionableDevicesType: NEVER ["ResourceSliceSpec.partitionTypeAttribute"];
+    DRAWorkloadResourceClaims: NEVER [
+        "PodGroupSpec.resourceClaims", "PodGroupTemplate.resourceClaims", "PodGroupStatus.resourceClaimStatuses",
+    ];
     DynamicKubeletConfig: NEVER ["NodeSpec.configSource"];
     EmptyDirVolumeMode: NEVER ["EmptyDirVolumeSource.mode"];
     EvictionRequestAPI: NEVER ["PodSpec.evictionResponders"];
     GRPCContainerProbeTLS: NEVER ["GRPCAction.mode"];
-    GenericWorkload: NEVER ["PodSpec.schedulingGroup"];
     H2CContainerProbe: NEVER ["HTTPGetAction.protocol"];
     ImageVolumeWithDigest: NEVER ["VolumeMountStatus.volumeStatus"];
     InPlacePodVerticalScalingSchedulerPreemption: NEVER ["NodeSpec.podPreemptionPolicy"];
+    PodGroupPreemptionPolicy: NEVER ["PodGroupSpec.preemptionPolicy", "PodGroupTemplate.preemptionPolicy"];
+    TopologyAwareWorkloadScheduling: NEVER ["PodGroupSpec.schedulingConstraints", "PodGroupTemplate.schedulingConstraints"];
     VolumeBindMountOptions: NEVER ["VolumeMount.bindMountOptions"];
     WorkloadWithJob: NEVER ["JobSpec.scheduling"];
 }

@@ -26,6 +26,7 @@ pub mod node;
 pub mod node_affinity;
 pub mod node_features;
 pub mod pod;
+pub mod pod_group;
 pub mod qos;
 pub mod quantity;
 pub mod quota;

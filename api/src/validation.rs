@@ -1,4 +1,5 @@
 //! Validators of single fields that many kinds have: names and addresses, with upstream's messages.
 
 pub mod addresses;
+pub(crate) mod declarative;
 pub mod names;

@@ -3,6 +3,8 @@
 //! Each turn creates pending pods, starts a scheduler, and counts bindings on a watch. Invariant: both run as the same
 //! user, without leader election and without a client-side rate limit, and keep their own defaults otherwise.
 
+mod gangs;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -12,6 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde_json::{Value, json};
 
+use self::gangs::Gangs;
 use crate::api::client::{Call, Format};
 use crate::api::objects;
 use crate::harness::process::Process;
@@ -54,14 +57,21 @@ enum Load {
     AntiAffinity,
     /// One pod of lower priority fills each node.
     Preemption,
+    /// The pods belong to gangs, and there is no room for all.
+    Gangs(Gangs),
 }
 
-const LOADS: [(&str, Load); 4] = [
-    ("plain", Load::Plain),
-    ("spread over zones", Load::Spread),
-    ("anti-affinity", Load::AntiAffinity),
-    ("preemption", Load::Preemption),
-];
+impl Load {
+    /// How many pods are pending, and how many nodes are full from the start.
+    fn counts(self, nodes: usize, pods: usize) -> (usize, usize) {
+        match self {
+            Self::Plain | Self::Spread => (pods, 0),
+            Self::AntiAffinity => (pods.min(nodes), 0),
+            Self::Preemption => (pods.min(nodes / 10), nodes),
+            Self::Gangs(gangs) => (gangs.pods(), gangs::FULL_NODES),
+        }
+    }
+}
 
 /// Pods are deleted in this many requests, so that none of them times out.
 const PARTS: usize = 100;
@@ -121,25 +131,22 @@ pub async fn run(args: &Args) -> Result<()> {
         "scheduler",
         &format!("Scheduling on {nodes} nodes"),
     )?;
-    for (name, load) in LOADS
+    let loads = [
+        ("plain", Load::Plain),
+        ("spread over zones", Load::Spread),
+        ("anti-affinity", Load::AntiAffinity),
+        ("preemption", Load::Preemption),
+        ("gangs", Load::Gangs(Gangs::new(nodes, pods))),
+    ];
+    for (name, load) in loads
         .into_iter()
         .filter(|(name, _)| args.plan.filter.matches(name))
     {
-        let (pods, fillers) = match load {
-            Load::Plain | Load::Spread => (pods, 0),
-            Load::AntiAffinity => (pods.min(nodes), 0),
-            Load::Preemption => (pods.min(nodes / 10), nodes),
-        };
+        let (pods, fillers) = load.counts(nodes, pods);
         let measure = async |side: &mut Binaries| {
             let namespace = prepare(&bed, load, pods, fillers).await?;
-            let turn = turn(
-                &bed,
-                side,
-                &namespace,
-                pods,
-                Duration::from_secs(args.seconds),
-            )
-            .await?;
+            let limit = Duration::from_secs(args.seconds);
+            let turn = turn(&bed, side, &namespace, load, pods, limit).await?;
             remove_pods(&bed, &namespace).await?;
             Ok(turn)
         };
@@ -173,11 +180,16 @@ async fn prepare(bed: &Testbed, load: Load, pods: usize, fillers: usize) -> Resu
         let mut pod = pod(Load::Plain, pods + number);
         pod["metadata"]["labels"]["app"] = "filler".into();
         pod["spec"]["nodeName"] = node_name(number).into();
-        pod["spec"]["priorityClassName"] = "low".into();
+        if load == Load::Preemption {
+            pod["spec"]["priorityClassName"] = "low".into();
+        }
         pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] =
             NODE_CORES.to_string().into();
         pod
     };
+    if let Load::Gangs(gangs) = load {
+        gangs.create_groups(bed, &name).await?;
+    }
     bed.create(&format!("{path}/pods"), fillers, filler).await?;
     bed.create(&format!("{path}/pods"), pods, |number| pod(load, number))
         .await?;
@@ -187,6 +199,7 @@ async fn prepare(bed: &Testbed, load: Load, pods: usize, fillers: usize) -> Resu
 fn pod(load: Load, number: usize) -> Value {
     let cpu = match load {
         Load::Preemption => NODE_CORES.to_string(),
+        Load::Gangs(gangs) => gangs.cpu(),
         _ => "100m".to_owned(),
     };
     let container = json!({"name": "c", "image": "app:1", "resources": {"requests": {"cpu": cpu, "memory": "128Mi"}}});
@@ -200,6 +213,8 @@ fn pod(load: Load, number: usize) -> Value {
         let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": selector});
         spec["affinity"] =
             json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    } else if let Load::Gangs(gangs) = load {
+        spec["schedulingGroup"] = json!({"podGroupName": gangs.group_of(number)});
     }
     json!({"metadata": {"name": objects::pod_name(number), "labels": {"app": "a", "part": (number % PARTS).to_string()}}, "spec": spec})
 }
@@ -209,9 +224,14 @@ async fn turn(
     bed: &Testbed,
     side: &Binaries,
     namespace: &str,
+    load: Load,
     pods: usize,
     limit: Duration,
 ) -> Result<Turn> {
+    let pods = match load {
+        Load::Gangs(gangs) => gangs.pods_that_fit(),
+        _ => pods,
+    };
     let get = |query: &str| Call::get(format!("{namespace}/{query}"), Format::Json);
     let page = bed.admin.call(get("pods?limit=1")).await?;
     let watch = format!(
@@ -222,7 +242,7 @@ async fn turn(
     let bound = get(&format!("{watch}&{BOUND}"));
     let mut bindings = bed.admin.open(bound).await?.into_body();
     let plane_cpu = || anyhow::Ok(bed.plane.api.cpu_seconds()? + bed.plane.store.cpu_seconds()?);
-    let (launched, scheduler) = (Instant::now(), start(bed, side)?);
+    let (launched, scheduler) = (Instant::now(), start(bed, side, load)?);
     let first = tokio::time::timeout(Duration::from_secs(120), writes.frame()).await;
     ensure!(
         matches!(first, Ok(Some(Ok(_)))),
@@ -238,28 +258,39 @@ async fn turn(
         let again = get(&format!("pods?watch=1&{BOUND}"));
         bindings = bed.admin.open(again).await?.into_body();
     }
-    let (is_done, outcome) = (
-        times.len() >= pods,
-        Outcome::new(times, 0, started.elapsed()),
-    );
-    let count_events = async || {
-        let page: Value = serde_json::from_slice(&bed.admin.call(get("events?limit=1")).await?)?;
-        let more = usize::try_from(page["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))?;
-        anyhow::Ok(more + page["items"].as_array().map_or(0, Vec::len))
+    let (is_done, took) = (times.len() >= pods, started.elapsed());
+    let events = count_events(bed, namespace, is_done).await?;
+    // A turn that was cut off has gangs whose bindings are in flight.
+    let partial = match load {
+        Load::Gangs(_) if is_done => {
+            gangs::count_partial(&bed.admin.call(get(&format!("pods?{BOUND}"))).await?)?
+        }
+        _ => 0,
     };
-    let (mut before, mut events) = (None, count_events().await?);
-    while is_done && before.replace(events) != Some(events) {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        events = count_events().await?;
-    }
     Ok(Turn {
-        outcome,
+        outcome: Outcome::new(times, partial, took),
         startup: started - launched,
         cpu_seconds: scheduler.cpu_seconds()?,
         plane_cpu_seconds: plane_cpu()? - plane_before,
         peak_mib: scheduler.peak_mib()?,
         events,
     })
+}
+
+/// Counts the namespace's events. If `settles`, only once a second has passed without a new one.
+async fn count_events(bed: &Testbed, namespace: &str, settles: bool) -> Result<usize> {
+    let count = async || {
+        let call = Call::get(format!("{namespace}/events?limit=1"), Format::Json);
+        let page: Value = serde_json::from_slice(&bed.admin.call(call).await?)?;
+        let more = usize::try_from(page["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))?;
+        anyhow::Ok(more + page["items"].as_array().map_or(0, Vec::len))
+    };
+    let (mut before, mut events) = (None, count().await?);
+    while settles && before.replace(events) != Some(events) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        events = count().await?;
+    }
+    Ok(events)
 }
 
 /// Adds the time of each ADDED event until there are `pods`, or `limit` has passed. True if the watch ended before.
@@ -295,13 +326,17 @@ async fn count_bindings(
     Ok(false)
 }
 
-fn start(bed: &Testbed, side: &Binaries) -> Result<Process> {
+fn start(bed: &Testbed, side: &Binaries, load: Load) -> Result<Process> {
     let mut flags = bed
         .pki
         .client_flags(side.side, "admin", bed.plane.admin.port)?;
     flags.push("--leader-elect=false".to_owned());
     if side.side == Side::Theirs {
         flags.extend(["--kube-api-qps=100000", "--kube-api-burst=100000"].map(str::to_owned));
+        flags.push(format!(
+            "--feature-gates=GenericWorkload={}",
+            matches!(load, Load::Gangs(_))
+        ));
     } else {
         flags.push(format!("--admin-listen=127.0.0.1:{}", free_port()));
     }

@@ -57,6 +57,7 @@ const CONTROLLERS: &[fn(&Caches, &mut Starter)] = &[
     crate::node::lifecycle::start,
     crate::node::podgc::start,
     crate::protection::start,
+    crate::protection::pod_groups::start,
     crate::protection::unused::start,
     crate::quota::start,
     crate::replicaset::start,

@@ -1,7 +1,8 @@
-//! Storage object in-use protection: a finalizer keeps a deleted PersistentVolumeClaim, PersistentVolume or
-//! VolumeAttributesClass until it is unused. Watches these kinds and pods. Admission adds the finalizer to new objects;
-//! these three controllers add it to older ones and remove it.
+//! In-use protection: a finalizer keeps a deleted PersistentVolumeClaim, PersistentVolume, VolumeAttributesClass or
+//! PodGroup until it is unused. Watches these kinds and pods. Admission adds the finalizer to new objects; these
+//! controllers add it to older ones and remove it.
 
+pub(crate) mod pod_groups;
 pub(crate) mod unused;
 
 use std::sync::Arc;

@@ -22,6 +22,8 @@ use corten_bench::api::servers::ControlPlane;
 use corten_bench::harness::pki::Pki;
 use corten_bench::harness::{Binaries, Side};
 
+use corten_bench::api::servers::UNLIMITED;
+
 use self::differences::Differences;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,7 +66,12 @@ pub(crate) async fn with_servers(
     logs: &str,
     compare: impl AsyncFn(&ControlPlane, &ControlPlane) -> Result<()>,
 ) -> Result<()> {
-    with_flags(logs, [&[], &[]], compare).await
+    // Corten has gang scheduling on by default.
+    let gangs = [
+        "--feature-gates=GenericWorkload=true",
+        "--runtime-config=scheduling.k8s.io/v1beta1=true",
+    ];
+    with_flags(logs, [&UNLIMITED, &[UNLIMITED, gangs].concat()], compare).await
 }
 
 /// `flags` has those for our API server, then those for upstream's.
@@ -85,10 +92,7 @@ async fn with_flags(
     let start = async |side, dir, flags: &[&str]| {
         let binaries = Binaries { side, dir };
         let flags = Vec::from_iter(flags.iter().map(ToString::to_string));
-        match flags.is_empty() {
-            true => ControlPlane::start(&binaries, &pki, data.path(), &logs).await,
-            false => ControlPlane::start_with(&binaries, &pki, data.path(), &logs, &flags).await,
-        }
+        ControlPlane::start_with(&binaries, &pki, data.path(), &logs, &flags).await
     };
     let dir = env::var_os("CORTEN_UPSTREAM_OURS").map_or_else(|| build.to_owned(), PathBuf::from);
     let ours = start(Side::Ours, dir, flags[0]).await?;

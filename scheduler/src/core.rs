@@ -8,18 +8,23 @@
 //! Node ─▶ Cluster ┘      │              └─ context: affinity and spread (counts per node, kept as pods come and go)
 //!                        ├─▶ score ─▶ node
 //!                        └─▶ explain, preempt
+//!
+//! gang: place and assume each pod of a PodGroup in turn, and take all back unless enough fit
 //! ```
 
 pub mod anchor;
+pub mod assume;
 pub mod cluster;
 pub mod context;
 pub mod devices;
 pub mod disruption;
 pub mod explain;
+pub mod gang;
 pub mod groups;
 pub mod node;
 pub mod place;
 pub mod pod;
+pub mod pod_groups;
 pub mod preempt;
 pub mod resources;
 pub mod score;

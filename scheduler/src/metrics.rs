@@ -17,6 +17,8 @@ type Labels = [(&'static str, &'static str); 1];
 #[derive(Clone, Debug)]
 pub struct Metrics {
     attempts: Family<Labels, Counter>,
+    gang_attempts: Family<Labels, Counter>,
+    gang_seconds: Histogram,
     pending: Family<Labels, Gauge>,
     attempt_seconds: Histogram,
     algorithm_seconds: Histogram,
@@ -33,9 +35,11 @@ impl Metrics {
     pub fn register(registry: &mut Registry) -> Self {
         let metrics = Self {
             attempts: Family::default(),
+            gang_attempts: Family::default(),
             pending: Family::default(),
             // 10 µs to about 10 s.
             attempt_seconds: Histogram::new(exponential_buckets(0.000_01, 2.0, 21)),
+            gang_seconds: Histogram::new(exponential_buckets(0.000_01, 2.0, 21)),
             algorithm_seconds: Histogram::new(exponential_buckets(0.000_01, 2.0, 21)),
             // 1 ms to about 35 minutes.
             pod_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 21)),
@@ -45,7 +49,22 @@ impl Metrics {
             nodes: Gauge::default(),
             dropped: Counter::default(),
         };
-        let m = metrics.clone();
+        metrics.clone().add_to(registry);
+        metrics
+    }
+
+    fn add_to(self, registry: &mut Registry) {
+        let m = self;
+        registry.register(
+            "scheduler_podgroup_schedule_attempts",
+            "Attempts of gangs by result",
+            m.gang_attempts,
+        );
+        registry.register(
+            "scheduler_podgroup_scheduling_attempt_duration_seconds",
+            "Time to decide one attempt of a gang",
+            m.gang_seconds,
+        );
         registry.register(
             "scheduler_scheduling_algorithm_duration_seconds",
             "Time to filter and score the nodes for one pod",
@@ -92,7 +111,6 @@ impl Metrics {
             "Conditions not written because too many were waiting",
             m.dropped,
         );
-        metrics
     }
 
     pub(crate) fn algorithm(&self, took: Duration) {
@@ -102,6 +120,16 @@ impl Metrics {
     pub(crate) fn attempt(&self, result: &'static str, took: Duration) {
         self.attempts.get_or_create(&[("result", result)]).inc();
         self.attempt_seconds.observe(took.as_secs_f64());
+    }
+
+    pub(crate) fn gang_attempt(&self, result: &'static str, pods: usize, took: Duration) {
+        self.attempts
+            .get_or_create(&[("result", result)])
+            .inc_by(pods as u64);
+        self.gang_attempts
+            .get_or_create(&[("result", result)])
+            .inc();
+        self.gang_seconds.observe(took.as_secs_f64());
     }
 
     pub(crate) fn bound(&self, waited: Duration, call: Duration) {

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_client::ObjectName;
+
 use crate::core::pod::PodInfo;
 
 /// Back-off after failed attempts; upstream's numbers.
@@ -24,7 +26,7 @@ type Rank = (Reverse<i32>, u64);
 enum Stage {
     Ready(Rank),
     Backoff(Instant, u64),
-    Waiting { bits: u8, since: Instant },
+    Waiting { bits: u8, since: Instant, turn: u64 },
     Gated,
     Taken,
 }
@@ -81,7 +83,10 @@ pub struct Queue {
     entries: HashMap<String, Entry>,
     ready: BTreeMap<Rank, String>,
     backoff: BTreeMap<(Instant, u64), String>,
-    waiting: [HashSet<String>; WAIT_SETS],
+    /// In the order in which they began to wait, which they keep when they are woken.
+    waiting: [BTreeMap<u64, String>; WAIT_SETS],
+    /// The uids of each PodGroup's pods, without the gated ones.
+    groups: HashMap<ObjectName, HashSet<String>>,
     turn: u64,
 }
 
@@ -90,6 +95,12 @@ impl Queue {
     pub fn add(&mut self, pod: Arc<PodInfo>, asks_changed: bool, now: Instant) {
         let uid = pod.uid.clone();
         let gated = pod.gated;
+        if let Some(group) = pod.group.as_ref().filter(|_| !gated) {
+            self.groups
+                .entry(group.clone())
+                .or_default()
+                .insert(uid.clone());
+        }
         let Some(entry) = self.entries.get_mut(&uid) else {
             let entry = Entry {
                 pod,
@@ -115,14 +126,59 @@ impl Queue {
     /// Removes a pod that is bound, terminal or deleted.
     pub fn remove(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         self.unlink(uid);
-        self.entries.remove(uid).map(|entry| entry.pod)
+        let pod = self.entries.remove(uid)?.pod;
+        if let Some(group) = &pod.group
+            && let Some(members) = self.groups.get_mut(group)
+            && members.remove(uid)
+            && members.is_empty()
+        {
+            self.groups.remove(group);
+        }
+        Some(pod)
     }
 
     /// Takes the next ready pod.
     pub fn take(&mut self, now: Instant) -> Option<QueuedPod> {
         self.release_due(now);
         let (_, uid) = self.ready.pop_first()?;
-        let entry = self.entries.get_mut(&uid)?;
+        self.mark_taken(&uid)
+    }
+
+    /// Takes any of a group's pods that is not taken or gated, whether or not it is due.
+    pub fn take_member(&mut self, group: &ObjectName) -> Option<QueuedPod> {
+        let uid = self.members(group).pop()?;
+        self.unlink(&uid);
+        self.mark_taken(&uid)
+    }
+
+    /// Takes all of a group's pods that are not taken or gated, whether or not they are due.
+    pub fn take_group(&mut self, group: &ObjectName) -> Vec<QueuedPod> {
+        let members = self.members(group);
+        let take = |uid: String| {
+            self.unlink(&uid);
+            self.mark_taken(&uid)
+        };
+        members.into_iter().filter_map(take).collect()
+    }
+
+    /// The uids of a group's pods that are not taken or gated.
+    pub fn members(&self, group: &ObjectName) -> Vec<String> {
+        let all = self.groups.get(group).into_iter().flatten();
+        let is_free = |uid: &&String| {
+            self.entries
+                .get(*uid)
+                .is_some_and(|it| it.stage != Stage::Taken)
+        };
+        all.filter(is_free).cloned().collect()
+    }
+
+    /// How many of a group's pods are queued and not gated, including the taken ones.
+    pub fn group_size(&self, group: &ObjectName) -> usize {
+        self.groups.get(group).map_or(0, HashSet::len)
+    }
+
+    fn mark_taken(&mut self, uid: &str) -> Option<QueuedPod> {
+        let entry = self.entries.get_mut(uid)?;
         entry.stage = Stage::Taken;
         entry.attempts += 1;
         Some(QueuedPod {
@@ -138,8 +194,13 @@ impl Queue {
             return;
         };
         entry.failed_at = Some(now);
-        entry.stage = Stage::Waiting { bits, since: now };
-        self.waiting[usize::from(bits) % WAIT_SETS].insert(uid.to_owned());
+        self.turn += 1;
+        entry.stage = Stage::Waiting {
+            bits,
+            since: now,
+            turn: self.turn,
+        };
+        self.waiting[usize::from(bits) % WAIT_SETS].insert(self.turn, uid.to_owned());
     }
 
     /// Lets a waiting pod be retried as soon as it is woken.
@@ -169,11 +230,19 @@ impl Queue {
 
     /// Something happened that could help pods that wait for any of `bits`.
     pub fn wake(&mut self, bits: u8, now: Instant) {
-        for set in 0..WAIT_SETS {
-            if set & usize::from(bits) == 0 {
-                continue;
-            }
-            for uid in std::mem::take(&mut self.waiting[set]) {
+        let mut woken = BTreeMap::new();
+        for set in (0..WAIT_SETS).filter(|set| set & usize::from(bits) != 0) {
+            woken.append(&mut self.waiting[set]);
+        }
+        for uid in woken.into_values() {
+            self.activate(&uid, now);
+        }
+    }
+
+    /// Something happened that could help the waiting pods of a group.
+    pub fn wake_group(&mut self, group: &ObjectName, now: Instant) {
+        for uid in self.members(group) {
+            if matches!(self.entries[&uid].stage, Stage::Waiting { .. }) {
                 self.activate(&uid, now);
             }
         }
@@ -215,7 +284,7 @@ impl Queue {
         Depths {
             ready: self.ready.len(),
             backoff: self.backoff.len(),
-            waiting: self.waiting.iter().map(HashSet::len).sum(),
+            waiting: self.waiting.iter().map(BTreeMap::len).sum(),
             gated,
         }
     }
@@ -265,8 +334,8 @@ impl Queue {
             Some(Stage::Backoff(at, turn)) => {
                 self.backoff.remove(&(at, turn));
             }
-            Some(Stage::Waiting { bits, .. }) => {
-                self.waiting[usize::from(bits) % WAIT_SETS].remove(uid);
+            Some(Stage::Waiting { bits, turn, .. }) => {
+                self.waiting[usize::from(bits) % WAIT_SETS].remove(&turn);
             }
             Some(Stage::Gated | Stage::Taken) | None => {}
         }

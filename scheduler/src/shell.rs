@@ -3,9 +3,11 @@
 //! bounded channel. Invariant: a pod is assumed before its binding is sent, so capacity is never allocated twice.
 
 mod attempt;
+mod barrier;
 mod bind;
 mod cached_pod;
 mod devices;
+mod gang;
 mod intake;
 mod report;
 mod volumes;
@@ -24,6 +26,7 @@ use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::sync::mpsc;
@@ -37,6 +40,7 @@ use crate::metrics::Metrics;
 use crate::queue::Queue;
 use bind::{BindResult, Binder};
 use cached_pod::CachedPod;
+use gang::Gangs;
 use report::Reporter;
 
 /// Batch sizes for watch events and scheduling attempts, so that neither starves the other.
@@ -52,6 +56,7 @@ enum Event {
     Namespace(Change<Namespace>),
     Budget(Change<PodDisruptionBudget>),
     Service(Change<Service>),
+    PodGroup(Change<PodGroup>),
     Storage(crate::core::volumes::Update),
     Devices(crate::core::devices::Update),
     BindResult(BindResult),
@@ -81,6 +86,7 @@ struct State {
     services: HashMap<String, BTreeMap<String, LabelSelector>>,
     /// The uids of pods whose binding is in flight or not yet observed.
     assumed: HashSet<String>,
+    gangs: Gangs,
     options: Options,
     rng: StdRng,
 }
@@ -96,6 +102,8 @@ pub struct Shell {
     metrics: Metrics,
     log: LoopLog,
     next_tick: Instant,
+    /// Whether this replica was the leader in the last pass of the event loop.
+    was_leading: bool,
 }
 
 /// The caches that must be synced before scheduling starts.
@@ -107,6 +115,24 @@ struct Caches {
     budgets: Cache<PodDisruptionBudget>,
     services: Cache<Service>,
     storage: volumes::Watches,
+}
+
+impl State {
+    fn new(config: &Config) -> Self {
+        Self {
+            scheduler_name: config.scheduler_name.clone(),
+            cluster: Cluster::new(),
+            queue: Queue::default(),
+            budgets: BTreeMap::new(),
+            services: HashMap::new(),
+            assumed: HashSet::new(),
+            gangs: Gangs::default(),
+            options: Options {
+                percentage_of_nodes_to_score: config.percentage_of_nodes_to_score,
+            },
+            rng: StdRng::from_os_rng(),
+        }
+    }
 }
 
 impl Caches {
@@ -173,30 +199,15 @@ impl Shell {
             storage: caches.storage.subscribe(),
             bound,
         };
-        let state = State {
-            scheduler_name: config.scheduler_name.clone(),
-            cluster: Cluster::new(),
-            queue: Queue::default(),
-            budgets: BTreeMap::new(),
-            services: HashMap::new(),
-            assumed: HashSet::new(),
-            options: Options {
-                percentage_of_nodes_to_score: config.percentage_of_nodes_to_score,
-            },
-            rng: StdRng::from_os_rng(),
-        };
         let binder = Binder::new(
             client.clone(),
             recorder.clone(),
             results,
             config.binds_at_once,
         );
-        let pods = caches.pods.clone();
-        let name = &config.scheduler_name;
-        let reporter = Reporter::start(client, pods, recorder, name, shutdown);
-        let next_tick = Instant::now();
+        let reporter = Reporter::start(client, &caches, recorder, &config.scheduler_name, shutdown);
         Self {
-            state,
+            state: State::new(config),
             sources,
             caches,
             leadership,
@@ -204,7 +215,8 @@ impl Shell {
             reporter,
             metrics,
             log,
-            next_tick,
+            next_tick: Instant::now(),
+            was_leading: false,
         }
     }
 
@@ -290,16 +302,26 @@ impl Shell {
 
     /// Schedules a batch of ready pods. Returns whether there were any.
     fn place_some(&mut self) -> bool {
-        if !self.leadership.is_leading() {
+        for group in std::mem::take(&mut self.state.gangs.to_wake) {
+            self.state.queue.wake_group(&group, Instant::now());
+        }
+        let changed_groups = std::mem::take(&mut self.state.gangs.changed);
+        let was_leading = std::mem::replace(&mut self.was_leading, self.leadership.is_leading());
+        if !self.was_leading {
             return false;
+        }
+        if !was_leading {
+            self.complete_partial_gangs();
+        }
+        for group in &changed_groups {
+            self.report_if_scheduled(group);
         }
         let mut placed = 0;
         while placed < ATTEMPTS_AT_ONCE && self.binder.has_room() {
             let Some(turn) = self.state.queue.take(Instant::now()) else {
                 break;
             };
-            self.attempt(&turn);
-            placed += 1;
+            placed += self.attempt(turn);
         }
         placed > 0
     }
@@ -344,6 +366,9 @@ impl Shell {
     fn bound(&mut self, bound: BindResult) {
         self.binder.completed(&bound);
         self.finish_devices(&bound.pod);
+        if let Some(group) = &bound.pod.group {
+            self.state.gangs.bind_ended(group, &bound);
+        }
         let uid = &bound.pod.uid;
         if self.state.cluster.storage.finish(uid, bound.result.is_ok()) {
             self.state.queue.wake(waits::STORAGE, Instant::now());
@@ -368,6 +393,7 @@ impl Shell {
                 } else {
                     self.state.queue.retry(uid, Instant::now());
                 }
+                self.state.hold_node_for_gang(&bound.pod, &bound.node);
             }
         }
     }
@@ -379,6 +405,12 @@ impl Shell {
         }
         self.next_tick = now + TICK;
         self.state.queue.wake_overdue(now);
+        if self.was_leading {
+            // This repeats the writes that have failed, or that an earlier leader did not get to.
+            for group in self.state.cluster.pod_groups.names() {
+                self.report_if_scheduled(group);
+            }
+        }
         self.log
             .depth(self.state.queue.depths().total(), self.binder.in_flight());
         self.metrics

@@ -38,11 +38,12 @@ const NARROW: [(&[&str], &[&str]); 5] = [
     (&["ScaledToZero"], &["replicas"]),
 ];
 /// The reasons that depend on the number of replicas, besides [`LACKS_ROOM`].
-const BY_REPLICAS: [&str; 7] = [
+const BY_REPLICAS: [&str; 8] = [
     "DevicesUnavailable",
     "DisruptionBudget",
     "NoRoomForSurge",
     "NoSpaceForVolume",
+    "PodGroupIncomplete",
     "Progressing",
     QUOTA_EXCEEDED,
     "TopologySpread",

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use corten_api::rules::keys::{FINALIZER_CLAIM, FINALIZER_VOLUME};
+use corten_api::rules::keys::{FINALIZER_CLAIM, FINALIZER_POD_GROUP, FINALIZER_VOLUME};
 use corten_api::rules::storage::{pod_claims, volume};
-use corten_api::rules::{MetaExt, conditions, pod};
+use corten_api::rules::{MetaExt, conditions, pod, pod_group};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
@@ -90,6 +90,7 @@ impl Search<'_> {
             for (position, finalizer) in meta.finalizers.iter().flatten().enumerate() {
                 let known = match finalizer.as_str() {
                     FINALIZER_CLAIM => self.claim_users(object),
+                    FINALIZER_POD_GROUP => self.group_members(object),
                     FINALIZER_VOLUME => self.volume_user(object),
                     "foregroundDeletion" => self.dependents(meta),
                     _ => Some(vec![
@@ -215,6 +216,24 @@ impl Search<'_> {
                     "Delete the pod. The claim and perhaps its data then go for good.",
                     object.kubectl("delete", ""),
                 );
+            found.extend(self.or_else(&object, &user.metadata, cause));
+        }
+        Some(found)
+    }
+
+    fn group_members(&mut self, group: &ObjectRef) -> Option<Vec<Finding>> {
+        let pods = self.snapshot.list::<Pod>(&group.namespace)?;
+        let mut found = Vec::new();
+        for user in pods
+            .iter()
+            .filter(|it| pod_group::used_by(it) == Some(&group.name))
+        {
+            let object = ObjectRef::of(&**user);
+            let owner = ObjectRef::controller_of(&user.metadata).unwrap_or_else(|| object.clone());
+            let cause = Cause::new("PodGroupInUse", group, format!("{owner} still uses it")).fix(
+                "Wait until its pods have ended, or delete them.",
+                owner.kubectl("delete", ""),
+            );
             found.extend(self.or_else(&object, &user.metadata, cause));
         }
         Some(found)

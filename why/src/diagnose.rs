@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use corten_api::rules::gateway::route::Route;
 use corten_api::rules::pod::is_active;
+use corten_api::rules::pod_group;
 use corten_api::rules::{MetaExt, storage};
 use corten_client::Object;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use serde_json::Value;
 
 use self::survey::{deleted, of_api_service, of_node, survey};
@@ -19,7 +21,9 @@ use crate::request::Resource;
 use crate::service::{Access, Client};
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::{arguments, list, printable};
-use crate::{autoscaler, change, claim, deletion, discovery, ingress, pod, service, workload};
+use crate::{
+    autoscaler, change, claim, deletion, discovery, ingress, pod, scheduling, service, workload,
+};
 
 /// The conditions by which kinds without rules of their own say that they work.
 const HEALTH_CONDITIONS: [&str; 6] = [
@@ -255,6 +259,7 @@ fn by_kind(
             Some(ingress::route(snapshot, &route, true))
         })
         .or_else(|| Some(of_claim(snapshot, &*get(snapshot, object)?)))
+        .or_else(|| Some(of_pod_group(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(of_node(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(autoscaler::findings(snapshot, &*get(snapshot, object)?)))
         .or_else(|| Some(of_api_service(&*get(snapshot, object)?)))
@@ -282,6 +287,19 @@ fn by_conditions(object: &ObjectRef, status: &Value) -> Vec<Finding> {
             })
         });
     failed.flatten().collect()
+}
+
+/// A group has the causes of its pods. One that has run and has no pods left is done.
+fn of_pod_group(snapshot: &Snapshot, group: &PodGroup) -> Vec<Finding> {
+    let Some(pods) = snapshot.members(&ObjectRef::of(group)) else {
+        return Vec::new();
+    };
+    if pods.is_empty() && pod_group::scheduled(group).is_none() {
+        return Vec::from_iter(scheduling::incomplete(snapshot, group, &pods).map(Finding::from));
+    }
+    pods.iter()
+        .flat_map(|it| pod::findings(snapshot, it))
+        .collect()
 }
 
 /// A claim that waits for a pod has that pod's causes.

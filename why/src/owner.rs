@@ -344,6 +344,19 @@ pub(crate) struct Case<'a> {
     pub(crate) owner: Owner,
 }
 
+impl<'a> Case<'a> {
+    /// `None` for a pod without a spec.
+    pub(crate) fn of(snapshot: &'a Snapshot, pod: &'a Pod) -> Option<Self> {
+        Some(Self {
+            snapshot,
+            pod,
+            spec: pod.spec.as_ref()?,
+            object: ObjectRef::of(pod),
+            owner: Owner::of_pod(snapshot, pod),
+        })
+    }
+}
+
 /// Init containers in their order, then the others.
 pub(crate) fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.init_containers

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, Node, Pod};
 use serde_json::{Value, json};
 
 use crate::finding::{Cause, Finding, ObjectRef, Severity, under};
-use crate::owner::{Case, Owner, containers};
+use crate::owner::{Case, containers};
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::{between, or_empty};
 use crate::{container, deletion, node, scheduling};
@@ -32,20 +32,13 @@ pub(crate) fn findings(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
     if pod.metadata.deletion_timestamp.is_some() {
         return deletion::findings(snapshot, &object, &pod.metadata);
     }
-    let Some(spec) = pod.spec.as_ref().filter(|_| !is_well(pod)) else {
+    let Some(case) = &(!is_well(pod)).then(|| Case::of(snapshot, pod)).flatten() else {
         return Vec::new();
-    };
-    let case = &Case {
-        snapshot,
-        pod,
-        spec,
-        object,
-        owner: Owner::of_pod(snapshot, pod),
     };
     if let Some(cause) = ended_by_node(case) {
         return under(&case.object, "Failed", [cause]);
     }
-    let Some(node) = &spec.node_name else {
+    let Some(node) = &case.spec.node_name else {
         return under(&case.object, "Pending", scheduling::findings(case));
     };
     let mut found = container::findings(case);

@@ -3,6 +3,7 @@
 
 mod claims;
 mod constraints;
+mod gang;
 mod resources;
 
 use corten_api::rules::keys::DEFAULT_SCHEDULER;
@@ -23,6 +24,7 @@ use crate::owner::Case;
 use crate::text::{is_name, list, or_empty, quote};
 
 pub(crate) use constraints::no_node_matches;
+pub(crate) use gang::incomplete;
 
 /// The reasons that pass once another pod of the same workload has gone.
 pub(crate) const LACKS_ROOM: [&str; 5] = [
@@ -56,8 +58,14 @@ pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
     if !found.is_empty() {
         return found;
     }
+    if let Some(found) = gang::findings(case) {
+        return found;
+    }
     let Some(condition) = pod::condition(pod, "PodScheduled").filter(|it| it.status == "False")
     else {
+        if let Some(found) = gang::preparing(case) {
+            return found;
+        }
         return vec![
             unseen(case)
                 .expected_if(snapshot.is_within(pod.metadata.creation_timestamp.as_ref(), 10))
@@ -80,6 +88,11 @@ pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
         ];
     }
     let message = or_empty(&condition.message);
+    gang::does_not_fit(case, message).unwrap_or_else(|| no_fit(case, message))
+}
+
+/// Explains the scheduler's message about one pod.
+fn no_fit(case: &Case<'_>, message: &str) -> Vec<Finding> {
     let details = parse_details(message);
     let Some((node, reasons)) = details.first().filter(|(node, _)| is_name(node)) else {
         return vec![

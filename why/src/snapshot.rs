@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use corten_api::history::Change;
-use corten_api::rules::MetaExt;
 use corten_api::rules::selector::LabelMap;
+use corten_api::rules::{MetaExt, pod_group};
 use corten_api::selector::{FieldSelector, LabelSelector};
 use corten_client::{Object, Revision};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::finding::Finding;
+use crate::finding::{Finding, ObjectRef};
 use crate::request::{Call, PodCall, Query, Request, Resource, Response};
 use crate::text;
 
@@ -43,6 +43,7 @@ pub struct Snapshot {
     events: OnceLock<BTreeMap<String, Vec<Arc<Event>>>>,
     /// The results of [`Self::similar`], which thousands of pods may ask for.
     similar: RefCell<BTreeMap<(Query, String), Option<String>>>,
+    members: RefCell<BTreeMap<ObjectRef, Arc<[Arc<Pod>]>>>,
     /// By namespace. The reads that a report adds would otherwise run all rules over all objects again.
     surveys: RefCell<BTreeMap<String, Survey>>,
 }
@@ -86,6 +87,7 @@ impl Snapshot {
             failures: Cell::new(0),
             events: OnceLock::new(),
             similar: RefCell::default(),
+            members: RefCell::default(),
             surveys: RefCell::default(),
         }
     }
@@ -124,6 +126,7 @@ impl Snapshot {
         }
         self.responses.insert(request, response);
         self.events.take();
+        self.members.take();
     }
 
     fn add_objects(&mut self, query: &Query, body: &str) -> serde_json::Result<()> {
@@ -321,6 +324,21 @@ impl Snapshot {
     /// The objects of a namespace, or of the cluster if it is empty. A kind that is not served has none.
     pub(crate) fn list<K: Object>(&self, namespace: &str) -> Option<Vec<Arc<K>>> {
         self.select(namespace, &LabelSelector::everything())
+    }
+
+    /// The pods that name a PodGroup, including those that have ended. Each pod of the group asks for them.
+    pub(crate) fn members(&self, group: &ObjectRef) -> Option<Arc<[Arc<Pod>]>> {
+        if let Some(known) = self.members.borrow().get(group) {
+            return Some(Arc::clone(known));
+        }
+        let pods = self.list::<Pod>(&group.namespace)?.into_iter();
+        let pods: Arc<[_]> = pods
+            .filter(|it| pod_group::of(it) == Some(&group.name))
+            .collect();
+        self.members
+            .borrow_mut()
+            .insert(group.clone(), Arc::clone(&pods));
+        Some(pods)
     }
 
     pub(crate) fn select<K: Object>(

@@ -161,4 +161,5 @@ compile_where_used![
     authentication::v1::SelfSubjectReview,
     authentication::v1::TokenReview,
     scheduling::v1::PriorityClass,
+    scheduling::v1beta1::PodGroup,
 ];

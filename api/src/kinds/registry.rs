@@ -81,6 +81,8 @@ static BUILT_IN: &[&ResourceDescriptor] = &[
     &admissionregistration::validating_webhook_configuration::DESCRIPTOR,
     &apiextensions::custom_resource_definition::DESCRIPTOR,
     &scheduling::priority_class::DESCRIPTOR,
+    &scheduling::pod_group::DESCRIPTOR,
+    &scheduling::workload::DESCRIPTOR,
     &coordination::lease::DESCRIPTOR,
     &node::runtime_class::DESCRIPTOR,
     &discovery::endpoint_slice::DESCRIPTOR,

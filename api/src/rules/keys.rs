@@ -92,6 +92,8 @@ pub const FINALIZER_VOLUME: &str = "kubernetes.io/pv-protection";
 pub const FINALIZER_CLAIM: &str = "kubernetes.io/pvc-protection";
 /// The finalizer that keeps a VolumeAttributesClass while it is in use.
 pub const FINALIZER_ATTRIBUTES_CLASS: &str = "kubernetes.io/vac-protection";
+/// The finalizer that keeps a PodGroup until its pods have ended.
+pub const FINALIZER_POD_GROUP: &str = "scheduling.k8s.io/podgroup-protection";
 /// The signer of client certificates for the API server.
 pub const SIGNER_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 /// The signer of the API server's serving certificates.

@@ -244,6 +244,7 @@ create delete deletecollection patch update | extensions | daemonsets deployment
 create delete deletecollection patch update | policy | poddisruptionbudgets
 create delete deletecollection patch update | networking.k8s.io | ingresses networkpolicies
 create delete deletecollection patch update | resource.k8s.io | resourceclaims resourceclaimtemplates
+create delete deletecollection patch update | scheduling.k8s.io | podgroups workloads
 create delete deletecollection get list patch update watch | coordination.k8s.io | leases";
 
 const VIEW: &str = "\
@@ -258,7 +259,8 @@ get list watch | batch | cronjobs cronjobs/status jobs jobs/status
 get list watch | extensions | daemonsets daemonsets/status deployments deployments/scale deployments/status ingresses ingresses/status networkpolicies replicasets replicasets/scale replicasets/status replicationcontrollers/scale
 get list watch | policy | poddisruptionbudgets poddisruptionbudgets/status
 get list watch | networking.k8s.io | ingresses ingresses/status networkpolicies
-get list watch | resource.k8s.io | resourceclaims resourceclaims/status resourceclaimtemplates";
+get list watch | resource.k8s.io | resourceclaims resourceclaims/status resourceclaimtemplates
+get list watch | scheduling.k8s.io | podgroups podgroups/status workloads";
 
 /// Not bound by default, because the node authorizer handles nodes.
 const NODE: &str = "\
@@ -314,6 +316,8 @@ patch update | core | pods/status
 get list watch | core | replicationcontrollers services
 get list watch | apps | replicasets statefulsets
 get list watch | extensions | replicasets
+get list watch | scheduling.k8s.io | podgroups
+patch update | scheduling.k8s.io | podgroups/status
 get list watch | resource.k8s.io | deviceclasses devicetaintrules resourceslices
 create delete | resource.k8s.io | resourceclaims
 patch update | resource.k8s.io | resourceclaims/binding

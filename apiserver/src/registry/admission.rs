@@ -15,6 +15,7 @@ mod nodes;
 mod pod_certificates;
 mod pod_security;
 mod pods;
+mod priority;
 mod progress;
 pub(super) mod protection;
 mod quota;
@@ -25,6 +26,8 @@ mod service_account;
 mod storage;
 
 use corten_api::kinds::scheduling::priority_class::SYSTEM_CLASSES;
+use corten_api::meta;
+use corten_api::rules::keys::FINALIZER_POD_GROUP;
 use corten_api::status::Status;
 use corten_json::Value;
 
@@ -114,12 +117,16 @@ impl Admission {
         }
         if review.operation == Operation::Create && review.is("", "pods") {
             service_account::admit(registry, review, object).await?;
-            pods::set_priority(registry, review, object)?;
+            priority::admit_pod(registry, review, object)?;
             limits::admit(registry, review, object);
             runtime_class::admit(registry, review, object).await?;
             if let Some(node) = object["spec"]["nodeName"].as_str().map(str::to_owned) {
                 pods::add_topology(registry, &node, object);
             }
+        }
+        if review.operation == Operation::Create && review.is("scheduling.k8s.io", "podgroups") {
+            priority::admit_group(registry, review, object)?;
+            meta::add_finalizer(object, FINALIZER_POD_GROUP);
         }
         if review.is_resize() {
             limits::admit(registry, review, object);

@@ -23,6 +23,13 @@ const READY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Connections that the clients of a load share, as a few processes with client-go would.
 pub(crate) const CONNECTIONS: usize = 4;
 
+/// Flags for both API servers. The loads' user is in the global-default priority level with a twelfth of the seats: enough
+/// for 1,000 clients.
+pub const UNLIMITED: [&str; 2] = [
+    "--max-requests-inflight=10000",
+    "--max-mutating-requests-inflight=5000",
+];
+
 /// One side's running servers.
 pub struct ControlPlane {
     pub(crate) side: Side,
@@ -56,13 +63,7 @@ impl ControlPlane {
     ///
     /// Data goes under `dir`. The servers log to `<side>-apiserver.log` and `<side>-store-0.log` in `logs`.
     pub async fn start(binaries: &Binaries, pki: &Pki, dir: &Path, logs: &Path) -> Result<Self> {
-        // The loads' user is in the global-default priority level with a twelfth of the seats: enough for 1,000
-        // clients.
-        let limits = [
-            "--max-requests-inflight=10000",
-            "--max-mutating-requests-inflight=5000",
-        ];
-        Self::start_with(binaries, pki, dir, logs, &limits.map(str::to_owned)).await
+        Self::start_with(binaries, pki, dir, logs, &UNLIMITED.map(str::to_owned)).await
     }
 
     /// The same with these flags for the API server, in place of the high concurrency limits.

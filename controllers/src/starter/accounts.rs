@@ -60,6 +60,10 @@ const ACCOUNTS: &[(&str, &[&str])] = &[
         &["podcertificaterequest-cleaner-controller"],
     ),
     (
+        "podgroup-protection-controller",
+        &["podgroup-protection-controller"],
+    ),
+    (
         "pv-protection-controller",
         &["persistentvolume-protection-controller"],
     ),

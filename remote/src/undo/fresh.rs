@@ -40,6 +40,7 @@ pub(super) fn object(resource: &str, deleted: &Value) -> Value {
             &[BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE],
         ),
         VOLUMES => remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]),
+        "podgroups.scheduling.k8s.io" => remove(&mut object, "/spec", &["priority"]),
         "pods" => {
             // Admission computes these, and refuses other values. A binding has no field manager.
             remove(

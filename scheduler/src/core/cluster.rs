@@ -11,6 +11,7 @@ use super::devices::Devices;
 use super::groups::{Groups, Namespaces};
 use super::node::{NodeInfo, NodeSpec, NominatedUsage};
 use super::pod::PodInfo;
+use super::pod_groups::PodGroups;
 use super::statics::Statics;
 use super::topology::Topologies;
 use super::volumes::Storage;
@@ -47,6 +48,7 @@ pub struct Cluster {
     pub(super) groups: Groups,
     pub(super) topologies: Topologies,
     pub(super) statics: Statics,
+    pub pod_groups: PodGroups,
     /// Claims, volumes and what drivers report.
     pub storage: Storage,
     /// ResourceClaims and the devices that drivers offer.
@@ -160,6 +162,7 @@ impl Cluster {
         *self.priorities.entry(pod.priority).or_default() += 1;
         self.placed.insert(pod.uid.clone(), slot);
         self.groups.adjust(pod, slot, 1, &self.namespaces);
+        self.pod_groups.add(pod);
         self.clear_nomination(&pod.uid);
     }
 
@@ -174,6 +177,7 @@ impl Cluster {
             }
         }
         self.groups.adjust(&pod, slot, -1, &self.namespaces);
+        self.pod_groups.remove(&pod);
         self.free_if_empty(slot);
         Some(pod)
     }
@@ -194,6 +198,9 @@ impl Cluster {
     /// Reserves capacity on a node for a pod whose victims are terminating.
     pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.reservations.clear(&pod.uid);
+        self.reservations
+            .nodes
+            .insert(pod.uid.clone(), node.to_owned());
         self.reservations
             .by_node
             .entry(node.to_owned())
@@ -264,6 +271,8 @@ impl Cluster {
 #[derive(Clone, Debug, Default)]
 pub struct Reservations {
     by_node: HashMap<String, Vec<Arc<PodInfo>>>,
+    /// The node of each of them, by uid.
+    nodes: HashMap<String, String>,
 }
 
 impl Reservations {
@@ -284,12 +293,7 @@ impl Reservations {
     }
 
     fn clear(&mut self, uid: &str) -> Option<String> {
-        let holds = |pods: &[Arc<PodInfo>]| pods.iter().any(|pod| pod.uid == uid);
-        let node = self
-            .by_node
-            .iter()
-            .find(|(_, pods)| holds(pods))
-            .map(|(node, _)| node.clone())?;
+        let node = self.nodes.remove(uid)?;
         let pods = self.by_node.get_mut(&node)?;
         pods.retain(|pod| pod.uid != uid);
         if pods.is_empty() {

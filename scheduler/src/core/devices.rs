@@ -22,6 +22,7 @@ use k8s_openapi::api::resource::v1::{
 };
 
 use self::inventory::Slice;
+use super::pod::PodInfo;
 
 /// A watch event.
 pub enum Update {
@@ -50,8 +51,17 @@ pub struct Devices {
     rules: HashMap<String, Arc<DeviceTaintRule>>,
     /// Ordered by name, so that allocations are reproducible.
     slices: BTreeMap<String, Slice>,
-    /// Allocations that no watch event has shown yet, with the UID of the pod that writes them.
-    assumed: HashMap<ObjectName, (String, AllocationResult)>,
+    assumed: HashMap<ObjectName, AssumedAllocation>,
+}
+
+/// An allocation that no watch event has shown yet.
+#[derive(Clone, Debug)]
+struct AssumedAllocation {
+    allocation: AllocationResult,
+    /// The UIDs of the pods that write it.
+    pods: Vec<String>,
+    /// Their PodGroup. Its pods are placed before anything is written, so they cannot wait for the event as others do.
+    group: Option<ObjectName>,
 }
 
 impl Devices {
@@ -95,16 +105,26 @@ impl Devices {
         }
     }
 
+    /// The claim's stored or assumed allocation.
+    pub fn allocation_of<'a>(&'a self, claim: &'a ResourceClaim) -> Option<&'a AllocationResult> {
+        allocation(claim).or_else(|| Some(&self.assumed.get(&ObjectName::of(claim))?.allocation))
+    }
+
     /// Holds the devices of new allocations while the pod's pre-bind step writes them.
-    pub fn assume(&mut self, pod_uid: &str, reservations: &[Reservation]) {
+    pub fn assume(&mut self, pod: &PodInfo, reservations: &[Reservation]) {
         for new in reservations
             .iter()
             .filter(|it| allocation(&it.claim).is_none())
         {
-            self.assumed.insert(
-                ObjectName::of(&*new.claim),
-                (pod_uid.to_owned(), new.allocation.clone()),
-            );
+            let assumed = self
+                .assumed
+                .entry(ObjectName::of(&*new.claim))
+                .or_insert_with(|| AssumedAllocation {
+                    allocation: new.allocation.clone(),
+                    pods: Vec::new(),
+                    group: pod.group.clone(),
+                });
+            assumed.pods.push(pod.uid.clone());
         }
     }
 
@@ -112,8 +132,12 @@ impl Devices {
     /// watch event is applied. Returns whether any were freed.
     pub fn finish(&mut self, pod_uid: &str, is_written: impl Fn(&ObjectName) -> bool) -> bool {
         let before = self.assumed.len();
-        self.assumed
-            .retain(|claim, (pod, _)| pod != pod_uid || is_written(claim));
+        self.assumed.retain(|claim, assumed| {
+            assumed
+                .pods
+                .retain(|uid| uid != pod_uid || is_written(claim));
+            !assumed.pods.is_empty()
+        });
         self.assumed.len() < before
     }
 }

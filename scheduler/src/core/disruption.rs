@@ -38,6 +38,11 @@ impl Budget {
         }
     }
 
+    /// Counts the eviction of a pod that the budget's status does not show yet.
+    pub(super) fn charge(&mut self, pod: &PodInfo) {
+        self.allowed -= i32::from(self.covers(pod));
+    }
+
     fn covers(&self, pod: &PodInfo) -> bool {
         self.namespace == pod.namespace
             && !pod.labels.is_empty()

@@ -2,6 +2,7 @@
 //! closest to fitting are first, and [`parse_details`] reads them back for `corten why`.
 
 mod parse;
+pub mod shortfall;
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -272,12 +273,17 @@ impl NoFit {
 
     /// The full message: summary, preemption result, then per-node details up to the size limit.
     pub fn message(&self, cluster: &Cluster, preemption: Option<&str>) -> String {
+        self.message_after("", cluster, preemption)
+    }
+
+    /// The same after `lead`, which counts towards the limit.
+    pub fn message_after(&self, lead: &str, cluster: &Cluster, preemption: Option<&str>) -> String {
         let total = self.nodes.len();
         if total == 0 {
-            return "no nodes available to schedule pods".to_owned();
+            return format!("{lead}no nodes available to schedule pods");
         }
         if let Some(cause) = self.unusable_claim() {
-            return format!("0/{total} nodes are available: {cause}.");
+            return format!("{lead}0/{total} nodes are available: {cause}.");
         }
         let mut different: Vec<(&Reason, usize)> = Vec::new();
         for reason in self.nodes.iter().flat_map(NodeReasons::all) {
@@ -294,7 +300,7 @@ impl NoFit {
             .map(|(reason, count)| format!("{count} {}", reason.text()))
             .collect();
         parts.sort_unstable();
-        let mut message = format!("0/{total} nodes are available: {}.", parts.join(", "));
+        let mut message = format!("{lead}0/{total} nodes are available: {}.", parts.join(", "));
         if let Some(preemption) = preemption {
             let _ = write!(message, " preemption: {preemption}");
         }

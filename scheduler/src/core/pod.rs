@@ -8,10 +8,12 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::devices;
 use corten_api::rules::devices::extended::ContainerRequest;
 use corten_api::rules::host_port::{self, HostPort};
+use corten_api::rules::keys::DEFAULT_SCHEDULER;
 use corten_api::rules::node_affinity::{NodeTerm, RequiredNodeAffinity};
-use corten_api::rules::node_features;
 use corten_api::rules::selector::{self, LabelMap};
+use corten_api::rules::{node_features, pod_group};
 use corten_api::selector::LabelSelector;
+use corten_client::ObjectName;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint,
@@ -138,6 +140,9 @@ pub struct PodInfo {
     pub labels: LabelMap,
     /// The uid of the managing controller, unless it spreads its pods itself (DaemonSet, node).
     pub owner: Option<String>,
+    pub scheduler_name: String,
+    /// Its PodGroup.
+    pub group: Option<ObjectName>,
     pub priority: i32,
     /// Whether it may evict others.
     pub may_preempt: bool,
@@ -191,20 +196,18 @@ impl PodInfo {
             .filter(|owner| owner.kind != "DaemonSet" && owner.kind != "Node")
             .map(|owner| owner.uid.clone());
         let (affinity, anti_affinity, preferred) = terms(spec, &namespace);
-        let spread = |action: &str| {
-            let constraints = spec.topology_spread_constraints.iter().flatten();
-            constraints
-                .filter(|constraint| constraint.when_unsatisfiable == action)
-                .map(|constraint| Spread::compile(constraint, &namespace))
-                .collect::<Vec<_>>()
-        };
-        let (spread_hard, spread_soft) = (spread("DoNotSchedule"), spread("ScheduleAnyway"));
         let requests = pod_requests(pod);
         Self {
             uid: meta.uid().to_owned(),
             generation: meta.generation.unwrap_or(0),
             name: meta.name().to_owned(),
             owner,
+            scheduler_name: spec
+                .scheduler_name
+                .as_deref()
+                .unwrap_or(DEFAULT_SCHEDULER)
+                .to_owned(),
+            group: pod_group::of(pod).map(|name| ObjectName::new(&namespace, name)),
             priority: spec.priority.unwrap_or(0),
             may_preempt: spec.preemption_policy.as_deref() != Some("Never"),
             created: meta
@@ -230,8 +233,8 @@ impl PodInfo {
             affinity,
             anti_affinity,
             preferred,
-            spread_hard,
-            spread_soft,
+            spread_hard: spreads(spec, &namespace, "DoNotSchedule"),
+            spread_soft: spreads(spec, &namespace, "ScheduleAnyway"),
             default_siblings: None,
             gated: spec
                 .scheduling_gates
@@ -259,6 +262,14 @@ impl PodInfo {
     pub fn has_terms(&self) -> bool {
         !self.affinity.is_empty() || !self.anti_affinity.is_empty() || !self.spread_hard.is_empty()
     }
+}
+
+fn spreads(spec: &PodSpec, namespace: &str, action: &str) -> Vec<Spread> {
+    let constraints = spec.topology_spread_constraints.iter().flatten();
+    constraints
+        .filter(|constraint| constraint.when_unsatisfiable == action)
+        .map(|constraint| Spread::compile(constraint, namespace))
+        .collect()
 }
 
 fn terms(spec: &PodSpec, namespace: &str) -> (Vec<Term>, Vec<Term>, Vec<(i32, Term)>) {

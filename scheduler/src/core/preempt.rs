@@ -1,8 +1,9 @@
 //! Preemption: finds a minimal set of low-priority victims on each candidate node, then picks the cheapest node.
 //! Invariant: victims have a lower priority than the pod, and without them the pod passes every filter on the node.
+//! A PodGroup with the disruption mode `all` is a victim as a whole, on whichever nodes its pods are.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use super::cluster::Cluster;
@@ -103,16 +104,23 @@ fn ineligible(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> Option<String
     if !pod.may_preempt {
         return Some("not eligible due to preemptionPolicy=Never.".to_owned());
     }
-    let node = pod.nominated.as_deref()?;
-    let slot = cluster.slot(node);
+    let slot = cluster.slot(pod.nominated.as_deref()?);
     let still_helps = no_fit.resolvable().any(|other| Some(other) == slot);
-    let going = cluster.node_named(node).is_some_and(|node| {
+    (still_helps && has_leaving_victims(cluster, pod))
+        .then(|| "not eligible due to a terminating pod on the nominated node.".to_owned())
+}
+
+/// Whether preempted pods of lower priority are terminating on the pod's nominated node.
+pub(super) fn has_leaving_victims(cluster: &Cluster, pod: &PodInfo) -> bool {
+    let node = pod
+        .nominated
+        .as_deref()
+        .and_then(|it| cluster.node_named(it));
+    node.is_some_and(|node| {
         node.pods
             .values()
             .any(|other| other.preempted && other.priority < pod.priority)
-    });
-    (still_helps && going)
-        .then(|| "not eligible due to a terminating pod on the nominated node.".to_owned())
+    })
 }
 
 fn in_vain(all: usize, resolvable: usize) -> String {
@@ -135,20 +143,10 @@ fn on_node(
     slot: usize,
     budgets: &[&Budget],
 ) -> Option<Preemption> {
-    let mut lower: Vec<Arc<PodInfo>> = cluster.nodes[slot]
-        .pods
-        .values()
-        .filter(|other| other.priority < pod.priority)
-        .cloned()
-        .collect();
+    let lower = candidates(cluster, slot, pod.priority);
     if lower.is_empty() {
         return None;
     }
-    // Try to reprieve high-priority and long-running pods first.
-    lower.sort_by(|a, b| {
-        let key = |pod: &PodInfo| (Reverse(pod.priority), pod.started, pod.uid.clone());
-        key(a).cmp(&key(b))
-    });
     let mut trial = Trial {
         cluster,
         pod,
@@ -162,9 +160,7 @@ fn on_node(
     let victims = trial.fits().then(|| trial.spare(&lower, budgets));
     // Restore the removed pods, so that the context can be reused for the next node.
     for other in &lower {
-        if !trial.node.pods.contains_key(&other.uid) {
-            trial.put_back(other);
-        }
+        trial.put_back(other);
     }
     let (victims, violations) = victims?;
     Some(Preemption {
@@ -172,6 +168,41 @@ fn on_node(
         victims,
         violations,
     })
+}
+
+/// What preemption takes or leaves as one: a pod, or all pods of a group. The first is on the node in question.
+type Candidate<'a> = Vec<&'a Arc<PodInfo>>;
+
+/// The candidates on a node, of pods below `priority`. Those that most deserve to be spared come first.
+fn candidates(cluster: &Cluster, slot: usize, priority: i32) -> Vec<Candidate<'_>> {
+    let mut lower = Vec::from_iter(
+        cluster.nodes[slot]
+            .pods
+            .values()
+            .filter(|it| it.priority < priority),
+    );
+    let group_of = |pod| cluster.pod_groups.preempted_with(pod);
+    lower.sort_by_key(|pod| {
+        (
+            Reverse(pod.priority),
+            group_of(*pod).is_none(),
+            pod.started,
+            &pod.uid,
+        )
+    });
+    let mut seen = HashSet::new();
+    let whole = lower.into_iter().filter_map(|pod| {
+        let Some(group) = group_of(pod) else {
+            return Some(vec![pod]);
+        };
+        let others = cluster
+            .pod_groups
+            .placed(group)
+            .filter(|it| it.uid != pod.uid && it.priority < priority);
+        seen.insert(group)
+            .then(|| Vec::from_iter(std::iter::once(pod).chain(others)))
+    });
+    whole.collect()
 }
 
 /// A simulation of a node without some of its pods.
@@ -184,16 +215,25 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    fn take_away(&mut self, other: &PodInfo) {
-        self.node.remove(&other.uid);
-        self.context
-            .adjust(self.pod, other, self.slot, -1, &self.cluster.namespaces);
+    /// Pods on other nodes stay in the simulation.
+    fn take_away(&mut self, candidate: &Candidate<'_>) {
+        for other in candidate {
+            if self.node.remove(&other.uid).is_some() {
+                self.context
+                    .adjust(self.pod, other, self.slot, -1, &self.cluster.namespaces);
+            }
+        }
     }
 
-    fn put_back(&mut self, other: &Arc<PodInfo>) {
-        self.node.add(other);
-        self.context
-            .adjust(self.pod, other, self.slot, 1, &self.cluster.namespaces);
+    fn put_back(&mut self, candidate: &Candidate<'_>) {
+        let real = &self.cluster.nodes[self.slot].pods;
+        for other in candidate.iter().filter(|it| real.contains_key(&it.uid)) {
+            if !self.node.pods.contains_key(&other.uid) {
+                self.node.add(other);
+                self.context
+                    .adjust(self.pod, other, self.slot, 1, &self.cluster.namespaces);
+            }
+        }
     }
 
     fn fits(&self) -> bool {
@@ -205,18 +245,30 @@ impl Trial<'_> {
     }
 
     /// Reprieves as many pods as possible, starting with those protected by a disruption budget.
-    fn spare(&mut self, lower: &[Arc<PodInfo>], budgets: &[&Budget]) -> (Vec<Arc<PodInfo>>, usize) {
-        let violating = violations(lower.iter().map(|pod| &**pod), budgets);
+    fn spare(
+        &mut self,
+        lower: &[Candidate<'_>],
+        budgets: &[&Budget],
+    ) -> (Vec<Arc<PodInfo>>, usize) {
+        let mut each = violations(lower.iter().flatten().map(|pod| &***pod), budgets).into_iter();
+        let count = |candidate: &Candidate<'_>| {
+            each.by_ref().take(candidate.len()).filter(|it| *it).count()
+        };
+        let violating = Vec::from_iter(lower.iter().map(count));
         let (mut victims, mut broken) = (Vec::new(), 0);
         for wanted in [true, false] {
-            for (other, _) in lower.iter().zip(&violating).filter(|(_, v)| **v == wanted) {
+            for (other, count) in lower
+                .iter()
+                .zip(&violating)
+                .filter(|(_, it)| (**it > 0) == wanted)
+            {
                 self.put_back(other);
                 if self.fits() {
                     continue;
                 }
                 self.take_away(other);
-                victims.push(Arc::clone(other));
-                broken += usize::from(wanted);
+                victims.extend(other.iter().copied().cloned());
+                broken += count;
             }
         }
         victims.sort_by_key(|victim| Reverse(victim.priority));

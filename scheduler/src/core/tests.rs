@@ -5,7 +5,10 @@
 //! `pod NAME cpu=1 memory=1Gi priority=5 label=k=v owner=uid host-port=80 on=NODE spec={json}`
 //! `namespace NAME label=k=v`, `budget NAME allowed=0 label=k=v`, `delete POD`, `remove NODE`
 //! `place POD -> NODE|NODE`, `place POD -> none: TEXT...`, `preempt POD -> NODE: VICTIM VICTIM`, `preempt POD -> none: TEXT...`
+//! `group NAME min=3 priority=5 whole`, and `group=NAME` on a pod
+//! `gang GROUP -> POD@NODE POD@*`, `gang GROUP -> preempts VICTIM VICTIM`, `gang GROUP -> none: TEXT...`
 
+mod gangs;
 mod nomination;
 mod properties;
 
@@ -93,6 +96,7 @@ pub(super) fn pod(name: &str, fields: &[(&str, &str)]) -> (Arc<PodInfo>, Option<
             }
             "namespace" => pod["metadata"]["namespace"] = json!(value),
             "priority" => pod["spec"]["priority"] = json!(value.parse::<i32>().expect("number")),
+            "group" => pod["spec"]["schedulingGroup"] = json!({"podGroupName": value}),
             "image" => pod["spec"]["containers"][0]["image"] = json!(value),
             "owner" => {
                 let owner = json!({"apiVersion": "v1", "kind": "ReplicaSet", "name": value, "uid": value, "controller": true});
@@ -155,6 +159,15 @@ struct Scenario {
 }
 
 impl Scenario {
+    fn new() -> Self {
+        Self {
+            cluster: Cluster::new(),
+            pods: HashMap::new(),
+            budgets: Vec::new(),
+            rng: StdRng::seed_from_u64(7),
+        }
+    }
+
     fn line(&mut self, line: &str) {
         let mut words = line.splitn(3, ' ');
         let (verb, name, rest) = (
@@ -183,6 +196,8 @@ impl Scenario {
                 self.cluster.set_namespace(name, Some(labels.collect()));
             }
             "budget" => self.budgets.push(budget(name, &fields(rest))),
+            "group" => self.group(name, &fields(rest)),
+            "gang" => self.gang(name, rest.trim_start_matches("-> ")),
             "delete" => drop(self.cluster.remove_pod(name)),
             "remove" => self.cluster.remove_node(name),
             "place" => self.place(name, rest.trim_start_matches("-> ")),
@@ -233,12 +248,7 @@ impl Scenario {
 }
 
 fn run(text: &str) {
-    let mut scenario = Scenario {
-        cluster: Cluster::new(),
-        pods: HashMap::new(),
-        budgets: Vec::new(),
-        rng: StdRng::seed_from_u64(7),
-    };
+    let mut scenario = Scenario::new();
     for line in text.lines().map(str::trim) {
         if line == "reset" {
             return run(text.split_once("\nreset\n").map_or("", |(_, rest)| rest));
@@ -266,5 +276,7 @@ scenarios!(
     spread,
     scores,
     preemption,
-    nominated
+    nominated,
+    gangs_start_whole_or_not_at_all,
+    gangs_preempt_and_are_preempted_as_one
 );

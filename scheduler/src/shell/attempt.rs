@@ -5,17 +5,29 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 
-use super::Shell;
-use super::report::Report;
+use super::bind::PreBind;
+use super::report::{Report, UNSCHEDULABLE};
+use super::{Shell, devices};
+use crate::core::assume::{Assumed, assume};
 use crate::core::disruption::Budget;
 use crate::core::explain::{NoFit, waits};
 use crate::core::place::place;
 use crate::core::pod::PodInfo;
-use crate::core::preempt::{Preemption, preempt, still_waits};
+use crate::core::preempt::{preempt, still_waits};
 use crate::queue::QueuedPod;
 
 impl Shell {
-    pub(super) fn attempt(&mut self, turn: &QueuedPod) {
+    /// Returns how many pods were attempted: a gang's go together.
+    pub(super) fn attempt(&mut self, turn: QueuedPod) -> usize {
+        let Some(group) = turn.pod.group.clone() else {
+            self.attempt_pod(&turn);
+            return 1;
+        };
+        self.attempt_group(&group, turn)
+    }
+
+    /// Returns whether the pod has found a node.
+    pub(super) fn attempt_pod(&mut self, turn: &QueuedPod) -> bool {
         let begin = Instant::now();
         let state = &mut self.state;
         let placement = place(
@@ -25,81 +37,122 @@ impl Shell {
             &mut state.rng,
         );
         self.metrics.algorithm(begin.elapsed());
-        match placement {
+        match &placement {
             Ok(slot) => {
-                // Volumes first: if they fail, no allocation ties the pod to this node.
-                let mut pre_binds = Vec::from_iter(self.assume_volumes(&turn.pod, slot));
-                pre_binds.extend(self.assume_devices(&turn.pod, slot));
-                let state = &mut self.state;
-                let node = state.cluster.node(slot).name.clone();
-                state.cluster.add_pod(&turn.pod, &node);
-                state.assumed.insert(turn.pod.uid.clone());
+                let assumed = assume(&mut state.cluster, &turn.pod, *slot, devices::complete);
+                let (node, pre_binds) = self.pre_binds(assumed);
                 self.metrics.attempt("scheduled", begin.elapsed());
-                self.binder.bind(&turn.pod, &node, turn.added, pre_binds);
+                self.bind(turn, &node, pre_binds);
             }
             Err(no_fit) => {
-                self.no_fit(&turn.pod, &no_fit);
-                self.release_devices(&turn.pod, &no_fit);
-                if turn.attempt == 1 && no_fit.unusable_claim().is_some() {
-                    // A claim that is created together with its pod often arrives a moment later.
-                    self.state.queue.skip_backoff(&turn.pod.uid);
-                }
+                self.no_fit(&turn.pod, no_fit);
+                self.release_devices(&turn.pod, no_fit);
+                self.wait_for_change(std::slice::from_ref(turn), no_fit, no_fit.waits_for());
                 self.metrics.attempt("unschedulable", begin.elapsed());
+            }
+        }
+        placement.is_ok()
+    }
+
+    /// The pod's node, and its steps before the binding.
+    pub(super) fn pre_binds(&self, assumed: Assumed) -> (String, Vec<PreBind>) {
+        let Assumed {
+            pod,
+            node,
+            volumes,
+            devices,
+        } = assumed;
+        // Volumes first: if they fail, no allocation ties the pod to this node.
+        let mut steps = Vec::from_iter(self.bind_volumes(&pod, &node, volumes));
+        steps.extend(self.reserve_devices(&pod, &node, devices));
+        (node, steps)
+    }
+
+    pub(super) fn bind(&mut self, turn: &QueuedPod, node: &str, pre_binds: Vec<PreBind>) {
+        self.state.assumed.insert(turn.pod.uid.clone());
+        self.binder.bind(&turn.pod, node, turn.added, pre_binds);
+    }
+
+    /// Queues the pods until one of the `events`, which are `waits` flags.
+    pub(super) fn wait_for_change(&mut self, turns: &[QueuedPod], no_fit: &NoFit, events: u8) {
+        let (queue, now) = (&mut self.state.queue, Instant::now());
+        let lacks_claim = no_fit.unusable_claim().is_some();
+        for turn in turns {
+            queue.wait_for(&turn.pod.uid, events, now);
+            if turn.attempt == 1 && lacks_claim {
+                // A claim that is created together with its pod often arrives a moment later.
+                queue.skip_backoff(&turn.pod.uid);
             }
         }
     }
 
     fn no_fit(&mut self, pod: &Arc<PodInfo>, no_fit: &NoFit) {
-        let now = Instant::now();
         let state = &mut self.state;
         let budgets: Vec<&Budget> = state.budgets.values().collect();
         let offset = state.cluster.next_search_offset();
         let preemption = preempt(&mut state.cluster, pod, no_fit, &budgets, offset);
-        let gives_up = preemption.is_err()
-            && pod.nominated.is_some()
-            && !still_waits(&state.cluster, pod, no_fit);
-        if gives_up {
-            // Otherwise the node would stay reserved for a pod that cannot use it.
-            state.cluster.clear_nomination(&pod.uid);
-            state.queue.set_nominated(&pod.uid, None);
-            state.queue.wake(waits::ROOM | waits::PODS, now);
-        }
-        state.queue.wait_for(&pod.uid, no_fit.waits_for(), now);
-        let mut report = Report {
-            pod: Arc::clone(pod),
-            message: no_fit.message(
-                &state.cluster,
-                preemption.as_ref().err().map(String::as_str),
-            ),
-            nominated: None,
-            victims: Vec::new(),
-            gives_up,
-            already_reported: false,
-        };
+        let in_vain = preemption.as_ref().err().map(String::as_str);
+        let message = no_fit.message(&state.cluster, in_vain);
+        let mut report = self.report(pod, UNSCHEDULABLE, message);
         match preemption {
             Ok(preemption) => {
                 self.metrics.preempted(preemption.victims.len());
-                self.reserve(pod, &preemption);
-                report.nominated = Some(preemption.node);
-                report.victims = preemption.victims;
+                self.reserve(&mut report, preemption.node, preemption.victims);
             }
-            Err(_) => {
-                report.already_reported = !gives_up && self.was_reported(pod, &report.message)
-            }
+            Err(_) if still_waits(&self.state.cluster, pod, no_fit) => {}
+            Err(_) => report.gives_up = self.give_up_nomination(pod),
         }
         let why = format!("{}: {}", pod.full_name(), report.message);
         self.log.failed(Timestamp::now(), why);
+        self.send(report);
+    }
+
+    /// Frees the pod's nominated node, which would stay reserved for a pod that cannot use it. Returns whether it had one.
+    pub(super) fn give_up_nomination(&mut self, pod: &PodInfo) -> bool {
+        let state = &mut self.state;
+        if state.cluster.clear_nomination(&pod.uid).is_some() {
+            state.queue.wake(waits::ROOM | waits::PODS, Instant::now());
+        }
+        pod.nominated.is_some() && state.queue.set_nominated(&pod.uid, None).is_some()
+    }
+
+    /// A report that leaves the pod's nomination as it is.
+    pub(super) fn report(
+        &self,
+        pod: &Arc<PodInfo>,
+        reason: &'static str,
+        message: String,
+    ) -> Report {
+        let cached = self.caches.pods.get(&pod.namespace, &pod.name);
+        Report {
+            pod: Arc::clone(pod),
+            reason,
+            has_message: cached.is_some_and(|it| it.unschedulable.as_ref() == Some(&message)),
+            message,
+            nominated: None,
+            gives_up: false,
+            victims: Vec::new(),
+            gang: None,
+        }
+    }
+
+    pub(super) fn send(&self, report: Report) {
         if !self.reporter.send(report) {
             self.metrics.dropped();
         }
     }
 
-    /// Nominates the pod to the node and clears lower-priority nominations there.
-    fn reserve(&mut self, pod: &Arc<PodInfo>, preemption: &Preemption) {
-        let state = &mut self.state;
+    /// Nominates the report's pod to the node and clears lower-priority nominations there.
+    pub(super) fn reserve(
+        &mut self,
+        report: &mut Report,
+        node: String,
+        victims: Vec<Arc<PodInfo>>,
+    ) {
+        let (state, pod) = (&mut self.state, &report.pod);
         let displaced: Vec<Arc<PodInfo>> = state
             .cluster
-            .nominated_to(&preemption.node)
+            .nominated_to(&node)
             .iter()
             .filter(|other| other.priority < pod.priority)
             .cloned()
@@ -109,15 +162,10 @@ impl Shell {
             state.queue.set_nominated(&other.uid, None);
             self.reporter.clear_nomination(&other);
         }
-        let nominated = state.queue.set_nominated(&pod.uid, Some(&preemption.node));
+        let nominated = state.queue.set_nominated(&pod.uid, Some(&node));
         state
             .cluster
-            .nominate(nominated.as_ref().unwrap_or(pod), &preemption.node);
-    }
-
-    /// Whether the pod's condition already has this message.
-    fn was_reported(&self, pod: &PodInfo, message: &str) -> bool {
-        let cached = self.caches.pods.get(&pod.namespace, &pod.name);
-        cached.is_some_and(|cached| cached.unschedulable.as_deref() == Some(message))
+            .nominate(nominated.as_ref().unwrap_or(pod), &node);
+        (report.nominated, report.victims) = (Some(node), victims);
     }
 }

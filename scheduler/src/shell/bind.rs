@@ -1,6 +1,6 @@
-//! Sends bindings concurrently and returns their results. Invariant: at most `limit` are in flight, which is also the
-//! capacity of the result channel, so sending a result rarely blocks. Pods with pre-bind steps may wait for minutes,
-//! so they do not count; the room on the nodes bounds them.
+//! Sends bindings concurrently and returns their results. Invariant: no attempt starts while `limit` are in flight, which
+//! is also the capacity of the result channel, so sending a result rarely blocks. Pods with pre-bind steps may wait for
+//! minutes, so they do not count; the room on the nodes bounds them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -156,7 +156,7 @@ impl Binder {
 }
 
 /// Not concurrently: a step that is cancelled in the middle of a write would not know its result.
-async fn in_order(steps: Vec<PreBind>) -> Result<(), String> {
+pub(super) async fn in_order(steps: Vec<PreBind>) -> Result<(), String> {
     for step in steps {
         step.await?;
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use corten_api::codec::{Decode, Encode};
-use corten_api::rules::keys::DEFAULT_SCHEDULER;
 use corten_api::rules::pod::{condition, is_terminal};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -20,7 +19,6 @@ pub(super) struct CachedPod {
     #[serde(skip_serializing)]
     pub(super) info: Arc<PodInfo>,
     pub(super) node: Option<String>,
-    pub(super) scheduler_name: String,
     pub(super) terminal: bool,
     /// The message of the condition that reports it as unschedulable.
     pub(super) unschedulable: Option<String>,
@@ -29,7 +27,7 @@ pub(super) struct CachedPod {
 impl From<Pod> for CachedPod {
     fn from(pod: Pod) -> Self {
         let unschedulable = condition(&pod, "PodScheduled")
-            .filter(|it| it.status == "False" && it.reason.as_deref() == Some("Unschedulable"))
+            .filter(|it| it.status == "False" && it.reason.as_deref() != Some("SchedulingGated"))
             .and_then(|it| it.message.clone());
         let (info, terminal) = (Arc::new(PodInfo::read(&pod)), is_terminal(&pod));
         let (meta, spec) = (pod.metadata, pod.spec.unwrap_or_default());
@@ -43,9 +41,6 @@ impl From<Pod> for CachedPod {
             },
             info,
             node: spec.node_name.filter(|name| !name.is_empty()),
-            scheduler_name: spec
-                .scheduler_name
-                .unwrap_or_else(|| DEFAULT_SCHEDULER.to_owned()),
             terminal,
             unschedulable,
         }

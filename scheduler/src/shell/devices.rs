@@ -1,11 +1,11 @@
-//! What the event loop does about ResourceClaims: assume their allocations, and free those that did not lead to a binding.
+//! What the event loop does about ResourceClaims: write their allocations, and free those that did not lead to a binding.
 
 mod pre_bind;
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use corten_api::rules::devices::allocation;
+use corten_api::rules::devices::{allocation, consumers};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::ObjectName;
 use corten_client::cache::Cache;
@@ -16,30 +16,25 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use self::pre_bind::{NOT_FINALIZED, Writer};
 use super::Shell;
 use super::bind::{BindError, PreBind};
+use crate::core::devices::Reservation;
 use crate::core::devices::filter::{self, Conflict};
-use crate::core::explain::{NoFit, Reason, waits};
+use crate::core::explain::{NoFit, NodeReasons, Reason, waits};
 use crate::core::pod::PodInfo;
 
 impl Shell {
-    /// Assumes the allocations of the pod's claims. `None` if it has none.
-    pub(super) fn assume_devices(&mut self, pod: &Arc<PodInfo>, slot: usize) -> Option<PreBind> {
-        if !pod.wants_devices() {
-            return None;
-        }
-        let cluster = &mut self.state.cluster;
-        let mut reservations = match filter::reservations(cluster, pod, slot) {
+    /// The step that writes an assumed pod's ResourceClaims. `None` if it has none.
+    pub(super) fn reserve_devices(
+        &self,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        reservations: Result<Vec<Reservation>, Conflict>,
+    ) -> Option<PreBind> {
+        let reservations = match reservations {
             Ok(none) if none.is_empty() => return None,
             Ok(reservations) => reservations,
             Err(conflict) => return Some(Box::pin(async move { Err(conflict.text().to_owned()) })),
         };
-        for new in reservations
-            .iter_mut()
-            .filter(|it| allocation(&it.claim).is_none())
-        {
-            complete(&mut new.allocation);
-        }
-        cluster.devices.assume(&pod.uid, &reservations);
-        let (node, writer) = (cluster.node(slot).name.clone(), self.writer(pod));
+        let (node, writer) = (node.to_owned(), self.writer(pod));
         Some(Box::pin(
             async move { writer.run(reservations, &node).await },
         ))
@@ -63,22 +58,26 @@ impl Shell {
 
     /// Deallocates claims that tie an unschedulable pod to a node where it no longer fits.
     pub(super) fn release_devices(&self, pod: &Arc<PodInfo>, no_fit: &NoFit) {
+        let is_tied =
+            |node: &NodeReasons| node.first == Reason::Devices(Conflict::AllocatedElsewhere);
+        if pod.wants_devices() && no_fit.nodes.iter().any(is_tied) {
+            self.release(pod, |claim| consumers(claim).len() == 1);
+        }
+    }
+
+    /// Takes a pod that is not bound out of those of its claims that `select` accepts.
+    pub(super) fn release(&self, pod: &Arc<PodInfo>, select: fn(&ResourceClaim) -> bool) {
         if !pod.wants_devices() {
             return;
         }
-        let claims = filter::held_only_by(&self.state.cluster, pod);
-        if claims.is_empty()
-            || !no_fit
-                .nodes
-                .iter()
-                .any(|node| node.first == Reason::Devices(Conflict::AllocatedElsewhere))
-        {
-            return;
+        let mut claims = filter::held_by(&self.state.cluster, pod);
+        claims.retain(|it| select(it));
+        if !claims.is_empty() {
+            let writer = self.writer(pod);
+            spawn("deallocate", TaskKind::Background, async move {
+                writer.release(&claims).await
+            });
         }
-        let writer = self.writer(pod);
-        spawn("deallocate", TaskKind::Background, async move {
-            writer.release(&claims).await
-        });
     }
 
     fn writer(&self, pod: &Arc<PodInfo>) -> Writer {
@@ -102,7 +101,7 @@ pub(super) fn awaits_upgrade(error: &BindError) -> bool {
 }
 
 /// Adds what needs the clock or randomness. The time is in whole seconds, so that it equals the stored one.
-fn complete(allocation: &mut AllocationResult) {
+pub(super) fn complete(allocation: &mut AllocationResult) {
     allocation.allocation_timestamp = Timestamp::from_second(Timestamp::now().as_second())
         .ok()
         .map(Time);

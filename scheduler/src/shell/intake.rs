@@ -5,9 +5,11 @@ use std::time::Instant;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::selector;
+use corten_client::ObjectName;
 use corten_client::cache::Change;
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::{CachedPod, Event, State};
@@ -16,6 +18,7 @@ use crate::core::disruption::Budget;
 use crate::core::explain::waits;
 use crate::core::node::NodeSpec;
 use crate::core::pod::{PodInfo, Siblings};
+use crate::core::pod_groups::GroupSpec;
 
 impl State {
     pub(super) fn handle_event(&mut self, event: Event) {
@@ -25,6 +28,7 @@ impl State {
             Event::Namespace(change) => self.namespace(&change),
             Event::Budget(change) => self.budget(&change),
             Event::Service(change) => self.service(&change),
+            Event::PodGroup(change) => self.pod_group(&change),
             Event::Storage(update) => {
                 self.cluster.storage.apply(update);
                 self.queue.wake(waits::STORAGE, Instant::now());
@@ -60,7 +64,7 @@ impl State {
             Some(_) if unchanged => {}
             Some(node) => self.pod_placed(&pod.info, node),
             None if pod.info.terminating => self.pod_gone(&pod.metadata),
-            None if pod.scheduler_name == self.scheduler_name => {
+            None if pod.info.scheduler_name == self.scheduler_name => {
                 self.pod_pending(Arc::clone(&pod.info), !unchanged)
             }
             None => {}
@@ -72,6 +76,13 @@ impl State {
         self.assumed.remove(&info.uid);
         let before = self.cluster.remove_pod(&info.uid);
         self.cluster.add_pod(info, node);
+        if let Some(group) = &info.group {
+            self.gangs.changed.insert(group.clone());
+            if before.is_none() {
+                // Somebody else has bound it, so fewer of the others need to fit.
+                self.gangs.to_wake.insert(group.clone());
+            }
+        }
         let shrank = before.is_some_and(|before| before.requests != info.requests);
         let room = if shrank { waits::ROOM } else { 0 };
         self.queue.wake(waits::PODS | room, Instant::now());
@@ -147,6 +158,15 @@ impl State {
         if self.cluster.set_namespace(name, labels) {
             self.queue.wake(waits::PODS, Instant::now());
         }
+    }
+
+    fn pod_group(&mut self, change: &Change<PodGroup>) {
+        let name = ObjectName::of(&**change.object());
+        let spec = (!change.is_removed()).then(|| GroupSpec::read(change.object()));
+        if self.cluster.pod_groups.set(&name, spec) {
+            self.gangs.to_wake.insert(name.clone());
+        }
+        self.gangs.changed.insert(name);
     }
 
     fn budget(&mut self, change: &Change<PodDisruptionBudget>) {

@@ -1,22 +1,25 @@
-//! Reports unschedulable pods (condition and event) and deletes preemption victims. It runs concurrently with the event
-//! loop, from a bounded queue. When that is full the report is dropped; the pod's next attempt repeats it.
+//! Reports unschedulable pods (condition and event) and PodGroups, and deletes preemption victims. It runs concurrently
+//! with the event loop, from a bounded queue. When that is full the report is dropped; the next attempt repeats it.
 
 use std::sync::Arc;
 
+use corten_api::rules::{MetaExt, conditions, pod_group};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::Cache;
 use corten_client::events::{EventKind, Recorder};
 use corten_client::options::{DeleteOptions, Patch};
-use corten_client::{Client, Error};
+use corten_client::{Client, Error, ObjectName};
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::CachedPod;
 use super::bind::reference;
+use super::{CachedPod, Caches};
 use crate::core::pod::PodInfo;
 
 /// Reports waiting; one per unschedulable pod and attempt.
@@ -24,9 +27,14 @@ const BACKLOG: usize = 16_384;
 /// Reports carried out at once.
 const AT_ONCE: usize = 32;
 
+/// The reasons of conditions.
+pub(super) const UNSCHEDULABLE: &str = "Unschedulable";
+pub(super) const SCHEDULED: &str = "Scheduled";
+
 /// The status update and evictions for an unschedulable pod.
 pub(super) struct Report {
     pub(super) pod: Arc<PodInfo>,
+    pub(super) reason: &'static str,
     pub(super) message: String,
     /// The nominated node.
     pub(super) nominated: Option<String>,
@@ -34,12 +42,31 @@ pub(super) struct Report {
     pub(super) gives_up: bool,
     /// The pods to preempt.
     pub(super) victims: Vec<Arc<PodInfo>>,
-    /// The condition is up to date, so only the event is repeated.
-    pub(super) already_reported: bool,
+    /// The uid of the PodGroup that preempts them, if it is not the pod alone.
+    pub(super) gang: Option<String>,
+    /// Whether the pod's condition has this message already.
+    pub(super) has_message: bool,
+}
+
+/// The condition of a PodGroup.
+pub(super) struct GroupReport {
+    pub(super) name: ObjectName,
+    pub(super) uid: String,
+    /// The condition is true if this is [`SCHEDULED`].
+    pub(super) reason: &'static str,
+    pub(super) message: String,
+}
+
+impl Report {
+    /// Otherwise only the event is repeated.
+    pub(super) fn changes_status(&self) -> bool {
+        !self.has_message || self.gives_up || self.nominated.is_some()
+    }
 }
 
 enum Job {
     NoFit(Report),
+    Group(GroupReport),
     ClearNomination(Arc<PodInfo>),
 }
 
@@ -52,6 +79,7 @@ struct Worker {
     client: Client,
     /// Used to detect stale reports.
     pods: Cache<CachedPod>,
+    groups: Cache<PodGroup>,
     recorder: Recorder,
     scheduler_name: String,
 }
@@ -59,7 +87,7 @@ struct Worker {
 impl Reporter {
     pub(super) fn start(
         client: Client,
-        pods: Cache<CachedPod>,
+        caches: &Caches,
         recorder: Recorder,
         scheduler_name: &str,
         shutdown: &Shutdown,
@@ -67,7 +95,8 @@ impl Reporter {
         let (jobs, receiver) = mpsc::channel(BACKLOG);
         let worker = Arc::new(Worker {
             client,
-            pods,
+            pods: caches.pods.clone(),
+            groups: caches.storage.caches.of(),
             recorder,
             scheduler_name: scheduler_name.to_owned(),
         });
@@ -94,6 +123,11 @@ impl Reporter {
         self.jobs.try_send(Job::NoFit(report)).is_ok()
     }
 
+    /// Queues the condition of a group, unless the queue is full.
+    pub(super) fn send_for_group(&self, report: GroupReport) {
+        let _ = self.jobs.try_send(Job::Group(report));
+    }
+
     /// Clears the pod's `nominatedNodeName`.
     pub(super) fn clear_nomination(&self, pod: &Arc<PodInfo>) {
         // If the queue is full the stale name remains, which is harmless: it is only a hint.
@@ -108,12 +142,13 @@ impl Worker {
                 self.patch(&pod, json!({"status": {"nominatedNodeName": null}}))
                     .await;
             }
+            Job::Group(report) => self.set_group_condition(report).await,
             Job::NoFit(report) if self.is_late(&report.pod) => {
                 let pod = report.pod.full_name();
                 tracing::debug!(pod, "dropped a stale status update");
             }
             Job::NoFit(report) => {
-                if !report.already_reported {
+                if report.changes_status() {
                     self.patch(&report.pod, unschedulable(&report)).await;
                 }
                 let regarding = reference(&report.pod);
@@ -132,15 +167,68 @@ impl Worker {
         }
     }
 
+    async fn set_group_condition(&self, report: GroupReport) {
+        let GroupReport {
+            name,
+            uid,
+            reason,
+            message,
+        } = report;
+        let Some(group) = self
+            .groups
+            .get_named(&name)
+            .filter(|it| it.metadata.uid() == uid)
+        else {
+            return;
+        };
+        let old = pod_group::scheduled(&group);
+        if old
+            .is_some_and(|it| it.status == "True" || (it.reason == reason && it.message == message))
+        {
+            return;
+        }
+        let new = Condition {
+            type_: pod_group::SCHEDULED.to_owned(),
+            status: if reason == SCHEDULED { "True" } else { "False" }.to_owned(),
+            reason: reason.to_owned(),
+            message,
+            last_transition_time: Time(now()),
+            observed_generation: group.metadata.generation,
+        };
+        // The precondition keeps a report that was overtaken from replacing `True`.
+        let metadata = json!({"resourceVersion": group.metadata.resource_version});
+        let patch = Patch::Strategic(
+            json!({"metadata": metadata, "status": {"conditions": [conditions::succeed(old, new)]}}),
+        );
+        match self
+            .client
+            .patch_status::<PodGroup>(&name.namespace, &name.name, &patch)
+            .await
+        {
+            Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => {}
+            Err(error) => {
+                tracing::warn!(podgroup = %name, %error, "status of the PodGroup not written")
+            }
+        }
+    }
+
     /// Sets the victim's DisruptionTarget condition, then deletes it gracefully.
     async fn evict(&self, victim: &Arc<PodInfo>, report: &Report) {
-        let node = report.nominated.as_deref().unwrap_or_default();
+        let (kind, uid, node) = match &report.gang {
+            // Upstream names no node for a group, whose victims can be anywhere.
+            Some(uid) => ("podgroup", uid, "cluster"),
+            None => (
+                "pod",
+                &report.pod.uid,
+                report.nominated.as_deref().unwrap_or_default(),
+            ),
+        };
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
             "reason": crate::core::pod::PREEMPTED,
-            "message": format!("{}: preempting to accommodate a higher priority pod", self.scheduler_name),
-            "lastTransitionTime": now(),
+            "message": format!("{}: preempting to accommodate a higher priority {kind}", self.scheduler_name),
+            "lastTransitionTime": Time(now()),
             "observedGeneration": victim.generation,
         });
         // The preemptor waits only for victims that are marked. It tries again later.
@@ -157,7 +245,7 @@ impl Worker {
             .await;
         match deleted {
             Ok(_) => {
-                let message = format!("Preempted by pod {} on node {node}", report.pod.uid);
+                let message = format!("Preempted by {kind} {uid} on node {node}");
                 self.recorder
                     .record(reference(victim), EventKind::Normal, "Preempted", message);
             }
@@ -207,9 +295,9 @@ fn unschedulable(report: &Report) -> Value {
     let condition = json!({
         "type": "PodScheduled",
         "status": "False",
-        "reason": "Unschedulable",
+        "reason": report.reason,
         "message": report.message,
-        "lastTransitionTime": now(),
+        "lastTransitionTime": Time(now()),
         "observedGeneration": report.pod.generation,
     });
     let mut status = json!({"conditions": [condition]});
@@ -222,11 +310,9 @@ fn unschedulable(report: &Report) -> Value {
 }
 
 /// Times of conditions have whole seconds.
-fn now() -> String {
+fn now() -> Timestamp {
     let now = Timestamp::now();
-    Timestamp::from_second(now.as_second())
-        .unwrap_or(now)
-        .to_string()
+    Timestamp::from_second(now.as_second()).unwrap_or(now)
 }
 
 #[cfg(test)]
@@ -255,7 +341,9 @@ mod tests {
             nominated: None,
             gives_up: false,
             victims: Vec::new(),
-            already_reported: false,
+            reason: UNSCHEDULABLE,
+            gang: None,
+            has_message: false,
         };
         let patch = of_exactly(&info, unschedulable(&report));
         let condition = &patch["status"]["conditions"][0];

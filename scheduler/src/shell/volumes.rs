@@ -18,7 +18,7 @@ use super::bind::PreBind;
 use super::{Event, Shell};
 use crate::core::devices;
 use crate::core::pod::PodInfo;
-use crate::core::volumes::{Binding, Update, filter};
+use crate::core::volumes::{Binding, Update};
 
 /// How long a pod keeps its node while volumes are provisioned; upstream's value.
 const BIND_TIMEOUT: Duration = Duration::from_secs(600);
@@ -26,10 +26,10 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 const RECHECK: Duration = Duration::from_secs(1);
 const SYNC_POLL: Duration = Duration::from_millis(10);
 
-/// The events of all storage and device kinds.
+/// The events of all storage and device kinds, and of PodGroups.
 pub(super) type Updates = SelectAll<BoxStream<'static, Event>>;
 
-/// The caches of the storage and device kinds.
+/// The caches of those kinds.
 #[derive(Clone)]
 pub(super) struct Watches {
     pub(super) client: Client,
@@ -69,6 +69,7 @@ impl Watches {
             self.stream(|it| Event::Devices(devices::Update::Slice(it))),
             self.stream(|it| Event::Devices(devices::Update::Class(it))),
             self.stream(|it| Event::Devices(devices::Update::Rule(it))),
+            self.stream(Event::PodGroup),
         ])
     }
 
@@ -92,11 +93,17 @@ impl Watches {
 }
 
 impl Shell {
-    /// Assumes the bindings of the pod's unbound claims. `None` if it has none.
-    pub(super) fn assume_volumes(&mut self, pod: &Arc<PodInfo>, slot: usize) -> Option<PreBind> {
-        let cluster = &mut self.state.cluster;
-        let bindings = Some(filter::bindings(cluster, pod, slot)).filter(|it| !it.is_empty())?;
-        let (node, watches) = (cluster.node(slot), &self.caches.storage);
+    /// The step that binds an assumed pod's unbound claims. `None` if it has none.
+    pub(super) fn bind_volumes(
+        &self,
+        pod: &Arc<PodInfo>,
+        node: &str,
+        bindings: Vec<Binding>,
+    ) -> Option<PreBind> {
+        if bindings.is_empty() {
+            return None;
+        }
+        let (node, watches) = (self.state.cluster.node_named(node)?, &self.caches.storage);
         let waiter = Waiter {
             client: watches.client.clone(),
             claims: watches.caches.of(),
@@ -106,7 +113,6 @@ impl Shell {
             node: node.name.clone(),
             node_labels: node.spec.as_ref()?.labels.clone(),
         };
-        cluster.storage.assume(&pod.uid, &waiter.node, &bindings);
         Some(Box::pin(async move {
             waiter
                 .run(&bindings)

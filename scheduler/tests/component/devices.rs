@@ -11,7 +11,7 @@ use super::*;
 const FULL: &[&str] = &["cannot allocate all claims"];
 
 impl Cluster {
-    async fn add<K: Object>(&self, name: &str, mut body: Value) {
+    pub(super) async fn add<K: Object>(&self, name: &str, mut body: Value) {
         let is_global = K::KIND.starts_with("Device") || K::KIND == "ResourceSlice";
         body["metadata"] = json!({"name": name, "namespace": (!is_global).then_some("default")});
         self.admin
@@ -27,7 +27,7 @@ impl Cluster {
     }
 
     /// Also adds the node `a`. The pool has one counter, `s/cores`, of 1.
-    async fn offer(&self, devices: Value) {
+    pub(super) async fn offer(&self, devices: Value) {
         self.node("a", "4").await;
         self.add::<DeviceClass>("c", json!({"spec": {}})).await;
         let sets = json!([{"name": "s", "counters": {"cores": {"value": "1"}}}]);
@@ -52,13 +52,13 @@ impl Cluster {
         .await;
     }
 
-    async fn device_of(&self, claim: &str) -> Option<DeviceRequestAllocationResult> {
+    pub(super) async fn device_of(&self, claim: &str) -> Option<DeviceRequestAllocationResult> {
         allocated_devices(&self.admin.get("default", claim).await.ok()?)
             .first()
             .cloned()
     }
 
-    async fn event_with(&self, text: &str) {
+    pub(super) async fn event_with(&self, text: &str) {
         self.until(text, async |admin| {
             let events = admin.list::<Event>(&ListOptions::default()).await.ok()?;
             events
@@ -69,7 +69,7 @@ impl Cluster {
         .await;
     }
 
-    async fn report(&self, claim: &str, type_: &str) {
+    pub(super) async fn report(&self, claim: &str, type_: &str) {
         let device = self
             .until("it is allocated", async |_| self.device_of(claim).await)
             .await

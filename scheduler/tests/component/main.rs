@@ -2,6 +2,7 @@
 
 mod claim_status;
 mod devices;
+mod gangs;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -25,6 +26,7 @@ struct Cluster {
     admin: Client,
     /// The pod of a DRA driver on the node `a`.
     driver: Client,
+    scheduler: Client,
     shutdown: Shutdown,
     _dir: tempfile::TempDir,
 }
@@ -90,15 +92,13 @@ impl Cluster {
         };
         let admin = user("test", &["system:masters"]);
         let driver = Client::from_channel(server.channel(claim_status::driver()));
-        let schedulers: Vec<(Client, bool)> = elections
-            .iter()
-            .map(|elects| (user("system:kube-scheduler", &[]), *elects))
-            .collect();
+        let scheduler = user("system:kube-scheduler", &[]);
         let shutdown = Shutdown::new();
         spawn("server", TaskKind::Background, server.run(shutdown.clone()));
         let cluster = Self {
             admin,
             driver,
+            scheduler,
             shutdown,
             _dir: dir,
         };
@@ -124,19 +124,24 @@ impl Cluster {
                 }
             })
             .await;
-        for (client, leader_elect) in schedulers {
-            let config = Config {
-                admin_listen: None,
-                leader_elect,
-                ..Config::default()
-            };
-            let scheduler = Scheduler::build(config, Some(client)).expect("a scheduler");
-            let stop = cluster.shutdown.clone();
-            spawn("scheduler", TaskKind::Background, async move {
-                scheduler.run(stop).await.expect("it runs");
-            });
+        for leader_elect in elections {
+            cluster.start_scheduler(*leader_elect);
         }
         cluster
+    }
+
+    fn start_scheduler(&self, leader_elect: bool) {
+        let config = Config {
+            admin_listen: None,
+            leader_elect,
+            ..Config::default()
+        };
+        let scheduler =
+            Scheduler::build(config, Some(self.scheduler.clone())).expect("a scheduler");
+        let stop = self.shutdown.clone();
+        spawn("scheduler", TaskKind::Background, async move {
+            scheduler.run(stop).await.expect("it runs");
+        });
     }
 
     /// Polls until `ask` returns a value.

@@ -10,6 +10,7 @@ use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::storage::validate_driver_name;
 use crate::rules::devices::selector::Selector;
+use crate::validation::declarative::long_name;
 use crate::validation::names;
 use crate::validation_rules::check_syntax_level;
 
@@ -104,7 +105,7 @@ pub(super) fn fully_qualified_name(name: &str, path: &Path<'_>, errors: &mut Err
             }
             match domain {
                 "" => errors.invalid(path, "", "prefix must not be empty"),
-                _ => errors.invalid_each(path, domain, formats::long_name("prefix: ", domain)),
+                _ => errors.invalid_each(path, domain, long_name("prefix: ", domain)),
             }
             match id {
                 "" => errors.invalid(path, "", "name must not be empty"),

@@ -3,11 +3,11 @@
 use corten_json::Value;
 
 use super::checks::{bounded, configuration, fully_qualified_name, label, selectors, unique};
-use super::formats::unique_by;
 use super::taints::{default_tolerations, validate_tolerations};
 use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, set};
+use crate::validation::declarative::unique_by;
 use crate::validation::names;
 
 /// Also the most devices that a claim can be given.

@@ -1,31 +1,11 @@
 //! Names and lists for which upstream generates the validation. Its texts differ from those of the same checks elsewhere.
 
-use std::collections::BTreeSet;
-
-use corten_json::Value;
-
 use crate::field::{Errors, FieldError, Path};
-use crate::json::Get;
+use crate::validation::declarative::long_name;
 use crate::validation::names;
 
 pub(super) const DRIVER_BYTES_MAX: usize = 63;
 pub(super) const POOL_NAME_BYTES_MAX: usize = 253;
-
-/// What is wrong with a DNS label.
-pub(super) fn short_name(name: &str) -> Vec<String> {
-    names::label(name, false)
-        .iter()
-        .map(|it| it.replace("63 characters", "63 bytes"))
-        .collect()
-}
-
-/// What is wrong with a DNS subdomain, each after `lead`.
-pub(super) fn long_name(lead: &str, name: &str) -> Vec<String> {
-    let details = names::subdomain(name, false).into_iter();
-    details
-        .map(|it| format!("{lead}{}", it.replace("253 characters", "253 bytes")))
-        .collect()
-}
 
 pub(super) fn driver(name: &str, path: &Path<'_>, errors: &mut Errors) {
     if name.is_empty() {
@@ -93,14 +73,4 @@ pub(super) fn extended_resource(name: &str, path: &Path<'_>, errors: &mut Errors
         name,
         names::qualified_name(&format!("requests.{name}")),
     );
-}
-
-/// Rejects each item that has the `keys` of an earlier one, and shows it whole.
-pub(super) fn unique_by(items: &[Value], keys: &[&str], path: &Path<'_>, errors: &mut Errors) {
-    let mut seen = BTreeSet::new();
-    for (i, item) in items.iter().enumerate() {
-        if !seen.insert(Vec::from_iter(keys.iter().map(|key| item.text(key)))) {
-            errors.duplicate(&path.index(i), item);
-        }
-    }
 }

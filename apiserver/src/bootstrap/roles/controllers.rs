@@ -187,6 +187,11 @@ pub(super) const CONTROLLERS: &[(&str, &str)] = &[
         "delete get list watch | certificates.k8s.io | podcertificaterequests",
     ),
     (
+        "podgroup-protection-controller",
+        "get list update watch | scheduling.k8s.io | podgroups
+         get list watch | core | pods",
+    ),
+    (
         "pv-protection-controller",
         "get list update watch | core | persistentvolumes
          create patch update | core,events.k8s.io | events",

@@ -1,16 +1,12 @@
-//! Admission of pods: priority, default tolerations and topology labels.
-//!
-//! Invariant: an admitted pod has a numeric priority; an unknown priority class is rejected.
+//! Admission of pods: default tolerations and topology labels.
 
 use corten_api::json::Get;
 use corten_api::rules::keys::{LABEL_REGION, LABEL_ZONE, TAINT_NOT_READY, TAINT_UNREACHABLE};
-use corten_api::status::Status;
 use corten_json::{Value, json};
 
-use super::{Admission, Review};
+use super::Admission;
 use crate::registry::Registry;
 
-const PREEMPT_LOWER: &str = "PreemptLowerPriority";
 /// Labels that a pod takes over from its node, so that its programs can read them through the downward API.
 const TOPOLOGY: [&str; 2] = [LABEL_ZONE, LABEL_REGION];
 
@@ -24,67 +20,6 @@ pub(super) fn add_topology(registry: &Registry, node: &str, object: &mut Value) 
             object["metadata"]["labels"][name] = value.into();
         }
     }
-}
-
-/// Resolves the priority class.
-pub(super) fn set_priority(
-    registry: &Registry,
-    review: &Review<'_>,
-    pod: &mut Value,
-) -> Result<(), Status> {
-    let cache = registry
-        .caches()
-        .builtin("scheduling.k8s.io", "priorityclasses");
-    let classes = cache.snapshot();
-    let named = pod.at("spec").text("priorityClassName").to_owned();
-    let class = if named.is_empty() {
-        // Should there be several defaults, the lowest does the least harm.
-        let defaults = classes
-            .iter()
-            .map(|item| item.value())
-            .filter(|class| class.flag("globalDefault"));
-        defaults.min_by_key(|class| class.int("value").unwrap_or(0))
-    } else {
-        let found = classes.get("", &named).map(|item| item.value());
-        Some(found.ok_or_else(|| {
-            review
-                .target
-                .forbidden(&format!("no PriorityClass with name {named} was found"))
-        })?)
-    };
-    let priority = class
-        .as_ref()
-        .and_then(|class| class.int("value"))
-        .unwrap_or(0);
-    let given = pod.at("spec").int("priority");
-    if given.is_some_and(|given| given != priority) {
-        return Err(review.target.forbidden(&format!(
-            "the integer value of priority ({}) must not be provided in pod spec; priority admission controller computed {priority} from the given PriorityClass name",
-            given.unwrap_or_default()
-        )));
-    }
-    let policy = class
-        .as_ref()
-        .and_then(|class| class.opt_text("preemptionPolicy"))
-        .unwrap_or(PREEMPT_LOWER);
-    let policy = policy.to_owned();
-    if let Some(name) = class
-        .as_ref()
-        .and_then(|class| class.at("metadata").opt_text("name"))
-    {
-        pod["spec"]["priorityClassName"] = name.into();
-    }
-    pod["spec"]["priority"] = priority.into();
-    match pod.at("spec").opt_text("preemptionPolicy") {
-        Some(given) if given != policy => {
-            return Err(review.target.forbidden(&format!(
-                "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
-            )));
-        }
-        Some(_) => {}
-        None => pod["spec"]["preemptionPolicy"] = policy.into(),
-    }
-    Ok(())
 }
 
 /// Without these tolerations, pods would be evicted as soon as their node is unreachable or not ready.

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use corten_api::rules::devices::extended::Layout;
 use corten_api::rules::devices::{
-    CONSUMERS_MAX, PodClaim, allocation, binding, consumers, has_finalizer, is_reserved_for,
-    requested,
+    CONSUMERS_MAX, PodClaim, binding, consumers, has_finalizer, is_reserved_for, requested,
 };
 use corten_client::ObjectName;
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -148,24 +147,26 @@ pub fn reservations(
         let is_extended = extended_claim.iter().any(|it| Arc::ptr_eq(it, claim));
         Reservation {
             claim: Arc::clone(claim),
-            allocation: allocation(claim).cloned().unwrap_or_else(new),
+            allocation: cluster
+                .devices
+                .allocation_of(claim)
+                .cloned()
+                .unwrap_or_else(new),
             mappings: is_extended.then(|| Layout::new(&pod.device_requests, &resources).mappings),
         }
     });
     Ok(each.collect())
 }
 
-/// The claims that an earlier attempt allocated for this pod alone, before its binding failed.
-pub fn held_only_by(cluster: &Cluster, pod: &PodInfo) -> Vec<Arc<ResourceClaim>> {
+/// The claims that an earlier attempt has allocated and reserved for this pod, which was then not bound.
+pub fn held_by(cluster: &Cluster, pod: &PodInfo) -> Vec<Arc<ResourceClaim>> {
     let claims = pod
         .device_claims
         .iter()
         .filter_map(|entry| usable(&cluster.devices, pod, entry).ok());
     claims
         .chain(Extended::of(&cluster.devices, pod).existing)
-        .filter(|claim| {
-            has_finalizer(claim) && matches!(consumers(claim), [only] if only.uid == pod.uid)
-        })
+        .filter(|claim| has_finalizer(claim) && is_reserved_for(claim, &pod.uid))
         .cloned()
         .collect()
 }
@@ -190,7 +191,7 @@ impl<'d> Demand<'d> {
             {
                 continue;
             }
-            if let Some(existing) = allocation(claim) {
+            if let Some(existing) = devices.allocation_of(claim) {
                 allocated.push(Nodes::new(existing.node_selector.as_ref()));
             } else if let Some(spec) = requested(claim) {
                 for wanted in spec.requests.iter().flatten() {
@@ -265,11 +266,18 @@ fn available<'d>(
     let (key, joins) = (ObjectName::of(&**claim), !is_reserved_for(claim, &pod.uid));
     let problem = if claim.metadata.deletion_timestamp.is_some() {
         "is being deleted"
-    } else if joins && consumers(claim).len() >= CONSUMERS_MAX {
+    } else if joins
+        && consumers(claim).len() + devices.assumed.get(&key).map_or(0, |it| it.pods.len())
+            >= CONSUMERS_MAX
+    {
         "has too many consumers"
     } else if joins && binding::failure(claim).is_some() {
         "has a device that failed to bind"
-    } else if devices.assumed.contains_key(&key) {
+    } else if devices
+        .assumed
+        .get(&key)
+        .is_some_and(|it| it.group.is_none() || it.group != pod.group)
+    {
         "is in the process of being allocated"
     } else {
         return Ok(claim);

@@ -14,7 +14,10 @@ const FULL: &str = "2 cannot allocate all claims";
 
 fn added<K: corten_client::object::Object>(name: &str, spec: Value) -> Change<K> {
     Change::Added(Arc::new(
-        from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap(),
+        from_value(
+            json!({"metadata": {"name": name, "namespace": "n", "uid": name}, "spec": spec}),
+        )
+        .unwrap(),
     ))
 }
 
@@ -66,7 +69,7 @@ fn schedule(cluster: &mut Cluster, name: &str, devices: &Value) -> String {
     ) {
         Ok(slot) => {
             let reservations = filter::reservations(cluster, &pod, slot).unwrap();
-            cluster.devices.assume(name, &reservations);
+            cluster.devices.assume(&pod, &reservations);
             Vec::from_iter(
                 results(&reservations[0].allocation)
                     .iter()

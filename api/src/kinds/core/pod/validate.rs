@@ -59,6 +59,7 @@ pub fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
         &path.child("schedulingGates"),
         errors,
     );
+    scheduling::group(spec, path, errors);
     for key in [
         "serviceAccountName",
         "nodeName",

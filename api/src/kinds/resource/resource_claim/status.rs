@@ -12,11 +12,12 @@ use crate::kinds::resource::checks::{
     raw_object, unique,
 };
 use crate::kinds::resource::claim_spec::{CONFIGS_MAX, REQUESTS_MAX, RequestNames};
-use crate::kinds::resource::formats::{self, unique_by};
+use crate::kinds::resource::formats;
 use crate::kinds::resource::taints::validate_tolerations;
 use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
 use crate::rules::devices::CONSUMERS_MAX;
+use crate::validation::declarative::unique_by;
 
 const ID_KEYS: [&str; 4] = ["driver", "pool", "device", "shareID"];
 const ADDRESSES_MAX: usize = 16;

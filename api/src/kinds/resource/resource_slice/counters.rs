@@ -5,7 +5,7 @@ use corten_json::Value;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::resource::checks::bounded;
-use crate::kinds::resource::formats::{short_name, unique_by};
+use crate::validation::declarative::{short_name, unique_by};
 
 /// What a slice offers.
 pub(super) const SETS: CounterList = CounterList {

@@ -125,6 +125,19 @@ pub(super) fn gates(gates: &[Value], path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
+/// Checks the reference to a PodGroup. `path` is that of the spec.
+pub(super) fn group(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let Some(group) = spec.opt("schedulingGroup") else {
+        return;
+    };
+    let at = path.child("schedulingGroup");
+    let at = at.child("podGroupName");
+    match group.opt_text("podGroupName") {
+        Some(name) => errors.invalid_each(&at, name, names::subdomain(name, false)),
+        None => errors.invalid(&at, &Value::Null, "must specify one of: `podGroupName`"),
+    }
+}
+
 /// Checks readiness gates.
 pub(super) fn readiness_gates(gates: &[Value], path: &Path<'_>, errors: &mut Errors) {
     for (i, gate) in gates.iter().enumerate() {

@@ -1,0 +1,98 @@
+//! Validation of the fields that a PodGroup and its template in a Workload share.
+//!
+//! Invariant: of these fields only `minCount` can change.
+
+use corten_json::Value;
+
+use crate::field::{Errors, Path};
+use crate::json::Get;
+use crate::strategy::declared_immutable;
+use crate::validation::declarative::{long_name, union};
+
+/// The highest priority of a class that users can define.
+const PRIORITY_MAX: i64 = 1_000_000_000;
+const POLICIES: [&str; 2] = ["basic", "gang"];
+
+pub(super) fn validate_new(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let (policy, at) = (spec.at("schedulingPolicy"), path.child("schedulingPolicy"));
+    union(policy, &POLICIES, &at, errors);
+    min_count(policy, &at, errors);
+    if let Some(mode) = spec.opt("disruptionMode") {
+        union(
+            mode,
+            &["single", "all"],
+            &path.child("disruptionMode"),
+            errors,
+        );
+    }
+    optional_name(spec, "priorityClassName", path, errors);
+    if let Some(priority) = spec.int("priority").filter(|it| *it > PRIORITY_MAX) {
+        let detail = format!("must be less than or equal to {PRIORITY_MAX}");
+        errors.invalid(&path.child("priority"), priority, detail);
+    }
+}
+
+pub(super) fn validate_change(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let at = path.child("schedulingPolicy");
+    let (policy, before) = (new.at("schedulingPolicy"), old.at("schedulingPolicy"));
+    union(policy, &POLICIES, &at, errors);
+    if policy.has("basic") != before.has("basic") {
+        errors.invalid(&at.child("basic"), &Value::Null, "field is immutable");
+    }
+    match (before.has("gang"), policy.has("gang")) {
+        (false, true) => errors.invalid(
+            &at.child("gang"),
+            &Value::Null,
+            "field cannot be set once created",
+        ),
+        (true, false) => errors.invalid(
+            &at.child("gang"),
+            &Value::Null,
+            "field cannot be cleared once set",
+        ),
+        _ => min_count(policy, &at, errors),
+    }
+    // The modes are empty objects, which `declared_immutable` takes for absent ones.
+    let key = "disruptionMode";
+    if new.at(key) != old.at(key) {
+        errors.invalid(&path.child(key), &Value::Null, "field is immutable");
+    }
+    for key in ["priorityClassName", "priority"] {
+        declared_immutable(new.at(key), old.at(key), &path.child(key), errors);
+    }
+}
+
+/// Checks a name that must be there. `check` says what is wrong with it.
+pub(super) fn required_name(
+    object: &Value,
+    key: &str,
+    check: fn(&str) -> Vec<String>,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
+    match object.text(key) {
+        "" => errors.required(&path.child(key), ""),
+        name => errors.invalid_each(&path.child(key), name, check(name)),
+    }
+}
+
+/// Checks a DNS subdomain that may be empty.
+pub(super) fn optional_name(object: &Value, key: &str, path: &Path<'_>, errors: &mut Errors) {
+    let name = object.text(key);
+    if !name.is_empty() {
+        errors.invalid_each(&path.child(key), name, long_name("", name));
+    }
+}
+
+fn min_count(policy: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let Some(gang) = policy.opt("gang") else {
+        return;
+    };
+    let at = path.child("gang");
+    let at = at.child("minCount");
+    match gang.int("minCount").unwrap_or(0) {
+        0 => errors.required(&at, ""),
+        count @ ..0 => errors.invalid(&at, count, "must be greater than or equal to 1"),
+        _ => {}
+    }
+}

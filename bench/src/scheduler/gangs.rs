@@ -1,0 +1,67 @@
+//! The load of gangs: their pods are created in turns, and about seven in ten have room. Scheduled singly, they would leave
+//! every gang incomplete. A gang that is bound in part counts as a failure.
+
+use std::collections::HashMap;
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use crate::nodes::{NODE_CORES, Testbed};
+
+/// The pods of each gang, and its `minCount`.
+const SIZE: usize = 100;
+/// Other pods fill so many nodes, so that room is left for only a part of one more gang.
+pub(super) const FULL_NODES: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Gangs {
+    groups: usize,
+    nodes: usize,
+    pods_per_node: usize,
+}
+
+impl Gangs {
+    pub(super) fn new(nodes: usize, pods: usize) -> Self {
+        let groups = (pods / SIZE).max(2);
+        let pods_per_node = (groups * SIZE * 7 / 10 / nodes).clamp(1, 50);
+        Self {
+            groups,
+            nodes,
+            pods_per_node,
+        }
+    }
+
+    pub(super) fn pods(self) -> usize {
+        self.groups * SIZE
+    }
+
+    pub(super) fn pods_that_fit(self) -> usize {
+        ((self.nodes - FULL_NODES) * self.pods_per_node / SIZE * SIZE).min(self.pods())
+    }
+
+    /// Each pod's request.
+    pub(super) fn cpu(self) -> String {
+        format!("{}m", NODE_CORES * 1_000 / self.pods_per_node)
+    }
+
+    pub(super) fn group_of(self, pod: usize) -> String {
+        format!("gang-{}", pod % self.groups)
+    }
+
+    pub(super) async fn create_groups(self, bed: &Testbed, namespace: &str) -> Result<()> {
+        let path = format!("/apis/scheduling.k8s.io/v1beta1/namespaces/{namespace}/podgroups");
+        let group = |number| json!({"metadata": {"name": self.group_of(number)}, "spec": {"schedulingPolicy": {"gang": {"minCount": SIZE}}}});
+        bed.create(&path, self.groups, group).await
+    }
+}
+
+/// How many gangs have only some of their pods in this JSON list. No pod is deleted in a turn, so none can hide.
+pub(super) fn count_partial(bound: &[u8]) -> Result<u64> {
+    let (list, mut sizes) = (serde_json::from_slice::<Value>(bound)?, HashMap::new());
+    for pod in list["items"].as_array().into_iter().flatten() {
+        *sizes
+            .entry(pod["spec"]["schedulingGroup"]["podGroupName"].as_str())
+            .or_insert(0) += 1;
+    }
+    Ok(sizes.into_values().filter(|size| *size < SIZE).count() as u64)
+}

@@ -1,0 +1,67 @@
+//! Gives a pod its node, volumes and devices in the cache, before any of that is written. Invariant: forgetting pods in
+//! the reverse order leaves the cache as it was, except for their nominations.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::resource::v1::AllocationResult;
+
+use super::cluster::Cluster;
+use super::devices::{self, Reservation};
+use super::pod::PodInfo;
+use super::volumes::{self, Binding};
+
+/// Adds to a new allocation what needs the clock or randomness.
+pub type Complete = fn(&mut AllocationResult);
+
+/// An assumed pod, and what must be written before it is bound.
+#[derive(Clone, Debug)]
+pub struct Assumed {
+    pub pod: Arc<PodInfo>,
+    pub node: String,
+    /// For its unbound claims.
+    pub volumes: Vec<Binding>,
+    pub devices: Result<Vec<Reservation>, devices::filter::Conflict>,
+}
+
+/// Assumes the pod on the node in `slot`, which has passed the filters.
+pub fn assume(
+    cluster: &mut Cluster,
+    pod: &Arc<PodInfo>,
+    slot: usize,
+    complete: Complete,
+) -> Assumed {
+    let node = cluster.node(slot).name.clone();
+    let volumes = volumes::filter::bindings(cluster, pod, slot);
+    if !volumes.is_empty() {
+        cluster.storage.assume(&pod.uid, &node, &volumes);
+    }
+    let mut devices = match pod.wants_devices() {
+        true => devices::filter::reservations(cluster, pod, slot),
+        false => Ok(Vec::new()),
+    };
+    if let Ok(reservations) = &mut devices {
+        for new in reservations
+            .iter_mut()
+            .filter(|it| cluster.devices.allocation_of(&it.claim).is_none())
+        {
+            complete(&mut new.allocation);
+        }
+        cluster.devices.assume(pod, reservations);
+    }
+    cluster.add_pod(pod, &node);
+    Assumed {
+        pod: Arc::clone(pod),
+        node,
+        volumes,
+        devices,
+    }
+}
+
+/// Takes back an assumed pod of which nothing has been written.
+pub(super) fn forget(cluster: &mut Cluster, pod: &PodInfo) {
+    cluster.remove_pod(&pod.uid);
+    cluster.storage.finish(&pod.uid, false);
+    if pod.wants_devices() {
+        cluster.devices.finish(&pod.uid, |_| false);
+    }
+}

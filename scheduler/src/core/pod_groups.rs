@@ -1,0 +1,137 @@
+//! The PodGroups, and their pods that have a node. Invariant: a terminating pod does not count, so the pods that replace
+//! a whole gang start together again.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use corten_api::rules::{MetaExt, pod_group};
+use corten_client::ObjectName;
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
+
+use super::pod::PodInfo;
+
+/// The fields of a PodGroup that affect scheduling.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupSpec {
+    pub uid: String,
+    pub min_count: usize,
+    pub priority: i32,
+    pub is_preempted_whole: bool,
+}
+
+/// A pod can name a group that does not exist.
+#[derive(Clone, Debug, Default)]
+pub struct PodGroups {
+    specs: BTreeMap<ObjectName, GroupSpec>,
+    /// Bound and assumed pods, by group and uid.
+    placed: HashMap<ObjectName, BTreeMap<String, Arc<PodInfo>>>,
+}
+
+impl GroupSpec {
+    /// Reads a PodGroup.
+    pub fn read(group: &PodGroup) -> Self {
+        Self {
+            uid: group.metadata.uid().to_owned(),
+            min_count: pod_group::min_count(group),
+            priority: group.spec.priority.unwrap_or(0),
+            is_preempted_whole: pod_group::is_preempted_whole(group),
+        }
+    }
+}
+
+impl PodGroups {
+    /// Adds, updates or removes a group. Returns whether that changed anything.
+    pub fn set(&mut self, name: &ObjectName, spec: Option<GroupSpec>) -> bool {
+        let before = match spec.clone() {
+            Some(spec) => self.specs.insert(name.clone(), spec),
+            None => self.specs.remove(name),
+        };
+        before != spec
+    }
+
+    /// The group, if it exists.
+    pub fn spec(&self, name: &ObjectName) -> Option<&GroupSpec> {
+        self.specs.get(name)
+    }
+
+    /// The groups that exist.
+    pub fn names(&self) -> impl Iterator<Item = &ObjectName> {
+        self.specs.keys()
+    }
+
+    /// The group's bound and assumed pods.
+    pub fn placed(&self, name: &ObjectName) -> impl Iterator<Item = &Arc<PodInfo>> {
+        self.placed.get(name).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// How many they are.
+    pub fn count(&self, name: &ObjectName) -> usize {
+        self.placed.get(name).map_or(0, BTreeMap::len)
+    }
+
+    /// Whether some of its pods have a node, but fewer than `minCount`.
+    pub fn is_partial(&self, name: &ObjectName) -> bool {
+        self.spec(name)
+            .is_some_and(|spec| (1..spec.min_count).contains(&self.count(name)))
+    }
+
+    /// The placed pod's group, if preemption must take all of it with the pod.
+    pub(super) fn preempted_with<'a>(&self, pod: &'a PodInfo) -> Option<&'a ObjectName> {
+        let name = pod.group.as_ref().filter(|_| !pod.terminating)?;
+        self.spec(name)?.is_preempted_whole.then_some(name)
+    }
+
+    /// Why these pending pods of a group cannot be scheduled as one, in upstream's words.
+    pub fn contradiction(&self, name: &ObjectName, pods: &[Arc<PodInfo>]) -> Option<String> {
+        const ALL: &str = "all pods in a single pod group should have the same";
+        let (priority, first) = (self.spec(name)?.priority, pods.first()?);
+        let policy = |pod: &PodInfo| {
+            if pod.may_preempt {
+                "PreemptLowerPriority"
+            } else {
+                "Never"
+            }
+        };
+        // One placed pod stands for all, which were compared when they were pending.
+        pods.iter()
+            .chain(self.placed(name).take(1))
+            .find_map(|pod| {
+                if pod.scheduler_name != first.scheduler_name {
+                    Some(format!(
+                        "{ALL} .spec.schedulerName set, got: {:?} and {:?}",
+                        pod.scheduler_name, first.scheduler_name
+                    ))
+                } else if pod.priority != priority {
+                    Some(format!(
+                        "{ALL} priority as the pod group's priority, got {} and {priority}",
+                        pod.priority
+                    ))
+                } else if pod.may_preempt != first.may_preempt {
+                    Some(format!(
+                        "{ALL} preemption policy, got {} and {}",
+                        policy(pod),
+                        policy(first)
+                    ))
+                } else {
+                    None
+                }
+            })
+    }
+
+    pub(super) fn add(&mut self, pod: &Arc<PodInfo>) {
+        if let Some(name) = pod.group.as_ref().filter(|_| !pod.terminating) {
+            let pods = self.placed.entry(name.clone()).or_default();
+            pods.insert(pod.uid.clone(), Arc::clone(pod));
+        }
+    }
+
+    pub(super) fn remove(&mut self, pod: &PodInfo) {
+        if let Some(name) = &pod.group
+            && let Some(pods) = self.placed.get_mut(name)
+            && pods.remove(&pod.uid).is_some()
+            && pods.is_empty()
+        {
+            self.placed.remove(name);
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Holds back the bindings of a gang until the pre-bind steps of enough pods have succeeded. Invariant: all pods whose own
+//! steps succeed get the same verdict.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::bind::{PreBind, in_order};
+use crate::core::pod::PodInfo;
+
+/// Whether a pod still exists and is not terminating.
+pub(super) type IsActive = Arc<dyn Fn(&PodInfo) -> bool + Send + Sync>;
+
+struct Barrier {
+    needed: usize,
+    /// The pods whose steps have not ended.
+    running: usize,
+    ready: Vec<Arc<PodInfo>>,
+    first_error: Option<String>,
+    verdict: Option<Result<(), String>>,
+}
+
+/// Makes each pod wait for the steps of `needed` pods. Returns whether any must wait.
+pub(super) fn add(
+    pods: &mut [(Arc<PodInfo>, Vec<PreBind>)],
+    needed: usize,
+    is_active: &IsActive,
+) -> bool {
+    if pods.iter().filter(|(_, steps)| steps.is_empty()).count() >= needed {
+        return false;
+    }
+    let barrier = Barrier {
+        needed,
+        running: pods.len(),
+        ready: Vec::new(),
+        first_error: None,
+        verdict: None,
+    };
+    let barrier = Arc::new(watch::Sender::new(barrier));
+    for (pod, steps) in pods {
+        let (own, pod, barrier, is_active) = (
+            std::mem::take(steps),
+            Arc::clone(pod),
+            Arc::clone(&barrier),
+            Arc::clone(is_active),
+        );
+        steps.push(Box::pin(async move {
+            let result = in_order(own).await;
+            barrier.send_if_modified(|it| it.arrive(pod, &result, &is_active));
+            result?;
+            let mut changes = barrier.subscribe();
+            let decided = changes.wait_for(|it| it.verdict.is_some()).await;
+            decided
+                .ok()
+                .and_then(|it| it.verdict.clone())
+                .expect("this task holds the sender")
+        }));
+    }
+    true
+}
+
+impl Barrier {
+    /// Returns whether that has decided it.
+    fn arrive(
+        &mut self,
+        pod: Arc<PodInfo>,
+        result: &Result<(), String>,
+        is_active: &IsActive,
+    ) -> bool {
+        if self.verdict.is_some() {
+            return false;
+        }
+        self.running -= 1;
+        match result {
+            Ok(()) => self.ready.push(pod),
+            Err(error) => drop(self.first_error.get_or_insert_with(|| error.clone())),
+        }
+        if self.ready.len() >= self.needed {
+            // Those that arrived early may have been deleted or preempted since.
+            self.ready.retain(|it| is_active(it));
+        }
+        if self.ready.len() >= self.needed {
+            self.verdict = Some(Ok(()));
+        } else if self.ready.len() + self.running < self.needed {
+            let cause = self.first_error.as_deref().unwrap_or("it was deleted");
+            self.verdict = Some(Err(format!("another pod of its group has failed: {cause}")));
+        }
+        self.verdict.is_some()
+    }
+}

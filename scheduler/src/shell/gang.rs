@@ -1,0 +1,308 @@
+//! Attempts for the pods of a PodGroup. Invariant: no binding is sent until `minCount` pods have a node, their volumes and
+//! their devices. A gang that a failure has left partly bound keeps the nodes of its other pods, and goes first.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corten_api::rules::pod_group::{self, SCHEDULER_ERROR};
+use corten_client::ObjectName;
+use jiff::Timestamp;
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
+
+use super::barrier::{self, IsActive};
+use super::bind::BindResult;
+use super::report::{GroupReport, SCHEDULED, UNSCHEDULABLE};
+use super::{Shell, State, devices};
+use crate::core::assume::Assumed;
+use crate::core::disruption::Budget;
+use crate::core::gang::{Failure, Gang};
+use crate::core::pod::PodInfo;
+use crate::queue::QueuedPod;
+
+/// Victims have a deletion timestamp within this time, unless their eviction has failed.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What the event loop remembers of PodGroups beyond the cache.
+#[derive(Default)]
+pub(super) struct Gangs {
+    /// Those whose condition may have become true since the last pass.
+    pub(super) changed: BTreeSet<ObjectName>,
+    /// Those whose waiting pods may have become schedulable since then.
+    pub(super) to_wake: BTreeSet<ObjectName>,
+    /// The uids of assumed pods that are behind a barrier. They do not count as bound for the group's other pods.
+    starting: HashMap<ObjectName, HashSet<String>>,
+    /// The uids of each gang's recent victims, and when they were chosen. Their evictions may still be queued.
+    victims: HashMap<ObjectName, (Vec<String>, Instant)>,
+}
+
+impl Gangs {
+    /// A barrier is over when it has let one pod through, or when all have failed.
+    pub(super) fn bind_ended(&mut self, name: &ObjectName, bound: &BindResult) {
+        if let Some(pods) = self.starting.get_mut(name)
+            && pods.remove(&bound.pod.uid)
+            && (bound.result.is_ok() || pods.is_empty())
+        {
+            self.starting.remove(name);
+        }
+    }
+}
+
+impl Shell {
+    /// Attempts the pod, and with it as many of its group as must start together. Returns how many that were.
+    pub(super) fn attempt_group(&mut self, name: &ObjectName, turn: QueuedPod) -> usize {
+        let (groups, queue) = (&self.state.cluster.pod_groups, &mut self.state.queue);
+        let needed = groups
+            .spec(name)
+            .map(|it| it.min_count.saturating_sub(groups.count(name)));
+        let mut turns = vec![turn];
+        match needed {
+            _ if self.state.gangs.starting.contains_key(name) => {
+                queue.retry(&turns[0].pod.uid, Instant::now())
+            }
+            Some(needed) if needed <= queue.group_size(name) => {
+                if needed > 1 {
+                    turns.extend(queue.take_group(name));
+                }
+                self.attempt_together(name, &turns, needed);
+            }
+            _ => self.wait_for_group(name, &turns),
+        }
+        turns.len()
+    }
+
+    /// Finishes the gangs that an earlier leader has bound in part, before other pods take their room.
+    pub(super) fn complete_partial_gangs(&mut self) {
+        let groups = &self.state.cluster.pod_groups;
+        for name in Vec::from_iter(groups.names().filter(|it| groups.is_partial(it)).cloned()) {
+            if let Some(turn) = self.state.queue.take_member(&name) {
+                self.attempt_group(&name, turn);
+            }
+        }
+    }
+
+    /// Sets the group's condition once the watch has shown `minCount` of its pods as bound.
+    pub(super) fn report_if_scheduled(&self, name: &ObjectName) {
+        let groups = &self.state.cluster.pod_groups;
+        let mut bound = groups
+            .placed(name)
+            .filter(|it| !self.state.assumed.contains(&it.uid));
+        if groups.spec(name).is_some_and(|spec| {
+            groups.count(name) >= spec.min_count
+                && self.is_open(name)
+                && bound.nth(spec.min_count.saturating_sub(1)).is_some()
+        }) {
+            self.report_group(name, SCHEDULED, String::new());
+        }
+    }
+
+    fn attempt_together(&mut self, name: &ObjectName, turns: &[QueuedPod], needed: usize) {
+        let (begin, state) = (Instant::now(), &mut self.state);
+        let pods = Vec::from_iter(turns.iter().map(|it| Arc::clone(&it.pod)));
+        if let Some(message) = state.cluster.pod_groups.contradiction(name, &pods) {
+            return self.refuse(name, turns, message);
+        }
+        if needed <= 1 {
+            if !self.attempt_pod(&turns[0]) && needed == 1 {
+                self.report_group(name, UNSCHEDULABLE, "pod group is unschedulable".to_owned());
+            }
+            return;
+        }
+        let Some(gang) = Gang::new(&state.cluster, name, pods) else {
+            return self.wait_for_group(name, turns);
+        };
+        let result = match gang.place(
+            &mut state.cluster,
+            &state.options,
+            &mut state.rng,
+            devices::complete,
+        ) {
+            Ok(assumed) => {
+                self.bind_gang(name, turns, assumed, needed);
+                "scheduled"
+            }
+            Err(failure) => {
+                self.gang_does_not_fit(name, &gang, &failure);
+                self.release_devices(&failure.pod, &failure.no_fit);
+                self.release_claims(name, turns);
+                self.wait_for_change(turns, &failure.no_fit, failure.waits_for);
+                "unschedulable"
+            }
+        };
+        self.metrics
+            .gang_attempt(result, turns.len(), begin.elapsed());
+    }
+
+    fn bind_gang(
+        &mut self,
+        name: &ObjectName,
+        turns: &[QueuedPod],
+        assumed: Vec<Assumed>,
+        needed: usize,
+    ) {
+        let mut rest: HashMap<&str, &QueuedPod> =
+            turns.iter().map(|it| (it.pod.uid.as_str(), it)).collect();
+        let (mut placed, mut steps) = (Vec::new(), Vec::new());
+        for assumed in assumed {
+            let turn = rest
+                .remove(assumed.pod.uid.as_str())
+                .expect("the gang has the pods of the turns");
+            let (node, pre_binds) = self.pre_binds(assumed);
+            placed.push((turn, node));
+            steps.push((Arc::clone(&turn.pod), pre_binds));
+        }
+        let pods = self.caches.pods.clone();
+        let is_active: IsActive = Arc::new(move |pod| {
+            let cached = pods.get(&pod.namespace, &pod.name);
+            cached.is_some_and(|it| it.info.uid == pod.uid && !it.info.terminating)
+        });
+        if barrier::add(&mut steps, needed, &is_active) {
+            let uids = steps.iter().map(|(pod, _)| pod.uid.clone()).collect();
+            self.state.gangs.starting.insert(name.clone(), uids);
+        }
+        for ((turn, node), (_, steps)) in placed.into_iter().zip(steps) {
+            self.bind(turn, &node, steps);
+        }
+        // The pods beyond `minCount` that did not fit come again singly, and are reported then.
+        for uid in rest.into_keys() {
+            self.state.queue.retry(uid, Instant::now());
+        }
+    }
+
+    fn gang_does_not_fit(&mut self, name: &ObjectName, gang: &Gang, failure: &Failure) {
+        let state = &mut self.state;
+        state
+            .gangs
+            .victims
+            .retain(|_, (_, since)| since.elapsed() < EVICTION_TIMEOUT);
+        let mut recent = state
+            .gangs
+            .victims
+            .get(name)
+            .into_iter()
+            .flat_map(|(uids, _)| uids);
+        let awaits_victims = recent.any(|uid| state.cluster.node_of(uid).is_some())
+            || gang.awaits_victims(&state.cluster);
+        let budgets: Vec<&Budget> = state.budgets.values().collect();
+        let preemption = match awaits_victims {
+            true => Err("ongoing preemption on nominated nodes.".to_owned()),
+            false => gang.preempt(&mut state.cluster, &state.options, &mut state.rng, &budgets),
+        };
+        let (lead, summary) = (
+            format!("{}: ", failure.shortfall),
+            failure.shortfall.for_other_pods(&name.name),
+        );
+        let in_vain = preemption.as_ref().err().map(String::as_str);
+        let details = failure.no_fit.message_after(&lead, &state.cluster, in_vain);
+        let uid = state.cluster.pod_groups.spec(name).map(|it| it.uid.clone());
+        if let Ok(nominations) = &preemption {
+            let victims = Vec::from_iter(
+                nominations
+                    .iter()
+                    .flat_map(|it| &it.victims)
+                    .map(|it| it.uid.clone()),
+            );
+            self.metrics.preempted(victims.len());
+            state
+                .gangs
+                .victims
+                .insert(name.clone(), (victims, Instant::now()));
+        }
+        let nominations = preemption.into_iter().flatten();
+        let mut nominations: HashMap<_, _> =
+            nominations.map(|it| (it.pod.uid.clone(), it)).collect();
+        for pod in &gang.pods {
+            // The details can differ at each attempt. Only one pod has them, so that a retry does not write to all.
+            let is_cause = pod.uid == failure.pod.uid;
+            let mut report = self.report(
+                pod,
+                UNSCHEDULABLE,
+                if is_cause { &details } else { &summary }.clone(),
+            );
+            report.gang.clone_from(&uid);
+            match nominations.remove(&pod.uid) {
+                Some(it) => self.reserve(&mut report, it.node, it.victims),
+                None if awaits_victims => {}
+                None => report.gives_up = self.give_up_nomination(pod),
+            }
+            if is_cause || report.changes_status() {
+                self.send(report);
+            }
+        }
+        self.log
+            .failed(Timestamp::now(), format!("podgroup {name}: {details}"));
+        self.report_group(name, UNSCHEDULABLE, details);
+    }
+
+    /// For pods that contradict each other or their group. Deleting one can resolve that, so they come again.
+    fn refuse(&mut self, name: &ObjectName, turns: &[QueuedPod], message: String) {
+        self.release_claims(name, turns);
+        for turn in turns {
+            let mut report = self.report(&turn.pod, SCHEDULER_ERROR, message.clone());
+            report.gives_up = self.give_up_nomination(&turn.pod);
+            if report.changes_status() {
+                self.send(report);
+            }
+            self.state.queue.retry(&turn.pod.uid, Instant::now());
+        }
+        self.metrics
+            .gang_attempt("error", turns.len(), Duration::ZERO);
+        self.report_group(name, SCHEDULER_ERROR, message);
+    }
+
+    /// For pods whose group does not exist or has too few pods. As upstream, they get no condition: the rest usually follows
+    /// at once, and `Unschedulable` would make an autoscaler add nodes.
+    fn wait_for_group(&mut self, name: &ObjectName, turns: &[QueuedPod]) {
+        self.release_claims(name, turns);
+        for turn in turns {
+            if self.give_up_nomination(&turn.pod) {
+                self.reporter.clear_nomination(&turn.pod);
+            }
+            self.state.queue.wait_for(&turn.pod.uid, 0, Instant::now());
+            self.state.queue.skip_backoff(&turn.pod.uid);
+        }
+    }
+
+    /// Frees the devices of an attempt that failed at its barrier. Two gangs could otherwise each hold a part of them.
+    fn release_claims(&self, name: &ObjectName, turns: &[QueuedPod]) {
+        if self.state.cluster.pod_groups.count(name) == 0 {
+            for turn in turns {
+                self.release(&turn.pod, |_| true);
+            }
+        }
+    }
+
+    /// Whether the group's condition can still change.
+    fn is_open(&self, name: &ObjectName) -> bool {
+        let group = self.caches.storage.caches.of::<PodGroup>().get_named(name);
+        group.is_some_and(|it| pod_group::scheduled(&it).is_none_or(|it| it.status != "True"))
+    }
+
+    fn report_group(&self, name: &ObjectName, reason: &'static str, message: String) {
+        if let Some(spec) = self.state.cluster.pod_groups.spec(name) {
+            self.reporter.send_for_group(GroupReport {
+                name: name.clone(),
+                uid: spec.uid.clone(),
+                reason,
+                message,
+            });
+        }
+    }
+}
+
+impl State {
+    /// After a failed binding, keeps the pod's node for it as long as its gang has others that depend on it.
+    pub(super) fn hold_node_for_gang(&mut self, pod: &PodInfo, node: &str) {
+        let Some(name) = &pod.group else { return };
+        if self.cluster.pod_groups.is_partial(name) {
+            if let Some(pod) = self.queue.set_nominated(&pod.uid, Some(node)) {
+                self.cluster.nominate(&pod, node);
+            }
+        } else if self.cluster.pod_groups.count(name) == 0 {
+            for uid in self.queue.members(name) {
+                self.cluster.clear_nomination(&uid);
+                self.queue.set_nominated(&uid, None);
+            }
+        }
+    }
+}

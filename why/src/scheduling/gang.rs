@@ -1,0 +1,250 @@
+//! Why the pods of a PodGroup wait together: what the group lacks.
+
+use std::sync::Arc;
+
+use corten_api::rules::{MetaExt, pod, pod_group, storage};
+use corten_scheduler::core::explain::shortfall::Shortfall;
+use corten_scheduler::core::explain::{Reason, parse_details};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::scheduling::v1beta1::PodGroup;
+use serde_json::json;
+
+use super::resources::amount;
+use crate::finding::{Cause, Finding, ObjectRef, kubectl, under};
+use crate::owner::Case;
+use crate::request::Resource;
+use crate::snapshot::{Lookup, Snapshot};
+use crate::text::{list, or_empty, quote};
+
+/// The pods of a group and the group itself are created within about this many seconds of each other.
+const ARRIVAL_SECONDS: i64 = 10;
+
+/// What keeps the scheduler from attempting the pod's group, if anything.
+pub(super) fn findings(case: &Case<'_>) -> Option<Vec<Finding>> {
+    let (snapshot, object) = (case.snapshot, group_of(case)?);
+    let pods = snapshot.members(&object)?;
+    let Lookup::Found(group) = snapshot.lookup::<PodGroup>(&object.namespace, &object.name)? else {
+        return Some(vec![missing(case, &object, &pods).into()]);
+    };
+    if let Some(cause) = incomplete(snapshot, &group, &pods) {
+        return Some(vec![cause.into()]);
+    }
+    let (mut gated, mut ours, mut schedulers) = (Vec::new(), 0, Vec::new());
+    for (pod, spec) in pods
+        .iter()
+        .filter(|it| pod::is_active(it))
+        .filter_map(|it| Some((it, it.spec.as_ref()?)))
+    {
+        if spec
+            .scheduling_gates
+            .as_ref()
+            .is_some_and(|it| !it.is_empty())
+        {
+            gated.push(pod);
+        } else if spec.scheduler_name == case.spec.scheduler_name {
+            ours += 1;
+        } else {
+            schedulers.push(or_empty(&spec.scheduler_name));
+        }
+    }
+    let refusal = pod::condition(case.pod, "PodScheduled")
+        .filter(|it| or_empty(&it.reason) == pod_group::SCHEDULER_ERROR);
+    if ours >= pod_group::min_count(&group) {
+        return Some(vec![
+            mismatch(&object, or_empty(&refusal?.message).to_owned()).into(),
+        ]);
+    }
+    if let Some(other) = gated.first() {
+        let found = under(
+            &ObjectRef::of(&***other),
+            "Pending",
+            super::findings(&Case::of(snapshot, other)?),
+        );
+        return Some(under(&object, "waits for all of its pods", found));
+    }
+    schedulers.push(or_empty(&case.spec.scheduler_name));
+    schedulers.sort_unstable();
+    schedulers.dedup();
+    Some(vec![
+        mismatch(
+            &object,
+            format!("They name the schedulers {}.", list(schedulers)),
+        )
+        .into(),
+    ])
+}
+
+/// For a pod that no scheduler has reported on, while the pods of its gang have claims that may not be ready.
+pub(super) fn preparing(case: &Case<'_>) -> Option<Vec<Finding>> {
+    let (snapshot, object) = (case.snapshot, group_of(case)?);
+    let has_claims = |pod: &Pod| {
+        storage::pod_claims(pod).next().is_some()
+            || pod.spec.iter().any(|it| it.resource_claims.is_some())
+    };
+    let pods = snapshot.members(&object)?;
+    let mut waiting = pods
+        .iter()
+        .filter(|it| pod::is_active(it) && has_claims(it))
+        .filter_map(|it| Case::of(snapshot, it))
+        .filter(|it| it.spec.node_name.is_none())
+        .peekable();
+    waiting.peek()?;
+    let symptom = "waits for the volumes and devices of all its pods";
+    if let Some(found) = waiting
+        .map(|it| super::unusable_claims(&it))
+        .find(|it| !it.is_empty())
+    {
+        return Some(under(&object, symptom, found));
+    }
+    let cause = Cause::new("PodGroupPreparing", &object, format!("{object} {symptom}")).inspect(
+        "See which claim is not ready. If all are, see whether a scheduler runs.",
+        format!("{} get pvc,resourceclaims", kubectl(&object.namespace)),
+    );
+    Some(vec![
+        cause
+            .expected_if(snapshot.is_recent(case.pod.metadata.creation_timestamp.as_ref()))
+            .into(),
+    ])
+}
+
+/// For a group that has fewer pods than `minCount`.
+pub(crate) fn incomplete(
+    snapshot: &Snapshot,
+    group: &PodGroup,
+    pods: &[Arc<Pod>],
+) -> Option<Cause> {
+    let (object, min_count) = (ObjectRef::of(group), pod_group::min_count(group));
+    let active = pods.iter().filter(|it| pod::is_active(it)).count();
+    if active >= min_count {
+        return None;
+    }
+    let times = pods.iter().map(|it| &it.metadata).chain([&group.metadata]);
+    let newest = times.filter_map(|it| it.creation_timestamp.as_ref()).max();
+    let summary = format!("{object} has {active} of the {min_count} pods that must start together");
+    let cause = Cause::new("PodGroupIncomplete", &object, summary)
+        .lines(
+            (active < pods.len())
+                .then(|| "Pods that have ended or are terminating do not count.".to_owned()),
+        )
+        .expected_if(snapshot.is_within(newest, ARRIVAL_SECONDS));
+    Some(match active {
+        0 => cause.inspect(
+            "Create pods that name it in spec.schedulingGroup.",
+            format!("{} get pods", kubectl(&object.namespace)),
+        ),
+        _ => cause.fix(
+            "Create the others, or let it start with these.",
+            lower(&object, active),
+        ),
+    })
+}
+
+/// Explains the scheduler's message, if that is about a gang.
+pub(super) fn does_not_fit(case: &Case<'_>, message: &str) -> Option<Vec<Finding>> {
+    let (object, snapshot) = (group_of(case)?, case.snapshot);
+    let pods = snapshot
+        .members(&object)
+        .filter(|_| Shortfall::is_in(message))?;
+    // Only the pod that did not fit has the counts and the reasons.
+    let (other, (shortfall, reasons)) =
+        pods.iter().filter(|it| pod::is_active(it)).find_map(|it| {
+            let condition = pod::condition(it, "PodScheduled").filter(|it| it.status == "False")?;
+            Some((it, Shortfall::parse(or_empty(&condition.message))?))
+        })?;
+    let Shortfall {
+        min_count,
+        scheduled,
+        ..
+    } = shortfall;
+    let symptom = format!("{scheduled} of the {min_count} pods that must start together fit");
+    let found = match lacks_room(&object, &shortfall, reasons) {
+        Some(cause) => vec![cause.into()],
+        None => super::no_fit(&Case::of(snapshot, other)?, reasons),
+    };
+    Some(under(&object, symptom, found))
+}
+
+/// For a gang whose own pods use up the nodes. The scheduler's free amounts are then not those that a user sees.
+fn lacks_room(group: &ObjectRef, shortfall: &Shortfall, message: &str) -> Option<Cause> {
+    let (lacking, details) = (
+        shortfall.min_count.checked_sub(shortfall.scheduled)?,
+        parse_details(message),
+    );
+    let (_, reasons) = details.first().filter(|_| shortfall.scheduled > 0)?;
+    let each = reasons.iter().map(|reason| match reason {
+        Reason::Insufficient {
+            resource,
+            wanted,
+            total,
+            ..
+        } if wanted <= total => {
+            let sum = amount(
+                resource,
+                wanted.saturating_mul(i64::try_from(lacking).ok()?),
+            );
+            Some(format!("{sum} of {resource}"))
+        }
+        Reason::TooManyPods => Some("room for more pods on the nodes".to_owned()),
+        _ => None,
+    });
+    let what = each.collect::<Option<Vec<_>>>()?.join(" and ");
+    let (name, others) = (&shortfall.pod, shortfall.remaining);
+    let cause = Cause::new("PodGroupDoesNotFit", group, format!("it lacks {what}"))
+        .evidence(format!(
+            "That is for {lacking} more like pod/{name}, the first that does not fit."
+        ))
+        .lines((others > 0).then(|| format!("The scheduler has not tried the {others} after it.")));
+    Some(cause.fix(
+        "Add nodes, or let it start with the pods that fit.",
+        lower(group, shortfall.scheduled),
+    ))
+}
+
+fn missing(case: &Case<'_>, group: &ObjectRef, pods: &[Arc<Pod>]) -> Cause {
+    let min_count = pods.iter().filter(|it| pod::is_active(it)).count();
+    let mut spec = json!({"schedulingPolicy": {"gang": {"minCount": min_count}}});
+    if let Some(class) = &case.spec.priority_class_name {
+        spec["priorityClassName"] = json!(class);
+    }
+    let manifest = json!({"apiVersion": "scheduling.k8s.io/v1beta1", "kind": "PodGroup", "metadata": {"name": group.name}, "spec": spec});
+    let command = format!(
+        "echo {} | {} create -f -",
+        quote(&manifest.to_string()),
+        kubectl(&group.namespace)
+    );
+    Cause::new("MissingPodGroup", group, format!("{group} does not exist"))
+        .lines(case.snapshot.similar(
+            &Resource::of::<PodGroup>(),
+            case.pod.metadata.namespace(),
+            &group.name,
+        ))
+        .fix(
+            "Create it. This one starts the pods that wait for it together.",
+            command,
+        )
+        .expected_if(case.snapshot.is_within(
+            case.pod.metadata.creation_timestamp.as_ref(),
+            ARRIVAL_SECONDS,
+        ))
+}
+
+fn mismatch(group: &ObjectRef, evidence: String) -> Cause {
+    let columns = "NAME:.metadata.name,GROUP:.spec.schedulingGroup.podGroupName,CLASS:.spec.priorityClassName,SCHEDULER:.spec.schedulerName";
+    Cause::new("PodGroupMismatch", group, format!("the pods of {group} differ from it or from each other"))
+        .evidence(evidence)
+        .inspect(
+            "The group and its pods need one priority class and one scheduler. Create again those that differ.",
+            format!("{} get podgroups,pods -o custom-columns={columns}", kubectl(&group.namespace)),
+        )
+}
+
+fn lower(group: &ObjectRef, min_count: usize) -> String {
+    group.patch(&json!({"spec": {"schedulingPolicy": {"gang": {"minCount": min_count}}}}))
+}
+
+fn group_of(case: &Case<'_>) -> Option<ObjectRef> {
+    Some(ObjectRef::named::<PodGroup>(
+        &case.object.namespace,
+        pod_group::of(case.pod)?,
+    ))
+}
