@@ -75,6 +75,15 @@ fn join_workers(cluster: &Cluster) -> Result<()> {
     step(&cluster.join("h5", &token, &[])?);
     kubectl(cluster, "-n kube-node-lease get lease h5")?;
     refused(cluster.join("h6", &token, &["--name=h5"]), "is in use")?;
+    let for_h5 = cluster.token_for("h1", "h5")?;
+    refused(
+        cluster.join("h6", &for_h5, &[]),
+        "for the node name h5, not h6",
+    )?;
+    refused(
+        cluster.join("h6", &for_h5, &["--name=h5"]),
+        "stop that node",
+    )?;
     step(&cluster.join("h6", &token, &[])?);
     let keys = cluster.on(
         "h6",
@@ -99,7 +108,8 @@ fn join_servers(cluster: &Cluster) -> Result<()> {
         cluster.join("h2", &tokens[0], &["--replace=h1"]),
         "member h1 is running",
     )?;
-    refused(cluster.join("h4", &tokens[0], &[]), "already used by")?;
+    refused(cluster.join("h4", &tokens[0], &[]), "already used;")?;
+    refusals::of_a_claimed_token(cluster, &tokens[0].parse()?)?;
     kill_after(cluster, "h2", &JOIN, &tokens[0], "added")?;
     // The store admits one learner at a time, so h3 has to wait for h2.
     std::thread::scope(|scope| {
@@ -202,8 +212,12 @@ fn reset(cluster: &Cluster) -> Result<()> {
     step(&cluster.corten("h5", &["reset"])?);
     let left = leftovers(cluster, "h5")?;
     ensure!(left.is_empty(), "{left:?}");
-    step("the name is free again at once");
-    cluster.join("h5", &cluster.token("h2", "node")?, &[])?;
+    step("the name is free again at once, for a token that is bound to it");
+    refused(
+        cluster.join("h5", &cluster.token("h2", "node")?, &[]),
+        "--name h5",
+    )?;
+    cluster.join("h5", &cluster.token_for("h2", "h5")?, &[])?;
 
     cluster.lab().kill_host("h4", None)?;
     let removed = cluster.corten("h2", &["member", "remove", "h4"])?;

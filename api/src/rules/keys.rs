@@ -108,3 +108,9 @@ pub const SIGNER_LEGACY: &str = "kubernetes.io/legacy-unknown";
 pub const SECRET_TYPE_TLS: &str = "kubernetes.io/tls";
 /// The type of a Secret with a bootstrap token.
 pub const SECRET_TYPE_BOOTSTRAP_TOKEN: &str = "bootstrap.kubernetes.io/token";
+/// The key of such a Secret that binds the token to one node's name.
+pub const BOOTSTRAP_NODE_NAME: &str = "corten-node-name";
+/// The extra field of that token's user which has the name.
+pub const EXTRA_BOOTSTRAP_NODE_NAME: &str = "corten.dev/bootstrap-node-name";
+/// The key of such a Secret that, if `true`, gives the token's extra groups only to the first client that claims them.
+pub const BOOTSTRAP_SINGLE_USE: &str = "corten-single-use";

@@ -2,14 +2,15 @@
 //! writes `certificatesigningrequests/approval`.
 //!
 //! It needs a SubjectAccessReview (create `selfnodeclient` or `nodeclient`), so it is an async step and not a plan.
-//! Invariant: nothing is approved without that review, and only a request for the name of another, live node is denied.
+//! Invariant: nothing is approved without that review. An existing node's name goes only to that node, or, once it has
+//! stopped, to a token that is bound to the name.
 
 pub(crate) mod serving;
 
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::keys::SIGNER_KUBELET_CLIENT;
+use corten_api::rules::keys::{EXTRA_BOOTSTRAP_NODE_NAME, SIGNER_KUBELET_CLIENT};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::queue::RetryPolicy;
 use corten_client::runner::{Reconciler, Run, Step};
@@ -22,6 +23,7 @@ use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestSpec,
 };
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{certificate, conditions};
@@ -157,15 +159,35 @@ impl Approver {
         Ok(response.status.is_some_and(|status| status.allowed))
     }
 
-    /// The reason to deny a request for the identity of a node that is alive: it would open that node's Secrets.
+    /// The reason to deny a request for an identity that is not the requester's to take: it would open that node's Secrets.
     async fn name_conflict(&self, spec: &CertificateSigningRequestSpec) -> Result<Option<String>> {
         let request = signing::parse(spec);
         let user = request
             .map(|it| it.subject().common_name)
             .unwrap_or_default();
-        let node = user.strip_prefix(signing::NODE_PREFIX).unwrap_or_default();
-        if node.is_empty() || spec.username.as_ref() == Some(&user) {
+        let Some(node) = user
+            .strip_prefix(signing::NODE_PREFIX)
+            .filter(|it| !it.is_empty())
+        else {
             return Ok(None);
+        };
+        let exists = self.client.get_opt::<Node>("", node).await?.is_some();
+        let bound_to = spec
+            .extra
+            .as_ref()
+            .and_then(|it| it.get(EXTRA_BOOTSTRAP_NODE_NAME)?.first());
+        if spec.username.as_ref() == Some(&user) {
+            // Otherwise a host that was removed could renew its certificate for ever, and nobody would see it.
+            return Ok((!exists)
+                .then(|| format!("there is no Node {node}; it must register before it renews")));
+        } else if let Some(other) = bound_to.filter(|it| *it != node) {
+            return Ok(Some(format!(
+                "the token is for the node name {other}, not {node}"
+            )));
+        } else if exists && bound_to.is_none() {
+            return Ok(Some(format!(
+                "node name {node} is in use; choose another, or join in its place with a token from `corten token create node --name {node}`"
+            )));
         }
         let lease = self
             .client

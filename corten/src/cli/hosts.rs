@@ -60,13 +60,16 @@ pub(super) enum Subcommands {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenSubcommands {
-    /// Print a new token: for one server, or for any number of workers.
+    /// Print a new token: for one server, for one named worker, or for any number of new workers.
     Create {
         /// What joins with it.
         kind: Kind,
         /// How long it is valid [default: 1h for a server, 24h for nodes]
         #[arg(long, value_name = "TIME", value_parser = parse_period)]
         ttl: Option<Duration>,
+        /// The only worker that may join with it. Without this, it cannot take the name of an existing Node.
+        #[arg(long, value_name = "NODE")]
+        name: Option<String>,
     },
     /// List the tokens, without their secrets.
     List,
@@ -195,16 +198,19 @@ pub(super) fn server(layout: &Layout) -> Result<Installation> {
 impl TokenSubcommands {
     async fn run(self, installation: &Installation) -> Result<()> {
         match self {
-            Self::Create { kind, ttl } => {
+            Self::Create { kind, ttl, name } => {
                 let hours = if kind == Kind::Server { 1 } else { 24 };
                 let ttl = ttl.unwrap_or(Duration::from_secs(hours * 3600));
-                println!("{}", token::create(installation, kind, ttl).await?);
+                println!(
+                    "{}",
+                    token::create(installation, kind, ttl, name.as_deref()).await?
+                );
             }
             Self::List => {
                 let tokens = token::list(&installation.client()?).await?;
-                println!("ID      KIND    EXPIRES");
-                for [id, kind, expires] in tokens {
-                    println!("{id:<7} {kind:<7} {expires}");
+                println!("ID      KIND    EXPIRES               NAME");
+                for [id, kind, expires, name] in tokens {
+                    println!("{id:<7} {kind:<7} {expires:<21} {name}");
                 }
             }
             Self::Delete { id } => {

@@ -1,7 +1,7 @@
 //! Join tokens: one string with the API's URLs, its CA certificate and a Kubernetes bootstrap token.
 //!
 //! A node token allows signing requests for node client certificates. A server token instead opens one Secret with the
-//! cluster's keys. Invariant: the key that decrypts that Secret exists only in the token.
+//! cluster's keys, to one host. Invariant: the key that decrypts that Secret exists only in the token.
 
 mod client;
 pub(crate) mod keys;
@@ -10,10 +10,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use corten_api::rules::keys::SECRET_TYPE_BOOTSTRAP_TOKEN;
+use corten_api::rules::keys::{
+    BOOTSTRAP_NODE_NAME, BOOTSTRAP_SINGLE_USE, SECRET_TYPE_BOOTSTRAP_TOKEN,
+};
 use corten_client::Client;
 use corten_client::options::{DeleteOptions, ListOptions};
 use jiff::Timestamp;
@@ -23,7 +25,7 @@ use serde_json::json;
 
 use super::seed::{self, JOINING_NODES, NAMESPACE};
 use crate::cluster::{ports, url};
-use crate::host::config::{Installation, Kind};
+use crate::host::config::{Installation, Kind, is_dns_name};
 
 pub(crate) use client::BootstrapClient;
 
@@ -67,11 +69,16 @@ impl JoinToken {
         self.key.map_or(Kind::Node, |_| Kind::Server)
     }
 
-    /// Creates the bootstrap token's Secret.
-    async fn register(&self, client: &Client, ttl: Duration) -> Result<Secret> {
+    /// The group that only the first host to claim a server token is in.
+    fn claimants(&self) -> String {
+        format!("system:bootstrappers:corten:servers:{}", self.id)
+    }
+
+    /// Creates the bootstrap token's Secret. `node` is the only name that a node token is good for.
+    async fn register(&self, client: &Client, ttl: Duration, node: Option<&str>) -> Result<Secret> {
         let (description, group) = match self.kind() {
-            Kind::Server => ("server", "system:bootstrappers:corten:servers"),
-            Kind::Node => ("node", JOINING_NODES),
+            Kind::Server => ("server", self.claimants()),
+            Kind::Node => ("node", JOINING_NODES.to_owned()),
         };
         let expiration = Timestamp::now()
             .checked_add(ttl)
@@ -86,6 +93,8 @@ impl JoinToken {
                 "usage-bootstrap-authentication": "true",
                 "auth-extra-groups": group,
                 "description": description,
+                BOOTSTRAP_NODE_NAME: node.unwrap_or_default(),
+                BOOTSTRAP_SINGLE_USE: (self.kind() == Kind::Server).to_string(),
             },
         }))?;
         client
@@ -120,7 +129,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// Creates a token with which any number of workers can join until `ttl` has passed.
+/// Creates a token with which any number of new workers can join until `ttl` has passed.
 pub async fn create_node(
     client: &Client,
     servers: Vec<String>,
@@ -128,12 +137,26 @@ pub async fn create_node(
     ttl: Duration,
 ) -> Result<JoinToken> {
     let token = JoinToken::generate(servers, ca_pem, Kind::Node);
-    token.register(client, ttl).await?;
+    token.register(client, ttl, None).await?;
     Ok(token)
 }
 
-/// On a server: creates a token, and publishes this host's `cluster.toml` for those who join with it.
-pub async fn create(installation: &Installation, kind: Kind, ttl: Duration) -> Result<JoinToken> {
+/// On a server: creates a token, and publishes this host's `cluster.toml` for those who join with it. With `node`, a node token is
+/// good only for that name, and may take it over from a worker that has stopped.
+pub async fn create(
+    installation: &Installation,
+    kind: Kind,
+    ttl: Duration,
+    node: Option<&str>,
+) -> Result<JoinToken> {
+    ensure!(
+        node.is_none() || kind == Kind::Node,
+        "--name is for node tokens; a server token works only once"
+    );
+    ensure!(
+        node.is_none_or(is_dns_name),
+        "--name must be a lower-case DNS name"
+    );
     let members = installation.store().members().await?;
     installation.save_members(&crate::cluster::membership::addresses(&members))?;
     let client = installation.client()?;
@@ -147,20 +170,20 @@ pub async fn create(installation: &Installation, kind: Kind, ttl: Duration) -> R
     );
     let ca_pem = std::fs::read_to_string(installation.pki().path("ca.crt"))?;
     let token = JoinToken::generate(servers, &ca_pem, kind);
-    let secret = token.register(&client, ttl).await?;
+    let secret = token.register(&client, ttl, node).await?;
     if kind == Kind::Server {
         keys::publish(&client, installation, &token, &secret).await?;
     }
     Ok(token)
 }
 
-/// ID, description and expiration of each bootstrap token.
-pub async fn list(client: &Client) -> Result<Vec<[String; 3]>> {
+/// ID, description, expiration and node name of each bootstrap token.
+pub async fn list(client: &Client) -> Result<Vec<[String; 4]>> {
     let options =
         ListOptions::namespace(NAMESPACE).fields(&format!("type={SECRET_TYPE_BOOTSTRAP_TOKEN}"));
     let row = |secret: Secret| {
         let mut data = secret.data.unwrap_or_default();
-        ["token-id", "description", "expiration"].map(|key| {
+        ["token-id", "description", "expiration", BOOTSTRAP_NODE_NAME].map(|key| {
             String::from_utf8_lossy(&data.remove(key).unwrap_or_default().0).into_owned()
         })
     };

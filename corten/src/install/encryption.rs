@@ -83,7 +83,7 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
 
 /// A server token holds a copy of the key file, so a server that joins with an older token would lack the new key.
 async fn refuse_joining_servers(installation: &Installation, known: &[Member]) -> Result<()> {
-    for [id, kind, _] in token::list(&installation.client()?).await? {
+    for [id, kind, ..] in token::list(&installation.client()?).await? {
         ensure!(
             kind != "server",
             "a server may be joining; let it finish, or run `corten token delete {id}`"

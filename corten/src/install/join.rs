@@ -127,13 +127,7 @@ async fn enroll(
     );
     match token.kind() {
         Kind::Server => {
-            server::enroll(
-                &mut installation,
-                &client,
-                token,
-                options.replace.as_deref(),
-            )
-            .await?
+            server::enroll(&mut installation, token, options.replace.as_deref()).await?
         }
         Kind::Node => {
             let pem = client_certificate(&installation, &client).await?;

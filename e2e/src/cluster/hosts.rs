@@ -99,6 +99,11 @@ impl Cluster {
             .to_owned())
     }
 
+    /// A new node token that is bound to the name `node`.
+    pub fn token_for(&self, host: &str, node: &str) -> Result<String> {
+        self.corten(host, &["token", "create", "node", "--name", node])
+    }
+
     /// `corten join`.
     pub fn join(&self, host: &str, token: &str, args: &[&str]) -> Result<String> {
         self.lab().corten(

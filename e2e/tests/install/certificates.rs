@@ -18,7 +18,7 @@ fn a_cluster_outlives_its_first_certificates() {
     cluster.kubectl(&["cordon", "h3"]).expect("cordoned");
     outlive(&cluster, &["h1", "h2"], Duration::from_secs(65)).expect("renewals");
     step("a worker that was off until its certificate expired joins again");
-    let token = cluster.token("h1", "node").expect("token");
+    let token = cluster.token_for("h1", "h3").expect("token");
     cluster.join("h3", &token, &[]).expect("joined");
 }
 

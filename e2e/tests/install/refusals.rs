@@ -87,3 +87,36 @@ pub(crate) fn of_tokens(cluster: &Cluster) -> Result<()> {
     ensure!(!layout.host_file().exists() && !layout.pki_dir().exists());
     Ok(())
 }
+
+/// Another client than `corten join` does not get the cluster's keys either.
+pub(crate) fn of_a_claimed_token(cluster: &Cluster, token: &JoinToken) -> Result<()> {
+    let (
+        ca,
+        JoinToken {
+            id,
+            secret,
+            servers,
+            ..
+        },
+    ) = (cluster.layout("h1")?.pki_dir().join("ca.crt"), token);
+    let url = format!(
+        "{}/api/v1/namespaces/kube-system/secrets/corten-join-{id}",
+        servers[0]
+    );
+    for (claim, code) in [("", "403"), (":another", "401")] {
+        let header = format!("Authorization: Bearer {id}.{secret}{claim}");
+        let curl = [
+            "curl",
+            "-so/dev/null",
+            "-w%{http_code}",
+            "--cacert",
+            &ca.to_string_lossy(),
+            "-H",
+            &header,
+            &url,
+        ];
+        let found = cluster.on("h4", &curl)?;
+        ensure!(found == code, "{claim:?}: {found}");
+    }
+    Ok(())
+}

@@ -1,14 +1,21 @@
 //! Bootstrap tokens, `<id>.<secret>`: short-lived credentials of joining hosts, kept in Secrets of `kube-system`.
 //!
-//! Invariant: only the watch cache is read, so an unauthenticated client causes no work in the store.
+//! A single-use token has its extra groups only as `<id>.<secret>:<claim>`, and only for the first claim that a server sees.
+//! The client makes the claim up and keeps it, so it can repeat a request whose response was lost.
+//!
+//! Invariant: a client without the secret causes no work in the store.
 
 use std::sync::Arc;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use corten_api::json::Get;
-use corten_api::rules::keys::SECRET_TYPE_BOOTSTRAP_TOKEN;
+use corten_api::rules::keys::{
+    BOOTSTRAP_NODE_NAME, BOOTSTRAP_SINGLE_USE, EXTRA_BOOTSTRAP_NODE_NAME,
+    SECRET_TYPE_BOOTSTRAP_TOKEN,
+};
 use corten_json::Value;
 use jiff::Timestamp;
 
@@ -16,7 +23,10 @@ use crate::access::user::User;
 use crate::objects::{Objects, Resource};
 
 const SECRETS: Resource = Resource::core("secrets");
+const NAMESPACE: &str = "kube-system";
 const GROUP: &str = "system:bootstrappers";
+/// The Secret's key with the SHA-256 of the first claim.
+const CLAIM: &str = "corten-claim";
 
 /// Verifies bootstrap tokens. The default accepts none.
 #[derive(Default)]
@@ -30,6 +40,7 @@ impl BootstrapTokens {
 
     /// The user `system:bootstrap:<id>`; `None` for anything but a valid bootstrap token.
     pub async fn user(&self, token: &str) -> Option<User> {
+        let (token, claim) = token.split_once(':').unwrap_or((token, ""));
         let (id, secret) = token.split_once('.')?;
         if (id.len(), secret.len()) != (6, 16)
             || !id.chars().chain(secret.chars()).all(is_alphanumeric)
@@ -37,20 +48,46 @@ impl BootstrapTokens {
             return None;
         }
         let name = format!("bootstrap-token-{id}");
-        let object = self
-            .0
-            .as_ref()?
-            .get(SECRETS, "kube-system", &name)
-            .await
-            .ok()??;
-        verify(&object, id, secret, Timestamp::now())
+        let objects = self.0.as_deref()?;
+        let object = objects.get(SECRETS, NAMESPACE, &name).await.ok()??;
+        let user = verify(&object, id, secret, Timestamp::now())?;
+        if field(&object, BOOTSTRAP_SINGLE_USE)? != "true" {
+            return Some(user);
+        }
+        if claim.is_empty() {
+            return Some(User::authenticated(user.name, [GROUP]));
+        }
+        let hash = BASE64.encode(digest(&SHA256, claim.as_bytes()));
+        let first = first_claim(objects, object, &name, &hash).await?;
+        (first == hash).then_some(user)
     }
 }
 
+/// Records the claim unless the token has one, and returns the one that it has afterwards.
+async fn first_claim(
+    objects: &dyn Objects,
+    mut object: Value,
+    name: &str,
+    hash: &str,
+) -> Option<String> {
+    if !object.at("data").has(CLAIM) {
+        object["data"][CLAIM] = hash.into();
+        // The update has a resourceVersion, so of two claims at different servers only one is stored.
+        object = match objects.update(SECRETS, NAMESPACE, object).await {
+            Ok(stored) => stored,
+            Err(_) => objects.latest(SECRETS, NAMESPACE, name).await.ok()??,
+        };
+    }
+    object.at("data").opt_text(CLAIM).map(str::to_owned)
+}
+
+/// Empty when absent; `None`, which rejects the token, when it is not text.
+fn field(object: &Value, key: &str) -> Option<String> {
+    String::from_utf8(BASE64.decode(object.at("data").text(key)).ok()?).ok()
+}
+
 fn verify(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<User> {
-    // Empty when absent; `None`, which rejects the token, when it is not text.
-    let field =
-        |key: &str| String::from_utf8(BASE64.decode(object.at("data").text(key)).ok()?).ok();
+    let field = |key: &str| field(object, key);
     let (expiration, groups) = (field("expiration")?, field("auth-extra-groups")?);
     let mut groups: Vec<&str> = groups.split_terminator(',').collect();
     let is_valid = object.text("type") == SECRET_TYPE_BOOTSTRAP_TOKEN
@@ -63,7 +100,12 @@ fn verify(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<User
     groups.push(GROUP);
     groups.sort_unstable();
     groups.dedup();
-    is_valid.then(|| User::authenticated(format!("system:bootstrap:{id}"), groups))
+    let mut user = User::authenticated(format!("system:bootstrap:{id}"), groups);
+    if let Some(node) = Some(field(BOOTSTRAP_NODE_NAME)?).filter(|it| !it.is_empty()) {
+        user.extra
+            .insert(EXTRA_BOOTSTRAP_NODE_NAME.to_owned(), vec![node]);
+    }
+    is_valid.then_some(user)
 }
 
 /// Without this prefix, permission to create a Secret would be permission to join any group.
@@ -93,6 +135,10 @@ mod tests {
     const TOKEN: &str = "abc123.0123456789abcdef";
 
     async fn user(token: &str, change: impl FnOnce(&mut Value)) -> Option<User> {
+        tokens(change).user(token).await
+    }
+
+    fn tokens(change: impl FnOnce(&mut Value)) -> BootstrapTokens {
         let mut secret = json!({
             "metadata": {"namespace": "kube-system", "name": "bootstrap-token-abc123"},
             "type": "bootstrap.kubernetes.io/token",
@@ -105,8 +151,27 @@ mod tests {
         });
         change(&mut secret);
         BootstrapTokens::new(Fake::with(&[(SECRETS, secret)]))
-            .user(token)
-            .await
+    }
+
+    #[tokio::test]
+    async fn a_single_use_token_has_its_extra_groups_only_for_the_first_claim() {
+        let tokens =
+            tokens(|secret| secret["data"][BOOTSTRAP_SINGLE_USE] = BASE64.encode("true").into());
+        for (token, expected) in [
+            (TOKEN.to_owned(), Some(false)),
+            ("abc123.0123456789abcdee:wrong-secret".to_owned(), None),
+            (format!("{TOKEN}:first"), Some(true)),
+            (format!("{TOKEN}:second"), None),
+            (format!("{TOKEN}:"), Some(false)),
+            (format!("{TOKEN}:first"), Some(true)),
+        ] {
+            let user = tokens.user(&token).await;
+            assert_eq!(
+                user.map(|it| it.in_group("system:bootstrappers:a-b")),
+                expected,
+                "{token}"
+            );
+        }
     }
 
     #[tokio::test]

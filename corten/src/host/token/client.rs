@@ -28,6 +28,8 @@ const CLOCK_SKEW_MAX_SECONDS: u64 = 60;
 /// A client that authenticates with a bootstrap token.
 pub(crate) struct BootstrapClient {
     token: JoinToken,
+    /// What follows the token in the header: a colon and the claim of a single-use token, or nothing.
+    claim: String,
     tls: Arc<rustls::ClientConfig>,
     /// Counts failed requests; modulo the number of servers it selects the one in use.
     failures: AtomicUsize,
@@ -49,9 +51,18 @@ impl BootstrapClient {
             .with_no_client_auth();
         Ok(Self {
             token: token.clone(),
+            claim: String::new(),
             tls: Arc::new(tls),
             failures: AtomicUsize::new(0),
         })
+    }
+
+    /// From its next request on, the token works for nobody who lacks `claim`.
+    pub(super) fn claiming(self, claim: &str) -> Self {
+        Self {
+            claim: format!(":{claim}"),
+            ..self
+        }
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
@@ -103,7 +114,10 @@ impl BootstrapClient {
             .uri(url)
             .header(
                 header::AUTHORIZATION,
-                format!("Bearer {}.{}", self.token.id, self.token.secret),
+                format!(
+                    "Bearer {}.{}{}",
+                    self.token.id, self.token.secret, self.claim
+                ),
             )
             .header(header::CONTENT_TYPE, "application/json")
             .body(body.clone())?;

@@ -1,16 +1,14 @@
 //! How a joining server gets the cluster's keys: in the Secret `corten-join-<token ID>`, encrypted with AES-256-GCM.
 //!
-//! The bootstrap token's Secret owns it, so both go when the token is used, revoked or expired. Invariant: of several hosts
-//! that run `corten join` with one token, only the first to claim the Secret proceeds.
+//! The bootstrap token's Secret owns it, so both go when the token is used, revoked or expired. Invariant: the API
+//! server shows it only to the first host that claims the token.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use corten_base::pki::{write_private, write_public};
 use corten_client::Client;
-use http::Method;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
@@ -20,10 +18,8 @@ use super::{BootstrapClient, JoinToken};
 use crate::cluster::Member;
 use crate::cluster::pki::SHARED_FILES;
 use crate::host::config::{ClusterConfig, Installation};
+use crate::host::layout::Layout;
 use crate::host::seed::{self, NAMESPACE};
-
-/// Annotation with the address of the host that uses the token.
-const CLAIMED_BY: &str = "corten.dev/claimed-by";
 
 /// What every server has.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +51,7 @@ impl ClusterKeys {
     }
 }
 
-/// Creates the Secret and lets only the token's user read and claim it. `owner` is the bootstrap token's Secret.
+/// Creates the Secret and lets only the token's claimant read it. `owner` is the bootstrap token's Secret.
 pub(super) async fn publish(
     client: &Client,
     installation: &Installation,
@@ -75,13 +71,8 @@ pub(super) async fn publish(
     let name = secret_name(token);
     let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": owner.metadata.name, "uid": owner.metadata.uid});
     let metadata = json!({"namespace": NAMESPACE, "name": name, "ownerReferences": [owner]});
-    let rule = json!({"apiGroups": [""], "resources": ["secrets"], "resourceNames": [name], "verbs": ["get", "update"]});
-    let [role, binding] = seed::grant(
-        &metadata,
-        &rule,
-        "User",
-        &format!("system:bootstrap:{}", token.id),
-    );
+    let rule = json!({"apiGroups": [""], "resources": ["secrets"], "resourceNames": [name], "verbs": ["get"]});
+    let [role, binding] = seed::grant(&metadata, &rule, "Group", &token.claimants());
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"keys": encrypted}});
     for object in [role, binding, secret] {
         seed::apply_object(client, object).await?;
@@ -89,37 +80,28 @@ pub(super) async fn publish(
     Ok(())
 }
 
-/// Claims the token for the host with this address and returns the keys. The same host may repeat it.
-pub(crate) async fn claim(
-    client: &BootstrapClient,
-    token: &JoinToken,
-    ip: IpAddr,
-) -> Result<ClusterKeys> {
+/// Claims the token for this host and returns the keys. The host may repeat that until it reboots.
+pub(crate) async fn claim(token: &JoinToken, layout: &Layout) -> Result<ClusterKeys> {
+    // It is saved first, because the server may record it and the response be lost.
+    let file = layout.run_dir().join("join-claim");
+    if !file.exists() {
+        write_private(&file, &format!("{:032x}", rand::random::<u128>()))?;
+    }
+    let client = BootstrapClient::new(token)?.claiming(&std::fs::read_to_string(&file)?);
     let path = format!(
         "/api/v1/namespaces/{NAMESPACE}/secrets/{}",
         secret_name(token)
     );
-    let mut secret: Secret = client.get(&path).await?;
+    let secret: Secret = client.get(&path).await?;
     let encrypted = secret
         .data
         .as_ref()
         .and_then(|data| data.get("keys"))
         .context("the token's Secret has no keys")?;
-    let keys = serde_json::from_slice(&decrypt(token, encrypted.0.clone())?)?;
-    let annotations = secret.metadata.annotations.get_or_insert_default();
-    let claimant = annotations
-        .entry(CLAIMED_BY.to_owned())
-        .or_insert_with(|| ip.to_string());
-    ensure!(
-        *claimant == ip.to_string(),
-        "the token is already used by {claimant}; each server needs its own"
-    );
-    // The update carries the resourceVersion, so a concurrent claim conflicts.
-    client
-        .write(Method::PUT, &path, &secret)
-        .await
-        .context("cannot claim the token")?;
-    Ok(keys)
+    Ok(serde_json::from_slice(&decrypt(
+        token,
+        encrypted.0.clone(),
+    )?)?)
 }
 
 fn secret_name(token: &JoinToken) -> String {

@@ -15,7 +15,7 @@ use crate::cluster::{ports, url};
 use crate::daemon::members::LEARNER_TIMEOUT;
 use crate::host::certificates;
 use crate::host::config::{HostConfig, Installation, Stage};
-use crate::host::token::{self, BootstrapClient, JoinToken, keys};
+use crate::host::token::{self, JoinToken, keys};
 use crate::install::{self, Progress, STEP_TIMEOUT, retry};
 
 /// Time for a new member to receive the store's data.
@@ -24,11 +24,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Fetches the keys and checks that this host can become a member. Changes no membership.
 pub(super) async fn enroll(
     installation: &mut Installation,
-    client: &BootstrapClient,
     token: &JoinToken,
     replace: Option<&str>,
 ) -> Result<()> {
-    let keys = keys::claim(client, token, installation.host.ip).await?;
+    let keys = keys::claim(token, &installation.layout).await?;
     // The published settings are a ConfigMap, whose writers must not choose where a server sends its backups.
     installation.cluster = keys.settings.clone();
     super::begin_enrolling(installation)?;
