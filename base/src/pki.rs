@@ -109,15 +109,7 @@ impl Authority {
             source,
         };
         let key = KeyPair::generate().map_err(fail)?;
-        let mut params = CertificateParams::default();
-        params.distinguished_name = common_name_only(common_name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![
-            KeyUsagePurpose::DigitalSignature,
-            KeyUsagePurpose::KeyCertSign,
-            KeyUsagePurpose::CrlSign,
-        ];
-        set_validity(&mut params, CA_VALIDITY);
+        let params = ca_params(common_name);
         let cert = params.self_signed(&key).map_err(fail)?;
         let (cert_pem, key_pem) = (cert.pem(), key.serialize_pem());
         Ok(Self {
@@ -127,19 +119,38 @@ impl Authority {
         })
     }
 
+    /// Makes the authority that replaces this one. The second value is its cross-certificate in PEM: with that in a chain,
+    /// a peer that trusts only this authority accepts the successor's certificates.
+    pub fn create_successor(&self, common_name: &str) -> Result<(Self, String), PkiError> {
+        let successor = Self::create(common_name)?;
+        let mut params = ca_params(common_name);
+        params.use_authority_key_identifier_extension = true;
+        let cross = params.signed_by(successor.issuer.key(), &self.issuer);
+        let cross = cross.map_err(|source| PkiError::Make {
+            name: common_name.to_owned(),
+            source,
+        })?;
+        Ok((successor, cross.pem()))
+    }
+
     /// Reads `<dir>/<name>.crt` and `<dir>/<name>.key`.
     pub fn load(dir: &Path, name: &str) -> Result<Self, PkiError> {
         let at = |ending: &str| dir.join(format!("{name}.{ending}"));
         Self::read(&at("crt"), &at("key"))
     }
 
-    /// A CA from its certificate and key in PEM; `name` identifies it in errors.
+    /// A CA from its certificate and key in PEM; `name` identifies it in errors. Of a bundle it takes the key's certificate,
+    /// so that replacing the key alone switches from one CA to the next.
     pub fn from_pem(name: String, cert_pem: String, key_pem: String) -> Result<Self, PkiError> {
         let make = || {
             let key = KeyPair::from_pem(&key_pem)?;
-            Issuer::from_ca_cert_pem(&cert_pem, key)
+            let mut certificates = cert_pem.split_inclusive("-----END CERTIFICATE-----\n");
+            let own = certificates
+                .find(|it| certifies(it, &key))
+                .unwrap_or(&cert_pem);
+            Ok((Issuer::from_ca_cert_pem(own, key)?, own.to_owned()))
         };
-        let issuer = make().map_err(|source| PkiError::Make { name, source })?;
+        let (issuer, cert_pem) = make().map_err(|source| PkiError::Make { name, source })?;
         Ok(Self {
             issuer,
             cert_pem,
@@ -226,6 +237,26 @@ pub fn write_public(path: &Path, text: &str) -> Result<(), PkiError> {
     write(path, text, 0o644)
 }
 
+fn ca_params(common_name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = common_name_only(common_name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![
+        KeyUsagePurpose::DigitalSignature,
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+    ];
+    set_validity(&mut params, CA_VALIDITY);
+    params
+}
+
+fn certifies(cert_pem: &str, key: &KeyPair) -> bool {
+    x509_parser::pem::parse_x509_pem(cert_pem.as_bytes()).is_ok_and(|(_, pem)| {
+        pem.parse_x509()
+            .is_ok_and(|it| *it.public_key().subject_public_key.data == *key.public_key_raw())
+    })
+}
+
 fn common_name_only(common_name: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
@@ -263,7 +294,9 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
             .open(&aside)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(&aside, path)
+        std::fs::rename(&aside, path)?;
+        // Otherwise a power loss could undo this write and keep a later one, such as the note that it was done.
+        std::fs::File::open(path.with_file_name("."))?.sync_all()
     };
     write_all().map_err(fail)
 }

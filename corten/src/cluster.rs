@@ -3,6 +3,7 @@
 
 pub mod backup;
 pub mod certificates;
+pub(crate) mod encryption;
 pub(crate) mod https;
 pub(crate) mod identities;
 pub mod membership;

@@ -98,6 +98,11 @@ fn start_tasks(context: &Context) {
         TaskKind::Critical,
         crate::upgrade::run(context.clone()),
     );
+    spawn(
+        "rotation",
+        TaskKind::Critical,
+        Box::pin(crate::rotation::follow(context.clone())),
+    );
     if context.installation.host.has_kubelet {
         spawn(
             "pod-network",
@@ -142,7 +147,13 @@ async fn catch_up(context: Context) {
     while installation.is_server()
         && tick(std::time::Duration::from_secs(60), &context.shutdown).await
     {
-        match seed::dns(&context.client, &installation.cluster.networks).await {
+        let seeded = async {
+            for object in seed::rotation_readers() {
+                seed::apply_object(&context.client, object).await?;
+            }
+            seed::dns(&context.client, &installation.cluster.networks).await
+        };
+        match seeded.await {
             Ok(()) => return,
             Err(error) => tracing::debug!("{error:#}"),
         }

@@ -11,6 +11,7 @@ pub mod join;
 pub mod member;
 mod preflight;
 pub mod reset;
+pub mod rotate;
 
 use std::fs::File;
 use std::net::IpAddr;

@@ -6,13 +6,14 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! install  `init`, `join`, `reset`, and the operator's commands on a host
-//! daemon   `corten host`: certificates, membership, virtual IP, backups
-//! dev      `up` and `lab`: clusters on one machine
-//! hosted   the pods of the Helm chart
-//! upgrade  rolling upgrades
-//! host     one machine: its files, units, releases and join token
-//! cluster  what a cluster is: roles, their settings, certificates, members
+//! install   `init`, `join`, `reset`, and the operator's commands on a host
+//! daemon    `corten host`: certificates, membership, virtual IP, backups
+//! dev       `up` and `lab`: clusters on one machine
+//! hosted    the pods of the Helm chart
+//! rotation  replaces the CAs and the service account key
+//! upgrade   rolling upgrades
+//! host      one machine: its files, units, releases and join token
+//! cluster   what a cluster is: roles, their settings, certificates, members
 //! ```
 
 pub mod cluster;
@@ -21,4 +22,5 @@ pub mod dev;
 pub mod host;
 pub mod hosted;
 pub mod install;
+pub mod rotation;
 pub mod upgrade;

@@ -17,7 +17,7 @@ pub mod plan;
 
 mod coordinator;
 pub mod executor;
-mod gates;
+pub(crate) mod gates;
 pub mod objects;
 mod reporter;
 
@@ -41,7 +41,7 @@ pub async fn run(context: Context) {
 }
 
 /// Logs the failure of a loop's iteration, unless the previous one failed in the same way.
-fn log_new_failure(last: &mut String, result: anyhow::Result<()>, what: &str) {
+pub(crate) fn log_new_failure(last: &mut String, result: anyhow::Result<()>, what: &str) {
     let error = result
         .err()
         .map_or_else(String::new, |error| format!("{error:#}"));

@@ -3,6 +3,7 @@
 
 mod certificates;
 mod refusals;
+mod rotation;
 mod vip;
 
 use std::io::{BufRead, BufReader, Write};

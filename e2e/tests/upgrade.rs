@@ -4,7 +4,7 @@
 //! and needs an otherwise idle machine.
 
 mod kinds;
-mod load;
+pub(crate) mod load;
 mod releases;
 mod workload;
 

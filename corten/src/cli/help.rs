@@ -11,7 +11,7 @@ const GROUPS: [(&str, &str); 6] = [
     ),
     (
         "Operate it",
-        "host member encryption stage upgrade release debug",
+        "host member certificates encryption stage upgrade release debug",
     ),
     ("Back up and recover", "backup restore recover-quorum"),
     ("Try it on one machine", "up down lab bench"),

@@ -1,4 +1,4 @@
-//! The verbs for installed hosts: init, join, reset, token, member, encryption and host. Flags and printing only.
+//! The verbs for installed hosts: init, join, reset, token, member, encryption, certificates and host. Flags and printing only.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use corten::host::config::{Installation, Kind};
 use corten::host::layout::Layout;
 use corten::host::units::Unit;
 use corten::host::{self, certificates, probe, releases, render, token};
-use corten::install::{check, encryption, init, join, member, reset};
+use corten::install::{check, encryption, init, join, member, reset, rotate};
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 
@@ -48,6 +48,13 @@ pub(super) enum Subcommands {
         layout: Layout,
         #[command(subcommand)]
         subcommand: EncryptionSubcommands,
+    },
+    /// Replace the cluster's CAs and its service account key, on a server.
+    Certificates {
+        #[command(flatten)]
+        layout: Layout,
+        #[command(subcommand)]
+        subcommand: CertificateSubcommands,
     },
     /// Inspect, start and stop this host's processes; without a subcommand, run the host daemon.
     Host {
@@ -97,6 +104,12 @@ pub(super) enum EncryptionSubcommands {
     Status,
     /// Give all servers a new key, and encrypt all Secrets with it. Nothing restarts.
     Rotate,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CertificateSubcommands {
+    /// Give all hosts and pods new certificates and tokens, then stop accepting the old ones. No container restarts.
+    Rotate(rotate::Options),
 }
 
 #[derive(Debug, Subcommand)]
@@ -170,6 +183,10 @@ impl Subcommands {
                     }
                 }
             }
+            Self::Certificates {
+                layout,
+                subcommand: CertificateSubcommands::Rotate(options),
+            } => Box::pin(rotate::run(&server(&layout)?, &options, &progress)).await,
             Self::Host { layout, subcommand } => {
                 let installation = Installation::load(&layout)?;
                 host::require_root()?;

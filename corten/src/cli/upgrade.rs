@@ -7,10 +7,12 @@ use anyhow::{Context, Result, bail, ensure};
 use corten::host::config::Installation;
 use corten::host::layout::Layout;
 use corten::host::release::Version;
+use corten::host::seed::ROTATION_CONFIG_MAP;
 use corten::upgrade::objects::{self, Record};
 use corten::upgrade::plan;
 use corten::upgrade::state::{Host, ORDER, Phase, Status};
 use corten_client::Client;
+use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -75,6 +77,12 @@ impl Upgrade {
         if self.subcommand == Some(Subcommands::Status) {
             return print_status(&client).await;
         }
+        let rotation = client.get_opt::<ConfigMap>(objects::NAMESPACE, ROTATION_CONFIG_MAP);
+        // Both restart the roles of servers, each one at a time.
+        ensure!(
+            self.release.is_none() || rotation.await?.is_none(),
+            "the CAs are being replaced; finish that with `corten certificates rotate`"
+        );
         let began = Instant::now();
         loop {
             let mut record = Record::load(&client).await?;

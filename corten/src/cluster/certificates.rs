@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use corten_api::kinds::certificates::pem::encode_certificate;
 use corten_base::pki::{BACKDATE, CertRequest};
 use corten_base::tls::peer_identity;
 use jiff::Timestamp;
@@ -18,14 +19,27 @@ pub fn renewal_reason(
     wanted: &CertRequest,
     now: Timestamp,
 ) -> Option<&'static str> {
-    let signed = || {
-        let (leaf, ca) = (der(cert_pem)?, der(ca_pem)?);
+    renewal_reason_without_ca(cert_pem, wanted, now)
+        .or_else(|| (!is_signed_by(cert_pem, ca_pem)).then_some("another CA signed it"))
+}
+
+/// Whether one of the CAs in `bundle` has signed the first certificate in `cert_pem`. Validity periods are not checked.
+pub fn is_signed_by(cert_pem: &str, bundle: &str) -> bool {
+    let signed = |ca: CertificateDer<'_>| {
+        let leaf = der(cert_pem)?;
         let (_, leaf) = parse_x509_certificate(&leaf).ok()?;
         let (_, ca) = parse_x509_certificate(&ca).ok()?;
         leaf.verify_signature(Some(ca.public_key())).ok()
     };
-    renewal_reason_without_ca(cert_pem, wanted, now)
-        .or_else(|| signed().is_none().then_some("another CA signed it"))
+    CertificateDer::pem_slice_iter(bundle.as_bytes())
+        .flatten()
+        .any(|ca| signed(ca).is_some())
+}
+
+/// The certificates of a bundle, each in PEM with the same line breaks, so that equal ones have equal texts.
+pub fn split(bundle: &str) -> Vec<String> {
+    let all = CertificateDer::pem_slice_iter(bundle.as_bytes()).flatten();
+    all.map(|der| encode_certificate(&der)).collect()
 }
 
 /// As [`renewal_reason`], for a holder that does not have the signer's certificate.

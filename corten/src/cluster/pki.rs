@@ -12,12 +12,17 @@ use jiff::Timestamp;
 use rand::RngCore;
 
 use super::certificates::renewal_reason;
-use super::identities::{self, CA, FRONT_PROXY_CA, Identity, NODE_CA, STORE_CA};
+use super::identities::{self, APISERVER, CA, FRONT_PROXY_CA, Identity, NODE_CA, STORE_CA};
 
 /// The file of the key that signs service account tokens.
 pub(crate) const SERVICE_ACCOUNT_KEY: &str = "service-account.key";
 /// The file of the key that encrypts Secrets in the store.
 pub(crate) const ENCRYPTION_KEY: &str = "encryption.key";
+/// The file with the cross-certificates of the cluster CA and of those before it, the newest first. The API server sends
+/// them, so clients that have read only an earlier CA, such as long-running pods, still verify it.
+pub(crate) const CA_CHAIN: &str = "ca.chain";
+/// The file with the old and the new key of service account tokens. It exists only during a rotation.
+pub(crate) const SERVICE_ACCOUNT_KEYS: &str = "rotation/service-account.keys";
 /// The files that all servers of a cluster share; everything else is issued from them.
 pub(crate) const SHARED_FILES: [&str; 9] = [
     "ca.crt",
@@ -159,17 +164,25 @@ impl Pki {
             ca,
             mut request,
         } = identity;
-        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+        let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
         let current = read(&files.cert);
         let unpaired = check_pair(current.as_bytes(), read(&files.key).as_bytes()).is_err();
-        let reason = renewal_reason(&current, &read(&files.ca), &request, Timestamp::now());
+        // During a rotation the CA's file has two certificates, and the key says which of them signs.
+        let authority = Authority::load(&self.dir, ca);
+        let signer = authority
+            .as_ref()
+            .map_or_else(|_| read(&files.ca), |it| it.cert_pem().to_owned());
+        let reason = renewal_reason(&current, &signer, &request, Timestamp::now());
         let Some(reason) = reason.or(unpaired.then_some("its key is missing")) else {
             return Ok(());
         };
         request.valid_for = self.lifetime;
-        let authority = Authority::load(&self.dir, ca)?;
+        let authority = authority?;
         if self.combined {
-            let issued = authority.issue(&request)?;
+            let mut issued = authority.issue(&request)?;
+            if file == APISERVER {
+                issued.cert_pem += &read(&self.path(CA_CHAIN));
+            }
             write_private(&files.cert, &(issued.cert_pem + &issued.key_pem))?;
         } else {
             authority.issue_to_files(&request, &files.cert, &files.key)?;
@@ -212,13 +225,13 @@ pub fn user_kubeconfig(
         valid_for,
         ..super::identities::admin().request
     };
-    let authority = Authority::load(dir, CA)?;
-    let issued = authority.issue(&request)?;
+    let issued = Authority::load(dir, CA)?.issue(&request)?;
+    let trusted = std::fs::read_to_string(dir.join(format!("{CA}.crt")))?;
     kubeconfig_of(
         server,
         "corten",
         user,
-        [authority.cert_pem(), &issued.cert_pem, &issued.key_pem],
+        [&trusted, &issued.cert_pem, &issued.key_pem],
     )
 }
 

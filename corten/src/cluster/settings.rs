@@ -4,7 +4,7 @@
 use corten_apiserver::config::FrontProxy;
 
 use super::identities::{self, APISERVER, CA, NODE_CA, STORE_MEMBER};
-use super::pki::{ENCRYPTION_KEY, Pki, SERVICE_ACCOUNT_KEY};
+use super::pki::{ENCRYPTION_KEY, Pki, SERVICE_ACCOUNT_KEY, SERVICE_ACCOUNT_KEYS};
 use super::{Networks, Part};
 
 /// A member whose certificate has the file name `certificate`.
@@ -40,6 +40,9 @@ pub(crate) fn apiserver(pki: &Pki, networks: &Networks) -> corten_apiserver::Con
         kubelet_client_key: Some(nodes.key),
         front_proxy: FrontProxy::of(pki.files_of(&identities::front_proxy())),
         service_account_signing_key_file: Some(pki.path(SERVICE_ACCOUNT_KEY)),
+        service_account_key_file: Vec::from_iter(
+            Some(pki.path(SERVICE_ACCOUNT_KEYS)).filter(|it| it.exists()),
+        ),
         service_cluster_ip_range: Some(networks.services),
         ingress_class: Some(networks.runs(Part::Ingress)),
         encryption_key_file: Some(pki.path(ENCRYPTION_KEY)),

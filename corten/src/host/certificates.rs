@@ -19,7 +19,7 @@ use self::request::Api;
 use super::config::Installation;
 use super::context::Context;
 use super::tick;
-use crate::cluster::certificates::{expiry, renewal_reason_without_ca};
+use crate::cluster::certificates::{expiry, renewal_reason, renewal_reason_without_ca};
 use crate::cluster::identities::{self, Identity, SUPER_ADMIN};
 use crate::cluster::{pki, ports, url};
 
@@ -46,7 +46,7 @@ pub(crate) async fn run(context: Context) {
         let outcome = if installation.is_server() {
             issue(&installation)
         } else {
-            renew_node(&installation, &context.client).await
+            renew_node(&installation, &context.client, None).await
         };
         let outcome = outcome.map_err(|error| format!("{error:#}"));
         if let Err(error) = &outcome {
@@ -129,8 +129,13 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
     Ok(())
 }
 
-/// On a worker: requests each of the node's two certificates that is missing, due or different.
-pub(crate) async fn renew_node(installation: &Installation, client: &Client) -> Result<()> {
+/// On a worker: requests each of the node's two certificates that is missing, due or different. With `signers`, also each
+/// that none of these CAs has signed.
+pub(crate) async fn renew_node(
+    installation: &Installation,
+    client: &Client,
+    signers: Option<&str>,
+) -> Result<()> {
     let host = &installation.host;
     for Identity {
         file,
@@ -143,7 +148,11 @@ pub(crate) async fn renew_node(installation: &Installation, client: &Client) -> 
         let name = file.as_str();
         let path = installation.pki().tls(name).cert;
         let current = std::fs::read_to_string(&path).unwrap_or_default();
-        if let Some(reason) = renewal_reason_without_ca(&current, &wanted, Timestamp::now()) {
+        let reason = match signers {
+            Some(signers) => renewal_reason(&current, signers, &wanted, Timestamp::now()),
+            None => renewal_reason_without_ca(&current, &wanted, Timestamp::now()),
+        };
+        if let Some(reason) = reason {
             let pem = Box::pin(request::obtain(Api::Node(client), &wanted))
                 .await
                 .with_context(|| file.clone())?;
@@ -157,7 +166,6 @@ pub(crate) async fn renew_node(installation: &Installation, client: &Client) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::certificates::renewal_reason;
 
     fn server(dir: &tempfile::TempDir) -> Installation {
         let installation = Installation::example(dir.path());

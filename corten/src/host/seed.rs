@@ -20,6 +20,8 @@ pub const JOINING_NODES: &str = "system:bootstrappers:corten:nodes";
 pub const CONFIG_MAP: &str = "corten-cluster";
 /// Its key with the text of the file.
 pub const CONFIG_KEY: &str = "cluster.toml";
+/// The ConfigMap that exists while the CAs are being replaced.
+pub const ROTATION_CONFIG_MAP: &str = "corten-rotation";
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -107,7 +109,19 @@ fn objects() -> Vec<Value> {
     let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [upgrade], "verbs": ["get", "list", "watch"]});
     let metadata = json!({"namespace": NAMESPACE, "name": "corten:upgrade"});
     objects.extend(grant(&metadata, &watch, "Group", "system:nodes"));
+    objects.extend(rotation_readers());
     objects
+}
+
+/// Lets workers follow a rotation of the CAs.
+pub(crate) fn rotation_readers() -> [Value; 2] {
+    let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [ROTATION_CONFIG_MAP], "verbs": ["get", "list", "watch"]});
+    grant(
+        &json!({"namespace": NAMESPACE, "name": "corten:rotation"}),
+        &watch,
+        "Group",
+        "system:nodes",
+    )
 }
 
 fn cluster_binding(name: &str, role: &str, group: &str) -> Value {

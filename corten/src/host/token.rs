@@ -10,7 +10,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corten_api::rules::keys::{
@@ -19,7 +19,7 @@ use corten_api::rules::keys::{
 use corten_client::Client;
 use corten_client::options::{DeleteOptions, ListOptions};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -172,6 +172,17 @@ pub async fn create(
     let token = JoinToken::generate(servers, &ca_pem, kind);
     let secret = token.register(&client, ttl, node).await?;
     if kind == Kind::Server {
+        // After the token is stored, so that of it and a rotation that starts now, at least one sees the other.
+        if client
+            .get_opt::<ConfigMap>(NAMESPACE, seed::ROTATION_CONFIG_MAP)
+            .await?
+            .is_some()
+        {
+            delete(&client, &token.id).await?;
+            bail!(
+                "the CAs are being replaced; finish that with `corten certificates rotate` before a server joins"
+            );
+        }
         keys::publish(&client, installation, &token, &secret).await?;
     }
     Ok(token)

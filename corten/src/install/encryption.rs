@@ -82,7 +82,10 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
 }
 
 /// A server token holds a copy of the key file, so a server that joins with an older token would lack the new key.
-async fn refuse_joining_servers(installation: &Installation, known: &[Member]) -> Result<()> {
+pub(super) async fn refuse_joining_servers(
+    installation: &Installation,
+    known: &[Member],
+) -> Result<()> {
     for [id, kind, ..] in token::list(&installation.client()?).await? {
         ensure!(
             kind != "server",

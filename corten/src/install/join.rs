@@ -16,13 +16,14 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::json;
 
 use super::{HostOptions, Progress, STEP_TIMEOUT, preflight, retry};
-use crate::cluster::certificates::expiry;
-use crate::cluster::identities::{self, NODE_CLIENT};
+use crate::cluster::certificates::{expiry, is_signed_by};
+use crate::cluster::identities::{self, NODE_CLIENT, NODE_SERVING};
 use crate::host::certificates;
 use crate::host::certificates::request::{self, Api};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
 use crate::host::seed::{CONFIG_KEY, CONFIG_MAP, NAMESPACE};
 use crate::host::token::{BootstrapClient, JoinToken};
+use crate::rotation::Journal;
 
 /// The flags of `corten join`.
 #[derive(Clone, Debug, clap::Args)]
@@ -40,8 +41,8 @@ pub struct Options {
     host: HostOptions,
 }
 
-/// Joins, or continues an interrupted run. Returns when the node is Ready. On a worker whose certificate has expired it
-/// obtains a new one, and it learns the addresses of the token's servers.
+/// Joins, or continues an interrupted run. Returns when the node is Ready. On a worker whose certificate has expired, or
+/// that has missed a rotation of the CAs, it obtains a new one, and it learns the addresses of the token's servers.
 pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     let token = read_token(options)?;
     let layout = &options.host.layout;
@@ -158,11 +159,11 @@ async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
     );
     let files = installation.pki().tls(NODE_CLIENT);
     ensure!(
-        std::fs::read_to_string(&files.ca)? == token.ca_pem
-            && installation.host.kind == token.kind(),
+        installation.host.kind == token.kind()
+            && is_same_cluster(token, std::fs::read_to_string(&files.ca)?).await,
         "this host already belongs to another cluster, or joined with the other kind of token; run `corten reset` first"
     );
-    let expires = expiry(&std::fs::read_to_string(&files.cert).unwrap_or_default());
+    let current = std::fs::read_to_string(&files.cert).unwrap_or_default();
     if installation.is_server() {
         certificates::issue(&installation)?;
         return Ok(installation);
@@ -179,11 +180,32 @@ async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
         installation.host.servers.clone_from(&token.servers);
         installation.advance(installation.host.stage)?;
     }
-    if expires.is_none_or(|at| at <= Timestamp::now()) {
+    let has_missed_rotation = !is_signed_by(&current, &token.ca_pem);
+    if has_missed_rotation || expiry(&current).is_none_or(|at| at <= Timestamp::now()) {
         let pem = client_certificate(&installation, &BootstrapClient::new(token)?).await?;
+        if has_missed_rotation {
+            Journal::remove(&installation.pki())?;
+            write_public(&files.ca, &token.ca_pem)?;
+            // Without a certificate in it, the next step requests one from the new CA.
+            write_private(&installation.pki().tls(NODE_SERVING).cert, "")?;
+        }
         write_private(&files.cert, &pem)?;
     }
     Ok(installation)
+}
+
+/// After a rotation the token has another CA, but its servers still prove that they descend from the one in `trusted`.
+async fn is_same_cluster(token: &JoinToken, trusted: String) -> bool {
+    let with_own_ca = JoinToken {
+        ca_pem: trusted,
+        ..token.clone()
+    };
+    let ask = async || {
+        BootstrapClient::new(&with_own_ca)?
+            .get::<serde_json::Value>("/version")
+            .await
+    };
+    with_own_ca.ca_pem == token.ca_pem || ask().await.is_ok()
 }
 
 async fn client_certificate(
@@ -216,7 +238,7 @@ async fn register_node(installation: &Installation) -> Result<()> {
             }
             created => created?,
         };
-        certificates::renew_node(installation, &client).await
+        certificates::renew_node(installation, &client, None).await
     };
     retry(STEP_TIMEOUT, register)
         .await

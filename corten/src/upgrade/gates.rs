@@ -115,6 +115,30 @@ pub(super) async fn started(
     }
 }
 
+/// Restarts a role on its present release once that is safe, and waits until it is healthy. Each wait lasts up to `timeout`.
+pub(crate) async fn restart(
+    installation: &Installation,
+    role: Role,
+    timeout: Duration,
+) -> Result<()> {
+    let unit = Unit::from(role);
+    let version = crate::host::releases::active(&installation.layout, unit)?.parse()?;
+    // A role with invalid overrides would stop and not come back.
+    crate::host::render::render(installation, role)?;
+    let step = Step {
+        id: String::new(),
+        unit: unit.name().to_owned(),
+        hosts: Vec::new(),
+        version,
+        backup: false,
+        min_ready: Duration::ZERO,
+        ready_timeout: timeout,
+    };
+    let survivors = before(installation, unit, &step).await?;
+    installation.units().restart(unit).await?;
+    after(installation, unit, &step, &survivors).await
+}
+
 async fn stays_healthy(
     installation: &Installation,
     unit: Unit,

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use corten_base::pki::{write_private, write_public};
 use corten_client::Client;
 use k8s_openapi::ByteString;
@@ -15,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{BootstrapClient, JoinToken};
-use crate::cluster::Member;
-use crate::cluster::pki::SHARED_FILES;
+use crate::cluster::pki::{CA_CHAIN, SHARED_FILES};
+use crate::cluster::{Member, encryption};
 use crate::host::config::{ClusterConfig, Installation};
 use crate::host::layout::Layout;
 use crate::host::seed::{self, NAMESPACE};
@@ -47,6 +46,9 @@ impl ClusterKeys {
             };
             write(&installation.pki().path(name), text)?;
         }
+        if let Some(chain) = self.files.get(CA_CHAIN) {
+            write_public(&installation.pki().path(CA_CHAIN), chain)?;
+        }
         installation.save_members(&self.members)
     }
 }
@@ -67,7 +69,14 @@ pub(super) async fn publish(
         let text = std::fs::read_to_string(installation.pki().path(name)).context(name)?;
         keys.files.insert(name.to_owned(), text);
     }
-    let encrypted = ByteString(encrypt(token, serde_json::to_vec(&keys)?)?);
+    if let Ok(chain) = std::fs::read_to_string(installation.pki().path(CA_CHAIN)) {
+        keys.files.insert(CA_CHAIN.to_owned(), chain);
+    }
+    let encrypted = ByteString(encryption::encrypt(
+        key(token)?,
+        &token.id,
+        serde_json::to_vec(&keys)?,
+    )?);
     let name = secret_name(token);
     let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": owner.metadata.name, "uid": owner.metadata.uid});
     let metadata = json!({"namespace": NAMESPACE, "name": name, "ownerReferences": [owner]});
@@ -98,59 +107,15 @@ pub(crate) async fn claim(token: &JoinToken, layout: &Layout) -> Result<ClusterK
         .as_ref()
         .and_then(|data| data.get("keys"))
         .context("the token's Secret has no keys")?;
-    Ok(serde_json::from_slice(&decrypt(
-        token,
-        encrypted.0.clone(),
-    )?)?)
+    let keys = encryption::decrypt(key(token)?, &token.id, encrypted.0.clone());
+    let keys = keys.context("the token does not decrypt the cluster's keys; copy it again")?;
+    Ok(serde_json::from_slice(&keys)?)
 }
 
 fn secret_name(token: &JoinToken) -> String {
     format!("corten-join-{}", token.id)
 }
 
-fn cipher(token: &JoinToken) -> Result<RandomizedNonceKey> {
-    Ok(RandomizedNonceKey::new(
-        &AES_256_GCM,
-        &token.key.context("this is not a server token")?,
-    )?)
-}
-
-/// Returns nonce, ciphertext and tag.
-fn encrypt(token: &JoinToken, mut data: Vec<u8>) -> Result<Vec<u8>> {
-    let nonce = cipher(token)?.seal_in_place_append_tag(Aad::from(&token.id), &mut data)?;
-    Ok([&nonce.as_ref()[..], &data].concat())
-}
-
-fn decrypt(token: &JoinToken, mut data: Vec<u8>) -> Result<Vec<u8>> {
-    let (nonce, ciphertext) = data
-        .split_at_mut_checked(NONCE_LEN)
-        .context("the encrypted keys are truncated")?;
-    let plain = cipher(token)?.open_in_place(
-        Nonce::try_assume_unique_for_key(nonce)?,
-        Aad::from(&token.id),
-        ciphertext,
-    );
-    Ok(plain
-        .ok()
-        .context("the token does not decrypt the cluster's keys; copy it again")?
-        .to_vec())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::host::config::Kind;
-
-    #[test]
-    fn only_the_token_decrypts_the_keys() {
-        let mut token = JoinToken::generate(Vec::new(), "", Kind::Server);
-        let encrypted = encrypt(&token, b"private key".to_vec()).unwrap();
-        assert_eq!(decrypt(&token, encrypted.clone()).unwrap(), b"private key");
-        assert!(
-            (0..encrypted.len())
-                .all(|length| decrypt(&token, encrypted[..length].to_vec()).is_err())
-        );
-        token.key = Some([0; 32]);
-        assert!(decrypt(&token, encrypted).is_err());
-    }
+fn key(token: &JoinToken) -> Result<&[u8; 32]> {
+    token.key.as_ref().context("this is not a server token")
 }

@@ -1,0 +1,390 @@
+//! `corten certificates rotate`: takes all hosts through the phases of a rotation, servers one at a time.
+//!
+//! Invariant: it changes nothing unless all hosts are up, and a second run continues the first, on any server.
+
+mod objects;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use corten_api::rules::MetaExt;
+use corten_api::rules::keys::HOST_REPORT;
+use corten_base::shutdown::Shutdown;
+use corten_client::Client;
+use corten_client::cache::{Cache, CacheOptions};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use serde_json::json;
+
+use super::{Progress, STEP_TIMEOUT, encryption, retry};
+use crate::cluster::backup::parse_period;
+use crate::cluster::identities::CA;
+use crate::cluster::membership;
+use crate::host::config::{Installation, is_dns_name};
+use crate::host::is_node_up;
+use crate::host::seed::{self, NAMESPACE, ROTATION_CONFIG_MAP};
+use crate::rotation::Journal;
+use crate::rotation::keys::NewKeys;
+use crate::rotation::record::{KEY, Phase, Report, Rotation};
+use crate::upgrade::objects::Record;
+
+/// Roles look for changed certificate files every 5 s at most.
+const RELOAD_DELAY: Duration = Duration::from_secs(6);
+/// A tenth of the workers take a step together, but no more than this: each restarted agent lists its objects again.
+const BATCH_MAX: usize = 100;
+
+/// The flags of `corten certificates rotate`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Options {
+    /// A worker that is lost or not trusted: its Node is deleted, and it gets no new certificate. Can be repeated.
+    #[arg(long, value_name = "NODE")]
+    revoke: Vec<String>,
+    /// How long old certificates and tokens keep working once all hosts and pods have new ones.
+    #[arg(long, value_name = "TIME", value_parser = parse_period, default_value = "2m")]
+    grace: Duration,
+    /// How long to wait for the hosts of one step.
+    #[arg(long, value_name = "TIME", value_parser = parse_period, default_value = "10m")]
+    timeout: Duration,
+}
+
+struct Driver<'a> {
+    installation: &'a Installation,
+    client: Client,
+    nodes: Cache<Node>,
+    options: &'a Options,
+    progress: Progress<'a>,
+    /// The names of the store's members.
+    servers: Vec<String>,
+    keys: NewKeys,
+    rotation: Rotation,
+    /// The record as this run has last read or written it.
+    stored: Option<String>,
+}
+
+/// Replaces the three CAs, each server's front-proxy CA and the service account key. Returns when the old ones have stopped
+/// working. Fails, with the host and the next step, if a host is down or does not finish a step in time.
+pub async fn run(
+    installation: &Installation,
+    options: &Options,
+    progress: Progress<'_>,
+) -> Result<()> {
+    let shutdown = Shutdown::new();
+    let mut driver = Box::pin(Driver::start(installation, options, progress, &shutdown)).await?;
+    let result = Box::pin(driver.run()).await;
+    shutdown.trigger();
+    result.context("the rotation is not finished; the cluster works meanwhile, and the same command continues it")
+}
+
+impl<'a> Driver<'a> {
+    async fn start(
+        installation: &'a Installation,
+        options: &'a Options,
+        progress: Progress<'a>,
+        shutdown: &Shutdown,
+    ) -> Result<Self> {
+        let client = installation.client()?;
+        let members = retry(STEP_TIMEOUT, async || installation.store().members().await).await?;
+        ensure!(
+            members
+                .iter()
+                .all(|it| !it.is_learner && !it.name.is_empty()),
+            "a server is joining; run this again when it has finished"
+        );
+        let servers = Vec::from_iter(members.iter().map(|it| it.name.clone()));
+        for name in &options.revoke {
+            ensure!(is_dns_name(name), "--revoke needs the name of a node");
+            ensure!(
+                !servers.contains(name),
+                "{name} is a server; run `corten reset` on it, or stop it and run `corten member remove {name}`"
+            );
+        }
+        encryption::refuse_joining_servers(installation, &membership::addresses(&members)).await?;
+        let upgrade = Record::load(&client).await?.status()?;
+        ensure!(
+            upgrade.is_none_or(|it| it.is_finished()),
+            "an upgrade is not final; see `corten upgrade status`"
+        );
+        let nodes = Cache::start(&client, CacheOptions::all(), shutdown);
+        ensure!(
+            nodes.wait_until(STEP_TIMEOUT, Cache::is_synced).await,
+            "cannot list the nodes"
+        );
+        let map = client
+            .get_opt::<ConfigMap>(NAMESPACE, ROTATION_CONFIG_MAP)
+            .await?;
+        let (keys, mut rotation) = resume_or_begin(installation, map.as_ref())?;
+        for name in &options.revoke {
+            rotation.is_exposed |=
+                rotation.revoked.insert(name.clone()) && rotation.phase > Phase::Trust;
+        }
+        rotation.is_exposed |= rotation.keys.keys().any(|it| !servers.contains(it));
+        let stored = map.and_then(|it| it.data?.remove(KEY));
+        let driver = Self {
+            installation,
+            client,
+            nodes,
+            options,
+            progress,
+            servers,
+            keys,
+            rotation,
+            stored,
+        };
+        for name in driver.servers.iter().chain(&driver.workers()) {
+            let is_up = driver.nodes.get("", name).is_some_and(|it| is_node_up(&it));
+            // In a rotation that has begun, a role may be restarting.
+            ensure!(
+                is_up || driver.stored.is_some(),
+                "{name} is not ready, and nothing was changed; {}",
+                driver.way_out(name)
+            );
+        }
+        Ok(driver)
+    }
+
+    async fn run(&mut self) -> Result<()> {
+        self.phases().await?;
+        if self.rotation.is_exposed {
+            (self.progress)(
+                "again",
+                "a host that was removed meanwhile may have the new keys",
+            );
+            let revoked = std::mem::take(&mut self.rotation.revoked);
+            (self.keys, self.rotation) =
+                NewKeys::generate(&self.installation.pki(), Timestamp::now())?;
+            self.rotation.revoked = revoked;
+            self.phases().await?;
+        }
+        let front_proxies =
+            String::from_iter(self.servers.iter().map(|it| self.report(it).front_proxy_ca));
+        retry(STEP_TIMEOUT, async || {
+            objects::finish(&self.client, &self.rotation, &front_proxies).await
+        })
+        .await?;
+        (self.progress)(
+            "done",
+            "the old keys no longer work; copy /etc/corten/pki to your safe place again",
+        );
+        Ok(())
+    }
+
+    async fn phases(&mut self) -> Result<()> {
+        (self.progress)("keys", &format!("rotation {}", self.rotation.id));
+        for object in seed::rotation_readers() {
+            seed::apply_object(&self.client, object).await?;
+        }
+        self.save().await?;
+        // A server token that was made meanwhile has the old keys, and none can be made from now on.
+        let members = retry(STEP_TIMEOUT, async || {
+            self.installation.store().members().await
+        })
+        .await?;
+        encryption::refuse_joining_servers(self.installation, &membership::addresses(&members))
+            .await?;
+        objects::revoke(&self.client, &self.rotation.revoked).await?;
+        self.send_keys().await?;
+        if self.rotation.phase == Phase::Trust {
+            self.phase(Phase::Trust, "trust").await?;
+            objects::delete_join_tokens(&self.client, self.progress).await?;
+            tokio::time::sleep(RELOAD_DELAY).await;
+        }
+        if self.rotation.phase <= Phase::Sign {
+            self.phase(Phase::Sign, "sign").await?;
+        }
+        if self.rotation.phase <= Phase::Renew {
+            self.phase(Phase::Renew, "renew").await?;
+            let seconds = self.options.grace.as_secs();
+            (self.progress)(
+                "grace",
+                &format!(
+                    "in {seconds} s old kubeconfigs stop working; copy {} again",
+                    self.installation.layout.kubeconfig().display()
+                ),
+            );
+            tokio::time::sleep(self.options.grace.max(RELOAD_DELAY)).await;
+            // A token works only while it is in its Secret, so old and new cannot overlap.
+            objects::renew_token_secrets(&self.client, self.progress).await?;
+        }
+        self.phase(Phase::Retire, "retire").await?;
+        // A worker that joins with a token of the last minutes would trust the old CA as well.
+        objects::delete_join_tokens(&self.client, self.progress).await?;
+        self.phase(Phase::Retire, "retire").await
+    }
+
+    async fn send_keys(&mut self) -> Result<()> {
+        let trusted = std::fs::read_to_string(self.installation.pki().authority(CA).0)?;
+        for server in self.servers.clone() {
+            if !self.rotation.keys.contains_key(&server) {
+                ensure!(
+                    self.rotation.phase == Phase::Trust,
+                    "{server} has joined with the old keys; run `corten reset` on it, and let it join afterwards"
+                );
+                self.wait_for(std::slice::from_ref(&server), |it| {
+                    it.exchange_key.is_some()
+                })
+                .await?;
+                let offer = self
+                    .report(&server)
+                    .exchange_key
+                    .context("the server has withdrawn its key")?;
+                let sent = self
+                    .keys
+                    .encrypt_for(&mut self.rotation, &server, &offer, &trusted);
+                sent.with_context(|| {
+                    format!(
+                        "somebody has changed the key in the report of {server}; restart its daemon"
+                    )
+                })?;
+            }
+        }
+        self.save().await
+    }
+
+    /// Returns when no host is left, including those that have joined meanwhile.
+    async fn phase(&mut self, phase: Phase, name: &str) -> Result<()> {
+        loop {
+            let is_due = |host: &String| self.report(host).done < Some(phase);
+            let workers = if phase == Phase::Sign {
+                Vec::new()
+            } else {
+                self.workers()
+            };
+            let batch = (workers.len() / 10).clamp(1, BATCH_MAX);
+            // After an interruption a server may be in the middle of its restarts, and no other one may begin.
+            let unfinished =
+                self.rotation.hosts.iter().find(|it| {
+                    self.rotation.phase == phase && self.servers.contains(it) && is_due(it)
+                });
+            let hosts = match unfinished.or_else(|| self.servers.iter().find(|it| is_due(it))) {
+                Some(server) => vec![server.clone()],
+                None => workers.into_iter().filter(is_due).take(batch).collect(),
+            };
+            if hosts.is_empty() {
+                return Ok(());
+            }
+            (self.rotation.phase, self.rotation.hosts) = (phase, hosts.clone());
+            self.save().await?;
+            self.wait_for(&hosts, |it| it.done >= Some(phase)).await?;
+            (self.progress)(name, &hosts.join(" "));
+        }
+    }
+
+    async fn wait_for(&self, hosts: &[String], holds: impl Fn(&Report) -> bool) -> Result<()> {
+        let (deadline, mut shown) = (Instant::now() + self.options.timeout, BTreeMap::new());
+        let is_due = |host: &&String| {
+            !holds(&self.report(host))
+                && (self.servers.contains(host) || self.nodes.get("", host).is_some())
+        };
+        while let Some(host) = hosts.iter().find(is_due) {
+            // The text is the host's, which may not be trustworthy.
+            let error = self.report(host).error.map(|it| corten_why::printable(&it));
+            if Instant::now() >= deadline {
+                bail!(
+                    "{host}: {}; {}",
+                    error.as_deref().unwrap_or("it has not finished in time"),
+                    self.way_out(host)
+                );
+            }
+            if let Some(error) =
+                error.filter(|it| shown.insert(host, it.clone()).as_ref() != Some(it))
+            {
+                (self.progress)("waiting", &format!("{host}: {error}"));
+            }
+            tokio::time::sleep(super::POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Writes the record, unless somebody else has changed it. A server that this run restarts may lose the response.
+    async fn save(&mut self) -> Result<()> {
+        let text = json!(self.keys.sign(&self.rotation)?).to_string();
+        let write = async || {
+            let mut map = self
+                .client
+                .get_opt::<ConfigMap>(NAMESPACE, ROTATION_CONFIG_MAP)
+                .await?
+                .unwrap_or_default();
+            let found = map
+                .data
+                .get_or_insert_default()
+                .insert(KEY.to_owned(), text.clone());
+            if found != self.stored {
+                return Ok(found.as_ref() == Some(&text));
+            }
+            (map.metadata.namespace, map.metadata.name) = (
+                Some(NAMESPACE.to_owned()),
+                Some(ROTATION_CONFIG_MAP.to_owned()),
+            );
+            match map.metadata.resource_version {
+                Some(_) => self.client.update(&map).await?,
+                None => self.client.create(&map).await?,
+            };
+            Ok(true)
+        };
+        ensure!(
+            retry(STEP_TIMEOUT, write).await?,
+            "another run has taken over, or the ConfigMap {ROTATION_CONFIG_MAP} was changed"
+        );
+        self.stored = Some(text);
+        Ok(())
+    }
+
+    /// The nodes that have a daemon, and are neither servers nor revoked.
+    fn workers(&self) -> Vec<String> {
+        let nodes = self.nodes.list();
+        let hosts = nodes
+            .iter()
+            .filter(|it| it.metadata.annotation(HOST_REPORT).is_some());
+        let mut names = Vec::from_iter(hosts.map(|it| it.metadata.name().to_owned()));
+        names.retain(|it| !self.servers.contains(it) && !self.rotation.revoked.contains(it));
+        names.sort();
+        names
+    }
+
+    fn report(&self, host: &str) -> Report {
+        let node = self.nodes.get("", host);
+        node.map(|it| Report::of(&it, &self.rotation.id))
+            .unwrap_or_default()
+    }
+
+    fn way_out(&self, host: &str) -> String {
+        match self.servers.iter().any(|it| it == host) {
+            true => format!("see `corten host status` there, or run `corten member remove {host}`"),
+            false => format!("see `corten host status` there, or add `--revoke {host}`"),
+        }
+    }
+}
+
+/// The rotation in the API, or else the one in this server's journal, or else a new one.
+fn resume_or_begin(
+    installation: &Installation,
+    map: Option<&ConfigMap>,
+) -> Result<(NewKeys, Rotation)> {
+    let pki = installation.pki();
+    let trusted = std::fs::read_to_string(pki.authority(CA).0)?;
+    // After a restore the ConfigMap can be missing, behind the hosts, or of a rotation that is long over.
+    let stored = map.and_then(|it| Rotation::read(it, &trusted).ok());
+    let journaled = Journal::load(&pki)?
+        .filter(|it| !it.is_complete() || map.is_some())
+        .map(|it| it.rotation);
+    let latest = match (stored, journaled) {
+        (Some(stored), Some(own))
+            if own.succeeds(&stored) || (own.phase > stored.phase && !stored.succeeds(&own)) =>
+        {
+            Some(own)
+        }
+        (stored, own) => stored.or(own),
+    };
+    if let Some(rotation) = latest {
+        if let Some(keys) = NewKeys::of(&rotation, &pki, &installation.host.name) {
+            return Ok((keys, rotation));
+        }
+        ensure!(
+            rotation.phase == Phase::Trust || rotation.is_complete_for(&trusted),
+            "this server lacks the keys of the rotation {}; continue it on another",
+            rotation.id
+        );
+    }
+    NewKeys::generate(&pki, Timestamp::now())
+}

@@ -1,0 +1,147 @@
+//! What each phase of a rotation does to a host's PKI directory.
+//!
+//! Invariant: a phase can be repeated, and after each single write the host's files work with those of the other hosts.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use corten_base::pki::{Authority, write_private, write_public};
+use serde::{Deserialize, Serialize};
+
+use super::keys::{NewKeys, common_name};
+use super::record::{Phase, Rotation};
+use crate::cluster::certificates::split;
+use crate::cluster::identities::{CA, FRONT_PROXY_CA};
+use crate::cluster::pki::{CA_CHAIN, Pki, SERVICE_ACCOUNT_KEY, SERVICE_ACCOUNT_KEYS};
+use crate::host::certificates;
+use crate::host::config::Installation;
+
+/// Below the PKI directory, for all that is needed only during a rotation.
+const DIR: &str = "rotation";
+const JOURNAL: &str = "rotation/journal.json";
+
+/// The last step that this host was given. With it the host finishes the step without the API, which it may have stopped.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Journal {
+    pub(crate) rotation: Rotation,
+    pub(crate) is_done: bool,
+}
+
+impl Journal {
+    /// `None` outside a rotation.
+    pub(crate) fn load(pki: &Pki) -> Result<Option<Self>> {
+        let path = pki.path(JOURNAL);
+        let read = || match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => anyhow::Ok(None),
+            bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
+        };
+        read().with_context(|| format!("cannot use {}", path.display()))
+    }
+
+    pub(super) fn save(&self, pki: &Pki) -> Result<()> {
+        Ok(write_private(
+            &pki.path(JOURNAL),
+            &serde_json::to_string(self)?,
+        )?)
+    }
+
+    /// Deletes it, and with it the exchange key.
+    pub(crate) fn remove(pki: &Pki) -> Result<()> {
+        Ok(unless_absent(std::fs::remove_dir_all(pki.path(DIR)))?)
+    }
+
+    /// Whether the host has finished the last phase.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_done && self.rotation.phase == Phase::Retire
+    }
+
+    /// Whether `next` is a step forward. A record that was valid once can be written again, as by a restore.
+    pub(super) fn precedes(&self, next: &Rotation) -> bool {
+        match self.rotation.id == next.id {
+            true => self.rotation.phase < next.phase,
+            // Nothing depends on a rotation until its keys sign, so one that lost its keys can be replaced.
+            false => {
+                next.succeeds(&self.rotation)
+                    || (self.rotation.phase == Phase::Trust && !self.rotation.succeeds(next))
+            }
+        }
+    }
+}
+
+/// Writes the files of the record's phase. A worker can skip phases; a server has had the earlier ones.
+pub(super) fn write(installation: &Installation, rotation: &Rotation) -> Result<()> {
+    let pki = installation.pki();
+    let trust = |ca: &str, new: &str| trust(&pki.authority(ca).0, new, rotation.phase);
+    if !installation.is_server() {
+        return trust(CA, rotation.certificate(CA)?);
+    }
+    let keys = NewKeys::of(rotation, &pki, &installation.host.name)
+        .context("this server has not got the new keys")?;
+    let front_proxy = next_front_proxy(&pki, rotation)?;
+    for (ca, new) in &rotation.certificates {
+        trust(ca, new)?;
+    }
+    trust(FRONT_PROXY_CA, front_proxy.cert_pem())?;
+    match rotation.phase {
+        Phase::Trust => {
+            let old = std::fs::read_to_string(pki.path(SERVICE_ACCOUNT_KEY))?;
+            write_private(
+                &pki.path(SERVICE_ACCOUNT_KEYS),
+                &format!("{old}\n{}", keys.file(SERVICE_ACCOUNT_KEY)?),
+            )?;
+        }
+        Phase::Sign => {
+            // The chain comes first, because the daemon may issue the API's certificate as soon as it sees the key.
+            write_public(&pki.path(CA_CHAIN), &rotation.chain)?;
+            write_private(&pki.authority(FRONT_PROXY_CA).1, front_proxy.key_pem())?;
+            for (name, text) in &keys.0 {
+                let write = if name.ends_with(".key") {
+                    write_private
+                } else {
+                    write_public
+                };
+                write(&pki.path(name), text)?;
+            }
+        }
+        Phase::Renew => {}
+        Phase::Retire => unless_absent(std::fs::remove_file(pki.path(SERVICE_ACCOUNT_KEYS)))?,
+    }
+    certificates::issue(installation)
+}
+
+/// Adds the new CA to a bundle, or in the last phase leaves only that.
+fn trust(path: &Path, new: &str, phase: Phase) -> Result<()> {
+    let present =
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let (mut bundle, new) = (split(&present), split(new));
+    bundle.retain(|it| phase != Phase::Retire && !new.contains(it));
+    bundle.extend(new);
+    if bundle.concat() != present {
+        write_public(path, &bundle.concat())?;
+    }
+    Ok(())
+}
+
+/// Each server has its own front-proxy CA, so it makes the successor itself.
+fn next_front_proxy(pki: &Pki, rotation: &Rotation) -> Result<Authority> {
+    let (dir, name) = (pki.path(DIR), format!("{FRONT_PROXY_CA}-{}", rotation.id));
+    if !dir.join(format!("{name}.crt")).exists() {
+        Authority::create(&common_name(
+            FRONT_PROXY_CA,
+            &format!("{}-{:08x}", rotation.id, rand::random::<u32>()),
+        ))?
+        .write(&dir, &name)?;
+    }
+    Ok(Authority::load(&dir, &name)?)
+}
+
+fn unless_absent(result: std::io::Result<()>) -> std::io::Result<()> {
+    result.or_else(|error| {
+        if error.kind() == ErrorKind::NotFound {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
+}

@@ -1,0 +1,126 @@
+//! The new private keys of a rotation. Invariant: they are stored in the API only encrypted for one server's exchange key,
+//! which never leaves that server and is deleted with its journal.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use corten_base::pki::{Authority, signing_key_pair, write_private};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use serde::{Deserialize, Serialize};
+
+use super::record::{ExchangeKey, Phase, Rotation, Signed};
+use crate::cluster::certificates::split;
+use crate::cluster::encryption;
+use crate::cluster::identities::{CA, NODE_CA, STORE_CA};
+use crate::cluster::pki::{CA_CHAIN, Pki, SERVICE_ACCOUNT_KEY};
+
+const EXCHANGE_KEY: &str = "rotation/exchange.key";
+/// A client may have missed so many rotations. rustls follows at most six intermediates.
+const CHAIN_MAX: usize = 4;
+
+/// The contents of the files that a server replaces when it begins to sign, by name. It has no `Debug`, which keeps it out of logs.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NewKeys(pub(super) BTreeMap<String, String>);
+
+/// The common name of a new CA. Some clients choose a CA by its name alone, so two that are trusted together must differ.
+pub(super) fn common_name(ca: &str, id: &str) -> String {
+    format!("corten-{ca}@{id}")
+}
+
+impl NewKeys {
+    /// Makes the keys and the first record of a rotation. It changes no file.
+    pub(crate) fn generate(pki: &Pki, now: Timestamp) -> Result<(Self, Rotation)> {
+        let id = format!("{}-{:04x}", now.strftime("%Y%m%d"), rand::random::<u16>());
+        let (certificate, key) = pki.authority(CA);
+        let (successor, cross) =
+            Authority::read(&certificate, &key)?.create_successor(&common_name(CA, &id))?;
+        let earlier = std::fs::read_to_string(pki.path(CA_CHAIN)).unwrap_or_default();
+        let (private, public) = signing_key_pair()?;
+        let mut files = BTreeMap::from([
+            (SERVICE_ACCOUNT_KEY.to_owned(), private),
+            ("service-account.pub".to_owned(), public),
+        ]);
+        let mut certificates = BTreeMap::new();
+        let create = |ca| Authority::create(&common_name(ca, &id));
+        for (ca, authority) in [
+            (CA, successor),
+            (STORE_CA, create(STORE_CA)?),
+            (NODE_CA, create(NODE_CA)?),
+        ] {
+            files.insert(format!("{ca}.key"), authority.key_pem().to_owned());
+            certificates.insert(ca.to_owned(), authority.cert_pem().to_owned());
+        }
+        let rotation = Rotation {
+            id,
+            phase: Phase::Trust,
+            hosts: Vec::new(),
+            certificates,
+            chain: split(&(cross + &earlier))
+                .into_iter()
+                .take(CHAIN_MAX)
+                .collect(),
+            keys: BTreeMap::new(),
+            revoked: Default::default(),
+            is_exposed: false,
+        };
+        Ok((Self(files), rotation))
+    }
+
+    /// The keys, if the record has them for this server.
+    pub(crate) fn of(rotation: &Rotation, pki: &Pki, server: &str) -> Option<Self> {
+        let private = BASE64_STANDARD
+            .decode(std::fs::read(pki.path(EXCHANGE_KEY)).ok()?)
+            .ok()?;
+        let plain =
+            encryption::decrypt_with(&private, &rotation.id, &rotation.keys.get(server)?.0)?;
+        serde_json::from_slice(&plain).ok()
+    }
+
+    /// Adds the keys to the record for one server. Fails unless a holder of a CA in `trusted` has offered this key for it.
+    pub(crate) fn encrypt_for(
+        &self,
+        rotation: &mut Rotation,
+        server: &str,
+        offer: &Signed,
+        trusted: &str,
+    ) -> Result<()> {
+        let offer: ExchangeKey = offer.verify(trusted)?;
+        anyhow::ensure!(
+            offer.rotation == rotation.id && offer.server == server,
+            "it is for another server or rotation"
+        );
+        let encrypted =
+            encryption::encrypt_to(&offer.public.0, &rotation.id, serde_json::to_vec(self)?)?;
+        rotation
+            .keys
+            .insert(server.to_owned(), ByteString(encrypted));
+        Ok(())
+    }
+
+    /// Signs the record with the new CA's key.
+    pub(crate) fn sign(&self, rotation: &Rotation) -> Result<Signed> {
+        Signed::new(rotation, self.file(&format!("{CA}.key"))?)
+    }
+
+    pub(super) fn file(&self, name: &str) -> Result<&str> {
+        let found = self.0.get(name).map(String::as_str);
+        found.with_context(|| format!("the new keys lack {name}"))
+    }
+}
+
+/// This server's exchange key, which is made at the first call.
+pub(super) fn offer(pki: &Pki, rotation: &Rotation, server: &str) -> Result<Signed> {
+    let path = pki.path(EXCHANGE_KEY);
+    if !path.exists() {
+        write_private(&path, &BASE64_STANDARD.encode(rand::random::<[u8; 32]>()))?;
+    }
+    let public = encryption::public_key(&BASE64_STANDARD.decode(std::fs::read(path)?)?)?;
+    let offer = ExchangeKey {
+        rotation: rotation.id.clone(),
+        server: server.to_owned(),
+        public: ByteString(public),
+    };
+    Signed::new(&offer, &std::fs::read_to_string(pki.authority(CA).1)?)
+}
