@@ -231,11 +231,7 @@ pub(crate) fn name() -> Result<String> {
 /// Removes a file, link or directory tree, unless it is gone already. A mount point is only emptied.
 pub(crate) fn remove_path(path: &Path) -> std::io::Result<()> {
     use std::io::ErrorKind::{NotFound, ResourceBusy};
-    let removed = match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() => std::fs::remove_dir_all(path),
-        _ => std::fs::remove_file(path),
-    };
-    match removed {
+    match corten_node_agent::tree::remove(path) {
         Err(error) if error.kind() == NotFound => Ok(()),
         Err(error) if error.kind() == ResourceBusy && path.read_dir()?.next().is_none() => Ok(()),
         other => other,

@@ -178,7 +178,7 @@ async fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
                     tracing::warn!(uid, %error, "the pod's address stays taken");
                 }
                 if crate::host::mounts::below(&dir).is_empty() {
-                    let _ = std::fs::remove_dir_all(&dir);
+                    let _ = crate::tree::remove(&dir);
                 }
             }
         }

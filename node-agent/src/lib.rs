@@ -18,7 +18,7 @@
 //! host, plugins     facts, mounts and pressure of this host; plugin registration
 //! config            settings
 //! paths             where a pod's files and cgroups are
-//! traits            what the layers ask of each other
+//! traits, tree      what the layers ask of each other; walks of directory trees
 //! ```
 
 pub mod agent;
@@ -39,6 +39,7 @@ pub mod server;
 pub mod stats;
 pub mod testing;
 pub mod traits;
+pub mod tree;
 pub mod volumes;
 pub mod worker;
 

@@ -71,7 +71,7 @@ pub async fn probe(target: &Target<'_>, probe: &Probe) -> Result<Option<String>,
         if let Some(exec) = &probe.exec {
             let argv = exec.command.as_deref().unwrap_or(&[]);
             let env = target.spec.env.as_deref().unwrap_or(&[]);
-            let argv = expand_probe_command(argv, env);
+            let argv = expand_probe_command(argv, env).map_err(|it| NotRun(it.to_string()))?;
             return command(target, &argv, Some(timeout)).await.map(|()| None);
         }
         if let Some(get) = &probe.http_get {

@@ -407,7 +407,7 @@ impl ContainerRuntime for OciRuntime {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        match std::fs::remove_dir_all(&container.dir.0) {
+        match crate::tree::remove(&container.dir.0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RuntimeError::Io {
                 what: "removing the container directory",
                 source: error,

@@ -170,7 +170,7 @@ impl Sandbox {
         self.unpin();
         let _ = umount2(&self.shm, MntFlags::MNT_DETACH);
         let _ = std::fs::remove_dir(&self.shm);
-        match std::fs::remove_dir_all(&self.run) {
+        match crate::tree::remove(&self.run) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }

@@ -64,7 +64,7 @@ pub fn unmount_tree(root: &Path) -> io::Result<()> {
 /// Deletes a directory tree, after unmounting everything in it. Nobody else may be mounting there.
 pub fn remove_tree(root: &Path) -> io::Result<()> {
     unmount_tree(root)?;
-    ignore_absent(std::fs::remove_dir_all(root))
+    ignore_absent(crate::tree::remove(root))
 }
 
 /// Unmounts a mount point, and removes the file or the empty directory that it was on.

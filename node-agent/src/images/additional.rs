@@ -70,7 +70,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         return Ok(());
     }
     // Hard links fail across file systems. Remove the partial tree first, or the copy would be nested in it.
-    let _ = std::fs::remove_dir_all(to);
+    let _ = crate::tree::remove(to);
     let output = run("--reflink=auto")?;
     if output.status.success() {
         return Ok(());

@@ -58,8 +58,7 @@ impl Store {
             .filter(|_| unused.is_some())
         {
             // Left by a process that died; what cannot be removed now only costs space.
-            let _ = std::fs::remove_dir_all(entry.path())
-                .or_else(|_| std::fs::remove_file(entry.path()));
+            let _ = crate::tree::remove(&entry.path());
         }
         let _alone = store.lock()?;
         for (path, record) in store.records()? {
@@ -378,7 +377,7 @@ impl std::ops::Deref for Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // The next start removes anything left over.
-        let _ = std::fs::remove_file(&self.0).or_else(|_| std::fs::remove_dir_all(&self.0));
+        let _ = crate::tree::remove(&self.0);
     }
 }
 

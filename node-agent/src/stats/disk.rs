@@ -2,14 +2,17 @@
 //! files.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::os::unix::fs::MetadataExt;
+use std::ffi::CStr;
+use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use k8s_openapi::api::core::v1::Pod;
+use rustix::fs::Stat;
 
 use crate::paths::Paths;
 use crate::traits::PodRef;
+use crate::tree;
 
 /// Allocated bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -125,35 +128,42 @@ fn newest(runs: &Path) -> Option<PathBuf> {
 /// The usage of a directory tree, like `du -x`: symlinks are not followed and hard links count once. Files deleted
 /// meanwhile are skipped.
 pub fn below(directory: &Path) -> DiskUsage {
-    let Ok(top) = directory.symlink_metadata() else {
+    let Ok(top) = rustix::fs::lstat(directory) else {
         return DiskUsage::default();
     };
-    let mut total = of(&top);
-    let mut seen: HashSet<u64> = HashSet::new();
-    let mut left = vec![directory.to_owned()];
-    while let Some(directory) = left.pop() {
-        let entries = std::fs::read_dir(&directory).into_iter().flatten();
-        for entry in entries.flatten() {
-            // This does not follow symlinks.
-            let Ok(meta) = entry.metadata() else { continue };
-            if meta.dev() != top.dev()
-                || meta.nlink() > 1 && !meta.is_dir() && !seen.insert(meta.ino())
-            {
-                continue;
-            }
-            total = total + of(&meta);
-            if meta.is_dir() {
-                left.push(entry.path());
-            }
-        }
-    }
-    total
+    let mut usage = Usage {
+        total: of(&top),
+        top,
+        linked: HashSet::new(),
+    };
+    // An error leaves a lower bound, which is still of use.
+    let _ = tree::walk(directory, &mut usage);
+    usage.total
 }
 
-fn of(meta: &std::fs::Metadata) -> DiskUsage {
+struct Usage {
+    top: Stat,
+    total: DiskUsage,
+    /// The inodes with several names that are counted already.
+    linked: HashSet<u64>,
+}
+
+impl tree::Visitor for Usage {
+    fn entry(&mut self, _: BorrowedFd<'_>, _: &CStr, stat: &Stat) -> std::io::Result<bool> {
+        let is_linked = stat.st_nlink > 1 && !tree::is_directory(stat);
+        let counts =
+            stat.st_dev == self.top.st_dev && (!is_linked || self.linked.insert(stat.st_ino));
+        if counts {
+            self.total = self.total + of(stat);
+        }
+        Ok(counts)
+    }
+}
+
+fn of(stat: &Stat) -> DiskUsage {
     DiskUsage {
         // Blocks of 512 bytes, whatever the file system's are.
-        bytes: i64::try_from(meta.blocks().saturating_mul(512)).unwrap_or(i64::MAX),
+        bytes: stat.st_blocks.saturating_mul(512),
         inodes: 1,
     }
 }
@@ -161,6 +171,13 @@ fn of(meta: &std::fs::Metadata) -> DiskUsage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn files_count_however_long_their_paths_are() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        tree::tests::nest(dir.path(), 200);
+        assert_eq!(below(dir.path()).inodes, 601);
+    }
 
     #[test]
     fn only_allocated_blocks_count_and_hard_links_count_once() {

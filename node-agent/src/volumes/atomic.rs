@@ -114,7 +114,7 @@ fn drop_old(dir: &Path, current: &str) -> io::Result<()> {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with("..") && name != current && name != DATA && entry.file_type()?.is_dir()
         {
-            fs::remove_dir_all(entry.path())?;
+            crate::tree::remove(&entry.path())?;
         }
     }
     Ok(())

@@ -20,12 +20,17 @@ use crate::traits::{ObjectSource, SetupError, SourceError, VolumeRequest};
 /// Upstream's default mode of such files.
 const MODE_DEFAULT: i32 = 0o644;
 
+/// Keys can be listed many times, so a small pod could otherwise ask for any amount of the agent's memory.
+const VOLUME_BYTES_MAX: usize = 64 << 20;
+
 /// The files of one volume.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Payload {
     pub(super) files: BTreeMap<String, File>,
     /// Must never touch a disk.
     pub(super) sensitive: bool,
+    /// The content that was inserted, counting files that were replaced.
+    bytes: usize,
 }
 
 pub(super) struct Reader<'a> {
@@ -302,6 +307,13 @@ fn insert(
             "path {path:?} is not allowed in a volume"
         )));
     }
+    payload.bytes += content.len();
+    if payload.bytes > VOLUME_BYTES_MAX {
+        return Err(SetupError::Invalid(format!(
+            "the files of the volume are larger than {} MiB",
+            VOLUME_BYTES_MAX >> 20
+        )));
+    }
     let mode = u32::try_from(mode.unwrap_or(MODE_DEFAULT)).unwrap_or_default() & 0o777;
     let file = File {
         content,
@@ -310,4 +322,18 @@ fn insert(
     };
     payload.files.insert(path.to_owned(), file);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_of_a_volume_have_a_common_size_limit() {
+        let (mut payload, half) = (Payload::default(), || vec![0; VOLUME_BYTES_MAX / 2]);
+        insert(&mut payload, "a", half(), None).unwrap();
+        insert(&mut payload, "b", half(), None).unwrap();
+        let error = insert(&mut payload, "c", vec![0], None).unwrap_err();
+        assert!(error.to_string().contains("larger than 64 MiB"), "{error}");
+    }
 }

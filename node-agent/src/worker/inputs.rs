@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, VolumeMount};
@@ -22,6 +22,7 @@ use crate::container::spec::mounts::{BindMount, Propagation};
 use crate::container::spec::seccomp;
 use crate::container::spec::{ContainerKind, SpecError, user};
 use crate::host;
+use crate::supervisor::record::StartedRecord;
 use crate::supervisor::record::{boot_id, read_json, write_json_durably};
 use crate::traits::SourceError;
 
@@ -74,7 +75,7 @@ pub(super) async fn configuration(
         termination_log: container.dir.termination_log(),
         namespaces: &sandbox.namespaces(),
         first_id,
-        pid_namespace: pid_namespace(shared, request, &sandbox),
+        pid_namespace: pid_namespace(shared, request, &sandbox)?,
         hostname: &hostname(&request.pod, &context.dns.domain, &context.node_name),
         cgroup_path: &cgroup_path(shared, container),
         host: &context.host,
@@ -87,23 +88,31 @@ fn pid_namespace(
     shared: &Shared,
     request: &Request,
     sandbox: &crate::container::sandbox::Sandbox,
-) -> PidNamespace {
+) -> Result<PidNamespace, SpecError> {
     let spec = request.pod.spec.as_ref();
     if spec.and_then(|s| s.host_pid) == Some(true) {
-        return PidNamespace::Host;
+        return Ok(PidNamespace::Host);
     }
     if spec.and_then(|s| s.share_process_namespace) == Some(true) {
-        return PidNamespace::Path(sandbox.pid_pin());
+        return Ok(PidNamespace::Path(sandbox.pid_pin()));
     }
     let target = request
         .target
         .as_ref()
         .filter(|_| request.kind == ContainerKind::Ephemeral);
-    let started = target.and_then(|(name, attempt)| shared.container(name, *attempt).dir.started());
-    match started {
-        Some(started) => PidNamespace::Path(PathBuf::from(format!("/proc/{}/ns/pid", started.pid))),
-        None => PidNamespace::Own,
-    }
+    let Some((name, attempt)) = target else {
+        return Ok(PidNamespace::Own);
+    };
+    // The number of a process that has ended may be that of any other by now.
+    let started = shared.container(name, *attempt).dir.started();
+    let running = started
+        .filter(StartedRecord::process_exists)
+        .ok_or_else(|| {
+            SpecError::Create(format!("the target container \"{name}\" is not running"))
+        })?;
+    Ok(PidNamespace::Path(
+        format!("/proc/{}/ns/pid", running.pid).into(),
+    ))
 }
 
 fn localhost_seccomp(
@@ -256,8 +265,7 @@ fn bind_mounts(
         let sub = match (&wanted.sub_path_expr, &wanted.sub_path) {
             (Some(text), _) if !text.is_empty() => {
                 let lookup = |name: &str| vars.get(name).map(|value| (*value).to_owned());
-                expand_strictly(text, &lookup)
-                    .map_err(|names| SpecError::Config(format!("missing value for {names}")))?
+                expand_strictly(text, &lookup)?
             }
             (_, Some(text)) => text.clone(),
             _ => String::new(),

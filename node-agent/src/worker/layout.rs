@@ -274,7 +274,7 @@ pub(super) async fn erase(shared: &Shared) {
     }
     let logs = shared.context.paths.pod_logs(&shared.pod_ref);
     shared.unlink_logs(&logs);
-    let remove = |dir: &Path| match std::fs::remove_dir_all(dir) {
+    let remove = |dir: &Path| match crate::tree::remove(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             tracing::warn!(pod = %shared.pod_ref, dir = %dir.display(), %error, "not removed");
         }

@@ -4,7 +4,7 @@
 mod fields;
 mod services;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use corten_api::rules::MetaExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
 
 use super::SpecError;
-use super::expand::expand;
+use super::expand::{Budget, expand};
 use services::service_variables;
 
 pub use fields::{field_value, resource_value};
@@ -87,44 +87,50 @@ pub fn resolve(
 ) -> Result<Vec<(String, String)>, SpecError> {
     let mut env = Environment::default();
     let mut services = sources.service_links.clone();
-    let mut from_lists = Environment::default();
-    add_env_from(container, sources, &mut from_lists)?;
-    for (name, value) in from_lists.0 {
-        env.set(name, value);
-    }
+    add_env_from(container, sources, &mut env)?;
+    let mut references = Budget::default();
     for var in container.env.iter().flatten() {
         let value = match (&var.value, &var.value_from) {
             (_, Some(source)) => match from_source(pod, container, source, sources, facts)? {
                 Some(value) => value,
                 None => continue,
             },
-            (Some(value), None) => expand(value, &|name| {
-                env.get(name).or_else(|| services.get(name).cloned())
-            }),
+            (Some(value), None) => {
+                let lookup = |name: &str| env.get(name).or_else(|| services.get(name).cloned());
+                expand(value, &lookup, &mut references)?
+            }
             (None, None) => String::new(),
         };
-        env.set(var.name.clone(), value);
+        env.set(var.name.clone(), value)?;
     }
     // Explicit variables win over service variables of the same name.
     services.retain(|name, _| env.get(name).is_none());
-    Ok(services.into_iter().chain(env.0).collect())
+    Ok(services.into_iter().chain(env.variables).collect())
 }
 
 #[derive(Default)]
-struct Environment(Vec<(String, String)>);
+struct Environment {
+    variables: Vec<(String, String)>,
+    /// The index of each name in `variables`.
+    places: HashMap<String, usize>,
+    budget: Budget,
+}
 
 impl Environment {
-    fn set(&mut self, name: String, value: String) {
-        match self.0.iter_mut().find(|(known, _)| *known == name) {
+    fn set(&mut self, name: String, value: String) -> Result<(), SpecError> {
+        self.budget.spend(name.len() + value.len())?;
+        let next = self.variables.len();
+        let place = *self.places.entry(name.clone()).or_insert(next);
+        match self.variables.get_mut(place) {
             Some(entry) => entry.1 = value,
-            None => self.0.push((name, value)),
+            None => self.variables.push((name, value)),
         }
+        Ok(())
     }
+
     fn get(&self, name: &str) -> Option<String> {
-        self.0
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value.clone())
+        let (_, value) = self.variables.get(*self.places.get(name)?)?;
+        Some(value.clone())
     }
 }
 
@@ -146,8 +152,9 @@ fn add_env_from(
         let mut add = |name: &String, value: String| {
             let name = format!("{prefix}{name}");
             if is_env_name(&name) {
-                env.set(name, value);
+                env.set(name, value)?;
             }
+            Ok::<_, SpecError>(())
         };
         if let Some(reference) = &from.config_map_ref {
             match sources.config_maps.get(&reference.name) {
@@ -155,7 +162,7 @@ fn add_env_from(
                     map.data
                         .iter()
                         .flatten()
-                        .for_each(|(name, value)| add(name, value.clone()));
+                        .try_for_each(|(name, value)| add(name, value.clone()))?;
                 }
                 None if reference.optional == Some(true) => {}
                 None => return Err(not_found("configmap", &reference.name)),
@@ -164,9 +171,9 @@ fn add_env_from(
         if let Some(reference) = &from.secret_ref {
             match sources.secrets.get(&reference.name) {
                 Some(secret) => {
-                    secret.data.iter().flatten().for_each(|(name, value)| {
-                        add(name, String::from_utf8_lossy(&value.0).into_owned());
-                    });
+                    secret.data.iter().flatten().try_for_each(|(name, value)| {
+                        add(name, String::from_utf8_lossy(&value.0).into_owned())
+                    })?;
                 }
                 None if reference.optional == Some(true) => {}
                 None => return Err(not_found("secret", &reference.name)),

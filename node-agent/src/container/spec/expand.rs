@@ -5,8 +5,41 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::EnvVar;
 
-/// Expands `text` with `lookup`.
-pub fn expand(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> String {
+use super::SpecError;
+
+/// Linux passes no more than this to a program as arguments and environment (`execve(2)`).
+const BYTES_MAX: usize = 6 << 20;
+
+/// The bytes that one environment or command line may still take. References multiply, so a small pod could
+/// otherwise ask for any amount of the agent's memory.
+pub struct Budget(usize);
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(BYTES_MAX)
+    }
+}
+
+impl Budget {
+    /// # Errors
+    /// `Config`, once more than 6 MiB are spent.
+    pub fn spend(&mut self, bytes: usize) -> Result<(), SpecError> {
+        self.0 = self.0.checked_sub(bytes).ok_or_else(|| {
+            SpecError::Config(format!(
+                "the environment or the command is longer than {} MiB, which Linux cannot pass to a program",
+                BYTES_MAX >> 20
+            ))
+        })?;
+        Ok(())
+    }
+}
+
+/// Expands `text` with `lookup`. The values of references are taken from `budget`.
+pub fn expand(
+    text: &str,
+    lookup: &dyn Fn(&str) -> Option<String>,
+    budget: &mut Budget,
+) -> Result<String, SpecError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -17,7 +50,10 @@ pub fn expand(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> String {
             rest = tail;
         } else if let Some((name, tail)) = rest.strip_prefix('(').and_then(|t| t.split_once(')')) {
             match lookup(name) {
-                Some(value) => out.push_str(&value),
+                Some(value) => {
+                    budget.spend(value.len())?;
+                    out.push_str(&value);
+                }
                 None => {
                     out.push_str("$(");
                     out.push_str(name);
@@ -30,7 +66,19 @@ pub fn expand(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> String {
         }
     }
     out.push_str(rest);
-    out
+    Ok(out)
+}
+
+/// Expands each part of a command line.
+pub fn expand_all(
+    parts: &[String],
+    lookup: &dyn Fn(&str) -> Option<String>,
+) -> Result<Vec<String>, SpecError> {
+    let mut budget = Budget::default();
+    parts
+        .iter()
+        .map(|part| expand(part, lookup, &mut budget))
+        .collect()
 }
 
 /// Like `expand`, but names without a value are an error that lists them (subPathExpr). An empty value counts as none:
@@ -38,30 +86,32 @@ pub fn expand(text: &str, lookup: &dyn Fn(&str) -> Option<String>) -> String {
 pub fn expand_strictly(
     text: &str,
     lookup: &dyn Fn(&str) -> Option<String>,
-) -> Result<String, String> {
+) -> Result<String, SpecError> {
     let missing = std::cell::RefCell::new(BTreeSet::new());
-    let out = expand(text, &|name| {
+    let noting = |name: &str| {
         let value = lookup(name).filter(|value| !value.is_empty());
         if value.is_none() {
             missing.borrow_mut().insert(name.to_owned());
         }
         value
-    });
+    };
+    let out = expand(text, &noting, &mut Budget::default())?;
     let missing = missing.into_inner();
     if missing.is_empty() {
         return Ok(out);
     }
-    Err(missing.into_iter().collect::<Vec<_>>().join(", "))
+    let names = Vec::from_iter(missing).join(", ");
+    Err(SpecError::Config(format!("missing value for {names}")))
 }
 
 /// The command of an exec probe. It is asked for without the container's environment, so only values that are written plainly
 /// in `env` are known; a variable with another source is empty.
-pub fn expand_probe_command(command: &[String], env: &[EnvVar]) -> Vec<String> {
+pub fn expand_probe_command(command: &[String], env: &[EnvVar]) -> Result<Vec<String>, SpecError> {
     let lookup = |name: &str| {
         let last = env.iter().rev().find(|var| var.name == name)?;
         Some(last.value.clone().unwrap_or_default())
     };
-    command.iter().map(|part| expand(part, &lookup)).collect()
+    expand_all(command, &lookup)
 }
 
 #[cfg(test)]
@@ -81,8 +131,18 @@ mod tests {
             ("$(A", "$(A"),
             ("$($(A))", "$($(A))"),
         ] {
-            assert_eq!(expand(text, &lookup), wanted, "{text}");
+            let expanded = expand(text, &lookup, &mut Budget::default());
+            assert_eq!(expanded.unwrap(), wanted, "{text}");
         }
+    }
+
+    #[test]
+    fn the_parts_of_a_command_line_share_one_budget() {
+        let lookup = |_: &str| Some("x".repeat(BYTES_MAX / 2));
+        let parts = ["$(A)"; 3].map(str::to_owned);
+        assert!(expand_all(&parts[..2], &lookup).is_ok());
+        let error = expand_all(&parts, &lookup).unwrap_err().to_string();
+        assert!(error.contains("longer than 6 MiB"), "{error}");
     }
 
     /// An empty variable used to mount the whole volume.
@@ -100,8 +160,11 @@ mod tests {
             ("a$(EMPTY)", Err("EMPTY")),
             ("$(NONE)/$(A)/$(EMPTY)/$(NONE)", Err("EMPTY, NONE")),
         ] {
-            let wanted = wanted.map(str::to_owned).map_err(str::to_owned);
-            assert_eq!(expand_strictly(text, &lookup), wanted, "{text}");
+            let wanted = wanted
+                .map(str::to_owned)
+                .map_err(|names| format!("missing value for {names}"));
+            let expanded = expand_strictly(text, &lookup).map_err(|it| it.to_string());
+            assert_eq!(expanded, wanted, "{text}");
         }
     }
 
@@ -115,7 +178,7 @@ mod tests {
         .expect("env");
         let command = ["test", "$(WORD)", "x$(FIELD)", "$(NONE)", "$$(WORD)"].map(str::to_owned);
         assert_eq!(
-            expand_probe_command(&command, &env),
+            expand_probe_command(&command, &env).unwrap(),
             ["test", "open", "x", "$(NONE)", "$(WORD)"]
         );
     }

@@ -10,7 +10,7 @@ use oci_spec::runtime::{
 };
 
 use super::apparmor;
-use super::expand::expand;
+use super::expand::expand_all;
 use super::mounts::{self, BindMount, MountOptions, PodFiles, Propagation};
 use super::user::ResolvedUser;
 use super::{SpecError, blank, capabilities, devices, resources, seccomp};
@@ -225,14 +225,10 @@ fn command_line(inputs: &ContainerInputs<'_>) -> Result<Vec<String>, SpecError> 
             .find(|(known, _)| known == name)
             .map(|(_, value)| value.clone())
     };
-    let expanded = |list: &Option<Vec<String>>| -> Vec<String> {
-        list.iter()
-            .flatten()
-            .map(|text| expand(text, &lookup))
-            .collect()
-    };
-    let command = expanded(&inputs.container.command);
-    let args = expanded(&inputs.container.args);
+    let expanded =
+        |list: &Option<Vec<String>>| expand_all(list.as_deref().unwrap_or_default(), &lookup);
+    let command = expanded(&inputs.container.command)?;
+    let args = expanded(&inputs.container.args)?;
     // `ENTRYPOINT [""]` is how a Dockerfile clears that of its base.
     let entrypoint = if inputs.image.entrypoint == [""] {
         Vec::new()

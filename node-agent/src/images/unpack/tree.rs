@@ -182,7 +182,7 @@ impl Tree {
         }
         let path = self.root.join(relative);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::IsADirectory => fs::remove_dir_all(path),
+            Err(error) if error.kind() == ErrorKind::IsADirectory => crate::tree::remove(&path),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             other => other,
         }

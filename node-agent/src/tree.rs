@@ -1,0 +1,216 @@
+//! Walks directory trees that a container or an image made. Their depth has no bound, so the walk uses neither the call
+//! stack nor whole paths, and a bounded number of descriptors. It follows no symbolic link. Blocking.
+
+use std::ffi::{CStr, CString};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat};
+use rustix::io::Errno;
+
+/// So many levels stay open. A deeper one is found again through `..` of its child.
+const LEVELS_OPEN: usize = 32;
+
+/// What a [`walk`] does. An error ends the walk.
+pub(crate) trait Visitor {
+    /// Called for each entry of `parent`. Returns whether to descend, if the entry is a directory.
+    fn entry(&mut self, parent: BorrowedFd<'_>, name: &CStr, stat: &Stat) -> io::Result<bool>;
+
+    /// Called for a directory after all that is in it.
+    fn leave(&mut self, _parent: BorrowedFd<'_>, _name: &CStr) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A directory on the way from the root to the current one.
+struct Level {
+    name: CString,
+    stat: Stat,
+    open: Option<OwnedFd>,
+    /// The subdirectories that are still to be walked.
+    pending: Vec<CString>,
+}
+
+impl Level {
+    /// Opens a directory and visits its entries.
+    fn enter(parent: BorrowedFd<'_>, name: CString, visitor: &mut dyn Visitor) -> io::Result<Self> {
+        let open = open_directory(parent, &name)?;
+        let mut pending = Vec::new();
+        for entry in Dir::read_from(&open)? {
+            let entry = entry?;
+            let child = entry.file_name();
+            if child == c"." || child == c".." {
+                continue;
+            }
+            let stat = match rustix::fs::statat(&open, child, AtFlags::SYMLINK_NOFOLLOW) {
+                Err(Errno::NOENT) => continue,
+                other => other?,
+            };
+            if visitor.entry(open.as_fd(), child, &stat)? && is_directory(&stat) {
+                pending.push(child.to_owned());
+            }
+        }
+        Ok(Self {
+            name,
+            stat: rustix::fs::fstat(&open)?,
+            open: Some(open),
+            pending,
+        })
+    }
+
+    /// Opens this directory again, unless `child` has been moved out of it.
+    fn reopen(&self, child: &Self) -> Option<OwnedFd> {
+        let open = open_directory(child.open.as_ref()?.as_fd(), c"..").ok()?;
+        let found = rustix::fs::fstat(&open).ok()?;
+        ((found.st_dev, found.st_ino) == (self.stat.st_dev, self.stat.st_ino)).then_some(open)
+    }
+}
+
+fn open_directory(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?)
+}
+
+pub(crate) fn is_directory(stat: &Stat) -> bool {
+    FileType::from_raw_mode(stat.st_mode) == FileType::Directory
+}
+
+/// Visits all that is below the directory `root`, depth first. What is moved or deleted meanwhile may be left out.
+pub(crate) fn walk(root: &Path, visitor: &mut dyn Visitor) -> io::Result<()> {
+    let name = CString::new(root.as_os_str().as_encoded_bytes())?;
+    let mut levels = vec![Level::enter(CWD, name, visitor)?];
+    while let Some(mut level) = levels.pop() {
+        if let (Some(open), Some(name)) = (&level.open, level.pending.pop()) {
+            let child = match Level::enter(open.as_fd(), name, visitor) {
+                Err(error) if is_gone(&error) => None,
+                other => Some(other?),
+            };
+            if child.is_some() && levels.len() >= LEVELS_OPEN {
+                level.open = None;
+            }
+            levels.push(level);
+            levels.extend(child);
+        } else if let Some(parent) = levels.last_mut() {
+            if parent.open.is_none() {
+                parent.open = parent.reopen(&level);
+            }
+            if let Some(open) = &parent.open {
+                visitor.leave(open.as_fd(), &level.name)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether a directory was deleted or replaced after it was listed.
+fn is_gone(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP)
+    )
+}
+
+/// Removes a directory tree of any depth, or a single file or link.
+///
+/// # Errors
+/// `NotFound` if there is nothing at `root`; otherwise the first entry that cannot be removed ends it.
+pub fn remove(root: &Path) -> io::Result<()> {
+    if !root.symlink_metadata()?.is_dir() {
+        return std::fs::remove_file(root);
+    }
+    walk(root, &mut Removal)?;
+    std::fs::remove_dir(root)
+}
+
+struct Removal;
+
+impl Visitor for Removal {
+    fn entry(&mut self, parent: BorrowedFd<'_>, name: &CStr, stat: &Stat) -> io::Result<bool> {
+        if !is_directory(stat) {
+            unlink(parent, name, AtFlags::empty())?;
+        }
+        Ok(true)
+    }
+
+    fn leave(&mut self, parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
+        unlink(parent, name, AtFlags::REMOVEDIR)
+    }
+}
+
+fn unlink(parent: BorrowedFd<'_>, name: &CStr, flags: AtFlags) -> io::Result<()> {
+    match rustix::fs::unlinkat(parent, name, flags) {
+        Err(Errno::NOENT) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// Makes `depth` levels below `root`. Each has a file, an empty directory and the next level.
+    pub(crate) fn nest(root: &Path, depth: usize) {
+        let mut level = OwnedFd::from(std::fs::File::open(root).unwrap());
+        for _ in 0..depth {
+            for name in ["empty", "the-next-level-of-the-tree"] {
+                rustix::fs::mkdirat(&level, name, Mode::RWXU).unwrap();
+            }
+            rustix::fs::openat(&level, "file", OFlags::CREATE, Mode::RUSR).unwrap();
+            level = open_directory(level.as_fd(), c"the-next-level-of-the-tree").unwrap();
+        }
+    }
+
+    #[test]
+    fn a_tree_with_more_levels_than_stay_open_is_removed_and_links_are_not_followed() {
+        let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let root = dir.path().join("root");
+        std::fs::create_dir(&root).unwrap();
+        nest(&root, LEVELS_OPEN * 3);
+        nest(outside.path(), 1);
+        let links = [root.join("link"), dir.path().join("link")];
+        for link in &links {
+            std::os::unix::fs::symlink(outside.path(), link).unwrap();
+        }
+        remove(&root).unwrap();
+        remove(&links[1]).unwrap();
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+        assert_eq!(outside.path().read_dir().unwrap().count(), 3);
+        assert_eq!(remove(&root).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    /// Moves the deepest directory elsewhere as soon as the walk is in it.
+    struct Mover<'a> {
+        from: &'a Path,
+        to: &'a Path,
+        seen: Vec<CString>,
+    }
+
+    impl Visitor for Mover<'_> {
+        fn entry(&mut self, _: BorrowedFd<'_>, name: &CStr, _: &Stat) -> io::Result<bool> {
+            if name == c"mark" {
+                std::fs::rename(self.from, self.to)?;
+            }
+            Ok(true)
+        }
+
+        fn leave(&mut self, _: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
+            self.seen.push(name.to_owned());
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_walk_does_not_follow_a_directory_that_is_moved_out_of_the_tree() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("root");
+        let from = root.join("a/".repeat(LEVELS_OPEN + 2)).join("moved");
+        std::fs::create_dir_all(from.join("mark")).unwrap();
+        let (to, seen) = (&dir.path().join("moved"), Vec::new());
+        let from = &from;
+        let mut mover = Mover { from, to, seen };
+        walk(&root, &mut mover).unwrap();
+        assert!(!mover.seen.contains(&c"moved".to_owned()));
+        assert_eq!(mover.seen.len(), LEVELS_OPEN + 1);
+    }
+}
