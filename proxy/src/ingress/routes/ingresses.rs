@@ -22,6 +22,8 @@ use crate::ingress::inputs::{Content, Inputs};
 
 /// A certificate authority fetches this over plain HTTP, before the host has its certificate.
 const ACME_PATH: &str = "/.well-known/acme-challenge";
+/// The rules and TLS hosts of one Ingress. Each host is merged by itself, so the work grows with their square.
+const HOSTS_MAX: usize = 2000;
 const HTTP: Frontend = Frontend {
     address: None,
     port: HTTP_PORT,
@@ -64,6 +66,14 @@ pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
         part.warn(owner, "UnsupportedAnnotation", error.clone());
     }
     let mut patterns = Vec::from_iter(source.hosts());
+    let secured = source.spec.tls.iter().flatten();
+    let secured = secured.map(|tls| source.tls_names(tls, &inputs.certificates).len().max(1));
+    if patterns.len().max(secured.sum()) > HOSTS_MAX {
+        let why =
+            format!("the Ingress is not served: it has more than {HOSTS_MAX} rules or TLS hosts");
+        part.warn(owner, "TooManyHosts", why);
+        return Some(part);
+    }
     if !annotations.is_canary {
         for name in secrets_of(ingress) {
             part.need(

@@ -47,6 +47,16 @@ async fn the_most_exact_host_and_the_longest_path_win() {
 }
 
 #[tokio::test]
+async fn an_ingress_with_too_many_hosts_is_not_served_and_others_are() {
+    let rules = Vec::from_iter((0..2001).map(|it| format!("h{it} / Prefix b")));
+    let rules = Vec::from_iter(rules.iter().map(String::as_str));
+    let small = ingress("small", &["h0 / Prefix a"], &[]);
+    let mut fixture = Fixture::new([ingress("large", &rules, &[]), small]);
+    assert_eq!(warnings(&mut fixture), ["large TooManyHosts"]);
+    fixture.check("GET h0 / -> a /\nGET h1 / -> 404").await;
+}
+
+#[tokio::test]
 async fn the_older_ingress_wins_a_conflict_and_gives_the_default_backend() {
     let mut young = ingress(
         "a-young",
