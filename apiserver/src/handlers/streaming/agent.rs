@@ -1,7 +1,7 @@
 //! Connects to node agents over mutual TLS, at the address in the Node object.
 //!
 //! Each stream has its own connection. Invariant: the agent's certificate chains to the cluster CA and names the node
-//! or the dialed address.
+//! or the dialed address, and is not another node's.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_api::status::Status;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_base::tls::{TlsError, TlsFiles, client_config};
+use corten_base::tls::{TlsError, TlsFiles, client_config, peer_identity};
 use corten_json::Value;
 use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http1;
@@ -133,7 +133,12 @@ impl Agents {
             let stream = TcpStream::connect(to).await?;
             stream.set_nodelay(true)?;
             match self.connector.connect(server_name, stream).await {
-                Ok(stream) => return Ok(stream),
+                Ok(stream) => {
+                    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                    let holder = chain.first().and_then(|it| peer_identity(it).ok());
+                    check_holder(name, &holder.unwrap_or_default().common_name)?;
+                    return Ok(stream);
+                }
                 Err(error) => last = error,
             }
         }
@@ -145,6 +150,16 @@ impl Agents {
             )));
         }
         Err(last)
+    }
+}
+
+/// A node gets a certificate for whichever addresses it reports, but only under its own common name.
+fn check_holder(node: &str, common_name: &str) -> std::io::Result<()> {
+    match common_name.strip_prefix("system:node:") {
+        Some(other) if other != node => Err(std::io::Error::other(format!(
+            "the certificate is that of the node {other}"
+        ))),
+        _ => Ok(()),
     }
 }
 

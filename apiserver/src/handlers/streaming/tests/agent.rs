@@ -29,7 +29,8 @@ use crate::objects::fake::Fake;
 use crate::server::Local;
 use crate::server::chain::{FilterChain, Handler, Parts, fixture};
 
-fn files(dir: &std::path::Path) -> (TlsFiles, TlsFiles) {
+/// The files of an agent that has the name `n1` in the certificate of `holder`, and those of the API server.
+fn files(dir: &std::path::Path, holder: &str) -> (TlsFiles, TlsFiles) {
     let ca = Authority::create("ca").expect("a CA");
     ca.write(dir, "ca").expect("written");
     let issue = |name: &str, request: CertRequest| {
@@ -43,7 +44,7 @@ fn files(dir: &std::path::Path) -> (TlsFiles, TlsFiles) {
         files
     };
     let agent = CertRequest {
-        common_name: "system:node:n1".into(),
+        common_name: format!("system:node:{holder}"),
         organizations: vec!["system:nodes".into()],
         dns_names: vec!["n1".into()],
         usage: Usage::Both,
@@ -167,24 +168,42 @@ async fn get(sender: &mut SendRequest<Body>, request: http::request::Builder) ->
     (code, String::from_utf8_lossy(&body).into_owned())
 }
 
-#[tokio::test]
-async fn logs_and_upgrades_reach_the_agent_and_come_back() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (agent_files, client_files) = files(dir.path());
-    let shutdown = Shutdown::new();
-    let port = start_agent(&agent_files, &shutdown).await;
+/// Starts an agent and an API server, and connects to the latter.
+async fn start(dir: &std::path::Path, holder: &str, shutdown: &Shutdown) -> SendRequest<Body> {
+    let (agent_files, client_files) = files(dir, holder);
+    let port = start_agent(&agent_files, shutdown).await;
     let agents = Agents::new(&client_files).expect("agents");
-    let local = Local::new(&chain(agents, port), User::apiserver(), &shutdown);
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(local.connect()))
-            .await
-            .expect("connected");
+    let local = Local::new(&chain(agents, port), User::apiserver(), shutdown);
+    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(local.connect()))
+        .await
+        .expect("connected");
     spawn(
         "test-client",
         TaskKind::Connection,
         connection.with_upgrades(),
     );
+    sender
+}
 
+#[tokio::test]
+async fn an_agent_with_the_certificate_of_another_node_gets_no_request() {
+    let (dir, shutdown) = (tempfile::tempdir().expect("a directory"), Shutdown::new());
+    let mut sender = start(dir.path(), "n2", &shutdown).await;
+    let (code, text) = get(
+        &mut sender,
+        Request::get("/api/v1/namespaces/ns/pods/p/log"),
+    )
+    .await;
+    assert!(
+        code >= 500 && text.contains("that of the node n2"),
+        "{code} {text}"
+    );
+}
+
+#[tokio::test]
+async fn logs_and_upgrades_reach_the_agent_and_come_back() {
+    let (dir, shutdown) = (tempfile::tempdir().expect("a directory"), Shutdown::new());
+    let mut sender = start(dir.path(), "n1", &shutdown).await;
     let prefix = "/api/v1/namespaces/ns/pods";
     let log = Request::get(format!("{prefix}/p/log?tailLines=3")).header(AUTHORIZATION, "Bearer x");
     let (code, text) = get(&mut sender, log).await;
