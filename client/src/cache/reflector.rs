@@ -206,7 +206,7 @@ impl Reflector {
 
     async fn remove(&mut self, json: &[u8], revision: Revision) {
         let Some(mut object) = self.read(json) else {
-            return;
+            return Box::pin(self.remove_undecodable(json, revision)).await;
         };
         // The server removes an object only without a grace period. One that is merely missing from a list keeps its own.
         object
@@ -218,6 +218,18 @@ impl Reflector {
             let mut store = self.cache.store.write();
             store.advance(revision);
             store.remove(&name.namespace, &name.name, Some(object))
+        };
+        self.settle(delivery).await;
+    }
+
+    /// An earlier version that could be decoded must not outlast the object.
+    async fn remove_undecodable(&mut self, json: &[u8], revision: Revision) {
+        let object: serde_json::Value = serde_json::from_slice(json).unwrap_or_default();
+        let text = |key| object["metadata"][key].as_str().unwrap_or_default();
+        let delivery = {
+            let mut store = self.cache.store.write();
+            store.advance(revision);
+            store.remove(text("namespace"), text("name"), None)
         };
         self.settle(delivery).await;
     }
@@ -245,7 +257,14 @@ impl Reflector {
     /// Skips an object that cannot be decoded, so that it does not block all the others.
     fn read(&self, json: &[u8]) -> Option<Decoded> {
         let target = self.cache.target();
-        match without_managed_fields(json, self.decode) {
+        let decode = |json: &[u8]| without_managed_fields(json, self.decode);
+        // The API accepts times up to the end of the year 9999, which is 26 hours more than a `Timestamp` holds.
+        let earlier = || {
+            String::from_utf8_lossy(json)
+                .replace("\"9999-12-31T", "\"9999-12-29T")
+                .replace("\"9999-12-30T", "\"9999-12-29T")
+        };
+        match decode(json).or_else(|_| decode(earlier().as_bytes())) {
             Ok(object) => Some(object),
             Err(error) => {
                 tracing::error!(%target, %error, "cannot decode object, skipping it");

@@ -237,3 +237,26 @@ async fn a_watch_without_bookmarks_is_reopened() {
     );
     shutdown.trigger();
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_content_of_an_object_keeps_an_earlier_version_in_the_cache() {
+    let started = |revision, time: &str| {
+        let mut pod = pod_json("a", "one", revision, "n1");
+        pod["status"] = json!({"startTime": time});
+        pod
+    };
+    let script = Script::new(vec![vec![
+        Step::added(pod_json("a", "one", 5, "n1")),
+        bookmark(7, true),
+        Step::modified(started(8, "9999-12-31T23:59:59Z")),
+        Step::deleted(started(9, "no time")),
+        Step::Hang,
+    ]]);
+    let (client, shutdown) = start(script).await;
+    let cache = Cache::<Pod>::start(&client, by_node(), &shutdown);
+    assert_eq!(
+        drain(&mut cache.subscribe(), 3).await,
+        ["+a/one", "~a/one", "-a/one"]
+    );
+    shutdown.trigger();
+}
