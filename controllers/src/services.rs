@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use corten_api::rules;
 use corten_api::rules::MetaExt;
+use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
@@ -95,7 +96,7 @@ fn same_endpoint(a: &Pod, b: &Pod) -> bool {
         && rules::pod::is_terminal(a) == rules::pod::is_terminal(b)
 }
 
-/// The addresses of a pod, the main one first.
+/// The addresses of a pod, the main one first. One that no endpoint may have is left out: it would fail the write for all pods.
 pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = &str> {
     let status = pod.status.as_ref();
     let all = status
@@ -107,7 +108,8 @@ pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = &str> {
     let only = status
         .and_then(|status| status.pod_ip.as_deref())
         .filter(|_| !listed);
-    all.chain(only).filter(|ip| !ip.is_empty())
+    all.chain(only)
+        .filter(|ip| meant_ip(ip).is_some_and(rules::ip::is_routable))
 }
 
 /// The name under which DNS knows the pod below the Service, if it has one.
@@ -136,5 +138,27 @@ pub(crate) fn port_on(pod: &Pod, port: &ServicePort) -> Option<i32> {
             })?;
             Some(found.container_port)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_that_an_endpoint_may_have_are_published() {
+        let ips = [
+            "127.0.0.1",
+            "10.244.0.5",
+            "169.254.1.1",
+            "::1",
+            "fd00::5",
+            "0.0.0.0",
+            "224.0.0.1",
+        ];
+        let pod =
+            serde_json::json!({"status": {"podIPs": ips.map(|ip| serde_json::json!({"ip": ip}))}});
+        let pod = serde_json::from_value(pod).expect("a pod");
+        assert_eq!(Vec::from_iter(addresses(&pod)), ["10.244.0.5", "fd00::5"]);
     }
 }

@@ -23,6 +23,9 @@ pub struct Config {
     /// Address of this node, where Service traffic from the host itself comes from.
     #[arg(long)]
     pub node_ip: Option<IpAddr>,
+    /// The API's virtual IP. No load balancer status closes its ports.
+    #[arg(long)]
+    pub api_ip: Option<IpAddr>,
     /// Addresses of all pods; for dual stack one CIDR per IP family, separated by a comma.
     #[arg(long)]
     pub cluster_cidr: Option<PerFamily<IpNet>>,
@@ -129,6 +132,7 @@ impl Config {
                 .then(|| self.dns_ip())
                 .into_iter()
                 .collect(),
+            api_ip: self.api_ip,
             masquerades_pods: !self.has_cni(),
         };
         self.pods()

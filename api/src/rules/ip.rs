@@ -184,6 +184,17 @@ impl<'de, T: Copy + Into<IpNet> + FromStr<Err: fmt::Display>> Deserialize<'de> f
     }
 }
 
+/// Whether the address means the same to every host: it is not unspecified, loopback, link-local or multicast. Nodes report
+/// their own addresses and their pods', so those who pass one on to other hosts check this.
+pub fn is_routable(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local)
+}
+
 /// The address at `offset` from the network address; the last one of `cidr` if it is too small.
 pub fn nth(cidr: IpNet, offset: u64) -> IpAddr {
     use ipnet::IpAdd;

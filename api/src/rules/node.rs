@@ -25,6 +25,7 @@ pub fn external_addresses(node: &Node) -> Vec<IpAddr> {
             .flat_map(|status| status.addresses.iter().flatten());
         all.filter(|it| it.type_ == wanted)
             .filter_map(|it| it.address.parse().ok())
+            .filter(|ip| super::ip::is_routable(*ip))
             .collect()
     };
     let external = of_type("ExternalIP");

@@ -133,6 +133,7 @@ pub(super) fn settings(installation: &Installation) -> HostSettings {
 
 fn proxy(installation: &Installation, settings: &HostSettings) -> corten_proxy::Config {
     let mut config = settings.proxy();
+    config.api_ip = installation.cluster.vip.map(|it| it.addr());
     if installation.host.has_kubelet && !config.has_cni() {
         config.cni_bridge = Some(corten_node_agent::link_name(
             "br",

@@ -37,6 +37,8 @@ pub struct Scope {
     pub service_cidr: IpNet,
     /// Addresses that are answered on this node itself (cluster DNS) and get no rules.
     pub node_local: BTreeSet<IpAddr>,
+    /// The API's virtual IP, which this node may come to hold. Its ports are never closed.
+    pub api_ip: Option<IpAddr>,
     /// Whether what pods send out of the cluster gets the node's address.
     pub masquerades_pods: bool,
 }
@@ -50,7 +52,9 @@ impl Scope {
     /// Whether a Service may use this external IP. Any Service author can set one, so it must not capture cluster
     /// addresses.
     pub(crate) fn admits(&self, external: IpAddr) -> bool {
-        !self.service_cidr.contains(&external) && !self.node_local.contains(&external)
+        corten_api::rules::ip::is_routable(external)
+            && !self.service_cidr.contains(&external)
+            && !self.node_local.contains(&external)
     }
 }
 
@@ -85,8 +89,9 @@ impl Ruleset {
     /// addresses stay open.
     pub fn close_announced(&mut self, model: &Model, scope: &Scope, own: &BTreeSet<IpAddr>) {
         let ips = model.values().flat_map(|port| &port.balancer_ips);
-        self.announced
-            .extend(ips.filter(|ip| scope.admits(**ip) && !own.contains(ip)));
+        self.announced.extend(
+            ips.filter(|ip| scope.admits(**ip) && !own.contains(ip) && Some(**ip) != scope.api_ip),
+        );
     }
 }
 

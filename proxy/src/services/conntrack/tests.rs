@@ -47,6 +47,7 @@ fn scope() -> Scope {
         pod_cidr: "10.244.0.0/16".parse().expect("cidr"),
         service_cidr: "10.96.0.0/16".parse().expect("cidr"),
         masquerades_pods: true,
+        api_ip: None,
         node_local: BTreeSet::from([IpAddr::from([10, 96, 0, 10])]),
     }
 }

@@ -16,6 +16,7 @@ fn scope() -> Scope {
         pod_cidr: "10.244.0.0/16".parse().expect("cidr"),
         service_cidr: "10.96.0.0/16".parse().expect("cidr"),
         masquerades_pods: true,
+        api_ip: None,
         node_local: BTreeSet::from([IpAddr::from([10, 96, 0, 10])]),
     }
 }
@@ -370,4 +371,26 @@ proptest! {
             applied = wanted;
         }
     }
+}
+
+/// A node reports its own addresses, and these become those of LoadBalancer Services.
+#[test]
+fn no_load_balancer_address_closes_loopback_or_the_apis_virtual_ip() {
+    let [loopback, api, other] =
+        [[127, 0, 0, 1], [192, 0, 2, 100], [192, 0, 2, 7]].map(IpAddr::from);
+    let model = Model::from([(
+        name("web"),
+        ServicePort {
+            balancer_ips: vec![loopback, api, other],
+            ..port(5, &[2])
+        },
+    )]);
+    let scope = Scope {
+        api_ip: Some(api),
+        ..scope()
+    };
+    let mut rules = compute(&model, &scope);
+    rules.close_announced(&model, &scope, &BTreeSet::new());
+    assert_eq!(rules.announced, BTreeSet::from([other]));
+    assert!(rules.services.keys().all(|key| key.0 != loopback));
 }
