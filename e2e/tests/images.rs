@@ -102,6 +102,7 @@ fn private_registry(cluster: &Cluster) -> Result<()> {
         id.starts_with(&format!("{PRIVATE}/team/web@sha256:")),
         "the registry's own name, not the mirror's: {id}"
     );
+    present_image(cluster, &image)?;
     cluster
         .kubectl(&[
             "delete",
@@ -113,6 +114,41 @@ fn private_registry(cluster: &Cluster) -> Result<()> {
             "--wait=false",
         ])
         .map(drop)
+}
+
+fn present_image(cluster: &Cluster, image: &str) -> Result<()> {
+    step(
+        "the image is on the node now, but only for pods with credentials; these need no registry",
+    );
+    let dead = format!("http://{}:9", cluster.lab().plan().beside());
+    cluster.lab().add_registry(PRIVATE, &dead)?;
+    cluster.corten("h1", &["host", "restart", "node-agent"])?;
+    let volume = format!("volumes: [{{name: v, image: {{reference: '{image}'}}}}]");
+    cluster.apply(&pod("volume", "registry.test/web:1", &volume))?;
+    cluster.apply(&pod("never", image, "").replace("Always", "Never"))?;
+    let secrets = "imagePullSecrets: [{name: right}]";
+    let verified = pod("verified", image, &format!("{secrets}\n  {volume}"));
+    cluster.apply(&verified.replace("Always", "IfNotPresent"))?;
+    cluster.ready(&["verified"], TIMEOUT)?;
+    for (name, event) in [
+        ("verified", "and can be accessed by the pod"),
+        ("never", "is not present with pull policy of Never"),
+        ("volume", "registry is unavailable"),
+    ] {
+        until(event, TIMEOUT, || {
+            let shown = cluster.shows(&["describe", "pod", name], &[event]);
+            shown.map_err(|error| format!("{error:#}"))
+        })?;
+    }
+    let delete = [
+        "delete",
+        "pod",
+        "verified",
+        "never",
+        "volume",
+        "--wait=false",
+    ];
+    cluster.kubectl(&delete).map(drop)
 }
 
 fn mirrors(cluster: &Cluster, ip: &str) -> Result<()> {

@@ -88,6 +88,12 @@ pub struct Config {
     pub image_credential_provider_config: Option<PathBuf>,
     /// Where the programs of those providers are.
     pub image_credential_provider_bin_dir: PathBuf,
+    /// Which images on the node a pod may use without credentials for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_pull_credentials_verification_policy: Option<VerificationPolicy>,
+    /// The images that the policy `NeverVerifyAllowlistedImages` exempts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preloaded_images_verification_allowlist: Vec<String>,
     /// Disk usage in percent at which image garbage collection starts (100: never) and stops.
     pub image_gc_high_threshold: u8,
     pub image_gc_low_threshold: u8,
@@ -119,6 +125,20 @@ pub struct Config {
     /// Archives in this directory are imported at the start, and when they change.
     pub image_import_dir: Option<PathBuf>,
     pub telemetry: TelemetryConfig,
+}
+
+/// The kubelet's `imagePullCredentialsVerificationPolicy`: which images on the node are open to all its pods.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VerificationPolicy {
+    /// All.
+    NeverVerify,
+    /// Those that were imported.
+    #[default]
+    NeverVerifyPreloadedImages,
+    /// Those of the allowlist.
+    NeverVerifyAllowlistedImages,
+    /// Only those that were pulled without a pod's credentials, as under each policy.
+    AlwaysVerify,
 }
 
 /// How pods of other hosts are reached.
@@ -178,6 +198,8 @@ impl Default for Config {
             registries: None,
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: "/usr/local/bin".into(),
+            image_pull_credentials_verification_policy: None,
+            preloaded_images_verification_allowlist: Vec::new(),
             image_gc_high_threshold: 85,
             image_gc_low_threshold: 80,
             image_age_min_seconds: 120,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  <root>/layers/<name>/           one unpacked layer, complete as soon as it has this name
-//!  <root>/images/<config id>.json  one image: its layers, run configuration and names
+//!  <root>/images/<config id>.json  one image: its layers, run configuration, names and grants
 //!  <root>/downloads/               the beginnings of blobs, from which a later pull goes on
 //!  <root>/tmp/                     what is being unpacked; emptied at start
 //! ```
@@ -11,6 +11,7 @@
 //! Invariant: a layer directory is complete or absent, and its content had the digest that the image's manifest and
 //! configuration name.
 
+mod access;
 mod additional;
 mod archive;
 mod auth;
@@ -40,10 +41,11 @@ use crate::traits::{
     PullProgress,
 };
 
+pub use access::Verification;
 pub use archive::ImportError;
 pub use auth::providers::CredentialProviders;
 pub use collect::{Collector, InUse, Thresholds};
-use store::Store;
+use store::{Entry, Store};
 
 /// Where images are kept and how registries are reached.
 #[derive(Default)]
@@ -58,6 +60,8 @@ pub struct ImagesConfig {
     pub auth_files: Vec<PathBuf>,
     /// Their logins are tried last.
     pub providers: CredentialProviders,
+    /// Which pods may use an image that is present.
+    pub verification: Verification,
     /// Maximum concurrent pulls.
     pub pulls_max: usize,
 }
@@ -69,6 +73,7 @@ pub struct Images {
     registries: Option<PathBuf>,
     auth_files: Vec<PathBuf>,
     providers: CredentialProviders,
+    verification: Verification,
     slots: tokio::sync::Semaphore,
     /// One pull per reference: later callers wait for the first and then find the image.
     flights: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -90,6 +95,7 @@ impl Images {
             registries: config.registries,
             auth_files: config.auth_files,
             providers: config.providers,
+            verification: config.verification,
             slots: tokio::sync::Semaphore::new(config.pulls_max.max(1)),
             flights: Mutex::new(HashMap::new()),
             gate: tokio::sync::RwLock::new(()),
@@ -167,10 +173,12 @@ impl Images {
     ) -> Result<EnsuredImage, ImageError> {
         let reference = parse(&request.image)?;
         // An image's ID also reads as a tag of the repository `sha256`.
-        let name = digest::Digest::try_from(request.image.clone())
-            .map_or_else(|_| reference.whole(), |id| id.to_string());
+        let (name, repository) = match digest::Digest::try_from(request.image.clone()) {
+            Ok(id) => (id.to_string(), None),
+            Err(_) => (reference.whole(), Some(names::repository(&reference))),
+        };
         if request.policy != PullPolicy::Always
-            && let Some(record) = self.present(&name).await?
+            && let Some(record) = self.usable(request, &name, repository.clone()).await?
         {
             return Ok(EnsuredImage {
                 record,
@@ -190,7 +198,7 @@ impl Images {
         let flight = self.flight(&name);
         let guard = flight.lock().await;
         if request.policy == PullPolicy::IfNotPresent
-            && let Some(record) = self.present(&name).await?
+            && let Some(record) = self.usable(request, &name, repository).await?
         {
             return Ok(EnsuredImage {
                 record,
@@ -215,6 +223,33 @@ impl Images {
         })
     }
 
+    /// The image, if it is present and the pod may use it. To a pod that may not, it looks absent.
+    async fn usable(
+        &self,
+        request: &ImageRequest,
+        name: &str,
+        repository: Option<String>,
+    ) -> Result<Option<ImageRecord>, ImageError> {
+        let Some(Entry { record, access }) = self.present(name).await? else {
+            return Ok(None);
+        };
+        let Some(new) = self
+            .verification
+            .check(request, repository, &record, &access)
+        else {
+            return Ok(None);
+        };
+        if !new.is_empty() {
+            let (store, id) = (Arc::clone(&self.store), record.id.clone());
+            let written = tokio::task::spawn_blocking(move || store.grant(&id, new)).await;
+            // A full disk must not keep the pod from starting.
+            if let Ok(Err(error)) = written {
+                tracing::warn!(%error, name, "cannot record a pod's access to an image");
+            }
+        }
+        Ok(Some(record))
+    }
+
     async fn pull(
         &self,
         request: &ImageRequest,
@@ -228,7 +263,7 @@ impl Images {
         })?;
         let mut keyring = auth::Keyring::new(names::repository(reference));
         for secret in &request.secrets {
-            keyring.add_file(&format!("Secret {:?}", secret.name), &secret.content);
+            keyring.add_secret(&request.pod.namespace, secret);
         }
         for path in &self.auth_files {
             if let Ok(text) = std::fs::read(path) {

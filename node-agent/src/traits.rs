@@ -150,6 +150,8 @@ impl PullPolicy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PullSecret {
     pub name: String,
+    /// `None` if the Secret cannot be read just now.
+    pub uid: Option<String>,
     /// The value of `.dockerconfigjson` or `.dockercfg`.
     pub content: Vec<u8>,
 }
@@ -161,7 +163,6 @@ pub struct ImageRequest {
     pub image: String,
     pub policy: PullPolicy,
     pub secrets: Vec<PullSecret>,
-    /// For log lines only.
     pub pod: PodRef,
 }
 
@@ -266,7 +267,8 @@ impl ImageError {
 /// Images of this host.
 #[async_trait]
 pub trait ImageService: Send + Sync + 'static {
-    /// Pulls when the policy asks for it; concurrent calls for one reference share one pull. Cancel-safe.
+    /// Pulls when the policy asks for it, or the pod has yet to show that it may have the image. Concurrent calls for one
+    /// reference share one pull. Cancel-safe.
     async fn ensure_present(
         &self,
         request: &ImageRequest,

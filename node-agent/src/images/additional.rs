@@ -9,15 +9,15 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use super::Images;
-use super::store::Store;
-use crate::traits::{ImageError, ImageRecord};
+use super::store::{Entry, Store};
+use crate::traits::ImageError;
 
 impl Images {
     /// Finds a local image. The additional store takes precedence over a pulled image, so that a re-imported image is
     /// used.
-    pub(super) async fn present(&self, name: &str) -> Result<Option<ImageRecord>, ImageError> {
+    pub(super) async fn present(&self, name: &str) -> Result<Option<Entry>, ImageError> {
         let Some(root) = self.additional.clone() else {
-            return Ok(self.store.find(name));
+            return Ok(self.store.entry(name));
         };
         let (store, name) = (Arc::clone(&self.store), name.to_owned());
         let work = tokio::task::spawn_blocking(move || find(&store, &root, &name));
@@ -27,22 +27,27 @@ impl Images {
     }
 }
 
-fn find(store: &Store, root: &Path, name: &str) -> Result<Option<ImageRecord>, ImageError> {
-    let own = store.find(name);
+fn find(store: &Store, root: &Path, name: &str) -> Result<Option<Entry>, ImageError> {
+    let own = store.entry(name);
     // Nothing was ever imported on most machines.
     if !root.join("images").is_dir() {
         return Ok(own);
     }
-    let Some(theirs) = Store::attach(root)?.find(name) else {
+    let Some(theirs) = Store::attach(root)?.entry(name) else {
         return Ok(own);
     };
-    if own.as_ref().is_some_and(|own| own.id == theirs.id) {
+    if own
+        .as_ref()
+        .is_some_and(|own| own.record.id == theirs.record.id)
+    {
         return Ok(own);
     }
-    take_over(store, theirs).map(Some)
+    take_over(store, theirs)?;
+    Ok(store.entry(name))
 }
 
-fn take_over(store: &Store, mut record: ImageRecord) -> Result<ImageRecord, ImageError> {
+fn take_over(store: &Store, entry: Entry) -> Result<(), ImageError> {
+    let Entry { mut record, access } = entry;
     for layer in &mut record.layers {
         let name = layer.file_name().unwrap_or_default().to_string_lossy();
         let own = store.layer_path(&name);
@@ -55,7 +60,7 @@ fn take_over(store: &Store, mut record: ImageRecord) -> Result<ImageRecord, Imag
         }
         *layer = own;
     }
-    store.put(record)
+    store.put(record, access).map(drop)
 }
 
 /// Copies a layer with owners, modes, times, attributes and devices.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
+use super::access::Access;
 use super::digest::Digest;
 use super::manifest::{
     self, Configuration, DOCUMENT_BYTES_MAX, Descriptor, Document, ManifestError, NESTING_MAX,
@@ -207,7 +208,8 @@ impl Archive<'_> {
             stack.push(layer, files)?;
         }
         record.layers = stack.commit()?;
-        Ok(store.put(record)?)
+        let access = Access::preloaded(&record);
+        Ok(store.put(record, access)?)
     }
 
     fn has(&self, name: &str) -> bool {

@@ -7,9 +7,12 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
+use super::digest::Digest;
 use super::manifest::from_json;
+use crate::traits::PullSecret;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
@@ -24,6 +27,17 @@ pub(super) struct Login {
     /// Where it is from, for errors: `Secret "name"`, a file or a provider.
     pub(super) origin: String,
     pub(super) secret: Secret,
+    /// `None` for a login of the node.
+    pub(super) credential: Option<Credential>,
+}
+
+/// What is kept of a pod's login: its Secret, and a hash of the login.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Credential {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
+    pub(super) hash: String,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -65,6 +79,25 @@ impl Keyring {
         }
     }
 
+    /// Adds the matching logins of a pod's Secret, if that could be read.
+    pub(super) fn add_secret(&mut self, namespace: &str, secret: &PullSecret) {
+        let Some(uid) = &secret.uid else { return };
+        let before = self.logins.len();
+        self.add_file(&format!("Secret {:?}", secret.name), &secret.content);
+        for login in &mut self.logins[before..] {
+            let parts = match &login.secret {
+                Secret::Password { username, password } => json!([username, password]),
+                Secret::Token(token) => json!([token]),
+            };
+            login.credential = Some(Credential {
+                namespace: namespace.to_owned(),
+                name: secret.name.clone(),
+                uid: uid.clone(),
+                hash: Digest::of(format!("{}{parts}", self.repository)).to_string(),
+            });
+        }
+    }
+
     /// Adds the matching logins of a file in either format.
     pub(super) fn add_file(&mut self, origin: &str, text: &[u8]) {
         let value = from_json::<serde_json::Value>(text);
@@ -90,6 +123,7 @@ impl Keyring {
                 Some(secret) => self.logins.push(Login {
                     origin: origin.to_owned(),
                     secret,
+                    credential: None,
                 }),
                 None => self.problems.push(format!(
                     "{origin} has no valid `auth` or `password` for {pattern}"

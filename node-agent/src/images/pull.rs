@@ -12,6 +12,7 @@ use reqwest::Url;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking};
 
+use super::access::{Access, Grant};
 use super::auth::Login;
 use super::digest::{Digest, Hashed};
 use super::manifest::{self, Descriptor, Document, Manifest, ManifestError, NESTING_MAX};
@@ -77,7 +78,11 @@ pub(super) async fn pull(
             endpoints: endpoints.collect(),
             downloads: Semaphore::new(CONCURRENT_LAYERS_MAX),
         };
-        match pull.run().await {
+        let credential = login.and_then(|it| it.credential);
+        match pull
+            .run(credential.map_or(Grant::AllPods, Grant::Secret))
+            .await
+        {
             Ok(record) => return Ok(record),
             // Some registries hide a repository from those who may not read it, or limit each user's rate.
             Err(error)
@@ -119,7 +124,7 @@ impl PullError {
 }
 
 impl Pull<'_> {
-    async fn run(mut self) -> Result<ImageRecord, PullError> {
+    async fn run(mut self, grant: Grant) -> Result<ImageRecord, PullError> {
         let (digest, mut record) = match self.resolve().await? {
             Resolved::Stored(digest, record) => (digest, *record),
             Resolved::New(digest, document) => (digest, self.image(document).await?),
@@ -127,7 +132,8 @@ impl Pull<'_> {
         record.image_id = names::with_digest(self.reference, &digest);
         record.references = vec![self.reference.whole(), record.image_id.clone()];
         let store = Arc::clone(self.store);
-        Ok(spawn_blocking(move || store.put(record)).await??)
+        let access = Access::of(names::repository(self.reference), grant);
+        Ok(spawn_blocking(move || store.put(record, access)).await??)
     }
 
     /// Asks the hosts in order. Those that cannot be reached are asked last from then on.

@@ -12,7 +12,9 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
+use serde::{Deserialize, Serialize};
 
+use super::access::Access;
 use crate::traits::{ImageError, ImageRecord};
 
 /// The coarsest mtime granularity: two changes within it may have the same timestamp.
@@ -23,11 +25,21 @@ pub(super) struct Store {
     known: RwLock<RecordCache>,
 }
 
+/// The content of an image's file. No crash can leave the image without its grants, nor those without the image.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    #[serde(flatten)]
+    pub(super) record: ImageRecord,
+    /// Release 0.1 ignores it, and does not write it.
+    #[serde(default)]
+    pub(super) access: Access,
+}
+
 /// The records as they were read last.
 #[derive(Default)]
 struct RecordCache {
     /// By config id.
-    images: BTreeMap<String, ImageRecord>,
+    images: BTreeMap<String, Entry>,
     /// The directory's mtime at that read; `None` while a later change could still have the same mtime.
     changed: Option<SystemTime>,
 }
@@ -44,6 +56,12 @@ fn is_layer(path: &Path, layers: &Path) -> bool {
     parent.as_deref() == Some(layers)
         && path.file_name().is_some()
         && path.symlink_metadata().is_ok_and(|meta| meta.is_dir())
+}
+
+impl Entry {
+    fn has_name(&self, key: &str) -> bool {
+        self.record.image_id == key || self.record.references.iter().any(|name| name == key)
+    }
 }
 
 impl Store {
@@ -112,14 +130,14 @@ impl Store {
         let is_past = |time: &SystemTime| time.elapsed().is_ok_and(|age| age > TIME_STEP);
         let records = self.records()?.into_iter().filter_map(|(_, record)| record);
         *known = RecordCache {
-            images: records.map(|record| (record.id.clone(), record)).collect(),
+            images: records.map(|it| (it.record.id.clone(), it)).collect(),
             changed: changed.filter(is_past),
         };
         Ok(())
     }
 
     /// Each record's file and what it says; none when it is damaged, or a layer is not there.
-    fn records(&self) -> Result<Vec<(PathBuf, Option<ImageRecord>)>, ImageError> {
+    fn records(&self) -> Result<Vec<(PathBuf, Option<Entry>)>, ImageError> {
         let (dir, layers) = (self.root.join("images"), self.root.join("layers"));
         let layers = layers
             .canonicalize()
@@ -133,10 +151,15 @@ impl Store {
                 // Were it taken for damaged, its layers could be deleted.
                 other => other.map_err(|e| failed("read", &path, &e))?,
             };
-            let record = serde_json::from_slice::<ImageRecord>(&text).ok();
+            let record = serde_json::from_slice::<Entry>(&text).ok();
             records.push((
                 path,
-                record.filter(|it| it.layers.iter().all(|layer| is_layer(layer, &layers))),
+                record.filter(|it| {
+                    it.record
+                        .layers
+                        .iter()
+                        .all(|layer| is_layer(layer, &layers))
+                }),
             ));
         }
         Ok(records)
@@ -154,18 +177,21 @@ impl Store {
 
     /// An image by config id, by normalised name, or by `repository@digest`.
     pub(super) fn find(&self, key: &str) -> Option<ImageRecord> {
+        self.entry(key).map(|it| it.record)
+    }
+
+    /// As [`Store::find`], with the image's grants.
+    pub(super) fn entry(&self, key: &str) -> Option<Entry> {
         let images = &self.current().images;
-        let by_name = |record: &&ImageRecord| {
-            record.image_id == key || record.references.iter().any(|reference| reference == key)
-        };
         images
             .get(key)
-            .or_else(|| images.values().find(by_name))
+            .or_else(|| images.values().find(|it| it.has_name(key)))
             .cloned()
     }
 
     pub(super) fn list(&self) -> Vec<ImageRecord> {
-        self.current().images.values().cloned().collect()
+        let images = &self.current().images;
+        images.values().map(|it| it.record.clone()).collect()
     }
 
     /// Where the layer of this name is, or will be.
@@ -233,7 +259,7 @@ impl Store {
         };
         let used: HashSet<_> = records
             .iter()
-            .flat_map(|it| &it.layers)
+            .flat_map(|it| &it.record.layers)
             .filter_map(|it| it.file_name())
             .collect();
         for entry in ["layers", "downloads"]
@@ -254,8 +280,12 @@ impl Store {
         Ok(())
     }
 
-    /// Stores an image record, moving its tags from any older image.
-    pub(super) fn put(&self, mut record: ImageRecord) -> Result<ImageRecord, ImageError> {
+    /// Stores an image record and adds to its grants, moving its tags from any older image.
+    pub(super) fn put(
+        &self,
+        mut record: ImageRecord,
+        new: Access,
+    ) -> Result<ImageRecord, ImageError> {
         let _alone = self.lock()?;
         let mut known = self.known.write();
         self.reload(&mut known)?;
@@ -265,31 +295,47 @@ impl Store {
             return Err(failed("use layer", gone, &why));
         }
         let known = images.get(&record.id);
+        let mut access = Access::default();
         if let Some(known) = known {
-            record.references.extend(known.references.iter().cloned());
+            record
+                .references
+                .extend(known.record.references.iter().cloned());
             // Containers run on these, and an older version may have named them differently.
-            record.layers.clone_from(&known.layers);
+            record.layers.clone_from(&known.record.layers);
+            access.clone_from(&known.access);
         }
+        access.merge(new);
         record.references.sort();
         record.references.dedup();
-        if known != Some(&record) {
-            self.write(&record)?;
+        let entry = Entry {
+            record: record.clone(),
+            access,
+        };
+        if known != Some(&entry) {
+            self.write(&entry)?;
         }
-        let mut changed = Vec::new();
-        for other in images.values_mut().filter(|other| other.id != record.id) {
-            let before = other.references.len();
-            other
-                .references
-                .retain(|name| !record.references.contains(name));
-            if other.references.len() != before {
-                changed.push(other.clone());
+        for other in images.values_mut().filter(|it| it.record.id != record.id) {
+            let names = &mut other.record.references;
+            let before = names.len();
+            names.retain(|name| !record.references.contains(name));
+            if names.len() != before {
+                self.write(other)?;
             }
         }
-        for other in changed {
-            self.write(&other)?;
-        }
-        images.insert(record.id.clone(), record.clone());
+        images.insert(record.id.clone(), entry);
         Ok(record)
+    }
+
+    /// Adds to the grants of an image, if it is still there.
+    pub(super) fn grant(&self, id: &str, new: Access) -> Result<(), ImageError> {
+        let _alone = self.lock()?;
+        let mut known = self.known.write();
+        self.reload(&mut known)?;
+        let Some(entry) = known.images.get_mut(id) else {
+            return Ok(());
+        };
+        entry.access.merge(new);
+        self.write(entry)
     }
 
     /// Removes a name. The image goes with its last tag, or by its ID, and so do the layers that no other image has.
@@ -300,22 +346,21 @@ impl Store {
         let mut known = self.known.write();
         self.reload(&mut known)?;
         let images = &mut known.images;
-        let by_name = |r: &&ImageRecord| {
-            r.id == key || r.image_id == key || r.references.iter().any(|name| name == key)
-        };
-        let Some(mut record) = images.values().find(by_name).cloned() else {
+        let is_meant = |it: &&Entry| it.record.id == key || it.has_name(key);
+        let Some(Entry { mut record, access }) = images.values().find(is_meant).cloned() else {
             return Ok(());
         };
         record.references.retain(|name| name != key);
         if record.references.iter().any(|name| !name.contains('@')) && record.id != key {
-            self.write(&record)?;
-            images.insert(record.id.clone(), record);
+            let entry = Entry { record, access };
+            self.write(&entry)?;
+            images.insert(entry.record.id.clone(), entry);
             return Ok(());
         }
         images.remove(&record.id);
         let path = self.record_path(&record.id);
         std::fs::remove_file(&path).map_err(|e| failed("remove", &path, &e))?;
-        let used: HashSet<&PathBuf> = images.values().flat_map(|r| &r.layers).collect();
+        let used: HashSet<&PathBuf> = images.values().flat_map(|it| &it.record.layers).collect();
         // An image may list a layer more than once.
         let own: HashSet<&PathBuf> = record.layers.iter().collect();
         for layer in own.difference(&used) {
@@ -333,10 +378,10 @@ impl Store {
             .join(format!("{}.json", id.replace([':', '/'], "-")))
     }
 
-    fn write(&self, record: &ImageRecord) -> Result<(), ImageError> {
-        let path = self.record_path(&record.id);
+    fn write(&self, entry: &Entry) -> Result<(), ImageError> {
+        let path = self.record_path(&entry.record.id);
         let aside = self.scratch();
-        let text = serde_json::to_vec_pretty(record).map_err(|e| failed("encode", &path, &e))?;
+        let text = serde_json::to_vec_pretty(entry).map_err(|e| failed("encode", &path, &e))?;
         let write = || {
             let mut file = std::fs::File::create(&*aside)?;
             io::Write::write_all(&mut file, &text)?;
@@ -401,10 +446,13 @@ mod tests {
             .try_for_each(std::fs::create_dir)
             .expect("made");
         importer
-            .put(ImageRecord {
-                layers: vec![paths[3].clone()],
-                ..ImageRecord::default()
-            })
+            .put(
+                ImageRecord {
+                    layers: vec![paths[3].clone()],
+                    ..ImageRecord::default()
+                },
+                Access::default(),
+            )
             .expect("kept");
         let left = |age| {
             Store::open(dir.path())

@@ -20,7 +20,7 @@ use crate::probes;
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ImageError, ImageRequest, NetworkError, NetworkRequest, PodIps, PullPolicy, PullProgress,
-    PullSecret, SetupError, VolumeRequest,
+    PullSecret, SetupError, SourceError, VolumeRequest,
 };
 
 /// Performs one action (not `Report` and `Finish`, which are the worker's own).
@@ -393,12 +393,20 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
                 let content = data.get(".dockerconfigjson").or(data.get(".dockercfg"));
                 found.push(PullSecret {
                     name: name.clone(),
+                    uid: Some(secret.metadata.uid.clone().unwrap_or_default()),
                     content: content.map(|it| it.0.clone()).unwrap_or_default(),
                 });
             }
             Err(error) => {
                 tracing::warn!(pod = %shared.pod_ref, secret = name, %error, "cannot read an image pull secret");
                 missing.push(name.as_str());
+                if matches!(error, SourceError::Read { .. }) {
+                    found.push(PullSecret {
+                        name: name.clone(),
+                        uid: None,
+                        content: Vec::new(),
+                    });
+                }
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Images in the shapes that build tools produce, through the real image store, and compared with containerd.
 
+mod access;
 mod builders;
 mod kubelet;
 mod logins;

@@ -19,7 +19,9 @@ use crate::config::Config;
 use crate::container::runtime::{OciRuntime, OciSettings, binary};
 use crate::container::sandbox::share_mounts_of;
 use crate::devices::Devices;
-use crate::images::{Collector, CredentialProviders, Images, ImagesConfig, Thresholds};
+use crate::images::{
+    Collector, CredentialProviders, Images, ImagesConfig, Thresholds, Verification,
+};
 use crate::network::cni::{self, CniConfig, CniNetwork};
 use crate::network::{BridgeNetwork, NetworkConfig, Repair, RouteReconciler};
 use crate::traits::{ObjectSource, PodNetwork};
@@ -282,6 +284,10 @@ fn open_images(config: &Config, root: &std::path::Path) -> Result<Images, BuildE
         .transpose();
     let providers =
         providers.map_err(|error| setting("image_credential_provider_config")(&error))?;
+    let policy = config.image_pull_credentials_verification_policy;
+    let allowlist = &config.preloaded_images_verification_allowlist;
+    let verification = Verification::new(policy.unwrap_or_default(), allowlist)
+        .map_err(|error| setting("preloaded_images_verification_allowlist")(&error))?;
     let auth_dirs = config
         .registries
         .iter()
@@ -293,6 +299,7 @@ fn open_images(config: &Config, root: &std::path::Path) -> Result<Images, BuildE
         registries: config.registries.clone(),
         auth_files: auth_dirs.map(|it| it.join("config.json")).collect(),
         providers: providers.unwrap_or_default(),
+        verification,
         pulls_max: PULLS,
     })
     .map_err(|error| setting("opening the image store")(&error))

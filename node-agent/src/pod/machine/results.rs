@@ -25,7 +25,9 @@ impl PodMachine {
         let reference = self.containers[at].spec.image.clone().unwrap_or_default();
         let message = match pulled {
             Some(how) => format!("Successfully pulled image \"{reference}\" {how}"),
-            None => format!("Container image \"{reference}\" already present on machine"),
+            None => format!(
+                "Container image \"{reference}\" already present on machine and can be accessed by the pod"
+            ),
         };
         self.report(EventKind::Normal, "Pulled", message, Some(name));
         if let Some(platform) = &image.config.foreign_platform {

@@ -48,7 +48,7 @@ pub fn key(pattern: &str, registry: &Registry) -> String {
     pattern.replace("PORT", registry.address.rsplit(':').next().expect("a port"))
 }
 
-fn secret(registry: &Registry, password: &str) -> String {
+pub fn secret(registry: &Registry, password: &str) -> String {
     json!({"auths": {&registry.address: {"username": "ann", "password": password}}}).to_string()
 }
 

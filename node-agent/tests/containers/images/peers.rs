@@ -52,6 +52,7 @@ pub fn run(command: &mut Command) -> Result<String, String> {
 pub fn request(image: &str, secrets: &[String]) -> ImageRequest {
     let secrets = secrets.iter().enumerate().map(|(index, it)| PullSecret {
         name: format!("s{index}"),
+        uid: Some(digest(it.as_bytes())),
         content: it.clone().into(),
     });
     ImageRequest {

@@ -1,0 +1,180 @@
+//! Which pods may use an image that is already on the node, without asking its registry: docs/decisions/0048. Pure.
+//!
+//! Invariant: a grant holds for one repository. Who can pull an image from one repository learns nothing about another.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::auth::{Credential, Keyring};
+use super::names;
+use crate::config::VerificationPolicy;
+use crate::traits::{ImageRecord, ImageRequest};
+
+/// Secrets that are kept for one image and repository. The oldest is dropped, and its pods may have to pull again.
+const SECRETS_MAX: usize = 256;
+
+/// The grants of one image, by repository. A repository is missing if release 0.1 has stored its names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Access(BTreeMap<String, Vec<Grant>>);
+
+/// One way in which the image has come to the node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Grant {
+    /// From an archive.
+    Preloaded,
+    /// By a pull without a login, or with one of the node.
+    AllPods,
+    /// By a pull with a pod's login.
+    Secret(Credential),
+}
+
+/// The node's policy, with its allowlist.
+#[derive(Default)]
+pub struct Verification {
+    policy: VerificationPolicy,
+    /// Repositories, and prefixes that end with a slash.
+    allowlist: Vec<String>,
+}
+
+impl Access {
+    pub(super) fn of(repository: String, grant: Grant) -> Self {
+        Self([(repository, vec![grant])].into())
+    }
+
+    /// For an image from an archive.
+    pub(super) fn preloaded(record: &ImageRecord) -> Self {
+        let grants = repositories(record).map(|it| (it, vec![Grant::Preloaded]));
+        Self(grants.collect())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        for (repository, new) in other.0 {
+            let grants = self.0.entry(repository).or_default();
+            for grant in new {
+                if !grants.contains(&grant) {
+                    grants.push(grant);
+                }
+            }
+            if grants.len() > SECRETS_MAX
+                && let Some(oldest) = grants.iter().position(|it| matches!(it, Grant::Secret(_)))
+            {
+                grants.remove(oldest);
+            }
+        }
+    }
+}
+
+impl Verification {
+    /// An entry of the allowlist is a repository, or a prefix and `/*`. The error says what is wrong.
+    pub fn new(policy: VerificationPolicy, allowlist: &[String]) -> Result<Self, String> {
+        if !allowlist.is_empty() && policy != VerificationPolicy::NeverVerifyAllowlistedImages {
+            return Err("it needs the policy NeverVerifyAllowlistedImages".to_owned());
+        }
+        let entries = allowlist.iter().map(|entry| {
+            normalize(entry).ok_or_else(|| {
+                format!("{entry:?} is neither an image without tag or digest, nor a prefix and /*")
+            })
+        });
+        Ok(Self {
+            policy,
+            allowlist: entries.collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// `None` if the pod must pull the image. Otherwise the grants to add, which are usually none.
+    ///
+    /// Without a `repository` the pod has named the image by its ID, and any of the image's will do.
+    pub(super) fn check(
+        &self,
+        request: &ImageRequest,
+        repository: Option<String>,
+        record: &ImageRecord,
+        access: &Access,
+    ) -> Option<Access> {
+        let mut candidates = match repository {
+            Some(repository) => vec![repository],
+            None => Vec::from_iter(repositories(record).chain(access.0.keys().cloned())),
+        };
+        if candidates.is_empty() {
+            // An archive need not name its image.
+            candidates.push(String::new());
+        }
+        candidates.iter().find_map(|repository| {
+            // As upstream does, an image from before there were grants counts as preloaded.
+            let unknown = [Grant::Preloaded];
+            let grants = access.0.get(repository).map_or(&unknown[..], Vec::as_slice);
+            if self.exempts(repository, grants) || grants.contains(&Grant::AllPods) {
+                return Some(Access::default());
+            }
+            check_secrets(request, repository, grants)
+        })
+    }
+
+    fn exempts(&self, repository: &str, grants: &[Grant]) -> bool {
+        let covers = |entry: &String| {
+            entry == repository || entry.ends_with('/') && repository.starts_with(entry)
+        };
+        match self.policy {
+            VerificationPolicy::NeverVerify => true,
+            VerificationPolicy::NeverVerifyPreloadedImages => grants.contains(&Grant::Preloaded),
+            VerificationPolicy::NeverVerifyAllowlistedImages => self.allowlist.iter().any(covers),
+            VerificationPolicy::AlwaysVerify => false,
+        }
+    }
+}
+
+/// A Secret counts if it has a verified login, or had one before it was changed.
+fn check_secrets(request: &ImageRequest, repository: &str, grants: &[Grant]) -> Option<Access> {
+    let verified = grants.iter().filter_map(|grant| match grant {
+        Grant::Secret(credential) => Some(credential),
+        Grant::Preloaded | Grant::AllPods => None,
+    });
+    let namespace = &request.pod.namespace;
+    request.secrets.iter().find_map(|secret| {
+        if secret.uid.is_none() {
+            // An agent that starts while the API is away knows only the Secret's name, and must restart containers.
+            let is_named = |it: &Credential| it.namespace == *namespace && it.name == secret.name;
+            return verified.clone().any(is_named).then(Access::default);
+        }
+        let mut keyring = Keyring::new(repository.to_owned());
+        keyring.add_secret(namespace, secret);
+        let mut offered = keyring.logins.into_iter().filter_map(|it| it.credential);
+        let accepted = offered.find(|own| {
+            let is_like = |it: &Credential| it.hash == own.hash || it.uid == own.uid;
+            verified.clone().any(is_like)
+        })?;
+        Some(match verified.clone().any(|it| *it == accepted) {
+            true => Access::default(),
+            false => Access::of(repository.to_owned(), Grant::Secret(accepted)),
+        })
+    })
+}
+
+fn repositories(record: &ImageRecord) -> impl Iterator<Item = String> {
+    let names = record.references.iter();
+    names.filter_map(|it| Some(names::repository(&names::parse(it).ok()?)))
+}
+
+/// An entry of the allowlist with its registry, as in `docker.io/library/busybox` or `docker.io/team/`.
+fn normalize(entry: &str) -> Option<String> {
+    // Two segments, because Docker Hub would put a single one into `library`.
+    const REST: &str = "a/b";
+    let repository = |name: &str| Some(names::repository(&names::parse(name).ok()?));
+    match entry.strip_suffix("/*") {
+        Some(prefix) => {
+            let name = repository(&format!("{prefix}/{REST}"))?;
+            name.strip_suffix(REST).map(str::to_owned)
+        }
+        None if entry.rsplit('/').next()?.contains([':', '@']) => None,
+        None => repository(entry),
+    }
+}
+
+#[cfg(test)]
+mod tests;
