@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::limit::{ClientLimit, Permit};
 use corten_base::net::{Io, Listener, Stream};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -21,7 +22,7 @@ use corten_base::tls::{TlsListener, peer_identity};
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use tokio::io::DuplexStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio_rustls::server::TlsStream;
 use tokio_util::task::TaskTracker;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -34,6 +35,8 @@ use drain::Drain;
 
 /// Maximum number of concurrent connections. A node has two: its agent's and its proxy's.
 const CONNECTIONS: usize = 50_000;
+/// Behind a load balancer, all nodes of a cluster have one address.
+const CONNECTIONS_PER_CLIENT: usize = CONNECTIONS / 2;
 /// Graceful shutdown period; remaining watches are then closed and resume on another server.
 const DRAIN: Duration = Duration::from_secs(5);
 /// Buffer size of an in-process connection.
@@ -56,14 +59,15 @@ pub async fn serve(
         TaskKind::Critical,
         drain.clone().close_after_delay(),
     );
-    let slots = Arc::new(Semaphore::new(CONNECTIONS));
+    let slots = ClientLimit::new(CONNECTIONS, CONNECTIONS_PER_CLIENT);
     let shared = Connections {
         drain,
         ..Connections::new(&chain)
     };
     while let Some((stream, address)) = connections.next().await {
-        let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
-            break;
+        let Some(slot) = slots.try_acquire(address.ip()) else {
+            tracing::warn!(%address, "too many connections; refusing one");
+            continue;
         };
         let peer = peer_of(&stream, address, &chain);
         shared.connect(stream, peer, Some(slot));
@@ -165,7 +169,7 @@ impl Connections {
     }
 
     /// Serves one connection in a task of its own. The slot is free again when the connection ends.
-    fn connect<S>(&self, stream: S, peer: Peer, slot: Option<OwnedSemaphorePermit>)
+    fn connect<S>(&self, stream: S, peer: Peer, slot: Option<Permit>)
     where
         S: Io + 'static,
     {

@@ -16,6 +16,7 @@
 //! jwt, pki         keys for tokens; the certificate authority
 //! config, command  configuration files; programs of the host
 //! backoff, tokens  delays: exponential, and by token bucket
+//! limit            connections and requests, in total and for each client
 //! linger, trace    closing a stream; trace context
 //! ports, poll      for tests and benchmarks: free ports; waiting for a condition
 //! version          what this build is
@@ -30,6 +31,7 @@ pub mod clock;
 pub mod command;
 pub mod config;
 pub mod jwt;
+pub mod limit;
 pub mod linger;
 pub mod net;
 pub mod pki;

@@ -28,6 +28,16 @@ fn reserve(port: u16) -> std::io::Result<()> {
     Ok(())
 }
 
+/// A connection from `127.0.0.<client>`, so that a test can act as several clients. Panics if it fails.
+pub async fn connect_from(client: u8, server: std::net::SocketAddr) -> tokio::net::TcpStream {
+    let connect = async {
+        let socket = tokio::net::TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, client], 0).into())?;
+        socket.connect(server).await
+    };
+    connect.await.expect("the test's server listens")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
+use corten_base::limit::ClientLimit;
 use corten_base::net::{Accept, Listener, Stream};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -37,17 +38,20 @@ use corten_base::tls::{TlsListener, peer_identity};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use tokio::sync::Semaphore;
 use tokio_rustls::server::TlsStream;
 
 use self::scrapers::Peer;
 pub use self::scrapers::Scrapers;
 use access::PodAccess;
 
-/// Connections at once: each exec or port-forward holds one, the API server is the only client.
-const CONNECTIONS: usize = 1_024;
-/// Maximum concurrent unauthorized connections, which can only check health.
-const UNAUTHORIZED_CONNECTIONS_MAX: usize = 32;
+/// Connections of API servers and administrators. Each log that is followed may hold one.
+const CONNECTIONS_MAX: usize = 4_096;
+const CONNECTIONS_PER_CLIENT_MAX: usize = 1_024;
+/// Unauthorized connections, which can only check health. A scraper's connection begins as one of these.
+const UNAUTHORIZED_CONNECTIONS_MAX: usize = 512;
+const UNAUTHORIZED_CONNECTIONS_PER_CLIENT_MAX: usize = 32;
+/// HTTP/2 streams of such a connection, and of a scraper's. This bounds the requests that wait, and unread responses.
+const UNAUTHORIZED_STREAMS_MAX: u32 = 8;
 /// An unauthorized connection is closed after this time.
 const UNAUTHORIZED_LIFETIME: Duration = Duration::from_secs(10);
 /// A peer that has begun a request must have sent its head by then.
@@ -97,20 +101,27 @@ impl AgentServer {
     /// Serves until `shutdown`; open streams close when the process exits.
     pub async fn run(self, shutdown: Shutdown) -> std::io::Result<()> {
         let mut listener = TlsListener::start(self.listener, self.tls, shutdown)?;
-        let slots = Arc::new(Semaphore::new(CONNECTIONS));
+        let slots = ClientLimit::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
         // A separate limit, so that unauthorized clients cannot lock the API server out.
-        let unauthorized = Arc::new(Semaphore::new(UNAUTHORIZED_CONNECTIONS_MAX));
+        let unauthorized = ClientLimit::new(
+            UNAUTHORIZED_CONNECTIONS_MAX,
+            UNAUTHORIZED_CONNECTIONS_PER_CLIENT_MAX,
+        );
         while let Some((stream, peer)) = listener.next().await {
             let certificate = identity(&stream);
             let allowed = certificate.as_ref().is_some_and(|(user, groups)| {
                 user == ALLOWED_USER || groups.iter().any(|group| group == ALLOWED_GROUP)
             });
             let pool = if allowed { &slots } else { &unauthorized };
-            let Ok(slot) = Arc::clone(pool).try_acquire_owned() else {
-                tracing::warn!(%peer, allowed, "too many connections; refusing one");
+            let Some(slot) = pool.try_acquire(peer.ip()) else {
+                // Others could fill the log this way.
+                if allowed {
+                    tracing::warn!(%peer, "too many connections; refusing one");
+                }
                 continue;
             };
             let client = Arc::new(Peer {
+                address: peer.ip(),
                 certificate,
                 slot: OnceLock::new(),
             });
@@ -138,11 +149,16 @@ impl AgentServer {
 }
 
 async fn serve(stream: TlsStream<Stream>, router: route::Router) {
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    if !router.allowed {
+        builder
+            .http2()
+            .max_concurrent_streams(UNAUTHORIZED_STREAMS_MAX);
+    }
     let service = service_fn(move |request| {
         let router = router.clone();
         async move { Ok::<_, Infallible>(router.answer(request).await) }
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
         .timer(TokioTimer::new())

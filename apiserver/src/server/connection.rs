@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::BytesMut;
 use corten_api::status::Status;
+use corten_base::limit::Permit;
 use corten_base::net::Io;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
@@ -26,7 +27,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use jiff::Timestamp;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::chain::FilterChain;
@@ -73,12 +74,7 @@ impl Connection {
     }
 
     /// Returns when the connection is closed. One without a slot is within the process, and may stay unused.
-    pub(super) async fn serve(
-        self,
-        stream: Box<dyn Io>,
-        abort: Shutdown,
-        slot: Option<OwnedSemaphorePermit>,
-    ) {
+    pub(super) async fn serve(self, stream: Box<dyn Io>, abort: Shutdown, slot: Option<Permit>) {
         let Shared {
             peer,
             drain,

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -15,9 +16,19 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{AdminResponse, AdminServer};
+use crate::limit::ClientLimit;
 use crate::shutdown::Shutdown;
 use crate::tasks::{TaskKind, spawn};
 use crate::tls::TlsListener;
+
+/// Connections from other hosts, which need no credentials and must not exhaust the file descriptors. Those of this host
+/// have no limit, because the health checks that restart a process share their address with each local user.
+const REMOTE_CONNECTIONS_MAX: usize = 1_024;
+const REMOTE_CONNECTIONS_PER_CLIENT_MAX: usize = 64;
+/// Frees the slots of clients that have vanished.
+const REMOTE_AGE_MAX: Duration = Duration::from_secs(600);
+/// The time for a last response after that.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AdminServer {
     /// Binds `addr` and serves until `shutdown`. With `tls` the port speaks TLS. Returns the bound address.
@@ -31,13 +42,14 @@ impl AdminServer {
             let listener = TcpListener::bind(addr).await?;
             let local = listener.local_addr()?;
             let admin = self.clone();
+            let limit = ClientLimit::new(REMOTE_CONNECTIONS_MAX, REMOTE_CONNECTIONS_PER_CLIENT_MAX);
             match tls {
                 Some(config) => {
                     let mut listener = TlsListener::start(listener, config, shutdown)?;
                     spawn("admin", TaskKind::Background, async move {
-                        while let Some((stream, _)) = listener.next().await {
-                            let is_local = is_local(stream.get_ref().0);
-                            admin.clone().connection(stream, is_local);
+                        while let Some((stream, peer)) = listener.next().await {
+                            let remote = (!is_local(stream.get_ref().0)).then_some(peer);
+                            admin.clone().connection(stream, remote, &limit);
                         }
                     });
                 }
@@ -45,7 +57,7 @@ impl AdminServer {
                     spawn(
                         "admin",
                         TaskKind::Background,
-                        plain_loop(admin, listener, shutdown),
+                        plain_loop(admin, listener, limit, shutdown),
                     );
                 }
             }
@@ -53,10 +65,15 @@ impl AdminServer {
         })
     }
 
-    fn connection<S>(self, stream: S, is_local: bool)
+    fn connection<S>(self, stream: S, remote: Option<SocketAddr>, limit: &ClientLimit)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let permit = remote.and_then(|peer| limit.try_acquire(peer.ip()));
+        let is_local = remote.is_none();
+        if !is_local && permit.is_none() {
+            return;
+        }
         spawn("admin-connection", TaskKind::Connection, async move {
             let service = service_fn(move |request: Request<hyper::body::Incoming>| {
                 let admin = self.clone();
@@ -67,12 +84,19 @@ impl AdminServer {
                     })
                 }
             });
-            let served = auto::Builder::new(TokioExecutor::new())
-                .serve_connection(TokioIo::new(stream), service)
-                .await;
-            if let Err(error) = served {
-                tracing::debug!(%error, "admin connection ended");
+            let builder = auto::Builder::new(TokioExecutor::new());
+            let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
+            tokio::select! {
+                biased;
+                served = &mut connection => if let Err(error) = served {
+                    tracing::debug!(%error, "admin connection ended");
+                },
+                () = tokio::time::sleep(REMOTE_AGE_MAX), if !is_local => {
+                    connection.as_mut().graceful_shutdown();
+                    let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection).await;
+                }
             }
+            drop(permit);
         });
     }
 
@@ -92,21 +116,49 @@ fn is_local(stream: &TcpStream) -> bool {
     matches!((stream.peer_addr(), stream.local_addr()), (Ok(peer), Ok(local)) if peer.ip() == local.ip())
 }
 
-async fn plain_loop(admin: AdminServer, listener: TcpListener, shutdown: Shutdown) {
+async fn plain_loop(
+    admin: AdminServer,
+    listener: TcpListener,
+    limit: ClientLimit,
+    shutdown: Shutdown,
+) {
     loop {
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => {
-                    let is_local = is_local(&stream);
-                    admin.clone().connection(stream, is_local);
+                Ok((stream, peer)) => {
+                    let remote = (!is_local(&stream)).then_some(peer);
+                    admin.clone().connection(stream, remote, &limit);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accept failed");
-                    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                    tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::ports::connect_from;
+
+    #[tokio::test]
+    async fn idle_connections_of_one_client_leave_room_for_others() {
+        let (admin, any) = (AdminServer::new("test"), ([127, 0, 0, 1], 0).into());
+        let address = admin.serve(any, None, Shutdown::new()).await.unwrap();
+        let mut idle = Vec::new();
+        for _ in 0..REMOTE_CONNECTIONS_PER_CLIENT_MAX {
+            idle.push(connect_from(2, address).await);
+        }
+        for (client, is_served) in [(2, false), (3, true), (1, true)] {
+            let mut stream = connect_from(client, address).await;
+            let _ = stream.write_all(b"GET /livez HTTP/1.0\r\n\r\n").await;
+            assert_eq!(stream.read_u8().await.is_ok(), is_served, "{client}");
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Accepting TLS connections with bounded handshakes, for every server of ours.
+//!
+//! Invariant: accepting never waits for a handshake, so a client that stalls its own delays no other address.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,18 +8,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use crate::limit::ClientLimit;
 use crate::net::{Accept, Io};
 use crate::shutdown::Shutdown;
 use crate::tasks::{TaskKind, spawn};
 
-/// Slow handshakes are aborted so that they cannot exhaust the slots.
+/// Slow handshakes are aborted so that they cannot exhaust the slots. The wait for a slot counts.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent handshakes; each costs a signature.
-const HANDSHAKES: usize = 256;
+const HANDSHAKES: usize = 512;
+const HANDSHAKES_PER_CLIENT: usize = 64;
+/// Connections that are in their handshake or wait for it; more are closed. One address may be a load balancer's,
+/// through which many nodes reconnect at once.
+const PENDING: usize = 8_192;
+const PENDING_PER_CLIENT: usize = 1_024;
 /// Finished connections waiting for their server to take them.
 const READY: usize = 64;
 
@@ -61,7 +69,8 @@ async fn accept_loop<L: Accept>(
     sender: mpsc::Sender<(TlsStream<L::Stream>, SocketAddr)>,
     shutdown: Shutdown,
 ) {
-    let slots = Arc::new(Semaphore::new(HANDSHAKES));
+    let pending = ClientLimit::new(PENDING, PENDING_PER_CLIENT);
+    let slots = ClientLimit::new(HANDSHAKES, HANDSHAKES_PER_CLIENT);
     let acceptor = TlsAcceptor::from(config);
     loop {
         let accepted = tokio::select! {
@@ -78,24 +87,23 @@ async fn accept_loop<L: Accept>(
                 continue;
             }
         };
-        let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
-            return;
+        let Some(permit) = pending.try_acquire(peer.ip()) else {
+            tracing::debug!(%peer, "too many connections wait for their TLS handshake");
+            continue;
         };
-        let (acceptor, sender) = (acceptor.clone(), sender.clone());
+        let (acceptor, sender, slots) = (acceptor.clone(), sender.clone(), slots.clone());
         spawn("tls-handshake", TaskKind::Connection, async move {
-            match handshake(&acceptor, stream).await {
+            let handshake = async {
+                let slot = slots.acquire(peer.ip()).await;
+                Ok((acceptor.accept(stream).await?, slot))
+            };
+            let timely = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
+            match timely.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed))) {
                 // A closed queue means that the server has stopped.
-                Ok(stream) => drop(sender.send((stream, peer)).await),
+                Ok((stream, _slot)) => drop(sender.send((stream, peer)).await),
                 Err(error) => tracing::debug!(%peer, %error, "TLS handshake failed"),
             }
-            drop(slot);
+            drop(permit);
         });
     }
-}
-
-/// One handshake with its deadline.
-async fn handshake<S: Io>(acceptor: &TlsAcceptor, stream: S) -> io::Result<TlsStream<S>> {
-    tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream))
-        .await
-        .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "handshake took too long"))?
 }

@@ -4,11 +4,13 @@
 //! needs `get` on `nodes/metrics`, as on the node agent's port.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
+use corten_base::limit::ClientLimit;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsListener, peer_identity, server_config};
 use corten_node_agent::server::Scrapers;
@@ -19,7 +21,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::server::TlsStream;
 
 use crate::cluster::identities::{MONITORING, NODE_SERVING};
@@ -29,8 +30,10 @@ use crate::host::context::Context;
 use crate::host::units::Unit;
 use crate::host::{probe, tick};
 
-/// Prometheus keeps one connection for each of the seven units. Clients with and without a certificate each have as many.
-const CONNECTIONS_MAX: usize = 128;
+/// Clients with and without a certificate each have as many.
+const CONNECTIONS_MAX: usize = 256;
+/// Prometheus keeps one connection for each of the seven units, and several may share a node's address.
+const CONNECTIONS_PER_CLIENT_MAX: usize = 32;
 /// Frees the slots of vanished scrapers, and has certificates checked again.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
 /// Anybody can open a connection without a certificate.
@@ -54,20 +57,21 @@ async fn listen(context: &Context) -> Result<()> {
     let tls = server_config(&installation.pki().tls(NODE_SERVING), ClientAuth::Optional)?;
     let listener = TcpListener::bind((installation.host.ip, ports::METRICS)).await?;
     let mut listener = TlsListener::start(listener, tls, context.shutdown.clone())?;
-    let [certified, anonymous] = [(); 2].map(|()| Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let [certified, anonymous] =
+        [(); 2].map(|()| ClientLimit::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX));
     let scrapers = Arc::new(Scrapers::new(&context.client, &installation.host.name));
     while let Some((stream, peer)) = listener.next().await {
         let (slots, review) = match is_scraper(&stream) {
             true => (&certified, None),
             false => (&anonymous, Some(Arc::clone(&scrapers))),
         };
-        let Ok(slot) = Arc::clone(slots).try_acquire_owned() else {
+        let Some(slot) = slots.try_acquire(peer.ip()) else {
             if review.is_none() {
                 tracing::warn!(%peer, "metrics refused: too many connections");
             }
             continue;
         };
-        let serving = Box::pin(serve(stream, Arc::clone(installation), review));
+        let serving = Box::pin(serve(stream, peer.ip(), Arc::clone(installation), review));
         spawn("metrics-connection", TaskKind::Connection, async move {
             serving.await;
             drop(slot);
@@ -89,6 +93,7 @@ fn is_scraper(stream: &TlsStream<TcpStream>) -> bool {
 
 async fn serve(
     stream: TlsStream<TcpStream>,
+    client: IpAddr,
     installation: Arc<Installation>,
     review: Option<Arc<Scrapers>>,
 ) {
@@ -101,7 +106,7 @@ async fn serve(
         let unit = name.and_then(|name| name.parse::<Unit>().ok());
         async move {
             if let Some(review) = review
-                && let Err(refusal) = review.authorize_token(request.headers()).await
+                && let Err(refusal) = review.authorize_token(client, request.headers()).await
             {
                 return Ok(text(refusal));
             }

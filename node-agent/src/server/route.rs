@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corten_base::admin::AdminServer;
+use corten_base::limit::Permit;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
@@ -77,21 +78,28 @@ impl Router {
         {
             return response.map(|body| body.map_err(|never| match never {}).boxed());
         }
-        if let Err(HttpError(code, message)) = self.authorize(&path, request.headers()).await {
-            return text(code, message);
-        }
+        let _turn = match self.authorize(&path, request.headers()).await {
+            Ok(turn) => turn,
+            Err(HttpError(code, message)) => return text(code, message),
+        };
         match self.dispatch(&path, request).await {
             Ok(response) => response,
             Err(HttpError(code, message)) => text(code, message),
         }
     }
 
-    async fn authorize(&self, path: &str, headers: &http::HeaderMap) -> Result<(), HttpError> {
+    /// A scraper gets a permit for the request. The API server needs none.
+    async fn authorize(
+        &self,
+        path: &str,
+        headers: &http::HeaderMap,
+    ) -> Result<Option<Permit>, HttpError> {
         match (&self.scrapers, scrapers::subresource(path)) {
-            _ if self.allowed => Ok(()),
-            (Some(scrapers), Some(subresource)) => {
-                scrapers.authorize(&self.peer, headers, subresource).await
-            }
+            _ if self.allowed => Ok(None),
+            (Some(scrapers), Some(subresource)) => scrapers
+                .authorize(&self.peer, headers, subresource)
+                .await
+                .map(Some),
             _ => Err(HttpError(
                 StatusCode::FORBIDDEN,
                 "this path is for the API server: send its client certificate\n".to_owned(),

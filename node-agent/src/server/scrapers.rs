@@ -4,16 +4,17 @@
 //! Invariant: no other path is opened this way, and a review that fails denies.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::net::IpAddr;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use corten_base::limit::{ClientLimit, Permit};
 use corten_client::{Client, Error, Target};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::route::HttpError;
 
@@ -22,9 +23,16 @@ const ALLOWED_TTL: Duration = Duration::from_secs(120);
 /// Short, because a scraper often starts before its RoleBinding exists.
 const DENIED_TTL: Duration = Duration::from_secs(5);
 const DECISIONS_MAX: usize = 1_024;
-/// Concurrent reviews, so that invalid tokens cannot use up the node's share of the API server.
+/// No denial is cached beyond this size, so that invalid tokens leave room for scrapers.
+const DENIALS_MAX: usize = DECISIONS_MAX / 2;
+/// Concurrent reviews, so that invalid tokens cannot use up the node's share of the API server. A client has one.
 const REVIEWS_MAX: usize = 2;
-const CONNECTIONS_MAX: usize = 64;
+/// Connections that stay open. Further ones are served too, and closed as unauthorized ones are.
+const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_PER_CLIENT_MAX: usize = 16;
+/// Concurrent scrapes, each of which may read the cgroups of all pods. Further ones wait.
+const SCRAPES_MAX: usize = 16;
+const SCRAPES_PER_CLIENT_MAX: usize = 4;
 /// Certificates of this group read metrics without a review, so also while the API is down.
 const MONITORING_GROUP: &str = "system:monitoring";
 
@@ -38,16 +46,18 @@ pub struct Scrapers {
     client: Client,
     node: String,
     decisions: Mutex<HashMap<Key, Cached>>,
-    reviews: Semaphore,
-    connections: Arc<Semaphore>,
+    reviews: ClientLimit,
+    connections: ClientLimit,
+    scrapes: ClientLimit,
 }
 
 /// A connection that is not the API server's.
 pub(super) struct Peer {
+    pub(super) address: IpAddr,
     /// User and groups of the client certificate.
     pub(super) certificate: Option<(String, Vec<String>)>,
     /// Set by the first authorized request; the connection may then stay open.
-    pub(super) slot: OnceLock<OwnedSemaphorePermit>,
+    pub(super) slot: OnceLock<Permit>,
 }
 
 /// The subresource of `nodes` that guards a path; `None` if scrapers cannot read it.
@@ -64,18 +74,19 @@ impl Scrapers {
             client: client.clone(),
             node: node.to_owned(),
             decisions: Mutex::default(),
-            reviews: Semaphore::new(REVIEWS_MAX),
-            connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            reviews: ClientLimit::new(REVIEWS_MAX, 1),
+            connections: ClientLimit::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX),
+            scrapes: ClientLimit::new(SCRAPES_MAX, SCRAPES_PER_CLIENT_MAX),
         }
     }
 
-    /// Fails with 401, 403, or 503 if the API server cannot be asked.
+    /// Returns when it is the request's turn. Fails with 401, 403, or 503 if the API server cannot be asked.
     pub(super) async fn authorize(
         &self,
         peer: &Peer,
         headers: &HeaderMap,
         subresource: &str,
-    ) -> Result<(), HttpError> {
+    ) -> Result<Permit, HttpError> {
         let mut groups = peer.certificate.iter().flat_map(|(_, groups)| groups);
         if !(subresource == "metrics" && groups.any(|group| group == MONITORING_GROUP)) {
             match self.decide(peer, bearer(headers), subresource).await {
@@ -86,15 +97,20 @@ impl Scrapers {
                 decision => decision?,
             }
         }
-        if let Ok(slot) = Arc::clone(&self.connections).try_acquire_owned() {
+        if let Some(slot) = self.connections.try_acquire(peer.address) {
             drop(peer.slot.set(slot));
         }
-        Ok(())
+        Ok(self.scrapes.acquire(peer.address).await)
     }
 
     /// Whether the request's bearer token may read the node's metrics. Fails with 401, 403 or 503, and a message.
-    pub async fn authorize_token(&self, headers: &HeaderMap) -> Result<(), (StatusCode, String)> {
+    pub async fn authorize_token(
+        &self,
+        address: IpAddr,
+        headers: &HeaderMap,
+    ) -> Result<(), (StatusCode, String)> {
         let peer = Peer {
+            address,
             certificate: None,
             slot: OnceLock::new(),
         };
@@ -115,17 +131,17 @@ impl Scrapers {
         if let Some((_, decision)) = cached.filter(|(until, _)| Instant::now() < *until) {
             return decision;
         }
-        let _permit = self.reviews.acquire().await;
+        let _permit = self.reviews.acquire(peer.address).await;
         let decision = self.review(peer, token, subresource).await;
-        let ttl = if decision.is_ok() {
-            ALLOWED_TTL
+        let (ttl, size_max) = if decision.is_ok() {
+            (ALLOWED_TTL, DECISIONS_MAX)
         } else {
-            DENIED_TTL
+            (DENIED_TTL, DENIALS_MAX)
         };
         let now = Instant::now();
         let mut decisions = self.decisions.lock();
         decisions.retain(|_, (until, _)| now < *until);
-        if decisions.len() < DECISIONS_MAX {
+        if decisions.len() < size_max {
             decisions.insert(key, (now + ttl, decision.clone()));
         }
         decision
@@ -193,4 +209,47 @@ impl Scrapers {
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     Some(token.trim()).filter(|token| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn peer(client: u8) -> Peer {
+        Peer {
+            address: [192, 0, 2, client].into(),
+            certificate: Some(("prometheus".into(), vec![MONITORING_GROUP.into()])),
+            slot: OnceLock::new(),
+        }
+    }
+
+    #[tokio::test]
+    async fn one_scraper_leaves_connections_scrapes_and_reviews_to_others() {
+        let connect = |_| {
+            std::future::pending::<std::io::Result<hyper_util::rt::TokioIo<tokio::net::TcpStream>>>(
+            )
+        };
+        let hanging = tonic::transport::Endpoint::from_static("http://api")
+            .connect_with_connector_lazy(tower::service_fn(connect));
+        let scrapers = Scrapers::new(&Client::from_channel(hanging), "node");
+        let (headers, other) = (HeaderMap::new(), peer(2));
+        let greedy = Vec::from_iter((0..CONNECTIONS_MAX).map(|_| peer(1)));
+        // Without this, the runtime would interrupt so many calls that are ready at once.
+        let scrape = |peer| {
+            tokio::task::unconstrained(scrapers.authorize(peer, &headers, "metrics")).now_or_never()
+        };
+        let running = Vec::from_iter(greedy.iter().filter_map(scrape));
+        assert_eq!(running.len(), SCRAPES_PER_CLIENT_MAX);
+        assert!(matches!(scrape(&other), Some(Ok(_))) && other.slot.get().is_some());
+
+        let mut reviews = Vec::new();
+        for peer in &greedy[..REVIEWS_MAX] {
+            let mut review = Box::pin(scrapers.authorize(peer, &headers, "stats"));
+            assert!(review.as_mut().now_or_never().is_none());
+            reviews.push(review);
+        }
+        assert!(scrapers.reviews.try_acquire(other.address).is_some());
+    }
 }

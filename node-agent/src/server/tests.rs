@@ -1,5 +1,6 @@
 //! The server over real TLS with a scripted pod: logs with every filter, and who is let in.
 
+mod limits;
 mod streams;
 
 use std::path::{Path, PathBuf};
@@ -178,10 +179,19 @@ async fn start(log: &str) -> Fixture {
 
 impl Fixture {
     async fn connect(&self, user: &str, group: &str) -> tokio_rustls::client::TlsStream<TcpStream> {
+        self.connect_from(1, user, group).await
+    }
+
+    async fn connect_from(
+        &self,
+        client: u8,
+        user: &str,
+        group: &str,
+    ) -> tokio_rustls::client::TlsStream<TcpStream> {
         let config =
             client_config(&files(self.dir.path(), &self.authority, user, group)).expect("client");
         let name = rustls::pki_types::ServerName::try_from("127.0.0.1").expect("name");
-        let tcp = TcpStream::connect(self.addr).await.expect("connect");
+        let tcp = corten_base::ports::connect_from(client, self.addr).await;
         TlsConnector::from(config)
             .connect(name, tcp)
             .await
@@ -297,26 +307,5 @@ async fn unauthorized_clients_and_unknown_paths_are_rejected() {
         let (seen, body) = fixture.get("admin", ALLOWED_GROUP, path).await;
         assert_eq!(seen, code, "{path}: {body}");
     }
-    fixture.shutdown.trigger();
-}
-
-#[tokio::test]
-async fn idle_unauthorized_connections_do_not_lock_out_the_api_server() {
-    let fixture = start(LOG).await;
-    let mut idle = Vec::new();
-    for _ in 0..UNAUTHORIZED_CONNECTIONS_MAX {
-        idle.push(fixture.connect("system:node:n2", "system:nodes").await);
-    }
-    let mut refused = fixture.connect("system:node:n2", "system:nodes").await;
-    let mut byte = [0];
-    let ended = tokio::time::timeout(HEAD_TIMEOUT, refused.read(&mut byte)).await;
-    let ended = ended.expect("one too many is closed at once");
-    assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
-    let (code, _) = fixture.get(ALLOWED_USER, "x", "/containerLogs/d/p/c").await;
-    assert_eq!(code, 200);
-    // Idle connections are eventually closed, which frees their slots.
-    let first = idle.first_mut().expect("some");
-    let ended = tokio::time::timeout(UNAUTHORIZED_LIFETIME * 2, first.read(&mut byte)).await;
-    assert!(matches!(ended.expect("cut in time"), Ok(0) | Err(_)));
     fixture.shutdown.trigger();
 }

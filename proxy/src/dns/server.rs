@@ -1,11 +1,11 @@
 //! DNS server over UDP and TCP: decodes a query, looks it up in the zone, and encodes a response within the client's
 //! size limit. Queries beyond the in-flight limit are dropped; clients retry.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::limit::ClientLimit;
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::{Cache, Change};
@@ -13,7 +13,7 @@ use corten_client::events::{EventKind, Recorder};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
 use k8s_openapi::api::core::v1::ConfigMap;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -46,46 +46,7 @@ struct Server {
     zone: Zone,
     upstreams: Upstreams,
     forwards: Arc<Semaphore>,
-    clients: Clients,
-}
-
-/// How many TCP clients each address has.
-#[derive(Clone, Default)]
-struct Clients(Arc<Mutex<HashMap<IpAddr, usize>>>);
-
-/// Counts one TCP connection until dropped.
-struct ConnectionPermit {
-    clients: Clients,
-    address: IpAddr,
-}
-
-impl Clients {
-    /// A permit for one more connection from this address, if it is below its limit.
-    fn permit(&self, address: IpAddr) -> Option<ConnectionPermit> {
-        let mut seats = self.0.lock();
-        let all: usize = seats.values().sum();
-        let own = seats.get(&address).copied().unwrap_or_default();
-        if all >= TCP_CLIENTS || own >= TCP_CLIENTS_OF_ONE {
-            return None;
-        }
-        seats.insert(address, own + 1);
-        Some(ConnectionPermit {
-            clients: self.clone(),
-            address,
-        })
-    }
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        let mut seats = self.clients.0.lock();
-        if let Some(own) = seats.get_mut(&self.address) {
-            *own -= 1;
-            if *own == 0 {
-                seats.remove(&self.address);
-            }
-        }
-    }
+    clients: ClientLimit,
 }
 
 /// Binds `addr` on both transports and answers until `shutdown`. Invalid `settings` get an event, and change nothing.
@@ -103,7 +64,7 @@ pub async fn serve(
         zone,
         upstreams,
         forwards: Arc::new(Semaphore::new(FORWARDS)),
-        clients: Clients::default(),
+        clients: ClientLimit::new(TCP_CLIENTS, TCP_CLIENTS_OF_ONE),
     });
     spawn_until("dns-settings", &shutdown.clone(), async move {
         let deadline = tokio::time::Instant::now() + SYNC_WAIT;
@@ -197,7 +158,7 @@ async fn tcp_loop(server: Arc<Server>, listener: TcpListener, shutdown: Shutdown
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let Some(permit) = server.clients.permit(peer.ip()) else {
+        let Some(permit) = server.clients.try_acquire(peer.ip()) else {
             continue;
         };
         let server = Arc::clone(&server);

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::rules::ip::Family;
+use corten_base::limit::{ClientLimit, Permit};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use http::{Response, StatusCode, header};
@@ -20,7 +20,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 
 use super::model::Model;
 
@@ -29,7 +29,9 @@ const WEIGHT: &str = "x-load-balancing-endpoint-weight";
 /// Connections without a request are closed after this time: the ports are unauthenticated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent connections per port, so that they cannot exhaust the file descriptors.
-const CLIENTS: usize = 128;
+const CONNECTIONS_MAX: usize = 256;
+/// A load balancer whose checks are refused takes the node out of service, so one client must not get all.
+const CONNECTIONS_PER_CLIENT_MAX: usize = 32;
 
 /// Health check response for one Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,26 +135,26 @@ impl HealthPorts {
 }
 
 async fn listen(listener: TcpListener, health: watch::Receiver<Health>, close: Shutdown) {
-    let slots = Arc::new(Semaphore::new(CLIENTS));
-    let next = async || {
-        let slot = Arc::clone(&slots).acquire_owned().await;
-        listener.accept().await.map(|(stream, _)| (stream, slot))
-    };
+    let slots = ClientLimit::new(CONNECTIONS_MAX, CONNECTIONS_PER_CLIENT_MAX);
     loop {
         let accepted = tokio::select! {
             biased;
             () = close.wait() => return,
-            accepted = next() => accepted,
+            accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, slot)) => answer(stream, health.clone(), slot.ok()),
+            Ok((stream, peer)) => {
+                if let Some(slot) = slots.try_acquire(peer.ip()) {
+                    answer(stream, health.clone(), slot);
+                }
+            }
             // Too many open files, most likely: others may close some.
             Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-fn answer(stream: TcpStream, health: watch::Receiver<Health>, slot: Option<OwnedSemaphorePermit>) {
+fn answer(stream: TcpStream, health: watch::Receiver<Health>, slot: Permit) {
     spawn(
         "service-health-connection",
         TaskKind::Connection,
@@ -228,6 +230,21 @@ mod tests {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.expect("text");
         answer
+    }
+
+    #[tokio::test]
+    async fn idle_connections_of_one_client_do_not_fail_the_checks_of_another() {
+        let port = corten_base::ports::free_port();
+        let mut ports = HealthPorts::default();
+        let pods = vec![pod(1, true, true)];
+        ports.follow(Family::V4, pages(&model(port, pods))).await;
+        let mut idle = Vec::new();
+        for _ in 0..CONNECTIONS_MAX {
+            idle.push(
+                corten_base::ports::connect_from(2, (Ipv4Addr::LOCALHOST, port).into()).await,
+            );
+        }
+        assert!(ask(port).await.starts_with("HTTP/1.1 200"));
     }
 
     #[tokio::test]

@@ -1,0 +1,125 @@
+//! A limit on concurrent connections or requests, in total and for each client. A client is an IP address.
+//!
+//! Invariant: a client is in the table only while it holds a permit or waits for one.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Hands out permits. Clones share them.
+#[derive(Clone)]
+pub struct ClientLimit(Arc<Shared>);
+
+/// Counts toward both limits until it is dropped.
+pub struct Permit {
+    _total: OwnedSemaphorePermit,
+    _own: OwnedSemaphorePermit,
+    _client: Client,
+}
+
+struct Shared {
+    total: Arc<Semaphore>,
+    per_client: usize,
+    /// Each client's semaphore, and the number of its [`Client`] values.
+    clients: Mutex<BTreeMap<IpAddr, (Arc<Semaphore>, usize)>>,
+}
+
+/// Keeps an address in the table.
+struct Client {
+    shared: Arc<Shared>,
+    address: IpAddr,
+}
+
+impl ClientLimit {
+    /// At most `total` permits at once, and `per_client` of them for one address.
+    pub fn new(total: usize, per_client: usize) -> Self {
+        Self(Arc::new(Shared {
+            total: Arc::new(Semaphore::new(total)),
+            per_client,
+            clients: Mutex::default(),
+        }))
+    }
+
+    /// A permit, unless one of the limits is reached.
+    pub fn try_acquire(&self, address: IpAddr) -> Option<Permit> {
+        let (client, own) = self.enter(address);
+        let own = own.try_acquire_owned().ok()?;
+        Some(Permit {
+            _total: Arc::clone(&self.0.total).try_acquire_owned().ok()?,
+            _own: own,
+            _client: client,
+        })
+    }
+
+    /// Waits for a permit. What a client asks beyond its own limit delays no other client. The caller must bound the
+    /// number of those who wait. Cancel-safe.
+    pub async fn acquire(&self, address: IpAddr) -> Permit {
+        let (client, own) = self.enter(address);
+        let own = own.acquire_owned().await;
+        let total = Arc::clone(&self.0.total).acquire_owned().await;
+        Permit {
+            _total: total.expect("the semaphore is never closed"),
+            _own: own.expect("the semaphore is never closed"),
+            _client: client,
+        }
+    }
+
+    fn enter(&self, address: IpAddr) -> (Client, Arc<Semaphore>) {
+        let shared = Arc::clone(&self.0);
+        let mut clients = self.0.clients.lock();
+        let (own, users) = clients
+            .entry(address)
+            .or_insert_with(|| (Arc::new(Semaphore::new(shared.per_client)), 0));
+        *users += 1;
+        (Client { shared, address }, Arc::clone(own))
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        let mut clients = self.shared.clients.lock();
+        if let Some((_, users)) = clients.get_mut(&self.address) {
+            *users -= 1;
+            if *users == 0 {
+                clients.remove(&self.address);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn client(number: u8) -> IpAddr {
+        IpAddr::from([192, 0, 2, number])
+    }
+
+    #[test]
+    fn both_limits_hold_and_no_client_is_remembered() {
+        let limit = ClientLimit::new(3, 2);
+        let permits = [1, 1, 1, 2, 3].map(|it| limit.try_acquire(client(it)));
+        let given = permits.each_ref().map(Option::is_some);
+        assert_eq!(given, [true, true, false, true, false]);
+        assert!(limit.acquire(client(4)).now_or_never().is_none());
+        drop(permits);
+        assert!(limit.0.clients.lock().is_empty());
+        assert_eq!(limit.0.total.available_permits(), 3);
+    }
+
+    #[test]
+    fn a_client_does_not_wait_behind_the_backlog_of_another() {
+        let limit = ClientLimit::new(1, 1);
+        let first = limit.try_acquire(client(1));
+        let mut waiting = [1, 1, 2].map(|it| Box::pin(limit.acquire(client(it))));
+        let mut poll = || waiting.each_mut().map(|it| it.now_or_never().is_some());
+        assert_eq!(poll(), [false; 3]);
+        drop(first);
+        assert_eq!(poll(), [false, false, true]);
+    }
+}

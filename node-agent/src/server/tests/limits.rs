@@ -1,0 +1,47 @@
+//! One client cannot use up the port. Each client has its own address on loopback; the API server's is 127.0.0.1.
+
+use corten_base::ports::connect_from;
+use rustix::process::{Resource, getrlimit, setrlimit};
+
+use super::*;
+
+#[tokio::test]
+async fn stalled_handshakes_of_one_client_do_not_delay_the_api_server() {
+    // Both ends of each connection are in this process.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files).expect("the hard limit");
+    let fixture = start(LOG).await;
+    let mut stalled = Vec::new();
+    // More than all clients together may have in their handshake.
+    for _ in 0..520 {
+        stalled.push(connect_from(2, fixture.addr).await);
+    }
+    let (code, _) = fixture.get(ALLOWED_USER, "x", "/containerLogs/d/p/c").await;
+    assert_eq!(code, 200);
+    let first = stalled.remove(0).into_std().expect("a socket");
+    let error = first.peek(&mut [0]).expect_err("it has not timed out yet");
+    assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
+    fixture.shutdown.trigger();
+}
+
+#[tokio::test]
+async fn idle_unauthorized_connections_lock_out_neither_the_api_server_nor_other_clients() {
+    let fixture = start(LOG).await;
+    let connect = || fixture.connect("system:node:n2", "system:nodes");
+    let mut idle = Vec::new();
+    for _ in 0..UNAUTHORIZED_CONNECTIONS_PER_CLIENT_MAX {
+        idle.push(connect().await);
+    }
+    let other = fixture.connect_from(2, "prometheus", "x");
+    for (mut stream, is_served) in [(connect().await, false), (other.await, true)] {
+        let _ = stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await;
+        assert_eq!(stream.read_u8().await.is_ok(), is_served);
+    }
+    let (code, _) = fixture.get(ALLOWED_USER, "x", "/containerLogs/d/p/c").await;
+    assert_eq!(code, 200);
+    // Idle connections are eventually closed, which frees their slots.
+    let ended = tokio::time::timeout(UNAUTHORIZED_LIFETIME * 2, idle[0].read_u8()).await;
+    ended.expect("cut in time").expect_err("closed");
+    fixture.shutdown.trigger();
+}
