@@ -120,6 +120,7 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
     shows(cluster, &["a-before", "b-after"])?;
 
     rotate_the_encryption_key(cluster)?;
+    encrypt_config_maps(cluster)?;
     restore(cluster, &to)?;
     let value = cluster.field("secret", "kept", "/data/key")?;
     ensure!(
@@ -155,6 +156,41 @@ fn rotate_the_encryption_key(cluster: &Cluster) -> Result<()> {
         "{status}"
     );
     Ok(())
+}
+
+fn encrypt_config_maps(cluster: &Cluster) -> Result<()> {
+    step("ConfigMaps are encrypted too, by one server after the other");
+    let status = || {
+        until("all servers answer", TIMEOUT, || {
+            let status = cluster.corten("h1", &["encryption", "status"]);
+            status.map_err(|error| format!("{error:#}"))
+        })
+    };
+    for host in MEMBERS {
+        if host == "h2" {
+            status()?;
+            let refusal = cluster.corten_fails("h1", &["encryption", "rotate"])?;
+            ensure!(refusal.contains("differs between the servers"), "{refusal}");
+        }
+        let setting = "security.encryption_resources = ['configmaps']";
+        cluster
+            .lab()
+            .override_setting(host, Role::Apiserver, setting)?;
+        cluster.corten(host, &["host", "restart", "apiserver"])?;
+    }
+    let before = status()?;
+    ensure!(
+        before.contains("configmaps and their records with plaintext"),
+        "{before}"
+    );
+    cluster.corten("h2", &["encryption", "rotate"])?;
+    let after = status()?;
+    step(&format!("{before}{after}"));
+    ensure!(
+        after.contains("configmaps and their records") && !after.contains("plaintext"),
+        "{after}"
+    );
+    shows(cluster, &["a-before", "b-after"])
 }
 
 fn restore(cluster: &Cluster, backups: &str) -> Result<()> {

@@ -21,7 +21,7 @@ use crate::access::{audit, webhook};
 use crate::config::Config;
 use crate::outbound::Client;
 use crate::storage::Store;
-use crate::storage::crypt::{Crypt, Kms, RootKeys};
+use crate::storage::crypt::{Crypt, Kms, Resources, RootKeys};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a KMS plugin is asked for its key ID: as upstream does, and sooner after a failure.
@@ -132,7 +132,21 @@ pub(super) fn encryption(config: &Config) -> Result<Crypt, BuildError> {
     let kms = kms.map_err(|reason| {
         ConfigError::Invalid(vec![format!("encryption_kms_endpoint: {reason}")])
     })?;
-    Ok(Crypt { root_keys, kms })
+    let names = &config.security.encryption_resources;
+    let resources = if names.is_empty() || root_keys.is_some() || kms.is_some() {
+        Resources::parse(names)
+    } else {
+        Err(vec![
+            "it needs encryption_key_file or encryption_kms_endpoint".to_owned(),
+        ])
+    };
+    let resources = resources.map_err(|faults| {
+        let named = faults
+            .iter()
+            .map(|it| format!("encryption_resources: {it}"));
+        ConfigError::Invalid(named.collect())
+    })?;
+    Ok(Crypt::new(root_keys, kms, resources))
 }
 
 /// Starts the tasks that need a running server.

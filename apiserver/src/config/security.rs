@@ -37,4 +37,8 @@ pub struct Security {
     /// Socket of a KMS v2 plugin, as in unix:///run/kms.sock. The key file then only decrypts older Secrets.
     #[arg(long)]
     pub encryption_kms_endpoint: Option<String>,
+    /// Resources to encrypt beside Secrets, as in configmaps, widgets.example.com, *.example.com or *.*.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub encryption_resources: Vec<String>,
 }

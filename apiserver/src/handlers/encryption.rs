@@ -7,6 +7,8 @@
 //! POST /encryption/rewrite    moves Secrets to the primary key
 //! ```
 //!
+//! The first and the last answer with `next`. With that as `?continue=`, they do the same for the other resources.
+//!
 //! Invariant: keys travel only to the server. They appear in no response, log or audit event, and never in the store.
 
 use corten_api::status::Status;
@@ -28,12 +30,13 @@ pub async fn serve(
     caller: &Caller,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
+    let uri = request.uri().clone();
     let change = match (
         caller.info.verb.as_str(),
         caller.info.path.strip_prefix(PATH),
     ) {
-        ("get", Some("")) => return census(store, false).await,
-        ("post", Some("/rewrite")) => return census(store, true).await,
+        ("get", Some("")) => return census(store, uri.query(), false).await,
+        ("post", Some("/rewrite")) => return census(store, uri.query(), true).await,
         ("post", Some("/keys")) => KeyChange::Add,
         ("post", Some("/primary")) => KeyChange::MakePrimary,
         _ => return Err(Status::no_such_path()),
@@ -61,13 +64,19 @@ pub async fn serve(
     Ok(respond::json(&corten_json::Value::of(&{})))
 }
 
-async fn census(store: &Store, rewrite: bool) -> Result<Response<Body>, Status> {
+async fn census(
+    store: &Store,
+    query: Option<&str>,
+    rewrite: bool,
+) -> Result<Response<Body>, Status> {
     if let Some(kms) = &store.crypt().kms {
         kms.refresh()
             .await
             .map_err(|error| Status::service_unavailable(error.to_string()))?;
     }
-    Ok(respond::json(&corten_json::Value::of(
-        &store.census(rewrite).await?,
-    )))
+    let mut parameters = query.unwrap_or_default().split('&');
+    let part = parameters.find_map(|it| it.strip_prefix("continue="));
+    let census = store.census(part, rewrite).await?;
+    let census = census.ok_or_else(|| Status::bad_request("continue is not valid"))?;
+    Ok(respond::json(&corten_json::Value::of(&census)))
 }

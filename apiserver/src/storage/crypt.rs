@@ -7,25 +7,36 @@
 //! ```
 //!
 //! Invariant: with a key configured, Secrets are never stored in plaintext and cannot be decrypted under another store key.
+//! The settings decide only what is written encrypted: each server reads any value whose key it has.
 
 mod kms;
+mod resources;
 mod rewrite;
 mod root_keys;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use bytes::Bytes;
+use corten_api::level::ApiLevel;
+use parking_lot::RwLock;
 
 pub use kms::Kms;
+pub use resources::Resources;
 pub use rewrite::Census;
 pub use root_keys::{KeyChange, RootKeys};
 
 /// Prefix of every encrypted value.
 const PREFIX: &str = "k8s:enc:corten:";
-/// Where values are encrypted.
+/// The name of the key of a value that has none.
+const PLAINTEXT: &str = "plaintext";
+/// Where values are always encrypted.
 const SECRETS: &str = "/registry/secrets/";
 /// Where the history of Secrets is, which is encrypted alike.
 pub(super) const OLD_SECRETS: &str = "/history/secrets/";
+/// Where the history of all other resources is.
+pub(super) const OLD_OBJECTS: &str = "/history/objects/";
+/// Below this level a cluster can go back to release 0.1, whose rotation would leave other resources with the old key.
+const RESOURCES_SINCE: ApiLevel = ApiLevel::V37;
 
 /// A root key, a seed or a salt.
 type KeyBytes = [u8; 32];
@@ -43,6 +54,8 @@ pub enum CryptError {
     KmsUnavailable(String),
     #[error("the key file cannot be used: {0}")]
     KeyFile(String),
+    #[error("the cluster's API level is not known")]
+    NoLevel,
 }
 
 /// The configured keys. Writes use the KMS if there is one; reads use whatever a value names.
@@ -50,6 +63,9 @@ pub enum CryptError {
 pub struct Crypt {
     pub root_keys: Option<RootKeys>,
     pub kms: Option<Kms>,
+    resources: Resources,
+    /// The cluster's, once the watch cache has loaded it.
+    level: RwLock<Option<ApiLevel>>,
 }
 
 /// How a stored value is encrypted.
@@ -63,20 +79,51 @@ enum Provider<'a> {
 }
 
 impl Crypt {
+    /// Encrypts Secrets and `resources`, if there is a key.
+    pub fn new(root_keys: Option<RootKeys>, kms: Option<Kms>, resources: Resources) -> Self {
+        Self {
+            root_keys,
+            kms,
+            resources,
+            level: RwLock::default(),
+        }
+    }
+
     /// With the root keys of a key file's text, which cannot be rotated.
     pub fn from_base64(text: &str) -> Result<Self, CryptError> {
         Ok(Self {
             root_keys: Some(RootKeys::parse(text, None)?),
-            kms: None,
+            ..Self::default()
         })
     }
 
-    /// Encrypts the value if `key` is a Secret's.
+    pub(super) fn observe_level(&self, level: Option<ApiLevel>) {
+        *self.level.write() = level;
+        if self.is_waiting() {
+            tracing::warn!("encryption_resources applies only once the upgrade is finalized");
+        }
+    }
+
+    /// Whether the API level keeps the further resources in plaintext.
+    fn is_waiting(&self) -> bool {
+        !self.resources.names().is_empty() && *self.level.read() < Some(RESOURCES_SINCE)
+    }
+
+    /// Whether the value of `key` is to be encrypted. While that depends on an unknown level, neither answer is safe.
+    fn selects(&self, key: &str) -> Result<bool, CryptError> {
+        if key.starts_with(SECRETS) || key.starts_with(OLD_SECRETS) {
+            return Ok(true);
+        }
+        Ok(self.resources.has_key(key)
+            && self.level.read().ok_or(CryptError::NoLevel)? >= RESOURCES_SINCE)
+    }
+
+    /// Encrypts the value if `key` is that of a Secret, or of one of the further resources.
     pub(super) fn seal(&self, key: &str, value: &Bytes) -> Result<Bytes, CryptError> {
-        let is_secret = key.starts_with(SECRETS) || key.starts_with(OLD_SECRETS);
+        let is_selected = self.selects(key)?;
         let (provider, (name, secret)) = match (&self.kms, &self.root_keys) {
-            (Some(kms), _) if is_secret => ("kms", kms.current()?),
-            (None, Some(keys)) if is_secret => ("v2", keys.primary()),
+            (Some(kms), _) if is_selected => ("kms", kms.current()?),
+            (None, Some(keys)) if is_selected => ("v2", keys.primary()),
             _ => return Ok(value.clone()),
         };
         let (salt, mut data) = (rand::random::<KeyBytes>(), value.to_vec());
@@ -94,7 +141,7 @@ impl Crypt {
     }
 
     /// Has the KMS unwrap the value's seed, if it is new. Must precede [`Crypt::open`]. Fails if the value's key is
-    /// missing: to skip the value would make the Secret look deleted.
+    /// missing: to skip the value would make the object look deleted.
     pub(super) async fn prepare(&self, value: &[u8]) -> Result<(), CryptError> {
         match (&self.kms, split(value).0) {
             (Some(kms), Provider::Kms(wrapped)) => Box::pin(kms.unwrap_seed(wrapped)).await,
@@ -146,7 +193,7 @@ impl Provider<'_> {
     /// The name of the key, for people.
     fn key_name(self) -> String {
         match self {
-            Self::Plaintext => "plaintext".to_owned(),
+            Self::Plaintext => PLAINTEXT.to_owned(),
             Self::V1 => "v1".to_owned(),
             Self::RootKey(id) => id.to_owned(),
             Self::Kms(wrapped) => format!("kms:{}", kms::key_id(wrapped)),
@@ -231,6 +278,18 @@ mod tests {
             assert!(crypt(&[1]).open(KEY, sealed.slice(..length)).is_err());
         }
         assert!(Crypt::from_base64("c2hvcnQ=").is_err() && Crypt::from_base64("").is_err());
+    }
+
+    #[test]
+    fn a_selected_resource_is_not_written_before_the_level_is_known() {
+        let resources = Resources::parse(&["configmaps".to_owned()]).unwrap();
+        let crypt = Crypt::new(crypt(&[1]).root_keys, None, resources);
+        assert!(
+            crypt
+                .seal("/registry/configmaps/a/b", &VALUE.into())
+                .is_err()
+        );
+        assert!(crypt.seal(KEY, &VALUE.into()).is_ok());
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! /history/objects/<namespace or _>/<resource>/<name>/<Unix seconds>.<C, U or D>.<bytes>.<unique>
-//! /history/secrets/…                the same for Secrets, which are encrypted
+//! /history/secrets/…                the same for Secrets, which are always encrypted
 //! value:  one line of JSON with the user; then JSON with the content, compressed if it is large
 //! ```
 //!
@@ -20,10 +20,9 @@ use corten_api::history::{Operation, SECRETS};
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::Notify;
 
-use super::crypt::OLD_SECRETS;
+use super::crypt::{OLD_OBJECTS, OLD_SECRETS};
 use super::{Error, RangeQuery, Revision, Store, revision_of};
 
-const OBJECTS: &str = "/history/objects/";
 /// Stands for the namespace of a cluster-scoped object. No namespace has this name.
 const NO_NAMESPACE: &str = "_";
 /// What a record counts beside its content: key, user, and the store's indexes. It also bounds the number of keys.
@@ -132,7 +131,7 @@ impl History {
         let root = if object.resource == Some(SECRETS) {
             OLD_SECRETS
         } else {
-            OBJECTS
+            OLD_OBJECTS
         };
         let (seconds, letter) = (time.as_second(), &operation.as_str()[..1]);
         let mut key = object.prefix(root);
@@ -183,8 +182,8 @@ impl History {
         let (mut entries, mut revision) = (Vec::new(), None);
         let roots: &[&str] = match scope.resource {
             Some(SECRETS) => &[OLD_SECRETS],
-            Some(_) => &[OBJECTS],
-            None => &[OBJECTS, OLD_SECRETS],
+            Some(_) => &[OLD_OBJECTS],
+            None => &[OLD_OBJECTS, OLD_SECRETS],
         };
         for root in roots {
             let mut query = RangeQuery {

@@ -45,6 +45,8 @@ pub enum Op {
         value: Bytes,
         ttl: Option<Duration>,
     },
+    /// Writes a key that exists, and keeps the time at which it expires.
+    Rewrite { key: String, value: Bytes },
     /// Removes a key.
     Delete { key: String },
 }
@@ -212,11 +214,13 @@ async fn encode(
     record: Option<&Record>,
 ) -> Result<pb::TxnRequest, Error> {
     let mut success = Vec::with_capacity(txn.ops.len() + 1);
-    let put = |key: &String, value, lease| {
+    // Without a lease, not even 0, the key keeps the one that it has.
+    let put = |key: &String, value, lease: Option<i64>| {
         Ok::<_, Error>(request_op::Request::RequestPut(pb::PutRequest {
             key: key.clone().into(),
             value: store.seal(key, value)?,
-            lease,
+            lease: lease.unwrap_or_default(),
+            ignore_lease: lease.is_none(),
             ..Default::default()
         }))
     };
@@ -226,12 +230,13 @@ async fn encode(
                 key,
                 value,
                 ttl: None,
-            } => put(key, value, 0)?,
+            } => put(key, value, Some(0))?,
             Op::Put {
                 key,
                 value,
                 ttl: Some(ttl),
-            } => put(key, value, store.lease(*ttl).await?)?,
+            } => put(key, value, Some(store.lease(*ttl).await?))?,
+            Op::Rewrite { key, value } => put(key, value, None)?,
             Op::Delete { key } => request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
                 key: key.clone().into(),
                 ..Default::default()
@@ -243,7 +248,7 @@ async fn encode(
     }
     if let Some(Record { key, value }) = record {
         success.push(pb::RequestOp {
-            request: Some(put(key, value, 0)?),
+            request: Some(put(key, value, Some(0))?),
         });
     }
     Ok(pb::TxnRequest {

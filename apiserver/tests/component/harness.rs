@@ -272,7 +272,7 @@ pub(crate) fn config_map(name: &str, bytes: usize) -> Value {
     json!({"metadata": {"name": name}, "data": {"x": "y".repeat(bytes)}})
 }
 
-fn write_pki(dir: &Path) -> Config {
+pub(crate) fn write_pki(dir: &Path) -> Config {
     let ca = Authority::create("test-ca").expect("a CA");
     ca.write(dir, "ca").expect("written");
     let issue = |name: &str, request: CertRequest| {

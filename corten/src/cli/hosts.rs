@@ -42,7 +42,7 @@ pub(super) enum Subcommands {
         #[command(subcommand)]
         subcommand: MemberSubcommands,
     },
-    /// Show or rotate the key that encrypts Secrets in the store, on a server.
+    /// Show or rotate the key that encrypts Secrets and further resources in the store, on a server.
     Encryption {
         #[command(flatten)]
         layout: Layout,
@@ -100,9 +100,9 @@ pub(super) enum MemberSubcommands {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EncryptionSubcommands {
-    /// Show each server's key, and how many Secrets each key encrypts.
+    /// Show each server's key, and how many objects each key encrypts.
     Status,
-    /// Give all servers a new key, and encrypt all Secrets with it. Nothing restarts.
+    /// Give all servers a new key, and encrypt all Secrets and further resources with it. Nothing restarts.
     Rotate,
 }
 

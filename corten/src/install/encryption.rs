@@ -1,8 +1,9 @@
-//! `corten encryption`: shows and rotates the key that encrypts Secrets in the store.
+//! `corten encryption`: shows and rotates the key that encrypts Secrets and further resources in the store.
 //!
 //! The new key goes to each API server over TLS, never through the store, where the old key would reveal it. Invariant: no
 //! server encrypts with a key before all servers have it, so an interrupted rotation can simply be run again.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -20,34 +21,55 @@ use crate::install::Progress;
 /// Longer than the API server's own limit, so that its error arrives.
 const TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Reports each server's primary key, and the number of Secrets per key. Fails if a server cannot be reached.
+/// Reports each server's primary key and resources, and the number of values per key. Fails if a server cannot be reached.
 pub async fn status(installation: &Installation, progress: Progress<'_>) -> Result<()> {
-    let mut last = Census::default();
-    for server in servers(installation).await? {
-        last = census(installation, &server, Method::GET, "").await?;
+    let all = servers(installation).await?;
+    for server in &all {
+        let own = census(installation, server, Method::GET, "").await?;
         progress(
             "server",
-            &format!("{} encrypts with {}", server.name, last.primary),
+            &format!(
+                "{} encrypts {} with {}",
+                server.name,
+                scope(&own),
+                own.primary
+            ),
         );
     }
-    for (key, count) in last.secrets {
+    let first = all.first().context("the store lists no member")?;
+    let whole = whole_census(installation, first, Method::GET, "").await?;
+    for (key, count) in &whole.secrets {
         progress("secrets", &format!("{count} with {key}"));
     }
-    for (key, count) in last.history {
+    for (key, count) in &whole.history {
         progress("history", &format!("{count} records of Secrets with {key}"));
+    }
+    report_others(&whole, progress);
+    if !whole.outdated.is_empty() {
+        let names = Vec::from_iter(whole.outdated.into_keys()).join(", ");
+        progress(
+            "outdated",
+            &format!("{names}: run `corten encryption rotate`"),
+        );
     }
     Ok(())
 }
 
-/// Makes a new primary key, or adopts the KMS's current one, and encrypts all Secrets with it. Old keys stay in the key
-/// files, because backups need them.
+/// Makes a new primary key, or adopts the KMS's current one, and stores each value as a write now would: with that key, or
+/// in plaintext if its resource is no longer selected. Old keys stay in the key files, because backups need them.
 pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Result<()> {
     let all = servers(installation).await?;
-    let mut with_kms = 0;
+    let (mut with_kms, mut scopes) = (0, BTreeMap::new());
     for server in &all {
-        let primary = census(installation, server, Method::GET, "").await?.primary;
-        with_kms += usize::from(primary.starts_with("kms:"));
+        let own = census(installation, server, Method::GET, "").await?;
+        with_kms += usize::from(own.primary.starts_with("kms:"));
+        scopes.insert(scope(&own), &server.name);
     }
+    // One server would decrypt what another is meant to protect.
+    ensure!(
+        scopes.len() <= 1,
+        "encryption_resources differs between the servers; configure all alike and restart them: {scopes:?}"
+    );
     ensure!(
         with_kms == 0 || with_kms == all.len(),
         "only some servers use a KMS; configure all alike"
@@ -67,7 +89,7 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
     }
     let first = all.first().context("the store lists no member")?;
     loop {
-        let mut census = census(installation, first, Method::POST, "/rewrite").await?;
+        let mut census = whole_census(installation, first, Method::POST, "/rewrite").await?;
         if census.rewritten == 0 {
             let count = census.secrets.remove(&census.primary).unwrap_or_default();
             progress("secrets", &format!("{count} with {}", census.primary));
@@ -76,7 +98,34 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
                 "the keys of these Secrets are missing: {:?}",
                 census.secrets
             );
+            report_others(&census, progress);
+            ensure!(
+                census.outdated.is_empty(),
+                "these values are damaged, or too large to be encrypted: {:?}",
+                census.outdated
+            );
             return Ok(());
+        }
+    }
+}
+
+/// What a server encrypts.
+fn scope(census: &Census) -> String {
+    let resources = census.resources.join(", ");
+    match (resources.is_empty(), census.is_waiting) {
+        (true, _) => "Secrets".to_owned(),
+        (false, false) => format!("Secrets, {resources}"),
+        (false, true) => format!("Secrets (and {resources} once the upgrade is finalized)"),
+    }
+}
+
+fn report_others(census: &Census, progress: Progress<'_>) {
+    for (resource, counts) in &census.others {
+        for (key, count) in counts {
+            progress(
+                "others",
+                &format!("{count} {resource} and their records with {key}"),
+            );
         }
     }
 }
@@ -109,6 +158,20 @@ async fn servers(installation: &Installation) -> Result<Vec<Member>> {
     Ok(membership::addresses(
         &installation.store().members().await?,
     ))
+}
+
+async fn whole_census(
+    installation: &Installation,
+    server: &Member,
+    method: Method,
+    path: &str,
+) -> Result<Census> {
+    let mut whole = census(installation, server, method.clone(), path).await?;
+    while let Some(next) = &whole.next {
+        let path = format!("{path}?continue={next}");
+        whole.add(census(installation, server, method.clone(), &path).await?);
+    }
+    Ok(whole)
 }
 
 async fn census(

@@ -47,6 +47,10 @@ impl Caches {
                 tracing::error!(%error, "refusing requests; start this server from a newer release")
             }
         }
+        // First, so that a write that has seen the level is stored as that level demands.
+        self.store
+            .crypt()
+            .observe_level(level.as_ref().ok().copied());
         self.level.send_replace(Some(level));
     }
 }

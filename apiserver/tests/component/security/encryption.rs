@@ -1,5 +1,7 @@
 //! Key rotation and KMS, with several servers on one store.
 
+mod resources;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -123,6 +125,8 @@ async fn servers_share_secrets_through_a_kms_and_outlast_its_outage() {
     let socket = dir.path().join("kms.sock");
     let key = Plugin::start(&socket);
     let settings = |config: &mut Config| {
+        // The server's own first writes must then wait for the KMS.
+        config.security.encryption_resources = vec!["*.*".to_owned()];
         config.security.encryption_kms_endpoint = Some(format!("unix://{}", socket.display()))
     };
     let (first, second) = (
