@@ -124,9 +124,9 @@ enum Subcommands {
     /// Explain what NetworkPolicies allow.
     #[command(subcommand)]
     Policy(policy::Subcommands),
-    /// Put a release on this host beside the others. Nothing restarts.
+    /// Verify a release and put it on this host beside the others. Nothing restarts.
     Stage(release::Stage),
-    /// List, switch or remove the releases on this host.
+    /// List, verify, switch or remove the releases on this host.
     Release(release::Release),
     /// Upgrade all hosts, one role after the other, with health gates and automatic rollback.
     Upgrade(Box<upgrade::Upgrade>),

@@ -40,6 +40,13 @@ pub async fn run(context: Context) {
     }
 }
 
+/// Runs work that reads whole releases, away from the threads that renew the virtual IP.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
 /// Logs the failure of a loop's iteration, unless the previous one failed in the same way.
 pub(crate) fn log_new_failure(last: &mut String, result: anyhow::Result<()>, what: &str) {
     let error = result

@@ -3,8 +3,11 @@
 //! The commands are those of docs/runbooks/upgrade.md. The tests on six hosts are ignored: `make e2e SUITE=upgrade` runs them,
 //! and needs an otherwise idle machine.
 
+mod false_reports;
+mod handover;
 mod kinds;
 pub(crate) mod load;
+mod packages;
 mod releases;
 mod workload;
 
@@ -165,6 +168,7 @@ fn single_host(cluster: &Cluster) -> Result<()> {
     let upgrade =
         |options: &[&'static str]| [&["upgrade", &new.version], &QUICK[..], options].concat();
 
+    refuses_unsigned(cluster, &new)?;
     step("a release whose daemon does not start");
     new.stage_defective(cluster, host, "host*", "exit 1")?;
     contains(
@@ -210,6 +214,22 @@ fn single_host(cluster: &Cluster) -> Result<()> {
     all_run(cluster, host, &new)
 }
 
+fn refuses_unsigned(cluster: &Cluster, new: &Release) -> Result<()> {
+    // Release 0.1 verifies nothing.
+    if releases::previous().is_some() {
+        return Ok(());
+    }
+    step("an unsigned release is not executed");
+    new.install_unsigned(cluster, &["h1"])?;
+    for command in [
+        &["upgrade", &new.version][..],
+        &["release", "use", &new.version, "--role=store"],
+    ] {
+        contains(&cluster.corten_fails("h1", command)?, "is not signed")?;
+    }
+    new.remove(cluster, &["h1"])
+}
+
 fn soak_and_finalize(shell: &Shell<'_>, old: &Release, new: &Release) -> Result<()> {
     step("a role that was put back by hand keeps the soak from expiring");
     let cluster = shell.cluster;
@@ -251,8 +271,18 @@ fn wait_for_console(shell: &Shell<'_>, parts: &[&str]) -> Result<()> {
 
 /// Installs N-1 on `hosts`, the first three as servers; returns N-1 and N.
 fn install(cluster: &Cluster, hosts: &[&str], quick: bool) -> Result<(Release, Release)> {
+    install_servers(cluster, hosts, SERVERS, quick)
+}
+
+fn install_servers(
+    cluster: &Cluster,
+    hosts: &[&str],
+    servers: usize,
+    quick: bool,
+) -> Result<(Release, Release)> {
     let (old, new) = Release::pair(cluster.dir())?;
-    old.install(cluster, hosts)?;
+    old.install_unsigned(cluster, hosts)?;
+    releases::trust_new_key(cluster, hosts)?;
     let lab = Lab::open(&cluster.lab().plan().dir, &old.executable)?;
     for (index, host) in hosts.iter().enumerate() {
         if quick {
@@ -264,7 +294,7 @@ fn install(cluster: &Cluster, hosts: &[&str], quick: bool) -> Result<(Release, R
         if index == 0 {
             lab.corten(host, &["init"], "")?;
         } else {
-            let kind = if index < SERVERS { "server" } else { "node" };
+            let kind = if index < servers { "server" } else { "node" };
             let token = lab.corten("h1", &["token", "create", kind], "")?;
             lab.corten(host, &["join", "--token-file", "-"], &token)?;
         }
@@ -282,30 +312,8 @@ fn install(cluster: &Cluster, hosts: &[&str], quick: bool) -> Result<(Release, R
     Ok((old, new))
 }
 
-/// Asks the kernel, not the reports, which executable every daemon and role runs.
 fn all_run(cluster: &Cluster, hosts: &[&str], release: &Release) -> Result<()> {
-    use std::os::unix::fs::MetadataExt;
-    let wanted = release.executable.metadata()?.ino();
-    for (index, host) in hosts.iter().enumerate() {
-        let roles = if index < SERVERS {
-            &Role::ALL[..]
-        } else {
-            &[Role::NodeAgent, Role::Proxy]
-        };
-        let roles = roles
-            .iter()
-            .map(|role| (role.name(), cluster.lab().role_pid(host, *role)));
-        for (name, pid) in roles.chain([("host", cluster.lab().daemon_pid(host))]) {
-            let pid = pid?.with_context(|| format!("{name} on {host} is down"))?;
-            let running = std::fs::metadata(format!("/proc/{pid}/exe"))?.ino();
-            ensure!(
-                running == wanted,
-                "{name} on {host} does not run {}",
-                release.version
-            );
-        }
-    }
-    Ok(())
+    release.runs_on(cluster, hosts, SERVERS)
 }
 
 fn executor_pid(cluster: &Cluster) -> Result<String> {

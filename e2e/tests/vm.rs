@@ -67,18 +67,25 @@ fn install(vm: &mut Vm, suffix: &str, dir: &Path) -> Result<()> {
     let dist =
         PathBuf::from(std::env::var("CORTEN_DIST").unwrap_or_else(|_| format!("{ROOT}/dist")));
     let sums = std::fs::read_to_string(dist.join("SHA256SUMS"))?;
-    let (sum, package) = sums
+    let (_, package) = sums
         .lines()
         .find(|it| it.ends_with(suffix))
         .and_then(|it| it.split_once("  "))
         .context("no such package")?;
     output(Command::new(format!("{ROOT}/examples/demo/image.sh")).arg(dir.join("demo.tar")))?;
     vm.boot()?;
-    for name in [package, "install.sh"] {
+    for name in [
+        package,
+        "install.sh",
+        "SHA256SUMS",
+        "SHA256SUMS.sig",
+        "release-keys",
+    ] {
         vm.upload(&dist.join(name), name)?;
     }
     vm.upload(&dir.join("demo.tar"), "demo.tar")?;
-    vm.run(&format!("echo '{sum}  {package}' > SHA256SUMS; sh install.sh . check; corten image import - < demo.tar; kubectl version --client"))
+    let kind = if suffix == ".deb" { "" } else { "--archive" };
+    vm.run(&format!("sh install.sh --key release-keys {kind} . check; corten image import - < demo.tar; kubectl version --client"))
         .map(drop)
 }
 

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Installs Corten from a copy of `dist/`, and then runs `corten` with the remaining arguments, if there are any.
-# usage: install.sh DIRECTORY_OR_URL [init --no-taint]
-# The checksums detect a damaged download. They come from the same place as the package, so use HTTPS.
+# usage: install.sh [--key FILE_OR_TEXT | --allow-unsigned] [--archive] DIRECTORY_OR_URL [init --no-taint]
+# A first installation needs the builder's public key, and later ones use the keys that the host trusts. A key is never taken
+# from where the packages are. This script cannot vouch for itself: get it from a place that you trust.
 set -eu
 
 fail() { echo "install.sh: $*" >&2; exit 1; }
@@ -16,11 +17,32 @@ fetch() {
 # Prints the first file of the release whose name ends with this pattern.
 listed() { sed -n "s|^[0-9a-f]*  \([^/ ]*$1\)\$|\1|p" "$work/SHA256SUMS" | head -n 1; }
 
+trusted_keys() {
+    case "$key" in
+        '') cat /etc/corten/release-keys 2> /dev/null || cat /opt/corten/run/host/share/release-keys 2> /dev/null ;;
+        ssh-*) echo "$key" ;;
+        *) cat "$key" ;;
+    esac
+}
+
+verify_sums() {
+    if [ -n "$unsigned" ]; then
+        echo "install.sh: WARNING: the signature is not checked; whoever wrote $source gets root on this host" >&2
+        return
+    fi
+    trusted_keys | sed -n 's/^[[:space:]]*ssh-ed25519 /corten &/p' > "$work/signers"
+    [ -s "$work/signers" ] || fail "no key is trusted: give the builder's public key with --key, or --allow-unsigned for a development build"
+    command -v ssh-keygen > /dev/null || fail "checking the signature needs ssh-keygen: install openssh-client"
+    fetch SHA256SUMS.sig
+    ssh-keygen -Y verify -f "$work/signers" -I corten -n corten-packages -s "$work/SHA256SUMS.sig" < "$work/SHA256SUMS" ||
+        fail "no trusted key has signed $source/SHA256SUMS: get the packages and the key again from their builder"
+}
+
 # `corten stage` checks that the release runs here, and never overwrites one.
 install_archive() {
-    tar --zstd -xf "$1" -C "$work" --wildcards '*/bin/corten' || fail "cannot unpack $package; it needs zstd"
+    tar --zstd -xf "$1" -C "$work" --exclude='*/bin/corten-*' || fail "cannot unpack $package; it needs zstd"
     launcher="$(cd "$work" && echo opt/corten/*/bin/corten)"
-    "$work/$launcher" stage "$1"
+    "$work/$launcher" stage ${unsigned:+--allow-unsigned} "$1"
     ln -sf "/$launcher" /usr/local/bin/corten
     PATH="$PATH:/usr/local/bin"
     command -v kubectl > /dev/null || ln -sf corten /usr/local/bin/kubectl
@@ -28,6 +50,16 @@ install_archive() {
 
 # All is in functions, so that a script which was cut off in transit does nothing.
 main() {
+    key='' unsigned='' archive=''
+    while :; do
+        case "${1:-}" in
+            --key) key="${2:?--key needs a file or a public key}"; shift ;;
+            --allow-unsigned) unsigned=yes ;;
+            --archive) archive=yes ;;
+            *) break ;;
+        esac
+        shift
+    done
     [ $# -gt 0 ] || fail "give the directory or URL that has SHA256SUMS and the packages"
     [ "$(id -u)" = 0 ] || fail "this must be run as root: try it with sudo"
     # /tmp is often mounted noexec. apt reads the package as another user.
@@ -37,7 +69,8 @@ main() {
     shift
     architecture="$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')"
     fetch SHA256SUMS
-    if command -v apt-get > /dev/null; then package="$(listed "_$architecture.deb")"; fi
+    verify_sums
+    if [ -z "$archive" ] && command -v apt-get > /dev/null; then package="$(listed "_$architecture.deb")"; fi
     package="${package:-$(listed "-$architecture-glibc[0-9.]*tar.zst")}"
     [ -n "$package" ] || fail "$source has no package for $architecture: run 'make package' on such a machine"
     fetch "$package"

@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that building and running Corten needs. Quick and harmless when they are there.
-# usage: packages.sh build|check|run|test|builders|vm|network|ecosystem|node|python|javascript|conformance ...
+# usage: packages.sh build|check|package|run|test|builders|vm|network|ecosystem|node|python|javascript|conformance ...
 . "$(dirname "$0")/env.sh"
 want=()
 for group in "$@"; do
     case "$group" in
         build) want+=(build-essential clang libclang-dev pkg-config git ca-certificates make) ;;
         check) want+=(shellcheck) ;;
+        package) want+=(openssh-client) ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
         test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus python3 zstd socat iptables dnsmasq-base tinyproxy-bin)
-            want+=(containernetworking-plugins xfsprogs chromium chromium-driver python3-selenium)
+            want+=(containernetworking-plugins xfsprogs openssh-client chromium chromium-driver python3-selenium)
             # Debian's package would replace the containerd of Docker's own packages, and remove Docker with it.
             command -v containerd >/dev/null || want+=(containerd) ;;
         builders) want+=(buildah) ;;

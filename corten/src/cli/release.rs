@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use corten::host::config::Installation;
 use corten::host::layout::Layout;
-use corten::host::release::{self, Version};
+use corten::host::release::trust::{self, Basis};
+use corten::host::release::{self, Checks, Version};
 use corten::host::releases;
 use corten::host::units::Unit;
 use corten::upgrade::executor;
-use corten::upgrade::state::ORDER;
 use corten_base::telemetry::{self, TelemetryConfig};
 
 #[derive(Debug, clap::Args)]
@@ -18,15 +18,15 @@ pub(super) struct Stage {
     layout: Layout,
     /// A release's .tar.zst, or its `corten` executable.
     file: PathBuf,
-    /// Refuse the file unless it has this SHA-256.
-    #[arg(long, value_name = "HEX")]
-    sha256: Option<String>,
+    #[command(flatten)]
+    checks: Checks,
 }
 
 impl Stage {
     pub(super) fn run(self) -> Result<()> {
-        let version = release::stage(&self.layout, &self.file, self.sha256.as_deref())?;
+        let (version, basis) = release::stage(&self.layout, &self.file, &self.checks)?;
         println!("staged  {version}");
+        print_basis(version, &basis);
         println!("next    stage it on every host, then: corten upgrade {version}");
         Ok(())
     }
@@ -44,6 +44,16 @@ pub(super) struct Release {
 enum Subcommands {
     /// List the staged releases and the units that start from each.
     List,
+    /// Check the signature and every file of a staged release.
+    Verify {
+        /// The release.
+        version: Version,
+    },
+    /// Let this host run a staged release as it is, without checking its signature: for development builds.
+    Accept {
+        /// The release.
+        version: Version,
+    },
     /// Restart roles from another staged release, without health gates: for when the API is down.
     Use {
         /// The release.
@@ -68,8 +78,17 @@ impl Release {
         match self.subcommand {
             Subcommands::List => {
                 for version in release::staged(layout) {
-                    println!("{version}\t{}", users(layout, version));
+                    let is_signed = trust::is_signed(&layout.release_dir(&version.to_string()));
+                    let mark = if is_signed { "" } else { " UNSIGNED" };
+                    println!("{version}{mark}\t{}", users(layout, version));
                 }
+            }
+            Subcommands::Verify { version } => {
+                print_basis(version, &trust::verify(layout, version)?);
+            }
+            Subcommands::Accept { version } => {
+                trust::accept(layout, version)?;
+                print_basis(version, &trust::verify(layout, version)?);
             }
             Subcommands::Use { version, role } => {
                 let installation = Installation::load(layout)?;
@@ -92,10 +111,15 @@ impl Release {
     }
 }
 
+fn print_basis(version: Version, basis: &Basis) {
+    match basis {
+        Basis::Signed(key) => println!("signed  by {key}"),
+        Basis::Accepted => println!(
+            "WARNING no trusted key has signed {version}; it may run as root because this host has accepted it"
+        ),
+    }
+}
+
 fn users(layout: &Layout, version: Version) -> String {
-    let uses = |unit: &Unit| {
-        releases::active(layout, *unit).is_ok_and(|active| active == version.to_string())
-    };
-    let names: Vec<_> = ORDER.into_iter().filter(uses).map(Unit::name).collect();
-    names.join(" ")
+    releases::users(layout, &version.to_string()).join(" ")
 }

@@ -116,6 +116,16 @@ impl Layout {
         self.releases_dir().join(version)
     }
 
+    /// The public keys whose releases this host runs; optional, and written by the operator.
+    pub fn release_keys_file(&self) -> PathBuf {
+        self.config_dir().join("release-keys")
+    }
+
+    /// The digests of a release that this host has accepted. Outside the release, where no package can bring them along.
+    pub fn accepted_file(&self, version: &str) -> PathBuf {
+        self.data_dir().join(format!("accepted/{version}.sha256"))
+    }
+
     /// The directory of the units' links.
     pub fn links_dir(&self) -> PathBuf {
         self.releases_dir().join("run")

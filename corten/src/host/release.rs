@@ -1,8 +1,11 @@
 //! Releases on one host: their version numbers, which are staged, and staging another.
 //!
-//! Invariant: only root on the host can add a release. An upgrade chooses among staged releases and downloads nothing.
+//! Invariant: a release runs only if a trusted key has signed it, or root on this host has accepted it (decision 0047).
 
+pub mod manifest;
+mod signature;
 mod stage;
+pub mod trust;
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,7 +14,11 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::host::layout::Layout;
-pub use stage::stage;
+pub use signature::Key;
+pub use stage::{Checks, stage};
+
+/// The most that a release's files may take: over ten times those of an optimized build.
+pub(crate) const BYTES_MAX: u64 = 4 << 30;
 
 /// A release number, `MAJOR.MINOR.PATCH`. Its text is always safe as a directory name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -96,12 +103,22 @@ pub fn remove(layout: &Layout, version: Version) -> Result<()> {
         let _ = std::fs::remove_file(dir.join("bin/corten"));
         std::fs::remove_dir_all(dir)?;
     }
-    Ok(())
+    Ok(super::remove_path(
+        &layout.accepted_file(&version.to_string()),
+    )?)
 }
 
-/// The command is that of the newest release, as with the Debian packages.
+/// The command is that of the newest release that may run, as with the Debian packages.
 fn link_newest(layout: &Layout, except: Option<Version>) -> Result<()> {
-    match staged(layout).into_iter().rfind(|it| Some(*it) != except) {
+    if !super::releases::owns_command(layout) {
+        return Ok(());
+    }
+    let may_run = |version: &Version| {
+        !super::releases::users(layout, &version.to_string()).is_empty()
+            || trust::verify(layout, *version).is_ok()
+    };
+    let mut versions = staged(layout).into_iter();
+    match versions.rfind(|it| Some(*it) != except && may_run(it)) {
         Some(newest) => super::releases::move_command(layout, &newest.to_string()),
         None => Ok(()),
     }
@@ -132,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_is_the_newest_release_unless_the_operator_has_made_it() {
+    fn the_command_is_the_newest_verified_release_unless_the_operator_has_made_it() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout {
             root: dir.path().to_owned(),
@@ -140,12 +157,19 @@ mod tests {
         let add = |version: &str| {
             let file = dir.path().join(version);
             std::fs::write(&file, format!("#!/bin/sh\necho corten {version}")).unwrap();
-            stage(&layout, &file, None).unwrap()
+            let checks = Checks {
+                allow_unsigned: true,
+                ..Checks::default()
+            };
+            stage(&layout, &file, &checks).unwrap().0
         };
         let (link, first) = (layout.command_link(), add("0.1.0"));
         let runs = |version| std::fs::read_to_string(&link).unwrap().ends_with(version);
         std::fs::create_dir_all(link.parent().unwrap()).unwrap();
         symlink(layout.release_dir("0.1.0").join("bin/corten"), &link).unwrap();
+        let unverified = layout.release_dir("0.3.0").join("bin");
+        std::fs::create_dir_all(&unverified).unwrap();
+        std::fs::write(unverified.join("corten"), "0.3.0").unwrap();
         let newest = add("0.2.0");
         add("0.1.1");
         assert!(runs("0.2.0"));

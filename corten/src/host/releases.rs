@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::layout::Layout;
 use super::units::Unit;
+use crate::cluster::roles::Role;
 
 /// Installs the running executable as a release unless its version is installed already; returns the version.
 pub fn install_running(layout: &Layout) -> Result<String> {
@@ -51,18 +52,22 @@ pub fn activate(layout: &Layout, unit: Unit, version: &str) -> Result<()> {
     replace_link(&layout.link(unit), &Path::new("..").join(version))
 }
 
-/// Points the command that `install.sh` has linked to this release. Anything else at its path is left alone.
+/// Whether the command is the link that `install.sh` has made. Anything else at its path is left alone.
+pub(super) fn owns_command(layout: &Layout) -> bool {
+    fs::read_link(layout.command_link())
+        .is_ok_and(|old| old.ancestors().nth(3) == Some(&layout.releases_dir()))
+}
+
+/// Points the command to this release.
 pub(super) fn move_command(layout: &Layout, version: &str) -> Result<()> {
     let (link, launcher) = (
         layout.command_link(),
         layout.release_dir(version).join("bin/corten"),
     );
-    match fs::read_link(&link) {
-        Ok(old) if old != launcher && old.ancestors().nth(3) == Some(&layout.releases_dir()) => {
-            replace_link(&link, &launcher)
-        }
-        _ => Ok(()),
+    if fs::read_link(&link).is_ok_and(|old| old == launcher) {
+        return Ok(());
     }
+    replace_link(&link, &launcher)
 }
 
 fn replace_link(link: &Path, target: &Path) -> Result<()> {
@@ -84,6 +89,13 @@ pub fn active(layout: &Layout, unit: Unit) -> Result<String> {
     let target = fs::read_link(&link).with_context(|| format!("cannot read {}", link.display()))?;
     let version = target.file_name().context("the link names no release")?;
     Ok(version.to_string_lossy().into_owned())
+}
+
+/// The names of the units that start from a release.
+pub fn users(layout: &Layout, version: &str) -> Vec<&'static str> {
+    let units = std::iter::once(Unit::Host).chain(Role::ALL.map(Unit::Role));
+    let uses = |unit: &Unit| active(layout, *unit).is_ok_and(|active| active == version);
+    units.filter(uses).map(Unit::name).collect()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::state::{Outcome, Request, Step};
 use crate::cluster::backup;
 use crate::host::config::Installation;
 use crate::host::layout::Layout;
-use crate::host::release::{self, Version};
+use crate::host::release::{Version, trust};
 use crate::host::units::Unit;
 use crate::host::{backups, releases};
 
@@ -74,6 +74,8 @@ impl Journal {
 }
 
 /// Starts an executor for an unfinished step, or else for `wanted`. Returns the latest outcome; `None` while one runs.
+///
+/// It blocks while it verifies a release that is new to this host.
 pub(super) fn drive(layout: &Layout, wanted: Option<&Step>) -> Result<Option<Outcome>> {
     let lock = lock_file(layout)?;
     match lock.try_lock() {
@@ -86,7 +88,7 @@ pub(super) fn drive(layout: &Layout, wanted: Option<&Step>) -> Result<Option<Out
         (Some(journal), Some(step)) if journal.step.id == step.id => return Ok(journal.outcome()),
         (journal, None) => return Ok(journal.and_then(|journal| journal.outcome())),
         (_, Some(step)) => {
-            release::require_staged(layout, step.version)?;
+            trust::admit(layout, step.version)?;
             let previous = releases::active(layout, step.unit.parse()?)?.parse()?;
             Journal {
                 step: step.clone(),
@@ -174,7 +176,7 @@ pub async fn run_step(installation: &Installation) -> Result<()> {
 ///
 /// Waits for a running step to finish. Fails if the unit does not come up; the link then stays at `version`.
 pub async fn use_release(installation: &Installation, unit: Unit, version: Version) -> Result<()> {
-    release::require_staged(&installation.layout, version)?;
+    trust::admit(&installation.layout, version)?;
     ensure!(
         installation.all_units().contains(&unit),
         "this host does not run {}",

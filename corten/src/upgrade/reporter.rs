@@ -84,7 +84,7 @@ pub(super) async fn run(context: &Context, upgrades: &Cache<ConfigMap>) {
 impl Reporter<'_> {
     async fn update(&mut self, step: Option<&Step>) -> Result<()> {
         let installation = &self.context.installation;
-        let outcome = self.drive(step);
+        let outcome = self.drive(step).await;
         if outcome != self.report.outcome || Instant::now() >= self.probe_at {
             self.probe().await;
         }
@@ -108,11 +108,12 @@ impl Reporter<'_> {
     }
 
     /// Keeps the executor going; returns the latest outcome.
-    fn drive(&mut self, step: Option<&Step>) -> Option<Outcome> {
+    async fn drive(&mut self, step: Option<&Step>) -> Option<Outcome> {
         self.rejected
             .take_if(|outcome| step.is_none_or(|step| step.id != outcome.step));
         if self.rejected.is_none() {
-            match executor::drive(&self.context.installation.layout, step) {
+            let (layout, wanted) = (self.context.installation.layout.clone(), step.cloned());
+            match super::blocking(move || executor::drive(&layout, wanted.as_ref())).await {
                 Ok(outcome) => return outcome.or_else(|| self.report.outcome.clone()),
                 Err(error) => {
                     self.rejected = step.map(|step| Outcome {

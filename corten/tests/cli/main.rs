@@ -1,5 +1,6 @@
 //! The binary `corten` as an operator runs it, without root.
 
+mod signatures;
 mod stage;
 mod store;
 mod usage;

@@ -22,7 +22,7 @@ fn package(launcher: &str) -> Vec<u8> {
 }
 
 /// Standard output on success, standard error otherwise.
-fn corten(root: &Path, args: &[&str]) -> Result<String, String> {
+pub(crate) fn corten(root: &Path, args: &[&str]) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corten"));
     let output = command
         .args(args)
@@ -38,7 +38,10 @@ fn corten(root: &Path, args: &[&str]) -> Result<String, String> {
 
 fn stage(root: &Path, content: &[u8], args: &[&str]) -> Result<String, String> {
     std::fs::write(root.join("file"), content).expect("written");
-    corten(root, &[&["stage", "file"], args].concat())
+    corten(
+        root,
+        &[&["stage", "file", "--allow-unsigned"], args].concat(),
+    )
 }
 
 #[test]
@@ -56,7 +59,10 @@ fn staging_is_repeatable_and_never_replaces_a_release() {
         .unwrap();
     }
     assert!(root.join("opt/corten/0.2.0/bin/corten-store").is_file());
-    assert_eq!(corten(root, &["release", "list"]).unwrap().trim(), "0.2.0");
+    assert_eq!(
+        corten(root, &["release", "list"]).unwrap().trim(),
+        "0.2.0 UNSIGNED"
+    );
     let other = package(&format!("{LAUNCHER}# another build\n"));
     assert!(
         stage(root, &other, &[])

@@ -67,8 +67,25 @@ impl Release {
         })
     }
 
-    /// Lays it down as a package would, by hard links: a debug build is too large to copy for each host.
+    /// Lays it down, signed, as a package would.
     pub(crate) fn install(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
+        self.install_unsigned(cluster, hosts)?;
+        for host in hosts {
+            let (version, dir) = (&self.version, cluster.dir().display());
+            let script = format!(
+                "test -e {dir}/SHA256SUMS.sig || {{
+                     sha256sum {version}/bin/corten > {dir}/SHA256SUMS
+                     ssh-keygen -Y sign -f {dir}/release-key -n corten-release {dir}/SHA256SUMS
+                 }}
+                 cp {dir}/SHA256SUMS* {version}/"
+            );
+            sh(&cluster.layout(host)?.releases_dir(), &script)?;
+        }
+        Ok(())
+    }
+
+    /// As release 0.1 is. By hard links: a debug build is too large to copy for each host.
+    pub(crate) fn install_unsigned(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
         for host in hosts {
             let bin = cluster.layout(host)?.release_dir(&self.version).join("bin");
             fs::create_dir_all(&bin)?;
@@ -92,7 +109,10 @@ impl Release {
         )?;
         fs::set_permissions(&file, fs::Permissions::from_mode(0o755))?;
         for host in hosts {
-            cluster.corten(host, &["stage", &file.to_string_lossy()])?;
+            cluster.corten(
+                host,
+                &["stage", "--allow-unsigned", &file.to_string_lossy()],
+            )?;
         }
         Ok(())
     }
@@ -103,6 +123,28 @@ impl Release {
         }
         Ok(())
     }
+}
+
+/// Makes the key that [`Release::install`] signs with, and has the hosts trust it.
+pub(crate) fn trust_new_key(cluster: &Cluster, hosts: &[&str]) -> Result<()> {
+    sh(
+        cluster.dir(),
+        "test -e release-key || ssh-keygen -q -t ed25519 -N '' -f release-key",
+    )?;
+    let key = fs::read_to_string(cluster.dir().join("release-key.pub"))?;
+    for host in hosts {
+        corten_base::pki::write_public(&cluster.layout(host)?.release_keys_file(), &key)?;
+    }
+    Ok(())
+}
+
+/// Runs a shell script that must succeed in `dir`; returns its standard output.
+pub(crate) fn sh(dir: &Path, script: &str) -> Result<String> {
+    let mut command = Command::new("sh");
+    let output = command.args(["-ec", script]).current_dir(dir).output()?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    ensure!(output.status.success(), "{script}: {stdout}{stderr}");
+    Ok(stdout.into_owned())
 }
 
 pub(crate) fn previous() -> Option<PathBuf> {

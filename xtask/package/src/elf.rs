@@ -21,6 +21,19 @@ pub(crate) fn stripped(binary: &Path) -> Result<Vec<u8>> {
     read(copy.path())
 }
 
+/// The content of a section.
+pub(crate) fn section(binary: &Path, name: &str) -> Result<Vec<u8>> {
+    let scratch = tempfile::tempdir()?;
+    let dump = scratch.path().join("section");
+    output(
+        Command::new("objcopy")
+            .arg(format!("--dump-section={name}={}", dump.display()))
+            .arg(binary)
+            .arg(scratch.path().join("copy")),
+    )?;
+    read(&dump).with_context(|| format!("{} has no section {name}", binary.display()))
+}
+
 /// Absolute paths of the dynamic loader and the shared libraries.
 pub(crate) fn libraries(binary: &Path) -> Result<Vec<String>> {
     // Cargo's search path does not exist in the image.

@@ -6,10 +6,10 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! deb, image  the Debian package; the OCI image
-//! elf, tree   the libraries of a binary; files in memory
-//! release     the inputs
-//! host        this machine's files and programs
+//! deb, image, sbom  the Debian package; the OCI image; the bill of materials
+//! elf, tree         the libraries of a binary; files in memory
+//! release, signer   the inputs; signatures
+//! host              this machine's files and programs
 //! ```
 
 mod deb;
@@ -17,6 +17,8 @@ mod elf;
 mod host;
 mod image;
 mod release;
+mod sbom;
+mod signer;
 mod tree;
 
 use std::io::Write;
@@ -26,6 +28,7 @@ use anyhow::{Context, Result};
 
 use host::{architecture, sha256};
 pub use release::Release;
+pub use signer::Signer;
 use tree::Tree;
 
 /// The launcher and the six roles.
@@ -40,11 +43,12 @@ pub const BINARIES: [&str; 7] = [
 ];
 
 impl Release {
-    /// Writes all packages and `SHA256SUMS` into `out`. Returns file names with sizes in bytes.
-    pub fn write_all(&self, out: &Path) -> Result<Vec<(String, usize)>> {
+    /// Writes all packages and the signed `SHA256SUMS` into `out`. Returns file names with sizes in bytes.
+    pub fn write_all(&self, signer: &Signer, out: &Path) -> Result<Vec<(String, usize)>> {
         let (version, arch) = (&self.version, architecture()?);
         let glibc = elf::glibc_minor(&BINARIES.map(|name| self.binaries.join(name)))?;
-        let files = self.host_files()?.tar(self.mtime)?;
+        let sbom = sbom::build(self, &BINARIES)?;
+        let files = self.host_files(signer, &sbom)?.tar(self.mtime)?;
         let packages = [
             (
                 format!("corten-{version}_{version}_{arch}.deb"),
@@ -59,6 +63,7 @@ impl Release {
                 self.image()?,
             ),
             (format!("corten-{version}.tgz"), self.chart()?),
+            (format!("corten-{version}-linux-{arch}.cdx.json"), sbom),
             (
                 "install.sh".to_owned(),
                 include_bytes!("../install.sh").into(),
@@ -71,7 +76,18 @@ impl Release {
                 .with_context(|| format!("cannot write {name}"))?;
             sums.push_str(&format!("{}  {name}\n", sha256(bytes)));
         }
-        std::fs::write(out.join("SHA256SUMS"), sums)?;
+        std::fs::write(out.join("SHA256SUMS"), &sums)?;
+        for (name, text) in [
+            ("SHA256SUMS.sig", signer.sign(signer::PACKAGES, &sums)?),
+            ("release-keys", signer.public_keys()?),
+        ] {
+            match text {
+                Some(text) => std::fs::write(out.join(name), text)?,
+                // That of an earlier run would make this one look signed.
+                None if out.join(name).exists() => std::fs::remove_file(out.join(name))?,
+                None => {}
+            }
+        }
         Ok(packages.map(|(name, bytes)| (name, bytes.len())).into())
     }
 
@@ -81,7 +97,7 @@ impl Release {
     }
 
     /// What a host gets. Every path contains the version, so releases install side by side.
-    fn host_files(&self) -> Result<Tree> {
+    fn host_files(&self, signer: &Signer, sbom: &[u8]) -> Result<Tree> {
         let mut tree = Tree::default();
         let prefix = format!("opt/corten/{}", self.version);
         for name in BINARIES {
@@ -103,6 +119,15 @@ impl Release {
         ] {
             tree.copy(&format!("{prefix}/share/{to}"), &self.source.join(from))?;
         }
+        tree.file(&format!("{prefix}/share/sbom.cdx.json"), sbom);
+        if let Some(keys) = signer.public_keys()? {
+            tree.file(&format!("{prefix}/share/release-keys"), keys);
+        }
+        let sums = tree.sums("opt/corten")?;
+        if let Some(signature) = signer.sign(signer::RELEASE, &sums)? {
+            tree.file(&format!("{prefix}/SHA256SUMS.sig"), signature);
+        }
+        tree.file(&format!("{prefix}/SHA256SUMS"), sums);
         Ok(tree)
     }
 

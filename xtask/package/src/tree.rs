@@ -56,6 +56,18 @@ impl Tree {
         Ok(())
     }
 
+    /// What `sha256sum` prints for all files, when it runs in the directory `base`.
+    pub(crate) fn sums(&self, base: &str) -> Result<String> {
+        let mut lines = Vec::new();
+        for (path, entry) in &self.0 {
+            if let Entry::File { content, .. } = entry {
+                let (sum, path) = (crate::host::sha256(content), path.strip_prefix(base)?);
+                lines.push(format!("{sum}  {}\n", path.display()));
+            }
+        }
+        Ok(lines.concat())
+    }
+
     pub(crate) fn tar(&self, mtime: u64) -> Result<Vec<u8>> {
         let mut archive = tar::Builder::new(Vec::new());
         for (path, entry) in &self.0 {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use corten_package::{BINARIES, Release};
+use corten_package::{BINARIES, Release, Signer};
 use tempfile::TempDir;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -25,9 +25,15 @@ fn sh(dir: &Path, script: &str) -> String {
 
 fn binaries() -> TempDir {
     let dir = tempfile::tempdir().expect("a directory");
-    for name in BINARIES.iter().chain(&["kubectl"]) {
+    for name in BINARIES {
         std::fs::copy("/bin/echo", dir.path().join(name)).expect("a copy");
     }
+    sh(
+        dir.path(),
+        "objcopy --dump-section .go.buildinfo=info \"$(command -v kubectl)\" kubectl; \
+         objcopy --add-section .go.buildinfo=info /bin/echo kubectl; \
+         for key in key next; do ssh-keygen -q -t ed25519 -N '' -f $key; done",
+    );
     dir
 }
 
@@ -39,21 +45,30 @@ fn package(dir: &Path, version: &str) {
         mtime: 1_700_000_000,
         fast: true,
     };
-    release.write_all(dir).expect("packages");
+    let signer = Signer {
+        key: Some(dir.join("key")),
+        next_key: Some(dir.join("next.pub")),
+        unsigned: false,
+    };
+    release.write_all(&signer, dir).expect("packages");
 }
 
 #[test]
 fn packages_do_not_depend_on_clock_umask_or_paths() {
     let tool = env!("CARGO_BIN_EXE_corten-package");
+    let keys = binaries();
+    let key = keys.path().join("key");
+    let key = key.display();
     // Archives record whole seconds, so the second run must fall into another one.
     let sums = ["umask 022", "umask 077; sleep 1"].map(|setup| {
-        let run =
-            format!("'{tool}' --binaries . --source '{SOURCE}' --mtime 1700000000 --fast >&2");
+        let run = format!(
+            "'{tool}' --binaries . --source '{SOURCE}' --mtime 1700000000 --fast --key '{key}' >&2"
+        );
         let script =
             format!("{setup}; {run}; cd dist; sha256sum --quiet -c SHA256SUMS; cat SHA256SUMS");
         sh(binaries().path(), &script)
     });
-    assert_eq!(sums[0].lines().count(), 5);
+    assert_eq!(sums[0].lines().count(), 6);
     assert_eq!(sums[0], sums[1]);
 }
 
@@ -102,20 +117,64 @@ fn dpkg_neither_replaces_nor_removes_the_release_in_use() {
 
 /// `e2e::vm` installs both kinds of package with it.
 #[test]
-fn the_install_script_refuses_a_damaged_or_foreign_package() {
+fn the_install_script_refuses_a_damaged_foreign_or_unsigned_package() {
     let dir = binaries();
     package(dir.path(), "0.9.0");
-    for (change, why) in [
-        ("truncate -s -1 *.deb", "is damaged"),
-        ("sed -i 's/a..64/s390x/' SHA256SUMS", "has no package for"),
-        ("rm SHA256SUMS", "cannot get"),
+    for (change, flags, why) in [
+        ("true", "--key next.pub", "no trusted key has signed"),
+        ("true", "--key /dev/null", "no key is trusted"),
+        ("truncate -s -1 *.deb", "--key key.pub", "is damaged"),
+        ("true", "--key \"$(cat key.pub)\"", "is damaged"),
+        (
+            "sed -i 's/a..64/s390x/' SHA256SUMS",
+            "--key key.pub",
+            "no trusted key has signed",
+        ),
+        ("rm SHA256SUMS.sig", "--key key.pub", "cannot get"),
+        ("true", "--allow-unsigned", "has no package for"),
     ] {
         let said = sh(
             dir.path(),
-            &format!("{change}; ! sh -s file://$PWD < install.sh 2>&1"),
+            &format!("{change}; ! sh -s -- {flags} file://$PWD < install.sh 2>&1"),
         );
-        assert!(said.contains(why), "{said}");
+        assert!(said.contains(why), "{change}, {flags}: {said}");
     }
+}
+
+#[test]
+fn ssh_keygen_and_sha256sum_verify_every_file_of_both_packages() {
+    let dir = binaries();
+    package(dir.path(), "0.9.0");
+    for unpack in ["dpkg-deb -x ../*.deb .", "tar --zstd -xf ../*.tar.zst"] {
+        let script = format!(
+            "rm -rf root; mkdir root; cd root; {unpack}; sed 's/^/corten /' ../key.pub > signers; cd opt/corten
+             ssh-keygen -Y verify -f ../../signers -I corten -n corten-release -s 0.9.0/SHA256SUMS.sig < 0.9.0/SHA256SUMS >&2
+             sha256sum --quiet -c 0.9.0/SHA256SUMS
+             cut -d' ' -f1,2 ../../../key.pub ../../../next.pub | cmp - 0.9.0/share/release-keys
+             find 0.9.0 -type f | grep -vxF \"$(cut -c67- 0.9.0/SHA256SUMS)\" | sort"
+        );
+        let unlisted = sh(dir.path(), &script);
+        assert_eq!(unlisted, "0.9.0/SHA256SUMS\n0.9.0/SHA256SUMS.sig");
+    }
+}
+
+#[test]
+fn the_sbom_has_the_crates_c_libraries_and_go_modules_that_are_shipped() {
+    let dir = binaries();
+    package(dir.path(), "0.9.0");
+    let jq = |filter: &str| sh(dir.path(), &format!("jq -r '{filter}' *.cdx.json"));
+    let names = jq(r#".components[] | select(.version | test("^v?[0-9]")) | .name"#);
+    let has = |name| names.lines().any(|line| line == name);
+    let shipped = "corten-supervisor openraft rocksdb lz4 zstd jemalloc aws-lc kubectl k8s.io/client-go stdlib libc6";
+    for name in shipped.split(' ') {
+        assert!(has(name), "{name}");
+    }
+    assert!(!has("proptest") && !has("corten-e2e"));
+    let dangling = r#"[.dependencies[] | .ref, .dependsOn[]] - [(.metadata.component, .components[])["bom-ref"]] | length"#;
+    assert_eq!(jq(dangling), "0");
+    let unhashed =
+        r#".components[] | select((.purl | startswith("pkg:cargo/")) and .hashes == null) | .name"#;
+    assert_eq!(jq(unhashed), "");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `corten stage`: lays a release down beside the others, from a `.tar.zst` package or a bare executable.
 //!
-//! Invariant: a release directory appears complete and synced or not at all, and is never overwritten.
+//! Invariants: a release directory appears complete and synced or not at all, and is never overwritten. Nothing of a release
+//! is executed before it is verified.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -9,109 +10,176 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use sha2::{Digest, Sha256};
 
-use super::Version;
+use super::manifest::{self, Manifest};
+use super::trust::{self, Basis};
+use super::{BYTES_MAX, Version};
 use crate::host::layout::Layout;
 
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// A release has about a hundred files and directories.
+const ENTRIES_MAX: usize = 10_000;
 
-/// Stages the release in `file` and returns its version. Nothing that runs is changed.
+/// What [`stage`] asks of a file.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct Checks {
+    /// Refuse the file unless it has this SHA-256.
+    #[arg(long, value_name = "HEX")]
+    pub sha256: Option<String>,
+    /// Let this host run a development build that has no signature. A wrong signature is still refused.
+    #[arg(long)]
+    pub allow_unsigned: bool,
+}
+
+/// Stages the release in `file`; returns its version and why it may run. Nothing that runs is changed.
 ///
 /// # Errors
-/// The file does not match `sha256` (hex), is damaged, does not run on this host, or differs from a staged release of the
-/// same version.
-pub fn stage(layout: &Layout, file: &Path, sha256: Option<&str>) -> Result<Version> {
-    if let Some(expected) = sha256 {
-        let actual = digest(file)?;
+/// The file fails `checks`, is damaged, has no trusted signature, does not run on this host, or differs from a staged release
+/// of the same version.
+pub fn stage(layout: &Layout, file: &Path, checks: &Checks) -> Result<(Version, Basis)> {
+    if let Some(expected) = &checks.sha256 {
+        let actual = manifest::sha256(file)?;
         ensure!(
             actual.eq_ignore_ascii_case(expected),
             "the file's SHA-256 is {actual}, not {expected}: download it again"
         );
     }
-    fs::create_dir_all(layout.releases_dir())?;
-    let releases = File::open(layout.releases_dir())?;
-    releases.lock()?;
+    let _lock = lock(layout)?;
     let scratch = layout.releases_dir().join(".staging");
     // Left by a run that was killed.
     let _ = fs::remove_dir_all(&scratch);
-    let staged = unpack(file, &scratch).and_then(|release| install(layout, &release));
+    let staged = unpack(file, &scratch, checks.allow_unsigned)
+        .and_then(|(version, dir)| install(layout, version, &dir, checks.allow_unsigned));
     let _ = fs::remove_dir_all(&scratch);
-    releases.sync_all()?;
-    let version = staged.with_context(|| format!("cannot stage {}", file.display()))?;
-    super::link_newest(layout, None)?;
-    Ok(version)
+    staged.with_context(|| format!("cannot stage {}", file.display()))
 }
 
-/// Returns the directory, at or below `scratch`, that holds `bin/corten`.
-fn unpack(file: &Path, scratch: &Path) -> Result<PathBuf> {
+/// Excludes others that add a release until the file is dropped.
+fn lock(layout: &Layout) -> Result<File> {
+    fs::create_dir_all(layout.releases_dir())?;
+    let releases = File::open(layout.releases_dir())?;
+    releases.lock()?;
+    Ok(releases)
+}
+
+/// Returns the release's version, and its directory at or below `scratch`.
+fn unpack(file: &Path, scratch: &Path, allow_unsigned: bool) -> Result<(Version, PathBuf)> {
     let mut magic = [0; 4];
     File::open(file)?.read_exact(&mut magic)?;
     if magic == *b"\x7fELF" || magic.starts_with(b"#!") {
+        ensure!(
+            allow_unsigned,
+            "a bare executable is not signed: stage the .tar.zst, or add --allow-unsigned for a development build"
+        );
         let launcher = scratch.join("bin/corten");
         fs::create_dir_all(scratch.join("bin"))?;
         fs::copy(file, &launcher)?;
         fs::set_permissions(&launcher, fs::Permissions::from_mode(0o755))?;
-        return Ok(scratch.to_owned());
+        return Ok((reported_version(&launcher)?, scratch.to_owned()));
     }
     ensure!(
         magic == ZSTD_MAGIC,
         "it is neither a .tar.zst nor an executable; install a .deb with dpkg"
     );
-    let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(file)?)?);
-    archive.unpack(scratch).context("cannot unpack it")?;
-    // zstd's checksum comes after the end of the tar.
-    std::io::copy(&mut archive.into_inner(), &mut std::io::sink()).context("cannot unpack it")?;
+    extract(file, scratch).context("cannot unpack it (download it again)")?;
     let unpacked = Layout {
         root: scratch.to_owned(),
     };
     match super::staged(&unpacked)[..] {
-        [version] => Ok(unpacked.release_dir(&version.to_string())),
+        [version] => Ok((version, unpacked.release_dir(&version.to_string()))),
         _ => bail!("it does not hold exactly one opt/corten/<version>/bin/corten"),
     }
 }
 
-fn install(layout: &Layout, release: &Path) -> Result<Version> {
-    let launcher = release.join("bin/corten");
-    let version = reported_version(&launcher).context("the release does not run on this host")?;
+/// The archive is not verified yet, so it chooses no links, devices, owners or modes, and cannot fill the disk.
+fn extract(file: &Path, scratch: &Path) -> Result<()> {
+    let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(file)?)?.take(BYTES_MAX));
+    for (index, entry) in archive.entries()?.enumerate() {
+        let mut entry = entry?;
+        ensure!(index < ENTRIES_MAX, "it has too many files");
+        let kind = entry.header().entry_type();
+        if kind.is_dir() {
+            continue;
+        }
+        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        ensure!(
+            kind.is_file() && manifest::is_plain_path(&name),
+            "{name:?} is not a regular file with a plain name"
+        );
+        let path = scratch.join(name);
+        fs::create_dir_all(path.parent().unwrap_or(scratch))?;
+        std::io::copy(&mut entry, &mut File::create(path)?)?;
+    }
+    // zstd's checksum comes after the end of the tar.
+    std::io::copy(&mut archive.into_inner(), &mut std::io::sink())?;
+    Ok(())
+}
+
+/// Verifies the files in `dir`, and makes that directory the staged release. The caller holds the [`lock`].
+fn install(
+    layout: &Layout,
+    version: Version,
+    dir: &Path,
+    allow_unsigned: bool,
+) -> Result<(Version, Basis)> {
+    let found = Manifest::of(dir)?;
+    let basis = match allow_unsigned && !trust::is_signed(dir) {
+        true => Basis::Accepted,
+        false => Basis::Signed(trust::check_signed(layout, version, dir, &found)?),
+    };
+    seal(dir)?;
+    let reported = reported_version(&dir.join("bin/corten"))?;
+    ensure!(reported == version, "its program is release {reported}");
     let target = layout.release_dir(&version.to_string());
     if target.exists() {
         ensure!(
-            digest(&target.join("bin/corten")).ok() == Some(digest(&launcher)?),
+            Manifest::of(&target)? == found,
             "a different build of {version} is staged: run `corten release remove {version}` first"
         );
-        return Ok(version);
+    } else {
+        fs::rename(dir, target)?;
+        File::open(layout.releases_dir())?.sync_all()?;
     }
-    for entry in fs::read_dir(release.join("bin"))? {
-        File::open(entry?.path())?.sync_all()?;
+    if matches!(basis, Basis::Accepted) {
+        trust::record(layout, version, &found)?;
     }
-    File::open(release.join("bin"))?.sync_all()?;
-    File::open(release)?.sync_all()?;
-    fs::rename(release, target)?;
-    Ok(version)
+    super::link_newest(layout, None)?;
+    Ok((version, basis))
+}
+
+/// Syncs a tree and sets its modes, which no signature covers: what is in a directory `bin` is executable.
+fn seal(path: &Path) -> std::io::Result<()> {
+    if path.is_dir() {
+        for entry in fs::read_dir(path)? {
+            seal(&entry?.path())?;
+        }
+    }
+    let is_program = path.parent().is_some_and(|dir| dir.ends_with("bin"));
+    let mode = if path.is_dir() || is_program {
+        0o755
+    } else {
+        0o644
+    };
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+    File::open(path)?.sync_all()
 }
 
 /// Running the executable also finds a wrong architecture and a glibc that is too old.
 fn reported_version(launcher: &Path) -> Result<Version> {
-    let output = Command::new(launcher).arg("--version").output()?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "{}: {}",
-        output.status,
-        errors.trim()
-    );
-    let text = String::from_utf8_lossy(&output.stdout);
-    match text.split_whitespace().collect::<Vec<_>>()[..] {
-        ["corten", version, ..] => version.parse(),
-        _ => bail!("`--version` printed {:?}", text.trim()),
-    }
-}
-
-fn digest(file: &Path) -> Result<String> {
-    let mut hasher = Sha256::new();
-    File::open(file)
-        .and_then(|mut file| std::io::copy(&mut file, &mut hasher))
-        .with_context(|| format!("cannot read {}", file.display()))?;
-    Ok(format!("{:x}", hasher.finalize()))
+    let ask = || {
+        let output = Command::new(launcher).arg("--version").output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success(),
+            "{}: {}",
+            output.status,
+            errors.trim()
+        );
+        let text = String::from_utf8_lossy(&output.stdout);
+        match text.split_whitespace().collect::<Vec<_>>()[..] {
+            ["corten", version, ..] => version.parse(),
+            _ => bail!("`--version` printed {:?}", text.trim()),
+        }
+    };
+    ask().context("the release does not run on this host (stage a build for its architecture and glibc there)")
 }

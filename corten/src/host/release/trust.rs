@@ -1,0 +1,152 @@
+//! Which releases may run on this host: those that a trusted key has signed, and those that the host has accepted.
+//!
+//! A host accepts the exact files of a release that it runs, or that root names. So a rollback works although the previous release
+//! is unsigned, or its key was withdrawn. Invariant: nothing in the API, and nothing in the release at hand, adds to the trust.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use corten_base::pki::write_public;
+
+use super::Version;
+use super::manifest::{MANIFEST, Manifest, SIGNATURE};
+use super::signature::{self, Key};
+use crate::host::layout::Layout;
+use crate::host::releases;
+
+/// Below a release's directory: the keys that it trusts for the releases after it.
+const SHIPPED_KEYS: &str = "share/release-keys";
+
+/// Why a release may run.
+#[derive(Debug)]
+pub enum Basis {
+    /// This trusted key has signed its files.
+    Signed(Key),
+    /// This host has run the same files, or root has accepted them.
+    Accepted,
+}
+
+/// Checks every file of a staged release. The error has the reason and the next step.
+pub fn verify(layout: &Layout, version: Version) -> Result<Basis> {
+    super::require_staged(layout, version)?;
+    let dir = layout.release_dir(&version.to_string());
+    judge(layout, version, &Manifest::of(&dir)?)
+}
+
+/// Lets a staged release run as it is now, whatever its signature.
+pub fn accept(layout: &Layout, version: Version) -> Result<()> {
+    super::require_staged(layout, version)?;
+    let dir = layout.release_dir(&version.to_string());
+    record(layout, version, &Manifest::of(&dir)?)
+}
+
+/// Fails unless a unit may move to `version`. Call it before anything of that release is executed.
+pub(crate) fn admit(layout: &Layout, version: Version) -> Result<()> {
+    super::require_staged(layout, version)?;
+    let in_use = in_use(layout);
+    // A full disk must not keep a unit from going back.
+    let warn = |error| tracing::warn!("cannot record the files of a release: {error:#}");
+    for &running in &in_use {
+        if !layout.accepted_file(&running.to_string()).exists() {
+            accept(layout, running).unwrap_or_else(warn);
+        }
+    }
+    if !in_use.contains(&version) {
+        let found = Manifest::of(&layout.release_dir(&version.to_string()))?;
+        judge(layout, version, &found)?;
+        record(layout, version, &found).unwrap_or_else(warn);
+    }
+    Ok(())
+}
+
+/// Whether the release in `dir` has a signature, be it good or bad.
+pub fn is_signed(dir: &Path) -> bool {
+    dir.join(SIGNATURE).exists()
+}
+
+/// Fails unless a trusted key has signed exactly `found`, the files of `dir`.
+pub(super) fn check_signed(
+    layout: &Layout,
+    version: Version,
+    dir: &Path,
+    found: &Manifest,
+) -> Result<Key> {
+    ensure!(
+        is_signed(dir),
+        "release {version} is not signed: use a signed one, or for a development build run \
+         `corten stage --allow-unsigned FILE` on each host"
+    );
+    let read = |name| fs::read_to_string(dir.join(name)).context(name);
+    let (key, listed) = signed_manifest(layout, version, &read(MANIFEST)?, &read(SIGNATURE)?)?;
+    listed.check(found).with_context(|| {
+        format!("release {version} differs from what was signed (get it again from its builder)")
+    })?;
+    Ok(key)
+}
+
+/// The files that `manifest` lists, if a trusted key has made its `signature`.
+pub(crate) fn signed_manifest(
+    layout: &Layout,
+    version: Version,
+    manifest: &str,
+    signature: &str,
+) -> Result<(Key, Manifest)> {
+    let key = signature::signer(manifest.as_bytes(), signature).with_context(|| {
+        format!(
+            "the signature of release {version} is wrong (get the release again from its builder)"
+        )
+    })?;
+    let file = keys_file(layout)?;
+    let keys = match fs::read_to_string(&file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        text => text
+            .map_err(anyhow::Error::from)
+            .and_then(|text| signature::keys(&text)),
+    };
+    let keys = keys.with_context(|| format!("cannot use {}", file.display()))?;
+    ensure!(
+        keys.contains(&key),
+        "release {version} is signed by the key {key}, which is not in {}: if it is the builder's, add its public key to {}",
+        file.display(),
+        layout.release_keys_file().display()
+    );
+    Ok((key, Manifest::parse(version, manifest)?))
+}
+
+fn judge(layout: &Layout, version: Version, found: &Manifest) -> Result<Basis> {
+    let dir = layout.release_dir(&version.to_string());
+    let refusal = match check_signed(layout, version, &dir, found) {
+        Ok(key) => return Ok(Basis::Signed(key)),
+        Err(refusal) => refusal,
+    };
+    match fs::read_to_string(layout.accepted_file(&version.to_string())) {
+        Ok(accepted) if accepted == found.text(version) => Ok(Basis::Accepted),
+        Ok(_) => Err(refusal.context(format!(
+            "release {version} has changed since this host accepted it (if you changed it: `corten release accept {version}`)"
+        ))),
+        Err(_) => Err(refusal),
+    }
+}
+
+pub(super) fn record(layout: &Layout, version: Version, files: &Manifest) -> Result<()> {
+    let path = layout.accepted_file(&version.to_string());
+    Ok(write_public(&path, &files.text(version))?)
+}
+
+/// The operator's file replaces the keys of this program's release, so that it can also withdraw one.
+fn keys_file(layout: &Layout) -> Result<PathBuf> {
+    let own = layout.release_keys_file();
+    if own.symlink_metadata().is_ok() {
+        return Ok(own);
+    }
+    let program = std::env::current_exe()?;
+    let shipped = program.ancestors().nth(2).map(|it| it.join(SHIPPED_KEYS));
+    Ok(shipped.filter(|file| file.exists()).unwrap_or(own))
+}
+
+fn in_use(layout: &Layout) -> Vec<Version> {
+    let mut versions = super::staged(layout);
+    versions.retain(|version| !releases::users(layout, &version.to_string()).is_empty());
+    versions
+}

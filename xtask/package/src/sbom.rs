@@ -1,0 +1,59 @@
+//! The software bill of materials, in CycloneDX 1.6: crates, the C libraries inside them, kubectl with its Go modules, and the
+//! Debian packages in the image. Compilers, build scripts, macros and tests are not shipped, and not listed.
+//!
+//! Invariant: it has no time, serial number or path, so the same inputs give the same bytes.
+
+mod cargo;
+mod go;
+mod graph;
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+
+use crate::host::output;
+use crate::release::Release;
+use graph::Graph;
+
+/// The image has files of these.
+const IMAGE_PACKAGES: [&str; 4] = ["ca-certificates", "libc6", "libgcc-s1", "libstdc++6"];
+
+/// The document for a release whose programs come from the packages `roots`.
+pub(crate) fn build(release: &Release, roots: &[&str]) -> Result<Vec<u8>> {
+    let mut graph = Graph::default();
+    let mut direct = cargo::add(&mut graph, &release.source, roots)?;
+    direct.push(go::add(&mut graph, &release.binaries.join("kubectl"))?);
+    let rustc = output(
+        Command::new("rustc")
+            .arg("--version")
+            .current_dir(&release.source),
+    )?;
+    let rust = rustc.split(' ').nth(1).context("rustc has no version")?;
+    let licence = graph::licensed("MIT OR Apache-2.0");
+    direct.push(graph.add("generic", "rust-std", rust, licence));
+    for name in IMAGE_PACKAGES {
+        let format = "--showformat=${Version}\n";
+        let versions = output(Command::new("dpkg-query").args(["--show", format, name]))?;
+        let version = versions.lines().next().unwrap_or_default();
+        let more = json!({"description": "Only in the OCI image."});
+        direct.push(graph.add("deb/debian", name, version, more));
+    }
+    let root = "release";
+    for reference in direct {
+        graph.depend(root, reference);
+    }
+    let (components, dependencies) = graph.into_lists();
+    let document = json!({
+        "bomFormat": "CycloneDX",
+        "specVersion": "1.6",
+        "version": 1,
+        "metadata": {"component": {
+            "bom-ref": root, "type": "application", "name": "corten", "version": release.version,
+            "licenses": [{"expression": "Apache-2.0"}],
+        }},
+        "components": components,
+        "dependencies": dependencies,
+    });
+    Ok(format!("{document:#}\n").into())
+}

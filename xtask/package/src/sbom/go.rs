@@ -1,0 +1,52 @@
+//! kubectl's part of the bill of materials. Invariant: it lists what the Go linker has recorded in the executable itself.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+
+use super::graph::{Graph, licensed};
+use crate::elf;
+use crate::host::{read, sha256};
+
+/// After this header come the length of the toolchain's version in one byte, that version, and the modules as lines of text.
+const HEADER_BYTES: usize = 32;
+
+/// Adds kubectl and its modules; returns its reference.
+pub(super) fn add(graph: &mut Graph, kubectl: &Path) -> Result<String> {
+    let info = elf::section(kubectl, ".go.buildinfo")?;
+    let toolchain = info
+        .get(HEADER_BYTES..)
+        .and_then(<[u8]>::split_first)
+        .and_then(|(length, rest)| rest.get(..usize::from(*length)))
+        .and_then(|name| str::from_utf8(name).ok()?.strip_prefix("go"))
+        .context("kubectl does not name its Go toolchain")?;
+    let text = String::from_utf8_lossy(&info);
+    let mut modules = Vec::new();
+    for line in text.lines() {
+        match line.split('\t').collect::<Vec<_>>()[..] {
+            ["dep", name, version, ..] => modules.push((name, version)),
+            // A replacement follows the module that it replaces.
+            ["=>", name, version, ..] => {
+                modules.pop();
+                modules.push((name, version));
+            }
+            _ => {}
+        }
+    }
+    // The module k8s.io/kubectl v0.37.2 is kubectl 1.37.2.
+    let version = modules
+        .iter()
+        .find(|(name, _)| *name == "k8s.io/kubectl")
+        .and_then(|(_, version)| version.strip_prefix("v0."))
+        .context("kubectl is not built from k8s.io/kubectl: use xtask/setup/tools.sh kubectl")?;
+    let mut more = licensed("Apache-2.0");
+    more["type"] = json!("application");
+    more["hashes"] = json!([{"alg": "SHA-256", "content": sha256(&read(kubectl)?)}]);
+    let program = graph.add("generic", "kubectl", &format!("1.{version}"), more);
+    for (name, version) in modules.into_iter().chain([("stdlib", toolchain)]) {
+        let module = graph.add("golang", name, version, json!({}));
+        graph.depend(&program, module);
+    }
+    Ok(program)
+}
