@@ -51,6 +51,8 @@ pub mod ports {
     pub const HOST: u16 = 10261;
     /// Host daemon, the metrics of all units over mTLS.
     pub const METRICS: u16 = 10262;
+    /// Host daemon of a server, staged releases over mTLS.
+    pub const RELEASES: u16 = 10265;
 }
 
 /// `https://host:port`, with an IPv6 address in brackets.

@@ -7,6 +7,8 @@
 //!                       reporter (each host) ───────────┘
 //!                           ↕ journal file
 //!                       executor (a process of its own): switch the link, restart, gates
+//!
+//! before the first step:  fetcher (each host) ◀── mTLS ── source (each server)
 //! ```
 //!
 //! Invariant: all progress is in the ConfigMap and the journals, so any process may be killed at any moment.
@@ -17,9 +19,11 @@ pub mod plan;
 
 mod coordinator;
 pub mod executor;
+mod fetcher;
 pub(crate) mod gates;
 pub mod objects;
 mod reporter;
+mod source;
 
 use corten_client::cache::{Cache, CacheOptions};
 use corten_client::options::ListOptions;
@@ -32,10 +36,13 @@ pub async fn run(context: Context) {
         .fields(&format!("metadata.name={}", objects::NAME));
     let options = CacheOptions::all().select(select);
     let upgrades = Cache::start(&context.client, options, &context.shutdown);
+    let fetch_failure = fetcher::Failure::new(None);
     tokio::select! {
         biased;
         () = context.shutdown.wait() => {}
-        () = Box::pin(reporter::run(&context, &upgrades)) => {}
+        () = Box::pin(reporter::run(&context, &upgrades, &fetch_failure)) => {}
+        () = Box::pin(fetcher::run(&context, &upgrades, &fetch_failure)) => {}
+        () = Box::pin(source::run(&context)), if context.installation.is_server() => {}
         () = Box::pin(coordinator::run(&context, &upgrades)), if context.installation.is_server() => {}
     }
 }

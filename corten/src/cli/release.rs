@@ -27,7 +27,11 @@ impl Stage {
         let (version, basis) = release::stage(&self.layout, &self.file, &self.checks)?;
         println!("staged  {version}");
         print_basis(version, &basis);
-        println!("next    stage it on every host, then: corten upgrade {version}");
+        let hosts = match basis {
+            Basis::Signed(_) => "once a server has it",
+            Basis::Accepted => "once every host has it",
+        };
+        println!("next    {hosts}: corten upgrade {version}");
         Ok(())
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Upgrade {
     layout: Layout,
     #[command(subcommand)]
     subcommand: Option<Subcommands>,
-    /// The release to upgrade to; it must be staged on every host.
+    /// The release to upgrade to; it must be staged on a server, from where the other hosts fetch it.
     #[arg(required = true)]
     release: Option<Version>,
     /// What follows a failed health gate [default: rollback].

@@ -101,7 +101,7 @@ impl Layout {
             .join(format!("var/log/corten/{}.log", unit.name()))
     }
 
-    /// The command `corten` on a host without the Debian package; `install.sh` makes it.
+    /// The command `corten` unless the newest release is a Debian package; `install.sh` or staging makes it.
     pub fn command_link(&self) -> PathBuf {
         self.root.join("usr/local/bin/corten")
     }

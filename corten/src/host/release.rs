@@ -5,6 +5,7 @@
 pub mod manifest;
 mod signature;
 mod stage;
+pub(crate) mod transfer;
 pub mod trust;
 
 use std::fmt;
@@ -130,6 +131,16 @@ mod tests {
 
     use super::*;
 
+    fn add(layout: &Layout, version: &str) -> Version {
+        let file = layout.root.join(version);
+        std::fs::write(&file, format!("#!/bin/sh\necho corten {version}")).unwrap();
+        let checks = Checks {
+            allow_unsigned: true,
+            ..Checks::default()
+        };
+        stage(layout, &file, &checks).unwrap().0
+    }
+
     #[test]
     fn an_upgrade_goes_up_by_at_most_one_minor_version() {
         let from = Version(0, 9, 3);
@@ -154,15 +165,7 @@ mod tests {
         let layout = Layout {
             root: dir.path().to_owned(),
         };
-        let add = |version: &str| {
-            let file = dir.path().join(version);
-            std::fs::write(&file, format!("#!/bin/sh\necho corten {version}")).unwrap();
-            let checks = Checks {
-                allow_unsigned: true,
-                ..Checks::default()
-            };
-            stage(&layout, &file, &checks).unwrap().0
-        };
+        let add = |version| add(&layout, version);
         let (link, first) = (layout.command_link(), add("0.1.0"));
         let runs = |version| std::fs::read_to_string(&link).unwrap().ends_with(version);
         std::fs::create_dir_all(link.parent().unwrap()).unwrap();
@@ -181,6 +184,18 @@ mod tests {
         symlink(dir.path().join("0.1.0"), &link).unwrap();
         add("0.2.0");
         assert!(runs("0.1.0"));
+    }
+
+    #[test]
+    fn a_staged_release_becomes_the_command_on_a_host_with_the_debian_package() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        std::fs::create_dir_all(dir.path().join("etc/alternatives")).unwrap();
+        symlink("absent", dir.path().join("etc/alternatives/corten")).unwrap();
+        add(&layout, "0.2.0");
+        assert!(layout.command_link().is_file());
     }
 
     #[test]

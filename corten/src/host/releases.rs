@@ -52,10 +52,16 @@ pub fn activate(layout: &Layout, unit: Unit, version: &str) -> Result<()> {
     replace_link(&layout.link(unit), &Path::new("..").join(version))
 }
 
-/// Whether the command is the link that `install.sh` has made. Anything else at its path is left alone.
+/// Whether the command is the link that `install.sh` has made, or one is needed: the command of a Debian package knows no
+/// release that came another way. Anything else at its path is left alone.
 pub(super) fn owns_command(layout: &Layout) -> bool {
-    fs::read_link(layout.command_link())
-        .is_ok_and(|old| old.ancestors().nth(3) == Some(&layout.releases_dir()))
+    match fs::read_link(layout.command_link()) {
+        Ok(old) => old.ancestors().nth(3) == Some(&layout.releases_dir()),
+        Err(error) => {
+            error.kind() == std::io::ErrorKind::NotFound
+                && layout.root.join("etc/alternatives/corten").is_symlink()
+        }
+    }
 }
 
 /// Points the command to this release.

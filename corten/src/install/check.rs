@@ -19,7 +19,7 @@ use crate::host::layout::Layout;
 /// What other hosts and users connect to: docs/runbooks/install.md.
 const NODE_PORTS: &str =
     "80/tcp 443/tcp 8472/udp 10250/tcp 10262/tcp 10264/tcp 30000-32767/tcp 30000-32767/udp";
-const SERVER_PORTS: &str = "2379-2380/tcp 6443/tcp";
+const SERVER_PORTS: &str = "2379-2380/tcp 6443/tcp 10265/tcp";
 
 /// One thing that is wrong, and what to do about it.
 #[derive(Debug)]

@@ -16,13 +16,14 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 const NODE_PORTS: [u16; 3] = [corten_proxy::host::DNS_PORT, ports::METRICS, ports::HOST];
 /// A kubelet has these too, and its package starts it before the host joins.
 const AGENT_PORTS: [u16; 2] = [ports::NODE_AGENT, ports::NODE_AGENT_HEALTH];
-const SERVER_PORTS: [u16; 6] = [
+const SERVER_PORTS: [u16; 7] = [
     ports::API,
     ports::STORE_CLIENT,
     ports::STORE_PEER,
     ports::STORE_METRICS,
     ports::SCHEDULER,
     ports::CONTROLLERS,
+    ports::RELEASES,
 ];
 
 pub(super) async fn check(

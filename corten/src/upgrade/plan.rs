@@ -20,6 +20,9 @@ use crate::host::units::Unit;
 /// How long a host may stay silent about a step, beyond what its gates may take.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
+/// Copying the release to all hosts may take this many ready timeouts: by default 15 minutes.
+const COPY_TIMEOUTS: u32 = 20;
+
 /// What a decision is made from.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
@@ -122,10 +125,17 @@ pub fn start(current: Option<&Status>, to: Version, hosts: &[Host]) -> Result<St
         from.can_upgrade_to(to),
         "cannot go from {from} to {to}: an upgrade goes up, by at most one minor version"
     );
-    for version in [to, from] {
-        let lacking = hosts
+    ensure!(
+        hosts
             .iter()
-            .filter(|host| !host.report.staged.contains(&version));
+            .any(|host| is_server(host) && host.report.staged.contains(&to)),
+        "release {to} is staged on no server: run `corten stage FILE` on one"
+    );
+    for version in [to, from] {
+        let will_have = |host: &Host| {
+            host.report.staged.contains(&version) || version == to && host.report.fetches
+        };
+        let lacking = hosts.iter().filter(|host| !will_have(host));
         let names: Vec<&str> = lacking.map(|host| host.name.as_str()).take(10).collect();
         ensure!(
             names.is_empty(),
@@ -189,6 +199,10 @@ fn advance(view: &View<'_>, status: &Status) -> Result<Option<Status>> {
     };
     match status.phase {
         Phase::Upgrading => {
+            if let Some((failure, timeout)) = copying(view, status.to) {
+                ensure!(view.unchanged >= timeout, "{failure}");
+                return Ok(Some(fail(view, status, &failure)));
+            }
             // Catches a role that fails after its gate. A worker that is down has until its own step to return.
             let relevant = view
                 .hosts
@@ -206,6 +220,23 @@ fn advance(view: &View<'_>, status: &Status) -> Result<Option<Status>> {
         }
         _ => Ok(None),
     }
+}
+
+/// What the hosts that lack `version` are waiting for, and how long they may.
+fn copying(view: &View<'_>, version: Version) -> Option<(String, Duration)> {
+    let lacks = |host: &&Host| host.report.fetches && !host.report.staged.contains(&version);
+    let lacking: Vec<&Host> = view.hosts.iter().filter(lacks).collect();
+    let timeout = view.request.ready_timeout;
+    let failed = lacking.iter().find_map(|host| {
+        let (name, failure) = (&host.name, host.report.fetch_failure.as_ref()?);
+        Some((
+            format!("release {version} did not reach {name}: {failure}"),
+            timeout,
+        ))
+    });
+    let name = &lacking.first()?.name;
+    let slow = format!("release {version} is being copied to {name}");
+    failed.or(Some((slow, COPY_TIMEOUTS * timeout)))
 }
 
 /// The status after `step`, once all its hosts have reported or timed out. A host whose Node was deleted is skipped.

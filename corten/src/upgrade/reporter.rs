@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::objects::{self, NAME, NAMESPACE, Record};
 use super::state::{Outcome, Report, Step};
-use super::{executor, gates};
+use super::{executor, fetcher, gates};
 use crate::cluster::roles::Role;
 use crate::host::context::Context;
 use crate::host::units::Unit;
@@ -44,11 +44,18 @@ struct Reporter<'a> {
     rejected: Option<Outcome>,
 }
 
-pub(super) async fn run(context: &Context, upgrades: &Cache<ConfigMap>) {
+pub(super) async fn run(
+    context: &Context,
+    upgrades: &Cache<ConfigMap>,
+    fetch_failure: &fetcher::Failure,
+) {
     let mut reporter = Reporter {
         context,
         upgrades,
-        report: Report::default(),
+        report: Report {
+            fetches: true,
+            ..Report::default()
+        },
         probe_at: Instant::now(),
         figures_at: Instant::now(),
         published: None,
@@ -64,6 +71,10 @@ pub(super) async fn run(context: &Context, upgrades: &Cache<ConfigMap>) {
             .flatten()
             .and_then(|status| status.step);
         let step = step.filter(|step| step.hosts.contains(&context.installation.host.name));
+        reporter
+            .report
+            .fetch_failure
+            .clone_from(&fetch_failure.borrow());
         let result = reporter.update(step.as_ref()).await;
         super::log_new_failure(
             &mut last_failure,

@@ -151,6 +151,10 @@ pub struct Outcome {
 pub struct Report {
     /// The releases on its disk.
     pub staged: Vec<Version>,
+    /// Whether it fetches the release of an upgrade from the servers. Release 0.1 does not.
+    pub fetches: bool,
+    /// Why that fails, with the next step.
+    pub fetch_failure: Option<String>,
     /// The release that each unit starts from, by the unit's name.
     pub units: BTreeMap<String, Version>,
     /// Roles that fail their readiness check, and `host` while the daemon cannot read the upgrade.

@@ -2,11 +2,12 @@
 //! With `CORTEN_PREVIOUS`, the older one is that executable of the real previous release.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use corten::cluster::roles::Role;
 use corten_base::version;
 use corten_e2e::cluster::{Cluster, binary};
 
@@ -117,6 +118,48 @@ impl Release {
         Ok(())
     }
 
+    /// Stages a signed archive that is quick to copy: a script that starts the executable, and a file of several ranges.
+    pub(crate) fn stage_signed_script(&self, cluster: &Cluster, host: &str) -> Result<()> {
+        let (version, real) = (&self.version, self.executable.display());
+        let script = format!(
+            r#"mkdir -p build/opt/corten/{version}/bin build/opt/corten/{version}/share; cd build/opt/corten
+            printf '#!/bin/sh\nexec {real} "$@"\n' > {version}/bin/corten; seq 2000000 > {version}/share/large
+            sha256sum {version}/*/* > {version}/SHA256SUMS
+            ssh-keygen -Y sign -f ../../../release-key -n corten-release {version}/SHA256SUMS
+            tar -C ../.. --zstd -cf ../../../release.tar.zst opt"#
+        );
+        sh(cluster.dir(), &script)?;
+        let archive = cluster.dir().join("release.tar.zst");
+        cluster
+            .corten(host, &["stage", &archive.to_string_lossy()])
+            .map(drop)
+    }
+
+    /// Asks the kernel, not the reports, which executable every daemon and role runs.
+    pub(crate) fn runs_on(&self, cluster: &Cluster, hosts: &[&str], servers: usize) -> Result<()> {
+        let wanted = self.executable.metadata()?.ino();
+        for (index, host) in hosts.iter().enumerate() {
+            let roles = if index < servers {
+                &Role::ALL[..]
+            } else {
+                &[Role::NodeAgent, Role::Proxy]
+            };
+            let roles = roles
+                .iter()
+                .map(|role| (role.name(), cluster.lab().role_pid(host, *role)));
+            for (name, pid) in roles.chain([("host", cluster.lab().daemon_pid(host))]) {
+                let pid = pid?.with_context(|| format!("{name} on {host} is down"))?;
+                let running = std::fs::metadata(format!("/proc/{pid}/exe"))?.ino();
+                ensure!(
+                    running == wanted,
+                    "{name} on {host} does not run {}",
+                    self.version
+                );
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn remove(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
         for host in hosts {
             cluster.corten(host, &["release", "remove", &self.version])?;
@@ -136,6 +179,16 @@ pub(crate) fn trust_new_key(cluster: &Cluster, hosts: &[&str]) -> Result<()> {
         corten_base::pki::write_public(&cluster.layout(host)?.release_keys_file(), &key)?;
     }
     Ok(())
+}
+
+/// Kills a host's daemon, and none of its roles.
+pub(crate) fn kill_daemon(cluster: &Cluster, host: &str) -> Result<()> {
+    let pid = cluster.lab().daemon_pid(host)?.context("no daemon runs")?;
+    sh(cluster.dir(), &format!("kill -9 {pid}"))?;
+    corten_e2e::wait::eventually("the daemon is gone", || {
+        ensure!(cluster.lab().daemon_pid(host)?.is_none(), "it still runs");
+        Ok(())
+    })
 }
 
 /// Runs a shell script that must succeed in `dir`; returns its standard output.

@@ -86,7 +86,12 @@ fn dpkg_neither_replaces_nor_removes_the_release_in_use() {
     let in_use = || sh("stat -L -c '%i %z' root/opt/corten/run/store/bin/corten-store");
     let before = in_use();
 
+    sh("mkdir -p root/usr/local/bin; ln -s /opt/corten/0.9.5/bin/corten root/usr/local/bin");
     sh(&format!("{dpkg} -i corten-0.10.0_*.deb"));
+    assert_eq!(
+        sh("readlink root/usr/local/bin/corten"),
+        "/opt/corten/0.10.0/bin/corten"
+    );
     assert_eq!(
         sh("readlink root/etc/alternatives/corten"),
         "/opt/corten/0.10.0/bin/corten"

@@ -20,7 +20,7 @@ pub const SIGNATURE: &str = "SHA256SUMS.sig";
 
 /// Hexadecimal digests by path below the release's directory. The manifest and its signature are not listed.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Manifest(pub(crate) BTreeMap<String, String>);
+pub(super) struct Manifest(pub(super) BTreeMap<String, String>);
 
 impl Manifest {
     pub(super) fn parse(version: Version, text: &str) -> Result<Self> {
@@ -77,14 +77,14 @@ impl Manifest {
 }
 
 /// Whether `path` is relative, never leads upwards, and has only letters, digits and `._+-` in its names.
-pub(crate) fn is_plain_path(path: &str) -> bool {
+pub(super) fn is_plain_path(path: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte);
     path.split('/')
         .all(|name| !matches!(name, "" | "." | "..") && name.bytes().all(is_plain))
 }
 
 /// The hexadecimal digest of a file.
-pub(crate) fn sha256(path: &Path) -> Result<String> {
+pub(super) fn sha256(path: &Path) -> Result<String> {
     let read = || {
         let (mut file, mut buffer) = (File::open(path)?, vec![0; 1 << 16]);
         let mut hasher = digest::Context::new(&digest::SHA256);

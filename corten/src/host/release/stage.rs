@@ -55,7 +55,7 @@ pub fn stage(layout: &Layout, file: &Path, checks: &Checks) -> Result<(Version, 
 }
 
 /// Excludes others that add a release until the file is dropped.
-fn lock(layout: &Layout) -> Result<File> {
+pub(super) fn lock(layout: &Layout) -> Result<File> {
     fs::create_dir_all(layout.releases_dir())?;
     let releases = File::open(layout.releases_dir())?;
     releases.lock()?;
@@ -116,7 +116,7 @@ fn extract(file: &Path, scratch: &Path) -> Result<()> {
 }
 
 /// Verifies the files in `dir`, and makes that directory the staged release. The caller holds the [`lock`].
-fn install(
+pub(super) fn install(
     layout: &Layout,
     version: Version,
     dir: &Path,

@@ -86,7 +86,7 @@ pub(super) fn check_signed(
 }
 
 /// The files that `manifest` lists, if a trusted key has made its `signature`.
-pub(crate) fn signed_manifest(
+pub(super) fn signed_manifest(
     layout: &Layout,
     version: Version,
     manifest: &str,

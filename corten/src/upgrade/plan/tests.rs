@@ -211,6 +211,55 @@ fn preflight_refuses_with_the_reason() {
     }
 }
 
+/// A model in which only s3 has the new release, and all hosts fetch.
+fn copying_model(workers: usize) -> Model {
+    let mut model = Model::new(workers);
+    for host in &mut model.hosts {
+        host.report.fetches = true;
+        if host.name != "s3" {
+            host.report.staged.truncate(1);
+        }
+    }
+    model
+}
+
+#[test]
+fn no_step_starts_before_the_release_has_reached_every_host() {
+    let mut model = copying_model(1);
+    for index in [0, 1, 3] {
+        let name = model.hosts[index].name.clone();
+        model.assert_blocked(&format!("being copied to {name}"));
+        model.unchanged = 2 * model.request.ready_timeout;
+        model.hosts[index].report.staged.push(version(NEW));
+    }
+    model.run();
+    model.assert_at(Phase::Soaking, NEW);
+}
+
+#[test]
+fn a_copy_that_fails_or_stalls_ends_the_upgrade_before_any_step() {
+    for (failure, wait, reason) in [
+        (Some("no room"), HOUR / 60, "did not reach s2: no room"),
+        (None, HOUR, "being copied to s1"),
+    ] {
+        let mut model = copying_model(1);
+        model.hosts[1].report.fetch_failure = failure.map(str::to_owned);
+        model.assert_blocked(reason);
+        model.unchanged = wait;
+        assert_eq!(model.run(), "");
+        model.assert_at(Phase::RolledBack, OLD);
+        assert!(model.status().failure.as_ref().unwrap().contains(reason));
+    }
+}
+
+#[test]
+fn a_release_that_only_a_worker_has_is_refused() {
+    let mut model = copying_model(1);
+    model.hosts[3].report.staged = model.hosts[2].report.staged.clone();
+    model.hosts[2].report.staged.truncate(1);
+    model.assert_blocked("staged on no server");
+}
+
 #[test]
 fn a_failure_at_any_step_rolls_everything_back_until_started_again() {
     for passed in 0..Model::new(1).run().split(", ").count() {

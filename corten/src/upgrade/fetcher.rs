@@ -1,0 +1,147 @@
+//! Each host fetches the release of a running upgrade from the servers, unless it has it.
+//!
+//! Invariant: the upgrade's ConfigMap chooses only the number. The host's own keys decide whether the release is staged.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use bytes::Bytes;
+use corten_client::cache::Cache;
+use http::{Request, Response, Uri, header};
+use k8s_openapi::api::core::v1::ConfigMap;
+use rand::seq::SliceRandom;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::objects::{NAME, NAMESPACE, Record};
+use super::state::Phase;
+use crate::cluster::{https, ports, url};
+use crate::host::config::Installation;
+use crate::host::context::Context;
+use crate::host::release::{self, Version, transfer};
+
+/// Between two attempts, and between two looks at the disk while there is nothing to fetch.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Between two attempts once the failure is reported.
+const BACKOFF: Duration = Duration::from_secs(10);
+/// Attempts that fail before the host says so: a server's daemon may just be restarting.
+const ATTEMPTS_UNREPORTED: u32 = 2;
+/// For one range, with the wait for this host's turn.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Why the release does not arrive, for the host's report.
+pub(super) type Failure = watch::Sender<Option<String>>;
+
+pub(super) async fn run(context: &Context, upgrades: &Cache<ConfigMap>, failure: &Failure) {
+    let layout = &context.installation.layout;
+    let (mut attempts, mut last_failure) = (0, String::new());
+    loop {
+        let version = wanted(upgrades);
+        let result = match version {
+            None => Ok(()),
+            // Root may have staged it meanwhile.
+            Some(version) if release::require_staged(layout, version).is_ok() => {
+                transfer::discard(layout).context("cannot delete an unfinished copy")
+            }
+            Some(version) => {
+                let (context, upgrades, failure) =
+                    (context.clone(), upgrades.clone(), failure.clone());
+                super::blocking(move || fetch(&context, &upgrades, version, &failure)).await
+            }
+        };
+        attempts = if result.is_ok() { 0 } else { attempts + 1 };
+        let is_reported = attempts > ATTEMPTS_UNREPORTED;
+        let error = result.as_ref().err().filter(|_| is_reported);
+        failure.send_replace(error.map(|error| format!("{error:#}")));
+        super::log_new_failure(&mut last_failure, result, "cannot fetch the release");
+        let interval = if is_reported { BACKOFF } else { INTERVAL };
+        upgrades
+            .wait_until(interval, |cache| wanted(cache) != version)
+            .await;
+    }
+}
+
+fn wanted(upgrades: &Cache<ConfigMap>) -> Option<Version> {
+    let record = Record(ConfigMap::clone(&*upgrades.get(NAMESPACE, NAME)?));
+    let status = record.status().ok()??;
+    (status.phase == Phase::Upgrading).then_some(status.to)
+}
+
+/// Tries one server after the other. It blocks, as it mostly writes and hashes files.
+fn fetch(
+    context: &Context,
+    upgrades: &Cache<ConfigMap>,
+    version: Version,
+    failure: &Failure,
+) -> Result<()> {
+    let installation = &context.installation;
+    let mut first_error = None;
+    for server in servers(installation) {
+        let mut get = |path: &str, offset| {
+            if wanted(upgrades) != Some(version) {
+                bail!("the upgrade was stopped");
+            }
+            let response = Handle::current().block_on(request(context, &server, path, offset))?;
+            // A large file is arriving, so an earlier failure is over.
+            if offset > 0 && !response.body().is_empty() {
+                failure.send_replace(None);
+            }
+            Ok(response)
+        };
+        match transfer::receive(&installation.layout, version, &mut get) {
+            Ok(true) => {
+                tracing::info!(%version, server, "release fetched and verified");
+                return Ok(());
+            }
+            Ok(false) => {}
+            Err(error) => {
+                first_error.get_or_insert(error.context(format!("from {server}")));
+            }
+        }
+    }
+    Err(first_error.unwrap_or_else(|| {
+        anyhow!(
+            "release {version} is not signed, or on no server: stage a signed one there, or a development build on each host"
+        )
+    }))
+}
+
+/// In random order, which spreads the hosts over the servers that have the release.
+fn servers(installation: &Installation) -> Vec<String> {
+    let live = std::fs::read_to_string(installation.layout.servers_file()).unwrap_or_default();
+    let mut apis: Vec<String> = live.lines().map(str::to_owned).collect();
+    if apis.is_empty() {
+        apis = installation.servers();
+    }
+    apis.shuffle(&mut rand::rng());
+    let beside = |api: &String| {
+        let api: Uri = api.parse().ok()?;
+        Some(url(api.host()?.trim_matches(['[', ']']), ports::RELEASES))
+    };
+    apis.iter().filter_map(beside).collect()
+}
+
+async fn request(
+    context: &Context,
+    server: &str,
+    path: &str,
+    offset: u64,
+) -> Result<Response<Bytes>> {
+    let installation = &context.installation;
+    let tls = corten_base::tls::client_config(&installation.pki().tls(installation.identity()))?;
+    let request = Request::get(format!("{server}{path}"))
+        .header(header::RANGE, format!("bytes={offset}-"))
+        .body(Bytes::new())?;
+    let sent = tokio::select! {
+        biased;
+        () = context.shutdown.wait() => bail!("the daemon is stopping"),
+        sent = tokio::time::timeout(REQUEST_TIMEOUT, Box::pin(https::send(request, Some(tls)))) => sent,
+    };
+    sent.unwrap_or_else(|elapsed| Err(elapsed.into()))
+        .with_context(|| {
+            format!(
+                "no response (start the host daemon there, and open port {})",
+                ports::RELEASES
+            )
+        })
+}
