@@ -10,7 +10,7 @@ use corten::host::release::Version;
 use corten::host::seed::ROTATION_CONFIG_MAP;
 use corten::upgrade::objects::{self, Record};
 use corten::upgrade::plan;
-use corten::upgrade::state::{Host, ORDER, Phase, Status};
+use corten::upgrade::state::{Host, LeftOut, ORDER, Phase, Status};
 use corten_client::Client;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::time::sleep;
@@ -169,11 +169,25 @@ async fn follow(client: &Client) -> Result<()> {
             began.elapsed().as_secs(),
             summary(&record, &status)?
         );
+        print_left_out(&status);
         return match status.failure {
             Some(failure) => bail!("{failure}"),
             None => Ok(()),
         };
     }
+}
+
+fn print_left_out(status: &Status) {
+    let Some(LeftOut { host, reason }) = &status.left_out else {
+        return;
+    };
+    let command = match status.phase {
+        Phase::RollingBack | Phase::RolledBack => "rollback".to_owned(),
+        Phase::Finalizing | Phase::Complete => status.to.to_string(),
+        _ => "resume".to_owned(),
+    };
+    println!("WARNING  {host} is left out: {reason}");
+    println!("next     repair {host}, then: corten upgrade {command}");
 }
 
 fn activity(record: &Record, status: &Status) -> Option<String> {
@@ -218,6 +232,7 @@ async fn print_status(client: &Client) -> Result<()> {
         if let Some(line) = activity(&record, &status) {
             println!("now      {line}");
         }
+        print_left_out(&status);
         if let Some(failure) = status.failure {
             println!("failure  {failure}");
         }

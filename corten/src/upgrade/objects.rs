@@ -131,15 +131,24 @@ pub async fn hosts(client: &Client) -> Result<Vec<Host>> {
 /// The host behind a Node; `None` for a worker without a host daemon, such as a stock kubelet.
 pub(super) fn host(node: &Node) -> Option<Host> {
     let meta = &node.metadata;
-    let report = match meta.annotations.as_ref().and_then(|all| all.get(REPORT)) {
+    let is_server = meta
+        .labels
+        .as_ref()
+        .is_some_and(|all| all.contains_key(CONTROL_PLANE));
+    let report: Report = match meta.annotations.as_ref().and_then(|all| all.get(REPORT)) {
         Some(text) => serde_json::from_str(text).unwrap_or_default(),
-        None if meta.labels.as_ref()?.contains_key(CONTROL_PLANE) => Report::default(),
+        None if is_server => Report::default(),
         None => return None,
     };
     Some(Host {
         name: meta.name.clone()?,
+        is_server,
         ready: crate::host::is_node_up(node),
-        report,
+        report: if is_server {
+            report
+        } else {
+            report.of_worker()
+        },
     })
 }
 

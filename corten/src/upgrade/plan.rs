@@ -1,8 +1,9 @@
 //! Every decision of an upgrade, as pure functions of the request, the status and the hosts' reports.
 //!
 //! Invariants: one step is in flight at a time; a step restarts at most one replica of a control-plane role; the store's
-//! level rises only after the phase has left the last one that allows a rollback.
+//! level rises only after the phase has left the last one that allows a rollback; one worker cannot stop the upgrade.
 
+mod faults;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +13,8 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use jiff::Timestamp;
 
-use super::state::{Host, ORDER, OnFailure, Phase, Request, Status, Step};
+use self::faults::Fault;
+use super::state::{Cursor, Host, ORDER, OnFailure, Phase, Request, Status, Step};
 use crate::cluster::roles::Role;
 use crate::host::release::Version;
 use crate::host::units::Unit;
@@ -98,52 +100,52 @@ pub fn start(current: Option<&Status>, to: Version, hosts: &[Host]) -> Result<St
         ),
         _ => {}
     }
-    require_healthy(hosts.iter())?;
-    let running = hosts
-        .iter()
-        .flat_map(|host| host.report.units.values().copied());
+    let servers = || hosts.iter().filter(|host| host.is_server);
+    ensure!(
+        servers().next().is_some(),
+        "no host has reported: only hosts made by `corten init` and `join` do"
+    );
+    faults::tolerate(None, &faults::find(servers(), Host::problem))?;
+    // A worker must not choose the release that a rollback leads to.
+    let running = servers().flat_map(|host| host.report.units.values().copied());
     let others: BTreeSet<Version> = running.filter(|version| *version != to).collect();
     let from = match Vec::from_iter(others)[..] {
-        [] if hosts.is_empty() => {
-            bail!("no host has reported: only hosts made by `corten init` and `join` do")
-        }
-        // Somebody switched every unit by hand; the level is still to be raised.
-        [] => {
-            return Ok(match current {
-                Some(status) if status.to == to && status.phase == Phase::Complete => {
-                    status.clone()
-                }
-                _ => first_status(to, to),
-            });
-        }
+        // A worker is behind, or somebody switched every unit by hand and the level is still to be raised.
+        [] => match current {
+            Some(status)
+                if status.to == to && status.phase == Phase::Complete && all_run(hosts, to) =>
+            {
+                return Ok(status.clone());
+            }
+            _ => to,
+        },
         [from] => from,
         [one, other, ..] => {
             bail!("hosts run both {one} and {other}: align them with `corten release use` first")
         }
     };
     ensure!(
-        from.can_upgrade_to(to),
-        "cannot go from {from} to {to}: an upgrade goes up, by at most one minor version"
+        from == to || from.can_upgrade_to(to),
+        "cannot go from {from} to {to}: an upgrade goes up, by at most one minor version; \
+         take each minor version in turn, or go back with `corten upgrade rollback`"
     );
     ensure!(
-        hosts
-            .iter()
-            .any(|host| is_server(host) && host.report.staged.contains(&to)),
+        servers().any(|host| host.report.staged.contains(&to)),
         "release {to} is staged on no server: run `corten stage FILE` on one"
     );
-    for version in [to, from] {
-        let will_have = |host: &Host| {
-            host.report.staged.contains(&version) || version == to && host.report.fetches
-        };
-        let lacking = hosts.iter().filter(|host| !will_have(host));
-        let names: Vec<&str> = lacking.map(|host| host.name.as_str()).take(10).collect();
+    let unfit = faults::find(hosts, |host| faults::unfit(host, from, to));
+    // The daemons that do not fetch are those of release 0.1, whose plan leaves nobody out.
+    if let Some(first) = unfit.first() {
         ensure!(
-            names.is_empty(),
-            "release {version} is not staged on {}: install its package or run `corten stage FILE` there",
-            names.join(", ")
+            servers().all(|host| host.report.fetches),
+            "{}",
+            first.reason
         );
     }
-    Ok(first_status(from, to))
+    Ok(Status {
+        left_out: faults::tolerate(None, &unfit)?,
+        ..first_status(from, to)
+    })
 }
 
 /// Turns an upgrade around; a step in flight finishes first. After an automatic rollback it acknowledges the failure.
@@ -164,7 +166,7 @@ pub fn rollback(status: &Status) -> Result<Status> {
 pub fn resume(status: &Status, hosts: &[Host]) -> Status {
     let phase = match status.phase {
         Phase::Halted => Phase::Upgrading,
-        Phase::Soaking if require_version(hosts, status.to).is_err() => Phase::Upgrading,
+        Phase::Soaking if !all_run(hosts, status.to) => Phase::Upgrading,
         Phase::RollbackHalted => Phase::RollingBack,
         _ => return status.clone(),
     };
@@ -174,47 +176,58 @@ pub fn resume(status: &Status, hosts: &[Host]) -> Status {
     }
 }
 
-/// Gives up the way back. Refused unless every unit runs the new release and the servers are healthy.
+/// Gives up the way back. Refused unless the servers are healthy, and all units but one worker's run the new release.
 pub fn finalize(status: &Status, hosts: &[Host]) -> Result<Status> {
     match status.phase {
         Phase::Finalizing | Phase::Complete => return Ok(status.clone()),
         Phase::Soaking => {}
         phase => bail!("the upgrade is {phase:?}: it can be finalized only during the soak"),
     }
-    require_version(hosts, status.to)?;
-    require_healthy(hosts.iter().filter(|host| is_server(host)))?;
-    Ok(enter(status, Phase::Finalizing))
+    let unready = |host: &Host| host.problem().filter(|_| host.is_server);
+    let faults = faults::find(hosts, |host| {
+        faults::behind(host, status.to).or_else(|| unready(host))
+    });
+    let is_behind = faults::tolerate(None, &faults)?;
+    let known = status.left_out.clone();
+    Ok(Status {
+        // The first reason says more than that the worker is behind.
+        left_out: is_behind.map(|now| known.filter(|it| it.host == now.host).unwrap_or(now)),
+        ..enter(status, Phase::Finalizing)
+    })
 }
 
 fn advance(view: &View<'_>, status: &Status) -> Result<Option<Status>> {
-    if let Some(step) = &status.step {
-        return Ok(finish_step(view, status, step));
-    }
-    if view.request.paused {
-        return Ok(None);
-    }
     let soaked = |since| {
         Duration::try_from(view.now.duration_since(since))
             .is_ok_and(|time| time >= view.request.soak)
     };
+    let left_out = status.left_out.as_ref();
+    let mut hosts = view.hosts.to_vec();
+    hosts.retain(|host| left_out.is_none_or(|it| it.host != host.name));
+    let status = &Status {
+        // A worker whose Node was deleted no longer counts.
+        left_out: left_out.filter(|_| hosts.len() < view.hosts.len()).cloned(),
+        ..status.clone()
+    };
+    let others = &View {
+        hosts: &hosts,
+        ..*view
+    };
+    if let Some(step) = &status.step {
+        return Ok(finish_step(others, status, step));
+    }
     match status.phase {
+        _ if view.request.paused => Ok(None),
+        Phase::Upgrading if status.reached.is_none() => await_copies(others, status).map(Some),
         Phase::Upgrading => {
-            if let Some((failure, timeout)) = copying(view, status.to) {
-                ensure!(view.unchanged >= timeout, "{failure}");
-                return Ok(Some(fail(view, status, &failure)));
-            }
             // Catches a role that fails after its gate. A worker that is down has until its own step to return.
-            let relevant = view
-                .hosts
-                .iter()
-                .filter(|host| is_server(host) || host.ready);
-            match require_healthy(relevant) {
-                Ok(()) => Ok(Some(next_step(view, status))),
-                Err(problem) if view.unchanged < view.request.ready_timeout => Err(problem),
-                Err(problem) => Ok(Some(fail(view, status, &problem.to_string()))),
+            let relevant = hosts.iter().filter(|host| host.is_server || host.ready);
+            match &faults::find(relevant, Host::problem)[..] {
+                [] => Ok(Some(next_step(others, status))),
+                faults => weigh_after(view.request.ready_timeout, view, status, faults).map(Some),
             }
         }
-        Phase::RollingBack => Ok(Some(next_step(view, status))),
+        Phase::RollingBack => Ok(Some(next_step(others, status))),
         Phase::Soaking if status.soak_started.is_some_and(soaked) => {
             finalize(status, view.hosts).map(Some)
         }
@@ -222,28 +235,59 @@ fn advance(view: &View<'_>, status: &Status) -> Result<Option<Status>> {
     }
 }
 
-/// What the hosts that lack `version` are waiting for, and how long they may.
-fn copying(view: &View<'_>, version: Version) -> Option<(String, Duration)> {
+/// The status once all hosts have the new release, or have failed to fetch it. Until then the error says who lacks it.
+fn await_copies(view: &View<'_>, status: &Status) -> Result<Status> {
+    let (version, timeout) = (status.to, view.request.ready_timeout);
     let lacks = |host: &&Host| host.report.fetches && !host.report.staged.contains(&version);
-    let lacking: Vec<&Host> = view.hosts.iter().filter(lacks).collect();
-    let timeout = view.request.ready_timeout;
-    let failed = lacking.iter().find_map(|host| {
-        let (name, failure) = (&host.name, host.report.fetch_failure.as_ref()?);
-        Some((
-            format!("release {version} did not reach {name}: {failure}"),
-            timeout,
+    let lacking = || view.hosts.iter().filter(lacks);
+    let failed = faults::find(lacking(), |host| {
+        let down = (!host.ready).then_some("its node is not Ready");
+        let failure = host.report.fetch_failure.as_deref().or(down)?;
+        Some(format!(
+            "release {version} did not reach {}: {failure}",
+            host.name
         ))
     });
-    let name = &lacking.first()?.name;
-    let slow = format!("release {version} is being copied to {name}");
-    failed.or(Some((slow, COPY_TIMEOUTS * timeout)))
+    let slow = faults::find(lacking(), |host| {
+        Some(format!(
+            "release {version} is being copied to {}",
+            host.name
+        ))
+    });
+    match (&failed[..], &slow[..]) {
+        (_, []) => Ok(Status {
+            reached: Some(Cursor::default()),
+            ..status.clone()
+        }),
+        ([], slow) => weigh_after(COPY_TIMEOUTS * timeout, view, status, slow),
+        (failed, _) => weigh_after(timeout, view, status, failed),
+    }
+}
+
+/// Waits for `faults` to go away. After `timeout` their worker is left out, or the upgrade fails.
+fn weigh_after(
+    timeout: Duration,
+    view: &View<'_>,
+    status: &Status,
+    faults: &[Fault<'_>],
+) -> Result<Status> {
+    if let Some(first) = faults.first() {
+        ensure!(view.unchanged >= timeout, "{}", first.reason);
+    }
+    Ok(match faults::tolerate(status.left_out.as_ref(), faults) {
+        Ok(left_out) => Status {
+            left_out,
+            ..status.clone()
+        },
+        Err(reason) => fail(view, status, &reason.to_string()),
+    })
 }
 
 /// The status after `step`, once all its hosts have reported or timed out. A host whose Node was deleted is skipped.
 fn finish_step(view: &View<'_>, status: &Status, step: &Step) -> Option<Status> {
     // A gate before the restart and one after it.
     let timeout = SILENCE_MAX + 2 * step.ready_timeout + step.min_ready;
-    let (mut hosts, mut failure) = (Vec::new(), None);
+    let mut faults = Vec::new();
     for host in view
         .hosts
         .iter()
@@ -254,31 +298,29 @@ fn finish_step(view: &View<'_>, status: &Status, step: &Step) -> Option<Status> 
             _ if view.unchanged < timeout => return None,
             _ => Some(format!("no report for {} s", timeout.as_secs())),
         };
-        if let Some(error) = error {
-            hosts.push(host.name.clone());
-            failure.get_or_insert(format!(
-                "{} {} on {}: {error}",
-                step.unit, step.version, host.name
-            ));
-        }
+        faults.extend(error.map(|error| Fault {
+            host,
+            reason: format!("{} {} on {}: {error}", step.unit, step.version, host.name),
+        }));
     }
     let mut next = Status {
         step: None,
         ..status.clone()
     };
-    let Some(failure) = failure else {
-        return Some(next);
-    };
-    next.failed_step = Some(Step {
-        hosts,
-        ..step.clone()
-    });
     // The failure of a step forward does not stop a rollback that was requested meanwhile.
     let overtaken = status.phase == Phase::RollingBack && step.version != status.from;
-    Some(if overtaken {
-        next
-    } else {
-        fail(view, &next, &failure)
+    let failure = match faults::tolerate(status.left_out.as_ref(), &faults) {
+        _ if overtaken && !faults.is_empty() => None,
+        Ok(left_out) => return Some(Status { left_out, ..next }),
+        Err(reason) => Some(reason.to_string()),
+    };
+    next.failed_step = Some(Step {
+        hosts: faults.iter().map(|it| it.host.name.clone()).collect(),
+        ..step.clone()
+    });
+    Some(match failure {
+        Some(reason) => fail(view, &next, &reason),
+        None => next,
     })
 }
 
@@ -310,11 +352,14 @@ fn next_step(view: &View<'_>, status: &Status) -> Status {
         .failed_step
         .as_ref()
         .and_then(|step| Some((step.unit.parse().ok()?, step.hosts.clone())));
-    let mut batches = order
-        .into_iter()
-        .map(|unit| (unit, batch(view, unit, version)));
-    let Some((unit, hosts)) = repeated.or_else(|| batches.find(|(_, hosts)| !hosts.is_empty()))
-    else {
+    let mut reached = status.reached.clone().unwrap_or_default();
+    let mut next_batch = || {
+        let mut units = order.into_iter().enumerate();
+        units.find_map(|(index, unit)| {
+            Some((unit, batch(view, (index, unit), version, &mut reached)?))
+        })
+    };
+    let Some((unit, hosts)) = repeated.or_else(&mut next_batch) else {
         return match forward {
             true => Status {
                 soak_started: Some(view.now),
@@ -346,22 +391,32 @@ fn next_step(view: &View<'_>, status: &Status) -> Status {
     Status {
         step: Some(step),
         failed_step: None,
+        reached: Some(reached),
         ..status.clone()
     }
 }
 
-/// The hosts on which `unit` moves to `version` next.
-fn batch(view: &View<'_>, unit: Unit, version: Version) -> Vec<String> {
-    let differs = |host: &&Host| host.version_of(unit).is_some_and(|own| own != version);
-    let mut pending: Vec<&Host> = view.hosts.iter().filter(differs).collect();
+/// The hosts on which a unit, given with its index in the order, moves to `version` next. Advances `reached` past them.
+fn batch(
+    view: &View<'_>,
+    (index, unit): (usize, Unit),
+    version: Version,
+    reached: &mut Cursor,
+) -> Option<Vec<String>> {
+    let is_due = |host: &&Host| {
+        host.version_of(unit).is_some_and(|own| own != version)
+            && (host.is_server || (index, &host.name) > (reached.unit, &reached.worker))
+    };
+    let mut pending: Vec<&Host> = view.hosts.iter().filter(is_due).collect();
     // A broken replica first, since stopping a healthy one beside it could cost the quorum. The leader last: it hands over
-    // when it stops, so leadership moves once, to a replica that has moved already. Workers before servers.
-    pending.sort_by_key(|host| {
+    // when it stops, so leadership moves once, to a replica that has moved already. Workers before servers, and by name alone.
+    pending.sort_by_key(|&host| {
         let report = &host.report;
         (
-            !report.unready.contains(unit.name()),
+            !(host.is_server && report.unready.contains(unit.name())),
             report.leading.contains(unit.name()),
-            is_server(host),
+            host.is_server,
+            &host.name,
         )
     });
     let size = match unit {
@@ -373,11 +428,15 @@ fn batch(view: &View<'_>, unit: Unit, version: Version) -> Vec<String> {
         }
         Unit::Role(_) => 1,
     };
-    pending
-        .iter()
-        .take(size)
-        .map(|host| host.name.clone())
-        .collect()
+    pending.truncate(size);
+    for host in &pending {
+        let worker = if host.is_server { "" } else { &host.name }.to_owned();
+        *reached = reached.clone().max(Cursor {
+            unit: index,
+            worker,
+        });
+    }
+    (!pending.is_empty()).then(|| pending.iter().map(|host| host.name.clone()).collect())
 }
 
 fn is_first(hosts: &[Host], unit: Unit, version: Version) -> bool {
@@ -386,28 +445,10 @@ fn is_first(hosts: &[Host], unit: Unit, version: Version) -> bool {
         .all(|host| host.version_of(unit) != Some(version))
 }
 
-fn is_server(host: &Host) -> bool {
-    host.version_of(Unit::Role(Role::Store)).is_some()
-}
-
-fn require_healthy<'a>(mut hosts: impl Iterator<Item = &'a Host>) -> Result<()> {
-    match hosts.find_map(Host::problem) {
-        Some(problem) => bail!("{problem}"),
-        None => Ok(()),
-    }
-}
-
-fn require_version(hosts: &[Host], version: Version) -> Result<()> {
-    for host in hosts {
-        for (unit, own) in &host.report.units {
-            ensure!(
-                *own == version,
-                "{unit} on {} runs {own}: `corten upgrade resume` upgrades it",
-                host.name
-            );
-        }
-    }
-    Ok(())
+fn all_run(hosts: &[Host], version: Version) -> bool {
+    hosts
+        .iter()
+        .all(|host| faults::behind(host, version).is_none())
 }
 
 fn first_status(from: Version, to: Version) -> Status {
@@ -420,12 +461,18 @@ fn first_status(from: Version, to: Version) -> Status {
         failed_step: None,
         failure: None,
         soak_started: None,
+        left_out: None,
+        reached: None,
     }
 }
 
 fn enter(status: &Status, phase: Phase) -> Status {
+    // Each new pass tries every worker again.
+    let is_new_pass = matches!(phase, Phase::Upgrading | Phase::RollingBack);
     Status {
         phase,
+        left_out: status.left_out.clone().filter(|_| !is_new_pass),
+        reached: None,
         soak_started: None,
         ..status.clone()
     }

@@ -23,6 +23,15 @@ pub const ORDER: [Unit; 7] = [
     Unit::Role(Role::Proxy),
 ];
 
+/// The units that a worker can have.
+const WORKER_UNITS: [Unit; 3] = [
+    Unit::Host,
+    Unit::Role(Role::NodeAgent),
+    Unit::Role(Role::Proxy),
+];
+/// A worker's reasons are copied into the ConfigMap, whose size is limited, and printed on terminals.
+const REASON_CHARS_MAX: usize = 1000;
+
 /// What the operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
@@ -107,6 +116,28 @@ pub struct Status {
     pub failure: Option<String>,
     /// Set while the phase is [`Phase::Soaking`].
     pub soak_started: Option<Timestamp>,
+    /// The worker that the current direction goes on without. A coordinator of release 0.1 drops this and the next field.
+    pub left_out: Option<LeftOut>,
+    /// How far the phase has come; `None` while the release is being copied.
+    pub reached: Option<Cursor>,
+}
+
+/// A worker at fault. It gets no further step, and its reports no longer count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftOut {
+    /// Its name.
+    pub host: String,
+    /// What was wrong, as a sentence.
+    pub reason: String,
+}
+
+/// A place in the sequence of steps. Workers before it get no step, so none can make a step repeat without end.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The unit's index in the order of the current direction.
+    pub unit: usize,
+    /// The last worker that got a step for it.
+    pub worker: String,
 }
 
 impl Status {
@@ -173,11 +204,30 @@ pub struct Report {
     pub outcome: Option<Outcome>,
 }
 
+impl Report {
+    /// The part that a worker may speak for.
+    pub(super) fn of_worker(mut self) -> Self {
+        let is_own = |name: &String| WORKER_UNITS.iter().any(|unit| unit.name() == name);
+        self.units.retain(|name, _| is_own(name));
+        self.unready.retain(is_own);
+        self.leading.clear();
+        self.store_level = None;
+        let error = self.outcome.as_mut().and_then(|it| it.error.as_mut());
+        for reason in error.into_iter().chain(&mut self.fetch_failure) {
+            let printable = reason.chars().filter(|it| !it.is_control());
+            *reason = printable.take(REASON_CHARS_MAX).collect();
+        }
+        self
+    }
+}
+
 /// A host as the plan sees it.
 #[derive(Clone, Debug)]
 pub struct Host {
     /// The name of its Node.
     pub name: String,
+    /// Whether its Node has the control-plane label, which no node can give itself.
+    pub is_server: bool,
     /// Whether its Node is Ready.
     pub ready: bool,
     /// Its latest report.

@@ -1,5 +1,7 @@
 //! The plan against a model of hosts that carry out their steps, fail them or stay silent.
 
+mod false_reports;
+
 use super::*;
 use crate::upgrade::state::{Outcome, Report};
 
@@ -29,10 +31,12 @@ impl Model {
                 .map(|unit| (unit.name().to_owned(), version(OLD)));
             let report = Report {
                 staged: vec![version(OLD), version(NEW)],
+                fetches: true,
                 units: units.collect(),
                 ..Report::default()
             };
             Host {
+                is_server: name.starts_with('s'),
                 name,
                 ready: true,
                 report,
@@ -68,17 +72,21 @@ impl Model {
         model
     }
 
+    fn decide(&self) -> Decision {
+        plan(&View {
+            request: &self.request,
+            status: self.status.as_ref(),
+            hosts: &self.hosts,
+            unchanged: self.unchanged,
+            step_id: &self.updates.to_string(),
+            now: self.now,
+        })
+    }
+
     /// Applies updates until the plan decides something else.
     fn settle(&mut self) -> Decision {
         loop {
-            let decision = plan(&View {
-                request: &self.request,
-                status: self.status.as_ref(),
-                hosts: &self.hosts,
-                unchanged: self.unchanged,
-                step_id: &self.updates.to_string(),
-                now: self.now,
-            });
+            let decision = self.decide();
             let Decision::Update(status) = decision else {
                 return decision;
             };
@@ -92,6 +100,11 @@ impl Model {
     fn step(&mut self, error: Option<&str>) -> Option<Step> {
         self.settle();
         let step = self.status().step.clone()?;
+        self.carry_out(&step, error);
+        Some(step)
+    }
+
+    fn carry_out(&mut self, step: &Step, error: Option<&str>) {
         for host in self
             .hosts
             .iter_mut()
@@ -105,7 +118,6 @@ impl Model {
                 error: error.map(str::to_owned),
             });
         }
-        Some(step)
     }
 
     /// Passes all remaining steps and lists them.
@@ -119,11 +131,13 @@ impl Model {
         self.status.as_ref().unwrap()
     }
 
+    fn set_unit(&mut self, host: usize, unit: &str, text: &str) {
+        let units = &mut self.hosts[host].report.units;
+        units.insert(unit.to_owned(), version(text));
+    }
+
     fn set_proxy(&mut self, text: &str) {
-        self.hosts[3]
-            .report
-            .units
-            .insert("proxy".to_owned(), version(text));
+        self.set_unit(3, "proxy", text);
     }
 
     fn break_store(&mut self, host: usize) {
@@ -133,7 +147,7 @@ impl Model {
     #[track_caller]
     fn assert_at(&self, phase: Phase, text: &str) {
         assert_eq!(self.status().phase, phase);
-        require_version(&self.hosts, version(text)).unwrap();
+        assert!(all_run(&self.hosts, version(text)), "{:?}", self.hosts);
     }
 
     #[track_caller]
@@ -184,15 +198,25 @@ fn one_backup_is_taken_before_the_first_store_member_moves() {
 #[test]
 fn preflight_refuses_with_the_reason() {
     type Change = fn(&mut Model);
-    let cases: [(Change, &str); 8] = [
-        (|m| m.hosts[3].ready = false, "node w1 is not Ready"),
+    let cases: [(Change, &str); 9] = [
+        (|m| m.hosts[0].ready = false, "node s1 is not Ready"),
+        (
+            |m| {
+                m.hosts[4].ready = false;
+                m.set_proxy("0.0.9");
+            },
+            "proxy on w1 runs 0.0.9, not 0.1.0: align it with `corten release use`; and node w2 is not Ready",
+        ),
         (|m| m.break_store(1), "store on s2 is not ready"),
         (
             |m| m.hosts[2].report = Report::default(),
             "s3 has not reported",
         ),
         (
-            |m| m.hosts[3].report.staged.truncate(1),
+            |m| {
+                m.hosts.iter_mut().for_each(|it| it.report.fetches = false);
+                m.hosts[3].report.staged.truncate(1);
+            },
             "0.2.0 is not staged on w1",
         ),
         (
@@ -200,22 +224,21 @@ fn preflight_refuses_with_the_reason() {
             "one minor version",
         ),
         (|m| m.request.version = version("0.0.9"), "goes up"),
-        (|m| m.set_proxy("0.0.9"), "both 0.0.9 and 0.1.0"),
+        (|m| m.set_unit(0, "proxy", "0.0.9"), "both 0.0.9 and 0.1.0"),
         (|m| m.hosts.clear(), "no host has reported"),
     ];
     for (change, reason) in cases {
-        let mut model = Model::new(1);
+        let mut model = Model::new(2);
         change(&mut model);
         model.assert_blocked(reason);
         assert_eq!(model.status, None);
     }
 }
 
-/// A model in which only s3 has the new release, and all hosts fetch.
+/// A model in which only s3 has the new release.
 fn copying_model(workers: usize) -> Model {
     let mut model = Model::new(workers);
     for host in &mut model.hosts {
-        host.report.fetches = true;
         if host.name != "s3" {
             host.report.staged.truncate(1);
         }
@@ -264,7 +287,9 @@ fn a_release_that_only_a_worker_has_is_refused() {
 fn a_failure_at_any_step_rolls_everything_back_until_started_again() {
     for passed in 0..Model::new(1).run().split(", ").count() {
         let mut model = Model::after(passed);
-        model.step(Some("it crashed")).unwrap();
+        if model.step(Some("it crashed")).unwrap().hosts == ["w1"] {
+            model.step(Some("it crashed")).unwrap();
+        }
         model.run();
         model.assert_at(Phase::RolledBack, OLD);
         assert!(
@@ -371,10 +396,10 @@ fn the_level_rises_after_the_soak_and_then_rollback_is_refused() {
 fn the_level_stays_while_a_unit_is_old_or_a_server_unhealthy() {
     let mut model = Model::soaking();
     model.now += 24 * HOUR;
-    model.set_proxy(OLD);
-    model.assert_blocked("proxy on w1 runs 0.1.0");
+    model.set_unit(1, "proxy", OLD);
+    model.assert_blocked("proxy on s2 runs 0.1.0");
     model.status = Some(resume(model.status(), &model.hosts));
-    assert_eq!(model.run(), "proxy w1");
+    assert_eq!(model.run(), "proxy s2");
     model.now += 24 * HOUR;
     model.break_store(0);
     model.assert_blocked("store on s1");
