@@ -227,7 +227,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_scraper_leaves_connections_scrapes_and_reviews_to_others() {
-        let connect = |_: http::Uri| {
+        let connect = |_| {
             std::future::pending::<std::io::Result<hyper_util::rt::TokioIo<tokio::net::TcpStream>>>(
             )
         };

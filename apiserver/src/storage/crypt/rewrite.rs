@@ -66,10 +66,12 @@ impl Census {
 
     /// Counts a value with the encryption key `found`. Returns whether it is outdated.
     fn count(&mut self, key: &str, found: String, is_encrypted: bool) -> bool {
-        let is_outdated = match is_encrypted {
-            true => found != self.primary,
-            false => found != PLAINTEXT,
-        };
+        let is_outdated = found
+            != if is_encrypted {
+                &self.primary
+            } else {
+                PLAINTEXT
+            };
         let count = |counts: &mut Counts| *counts.entry(found.clone()).or_default() += 1;
         if key.starts_with(SECRETS) {
             count(&mut self.secrets);
