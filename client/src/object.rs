@@ -293,6 +293,20 @@ pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
         .find(|owner| owner.controller == Some(true))
 }
 
+/// Decodes an object, with its times moved back if they are too late: the API accepts times up to the end of the year 9999,
+/// which is 26 hours more than a `Timestamp` holds.
+pub(crate) fn with_times_in_range<T, E>(
+    json: &[u8],
+    decode: impl Fn(&[u8]) -> Result<T, E>,
+) -> Result<T, E> {
+    decode(json).or_else(|_| {
+        let earlier = String::from_utf8_lossy(json)
+            .replace("\"9999-12-31T", "\"9999-12-29T")
+            .replace("\"9999-12-30T", "\"9999-12-29T");
+        decode(earlier.as_bytes())
+    })
+}
+
 /// Decodes an object without building the trees of its `managedFields`, which take longer than all the rest.
 pub fn without_managed_fields<T>(json: &[u8], decode: impl FnOnce(&[u8]) -> T) -> T {
     #[derive(Deserialize)]

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::object::{Object, Revision, Target};
+use crate::object::{Object, Revision, Target, with_times_in_range, without_managed_fields};
 use crate::options::{DeleteOptions, ListOptions, Patch};
 use crate::raw::{Deleted, decode, encode_value};
 
@@ -50,6 +50,19 @@ impl Client {
             revision: raw.revision,
             items,
         })
+    }
+
+    /// Reads a collection as a cache has it: without `managedFields`, and without the objects that cannot be decoded. For
+    /// objects of other people, where one must not hide all others.
+    pub async fn list_readable<K: Object>(&self, options: &ListOptions) -> Result<Vec<K>> {
+        let target = Target::of::<K>().in_namespace(&options.namespace);
+        let raw = self.list_raw(&target, options).await?;
+        let read = |item: &Bytes| {
+            without_managed_fields(item, |json| decode_object(json, &target))
+                .inspect_err(|error| tracing::error!(%error, "cannot decode object, skipping it"))
+                .ok()
+        };
+        Ok(raw.items.iter().filter_map(read).collect())
     }
 
     /// Creates an object in its own namespace and returns it as stored.
@@ -154,8 +167,23 @@ fn encode<T: Serialize>(object: &T, target: &Target) -> Result<Bytes> {
 }
 
 fn decode_object<K: Object>(json: &[u8], target: &Target) -> Result<K> {
-    K::from_json(json).map_err(|error| Error::Decode {
+    with_times_in_range(json, K::from_json).map_err(|error| Error::Decode {
         what: target.to_string(),
         reason: error.to_string(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::Node;
+
+    use super::*;
+
+    #[test]
+    fn every_time_that_the_api_accepts_can_be_read() {
+        let json =
+            br#"{"metadata": {"name": "a", "managedFields": [{"time": "9999-12-31T23:59:59Z"}]}}"#;
+        let node: Node = decode_object(json, &Target::of::<Node>()).unwrap();
+        assert_eq!(node.metadata.name(), "a");
+    }
 }

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::object::{ObjectName, Revision, without_managed_fields};
+use crate::object::{ObjectName, Revision, with_times_in_range, without_managed_fields};
 use crate::outage::Outage;
 use crate::store::changes::Delivery;
 use crate::store::untyped::{AnyCache, DecodeFn, Decoded};
@@ -258,13 +258,7 @@ impl Reflector {
     fn read(&self, json: &[u8]) -> Option<Decoded> {
         let target = self.cache.target();
         let decode = |json: &[u8]| without_managed_fields(json, self.decode);
-        // The API accepts times up to the end of the year 9999, which is 26 hours more than a `Timestamp` holds.
-        let earlier = || {
-            String::from_utf8_lossy(json)
-                .replace("\"9999-12-31T", "\"9999-12-29T")
-                .replace("\"9999-12-30T", "\"9999-12-29T")
-        };
-        match decode(json).or_else(|_| decode(earlier().as_bytes())) {
+        match with_times_in_range(json, decode) {
             Ok(object) => Some(object),
             Err(error) => {
                 tracing::error!(%target, %error, "cannot decode object, skipping it");

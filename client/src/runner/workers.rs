@@ -322,5 +322,5 @@ fn is_stale_cache_error(error: &Error) -> bool {
     matches!(
         error,
         Error::Conflict(_) | Error::AlreadyExists(_) | Error::NotFound(_)
-    )
+    ) || error.has_cause("NamespaceTerminating")
 }
