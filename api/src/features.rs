@@ -9,7 +9,7 @@ pub use fields::drop_disabled;
 use crate::level::ApiLevel;
 
 const V37: Option<ApiLevel> = Some(ApiLevel::V37);
-/// Off by default upstream, or listed under "Not built" in docs/status.md.
+/// Off by default upstream, or not built: see docs/status.md and docs/differences.md.
 const NEVER: Option<ApiLevel> = None;
 
 struct Row {

@@ -199,13 +199,9 @@ impl std::error::Error for FieldError {}
 
 /// Joins errors into one message, without duplicates. Several errors are enclosed in brackets.
 pub fn aggregate(errors: &[FieldError]) -> String {
-    let mut messages: Vec<String> = Vec::with_capacity(errors.len());
-    for error in errors {
-        let message = error.to_string();
-        if !messages.contains(&message) {
-            messages.push(message);
-        }
-    }
+    let mut seen = std::collections::HashSet::new();
+    let mut messages = Vec::from_iter(errors.iter().map(FieldError::to_string));
+    messages.retain(|message| seen.insert(message.clone()));
     match messages.len() {
         1 => messages.remove(0),
         _ => format!("[{}]", messages.join(", ")),
@@ -216,6 +212,21 @@ pub fn aggregate(errors: &[FieldError]) -> String {
 mod tests {
     use super::*;
     use corten_json::json;
+
+    #[test]
+    fn a_status_lists_a_limited_number_of_errors() {
+        let errors = vec![FieldError::invalid(&Path::new("a"), "b", "c"); 1_010];
+        let kind = crate::meta::GroupKind {
+            group: "".into(),
+            kind: "Pod".into(),
+        };
+        let status = crate::status::Status::invalid(&kind, "p", &errors);
+        assert!(
+            status.message.ends_with(": c and 10 more"),
+            "{}",
+            status.message
+        );
+    }
 
     #[test]
     fn errors_read_as_upstreams_do() {

@@ -12,6 +12,9 @@ use crate::error::{EvalError, failed};
 /// Size limits in bytes, tried in turn, because `regex` does not tell how large a compiled expression is.
 const SIZE_LIMITS: [usize; 3] = [32 << 10, 1 << 20, 16 << 20];
 const SOURCE_BYTES_MAX: usize = 64 << 10;
+/// To ignore case, `regex` visits each code point of a class. This many take about a tenth of a second.
+const FOLDED_MAX: usize = 16 * CODE_POINTS;
+const CODE_POINTS: usize = 0x11_0000;
 /// Go's limit on `x{n,m}`.
 const REPEAT_MAX: u32 = 1000;
 const POSIX_CLASSES: &str =
@@ -22,7 +25,8 @@ const POSIX_CLASSES: &str =
 pub struct Pattern {
     source: Arc<str>,
     regex: Arc<Regex>,
-    size_limit: usize,
+    /// What compiling it is charged as.
+    cost_bytes: usize,
 }
 
 /// Why a regular expression is invalid.
@@ -49,7 +53,15 @@ impl Pattern {
         if source.len() > SOURCE_BYTES_MAX {
             return Err(error(TOO_LARGE));
         }
-        let translated = Translator { rest: source }.expression().map_err(error)?;
+        let mut translator = Translator {
+            rest: source,
+            folded: None,
+        };
+        let translated = translator.expression().map_err(error)?;
+        let folded = translator.folded.unwrap_or(0);
+        if folded > FOLDED_MAX {
+            return Err(error(TOO_LARGE));
+        }
         for size_limit in SIZE_LIMITS {
             match RegexBuilder::new(&translated)
                 .size_limit(size_limit)
@@ -59,7 +71,7 @@ impl Pattern {
                     return Ok(Pattern {
                         source: source.into(),
                         regex: Arc::new(regex),
-                        size_limit,
+                        cost_bytes: size_limit.max(folded),
                     });
                 }
                 Err(regex::Error::CompiledTooBig(_)) => {}
@@ -82,7 +94,7 @@ impl Pattern {
     pub(crate) fn metered(source: &str, meter: &mut Meter) -> Result<Pattern, EvalError> {
         let compiled = Pattern::new(source);
         meter.allocate(match &compiled {
-            Ok(pattern) => pattern.size_limit,
+            Ok(pattern) => pattern.cost_bytes,
             Err(error) if error.problem == TOO_LARGE => SIZE_LIMITS[2],
             Err(_) => SIZE_LIMITS[0],
         })?;
@@ -96,6 +108,8 @@ impl Pattern {
 
 struct Translator<'s> {
     rest: &'s str,
+    /// The code points of the classes since the first flag `i`.
+    folded: Option<usize>,
 }
 
 impl<'s> Translator<'s> {
@@ -179,6 +193,9 @@ impl<'s> Translator<'s> {
                 .ok_or("invalid named capture")?;
         } else if self.eat("?") {
             let after = self.rest.trim_start_matches(['i', 'm', 's', 'U', '-']);
+            if self.rest[..self.rest.len() - after.len()].contains('i') {
+                self.folded.get_or_insert(0);
+            }
             return match after.starts_with([':', ')']) {
                 true => Ok(format!(
                     "(?{}",
@@ -188,6 +205,10 @@ impl<'s> Translator<'s> {
             };
         }
         Ok("(?:".to_owned())
+    }
+
+    fn fold(&mut self, code_points: usize) {
+        self.folded = self.folded.map(|it| it + code_points);
     }
 
     fn class(&mut self) -> Translated {
@@ -213,6 +234,11 @@ impl<'s> Translator<'s> {
             let known = POSIX_CLASSES
                 .split(' ')
                 .any(|class| class == name.strip_prefix('^').unwrap_or(name));
+            self.fold(if name.starts_with('^') {
+                CODE_POINTS
+            } else {
+                0
+            });
             return if known {
                 Ok(self.take(name.len() + 4).to_owned())
             } else {
@@ -228,6 +254,7 @@ impl<'s> Translator<'s> {
         }
         let high = self.character()?;
         if low <= high {
+            self.fold((low..=high).count());
             Ok(format!("{}-{}", literal(low), literal(high)))
         } else {
             Err(BAD_RANGE)
@@ -244,6 +271,9 @@ impl<'s> Translator<'s> {
         }
         self.take(2);
         let mut negated = letter.is_ascii_uppercase();
+        if negated || letter == b'p' {
+            self.fold(CODE_POINTS);
+        }
         let members = match letter.to_ascii_lowercase() {
             b'd' => "0-9".to_owned(),
             b's' => r"\t\n\f\r ".to_owned(),

@@ -209,6 +209,14 @@ fn patterns_mean_what_they_mean_in_go() {
     }
 }
 
+#[test]
+fn the_classes_of_a_pattern_that_ignores_case_have_a_limit() {
+    let wide = r"[\x00-\x{10FFFF}]";
+    assert!(Pattern::new(&wide.repeat(17)).is_ok());
+    assert!(Pattern::new(&format!("(?i){}", wide.repeat(17))).is_err());
+    assert!(Pattern::new(r"(?i)[\pL\pN]+[a-z]\S").is_ok());
+}
+
 proptest! {
     #[test]
     fn no_text_panics(text in r#"[-a-cxu0-2é'"\\(){}\[\].,:?+*!=%/ ]{0,12}"#) {

@@ -10,6 +10,8 @@ use super::DEPTH_MAX;
 
 /// How many number-like scalars may be quoted. Each one costs another parse.
 const QUOTED_MAX: usize = 16;
+/// Several times what the store takes as one object.
+const EXPANDED_BYTES_MAX: usize = 8 << 20;
 
 fn options() -> Options {
     let mut options = Options::default();
@@ -21,6 +23,7 @@ fn options() -> Options {
         budget.max_depth = DEPTH_MAX;
         // An anchor may have many aliases. The expanded node count and size are limited instead.
         budget.enforce_alias_anchor_ratio = false;
+        budget.max_total_scalar_bytes = EXPANDED_BYTES_MAX;
     }
     options
 }

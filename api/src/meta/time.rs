@@ -74,7 +74,9 @@ pub(crate) fn read_time(text: &str) -> Option<DateTime> {
     // What is finer than that upstream cuts off too.
     let end = zone.min(20 + NANO_DIGITS);
     let local: DateTime = text.get(..end)?.parse().ok()?;
-    local.checked_sub(offset(text.get(zone..)?)?).ok()
+    let utc = local.checked_sub(offset(text.get(zone..)?)?).ok()?;
+    // RFC 3339 cannot write an earlier year, so no client could read it back.
+    (utc.year() >= 0).then_some(utc)
 }
 
 /// Whether a string is `Z` or an offset.

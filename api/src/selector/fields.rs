@@ -5,6 +5,7 @@
 use std::fmt;
 
 use super::SelectorError;
+use super::parse::TEXT_MAX;
 
 /// One condition on one field.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -59,6 +60,11 @@ impl FieldSelector {
 
     /// Reads the text form. Commas, equal signs and backslashes in values are escaped by a backslash.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
+        if text.len() > TEXT_MAX {
+            return Err(SelectorError(format!(
+                "a field selector may not be longer than {TEXT_MAX} bytes"
+            )));
+        }
         let mut requirements = Vec::new();
         for term in split_terms(text) {
             if term.is_empty() {

@@ -5,7 +5,7 @@ use super::SelectorError;
 use super::labels::{Operator, Requirement};
 
 /// Strings longer than this are rejected: a selector comes from a URL, which is no longer either.
-const TEXT_MAX: usize = 64 * 1024;
+pub(super) const TEXT_MAX: usize = 64 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token<'a> {

@@ -141,12 +141,17 @@ impl Status {
         }
     }
 
-    /// 422: validation failed.
+    /// 422: validation failed. It lists the first thousand errors: a body can have a million.
     pub fn invalid(kind: &GroupKind, name: &str, errors: &[FieldError]) -> Self {
+        const ERRORS_MAX: usize = 1_000;
+        let (errors, more) = errors.split_at(errors.len().min(ERRORS_MAX));
         let mut message = format!("{kind} {} is invalid", quote(name));
         if !errors.is_empty() {
             message.push_str(": ");
             message.push_str(&field::aggregate(errors));
+        }
+        if !more.is_empty() {
+            message.push_str(&format!(" and {} more", more.len()));
         }
         let cause = |error: &FieldError| Cause {
             kind: error.kind.cause().to_owned(),

@@ -104,6 +104,16 @@ fn duplicate_json_maps_and_structs_are_merged() {
 }
 
 #[test]
+fn a_time_before_the_year_zero_is_refused() {
+    for (time, is_read) in [
+        ("0000-01-01T00:00:00Z", true),
+        ("0000-01-01T00:00:00+01:00", false),
+    ] {
+        assert_eq!(crate::meta::read_time(time).is_some(), is_read, "{time}");
+    }
+}
+
+#[test]
 fn the_last_second_of_year_9999_is_accepted() {
     let never = "9999-12-31T23:59:59Z";
     let read = object(

@@ -9,7 +9,7 @@ mod validate;
 use corten_json::{Value, json};
 use jiff::Timestamp;
 
-pub use self::contents::{organizations, request_der};
+pub use self::contents::{request_der, subject};
 use self::validate::{WritePath, validate};
 use crate::field::Errors;
 use crate::json::{Get, items_at, keep, object_at, remove, set};

@@ -199,8 +199,9 @@ impl Strategy for Node {
         }
         let path = Path::new("status.addresses");
         let addresses = new.at("status").list("addresses");
+        let mut seen = std::collections::HashSet::new();
         for (i, address) in addresses.iter().enumerate() {
-            if addresses[..i].contains(address) {
+            if !seen.insert((address.text("type"), address.text("address"))) {
                 errors.duplicate(&path.index(i), address);
             }
         }

@@ -3,6 +3,8 @@
 //! Patched items follow the patch's order; others stay before the patched items that they preceded. Invariant: only a
 //! directive removes an item.
 
+use std::collections::{HashMap, HashSet};
+
 use corten_json::{Map, Value};
 
 use super::{
@@ -134,10 +136,11 @@ fn merge_items(
     keyed: Keyed,
 ) -> Result<Vec<Value>, PatchError> {
     let mut merged: Vec<Value> = Vec::with_capacity(old.len() + changes.len());
+    let mut scalars = HashSet::new();
     for item in old {
         keyed.key(item)?;
         // Scalars are a set; items with equal keys may differ in the rest.
-        if matches!(keyed, Keyed::By(_)) || !merged.contains(item) {
+        if matches!(keyed, Keyed::By(_)) || scalars.insert(item.to_string()) {
             merged.push(item.clone());
         }
     }
@@ -213,10 +216,18 @@ fn in_order(
     old: &[Value],
     keyed: Keyed,
 ) -> Result<Vec<Value>, PatchError> {
-    let place = |list: &[Value], item: &Value| {
-        let key = keyed.key(item).ok();
-        list.iter().position(|other| keyed.key(other).ok() == key)
+    // A short patch must not cost the square of a long stored list.
+    let key = |item: &Value| keyed.key(item).ok().map(Value::to_string);
+    let first_places = |list: &[Value]| -> HashMap<_, _> {
+        list.iter()
+            .enumerate()
+            .rev()
+            .map(|(at, item)| (key(item), at))
+            .collect()
     };
+    let (order, old) = (&first_places(order), &first_places(old));
+    let place =
+        |places: &HashMap<Option<String>, usize>, item: &Value| places.get(&key(item)).copied();
     let (mut named, mut others) = (Vec::new(), Vec::new());
     for item in merged {
         match place(order, &item) {

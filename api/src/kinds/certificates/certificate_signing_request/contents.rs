@@ -79,17 +79,19 @@ pub fn request_der(pem: &[u8]) -> Vec<u8> {
     block.map(|block| block.bytes).unwrap_or_default()
 }
 
-/// The subject's organizations, which are the requested groups. Empty if the request is malformed.
-pub fn organizations(encoded: &str) -> Vec<String> {
+/// The subject's common names and organizations, which are the requested user and groups. Empty if the request is malformed.
+pub fn subject(encoded: &str) -> (Vec<String>, Vec<String>) {
     let der = request_der(decoded(encoded).as_bytes());
     let Ok((_, request)) = X509CertificationRequest::from_der(&der) else {
-        return Vec::new();
+        return Default::default();
     };
     let subject = &request.certification_request_info.subject;
-    let names = subject.iter_organization();
-    names
-        .filter_map(|name| name.as_str().ok().map(str::to_owned))
-        .collect()
+    let text =
+        |name: &x509_parser::x509::AttributeTypeAndValue<'_>| name.as_str().ok().map(str::to_owned);
+    (
+        subject.iter_common_name().filter_map(text).collect(),
+        subject.iter_organization().filter_map(text).collect(),
+    )
 }
 
 /// Decodes base64. Non-ASCII bytes become characters that are invalid in a PEM block.
