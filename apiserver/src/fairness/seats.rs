@@ -244,6 +244,11 @@ impl Seats {
         self.flows.show_levels(&state.core);
     }
 
+    /// The name of the request's priority level.
+    pub(crate) fn level_of(&self, user: &User, info: &RequestInfo) -> Arc<str> {
+        self.classify(user, info).0.level
+    }
+
     /// Finds the request's flow and its schema's metrics.
     fn classify(&self, user: &User, info: &RequestInfo) -> (Flow, Arc<Route>) {
         let routes = self.routes.load();

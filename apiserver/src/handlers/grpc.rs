@@ -36,7 +36,7 @@ use errors::to_grpc;
 /// Maximum response size, large enough for lists.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 /// Maximum request size: the REST body limit plus the message's other fields.
-const REQUEST_BYTES_MAX: usize = (3 << 20) + (64 << 10);
+pub(crate) const REQUEST_BYTES_MAX: usize = (3 << 20) + (64 << 10);
 
 /// The service implementation.
 pub struct Resources {

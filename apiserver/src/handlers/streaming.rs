@@ -9,6 +9,7 @@ mod container;
 mod location;
 mod pipe;
 mod proxy;
+mod shares;
 #[cfg(test)]
 mod tests;
 
@@ -80,8 +81,18 @@ impl Streaming {
         let agents = self.agents.as_ref().ok_or_else(|| {
             Status::service_unavailable("this server has no certificate to reach node agents with")
         })?;
+        // An upgraded connection no longer counts at the agent, and its response has no body.
+        let is_limited = !caller.user.in_group(crate::access::user::GROUP_MASTERS);
+        let share = is_limited
+            .then(|| agents.shares.take(node_name, &info.namespace))
+            .transpose()?;
         let connection = agents.connect(node_name, &node, None).await?;
-        forward(connection, request, location, upgrade).await
+        let response = forward(connection, request, location, upgrade).await?;
+        let hold_share = move |error| {
+            let _held = &share;
+            error
+        };
+        Ok(response.map(|body| body.map_err(hold_share).boxed_unsync()))
     }
 
     /// A WebSocket opens with GET, but read permission must not be enough: upgrades require `create`.

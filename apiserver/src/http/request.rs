@@ -86,10 +86,7 @@ impl RequestInfo {
             verb: method.as_str().to_ascii_lowercase(),
             ..Self::default()
         };
-        let segments: Vec<String> = uri
-            .path()
-            .trim_matches('/')
-            .split('/')
+        let segments: Vec<String> = segments(uri.path())
             .map(|segment| decode(segment).into_owned())
             .collect();
         info.resolve_resource(method, &segments, uri.query().unwrap_or(""));
@@ -183,6 +180,13 @@ impl RequestInfo {
             }
         }
     }
+}
+
+/// The segments of a path. Those after the ones that can have a meaning stay one string, so that they take no more memory
+/// than their text.
+pub(crate) fn segments(path: &str) -> impl Iterator<Item = &str> {
+    const SEGMENTS_MAX: usize = 16;
+    path.trim_matches('/').splitn(SEGMENTS_MAX, '/')
 }
 
 fn verb_of(method: &Method) -> &'static str {

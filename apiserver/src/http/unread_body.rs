@@ -1,7 +1,7 @@
 //! Drains the part of a request body that the handler did not read.
 //!
 //! Responding early closes the HTTP/1.1 connection or resets the HTTP/2 stream, and the client may then miss the
-//! response. Invariant: draining is limited in bytes and time, and buffers nothing.
+//! response. Invariant: draining is limited in bytes, time and number, and buffers nothing.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,11 +12,14 @@ use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::http::request::{Body, BoxError};
 
 /// Maximum bytes to discard; a client that sends more may miss the response.
 const BYTES_MAX: usize = 16 << 20;
+/// A request that is drained has no seat, and may be anybody's. Beyond this many, clients may miss the response.
+const DRAINS_MAX: usize = 1_024;
 /// Timeout for draining.
 const WAIT: Duration = Duration::from_secs(5);
 
@@ -40,6 +43,10 @@ impl UnreadBody {
     /// Drains the unread part, if any.
     pub(crate) async fn read(&self) {
         let Some(body) = self.0.lock().take() else {
+            return;
+        };
+        static DRAINS: Semaphore = Semaphore::const_new(DRAINS_MAX);
+        let Ok(_permit) = DRAINS.try_acquire() else {
             return;
         };
         // On timeout the response is sent anyway.

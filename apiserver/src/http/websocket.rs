@@ -21,9 +21,12 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use crate::http::request::{Body, RequestInfo, empty};
+
+/// Far more than a ping or a close frame.
+const INCOMING_BYTES_MAX: usize = 64 << 10;
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64_BINARY: &str = "base64.binary.k8s.io";
@@ -126,7 +129,13 @@ impl PendingUpgrade {
             match upgrade.await {
                 Ok(upgraded) => {
                     let io = TokioIo::new(upgraded);
-                    let socket = WebSocketStream::from_raw_socket(io, Role::Server, None).await;
+                    // What the client sends is discarded.
+                    let limit = Some(INCOMING_BYTES_MAX);
+                    let config = WebSocketConfig::default()
+                        .max_message_size(limit)
+                        .max_frame_size(limit);
+                    let socket =
+                        WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
                     send_body(socket, response.into_body(), framing).await;
                 }
                 Err(error) => tracing::debug!(%error, "the client left before the upgrade"),

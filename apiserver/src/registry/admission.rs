@@ -229,6 +229,17 @@ fn protect_system_objects(review: &Review<'_>) -> Result<(), Status> {
     Err(review.target.forbidden(why))
 }
 
+/// Refuses a node the pods of other nodes before a patch is applied to one, because the errors of a patch quote the object.
+pub(super) fn own_pod(review: &Review<'_>, old: &Value) -> Result<(), Status> {
+    match (
+        review.target.descriptor.resource(),
+        &*review.target.subresource,
+    ) {
+        ("pods", "status") => node_restriction(review, Some(old), Some(old)),
+        _ => Ok(()),
+    }
+}
+
 fn node_restriction(
     review: &Review<'_>,
     new: Option<&Value>,

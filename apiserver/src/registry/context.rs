@@ -9,7 +9,7 @@ use corten_api::strategy::Request;
 use jiff::Timestamp;
 
 use super::admission::Progress;
-use crate::access::user::{USER_APISERVER, User};
+use crate::access::user::{GROUP_MASTERS, USER_APISERVER, User};
 
 /// The user, write options and time of one request.
 #[derive(Debug, Clone)]
@@ -60,7 +60,7 @@ impl Context {
 
     /// Whether the server itself writes.
     pub(super) fn is_internal(&self) -> bool {
-        self.user.name == USER_APISERVER
+        self.user.name == USER_APISERVER && self.user.in_group(GROUP_MASTERS)
     }
 
     /// A context with the server's own identity.

@@ -400,6 +400,17 @@ pub(super) fn selection(target: &Target, labels: &str, fields: &str) -> Result<S
         LabelSelector::parse(labels).map_err(|error| Status::bad_request(error.to_string()))?;
     let fields =
         FieldSelector::parse(fields).map_err(|error| Status::bad_request(error.to_string()))?;
+    // They are matched against whole collections, on the runtime's workers.
+    const REQUIREMENTS_MAX: usize = 100;
+    const VALUES_MAX: usize = 4_000;
+    let values: usize = labels.requirements().iter().map(|it| it.values.len()).sum();
+    if labels.requirements().len() + fields.requirements().len() > REQUIREMENTS_MAX
+        || values > VALUES_MAX
+    {
+        return Err(Status::bad_request(format!(
+            "the selectors may have {REQUIREMENTS_MAX} requirements and {VALUES_MAX} values"
+        )));
+    }
     let nothing = corten_json::json!({});
     let known = Fields::of(target.descriptor.strategy(), &nothing);
     for field in fields.fields() {

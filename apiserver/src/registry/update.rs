@@ -11,11 +11,12 @@ use corten_api::meta;
 use corten_api::status::{Reason, Status};
 use corten_json::Value;
 
-use super::admission::{Operation, Review};
+use super::admission::{self, Operation, Review};
 use super::identity::{check_names, check_uid};
 use super::write::{Outcome, Ownership, Part, Write, part_of};
 use super::{Context, Registry, Reply, Target};
 use crate::access::authz::Attributes;
+use crate::http::compute::{SMALL_BYTES, isolated};
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Stored, Txn};
 
@@ -128,8 +129,12 @@ impl Registry {
             if attempts == ATTEMPTS_UNQUEUED {
                 _turn = Some(self.batches.turn(target.store_key()).await);
             }
-            let attempt = self.attempt(context, target, (part, ownership), &current, compute);
-            let attempt = attempt.await;
+            let attempt = {
+                // However small the change is, it is validated with the whole object.
+                let is_costly = current.json_length() > SMALL_BYTES;
+                let attempt = self.attempt(context, target, (part, ownership), &current, compute);
+                isolated(is_costly, std::pin::pin!(attempt)).await
+            };
             let result = match attempt {
                 Ok(Attempt::Done(reply)) => return self.presented(target, reply).await,
                 Ok(Attempt::Conflict(stored)) => {
@@ -220,6 +225,15 @@ impl Registry {
     ) -> Result<Attempt, Status> {
         let mut stored = current.value();
         let old = self.in_request_version(target, current, &stored).await?;
+        let operation = Operation::Update;
+        admission::own_pod(
+            &Review {
+                context,
+                target,
+                operation,
+            },
+            &old,
+        )?;
         let mut write = Write {
             registry: self,
             context,

@@ -6,6 +6,7 @@
 mod dispatch;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod messages;
 #[cfg(test)]
 mod tests;
 
@@ -22,11 +23,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Request, Response};
+use http_body::Body as _;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
 use tower::Service;
 use tracing::Instrument;
 
+use self::messages::{Charge, Messages};
 use crate::access::audit;
 use crate::access::authn::front_proxy::{self, FrontProxies};
 use crate::access::authn::{Authenticator, Peer, bearer, controller, impersonation};
@@ -41,12 +44,14 @@ use crate::handlers::streaming::Streaming;
 use crate::handlers::zpages::ZPages;
 use crate::http::metrics::{Metrics, RequestLabels};
 use crate::http::request::{self, Body, RequestInfo};
-use crate::http::respond;
 use crate::http::unread_body::UnreadBody;
+use crate::http::{compute, respond};
 use crate::registry::Registry;
 
 /// Response header with the audit ID.
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+
+const GRPC_PREFIX: &str = "/corten.api.v1.";
 
 /// Serves a request that has passed the filters.
 pub type Handler =
@@ -132,6 +137,7 @@ pub struct FilterChain {
     streaming: Streaming,
     pub(crate) extensions: Extensions,
     gate: Gate,
+    messages: Messages,
     metrics: Arc<Metrics>,
 }
 
@@ -215,6 +221,7 @@ impl FilterChain {
             streaming: parts.streaming,
             extensions: parts.extensions,
             gate,
+            messages: Messages::default(),
             metrics,
         })
     }
@@ -333,6 +340,11 @@ impl FilterChain {
                 .await?;
         }
 
+        // The handler refuses other paths at once, among them those that need no credentials.
+        let (message, _charge) = match record.grpc && info.path.starts_with(GRPC_PREFIX) {
+            true => within(deadline, self.read_message(&user, &info, &mut request)).await?,
+            false => Default::default(),
+        };
         let caller = Caller {
             user,
             info,
@@ -342,18 +354,33 @@ impl FilterChain {
         if record.grpc {
             request.extensions_mut().insert(Arc::clone(&self.metrics));
         }
+        let is_costly = may_compute_long(&caller.user, request.body(), &message);
         let result = self.dispatch(caller, request, record.grpc);
         if record.is_long_running() {
             return result.await;
         }
         // gRPC deadlines are optional, so this timeout keeps a hung call from holding its seats.
-        let timed = tokio::time::timeout_at(deadline, result).await;
-        timed.unwrap_or_else(|_| {
-            Err(Status::timeout(
-                "request did not complete within the allotted timeout",
-                0,
-            ))
-        })
+        within(
+            deadline,
+            compute::isolated(is_costly, std::pin::pin!(result)),
+        )
+        .await
+    }
+
+    /// Replaces the body of a gRPC call by its whole message.
+    async fn read_message(
+        &self,
+        user: &User,
+        info: &RequestInfo,
+        request: &mut Request<Body>,
+    ) -> Result<(bytes::Bytes, Option<Charge<'_>>), Status> {
+        let sender = || {
+            let level = self.seats().map(|seats| seats.level_of(user, info));
+            (!user.in_group(GROUP_MASTERS)).then(|| (level.unwrap_or_default(), user.name.clone()))
+        };
+        let (message, charge) = self.messages.read(request.body_mut(), sender).await?;
+        *request.body_mut() = request::full(message.clone());
+        Ok((message, charge))
     }
 
     async fn impersonate(
@@ -432,6 +459,37 @@ impl FilterChain {
         };
         response.map(|body| body.map_err(hold_record).boxed_unsync())
     }
+}
+
+/// Even a small body can be costly, so each counts as such. The exception is what components send all the time: a small gRPC
+/// `message` that cannot expand, as YAML's aliases and a JSON patch's `copy` do, and that has no device selectors to compile.
+fn may_compute_long(user: &User, body: &Body, message: &[u8]) -> bool {
+    if body.is_end_stream() || user.in_group(GROUP_MASTERS) {
+        return false;
+    }
+    let is_component = user.node_name().is_some()
+        || user.in_group(controller::GROUP)
+        || ["system:kube-scheduler", "system:kube-controller-manager"].contains(&&*user.name);
+    // With a backslash, any of the words can be spelled in another way.
+    let words: [&[u8]; 4] = [b"*", b"\\", b"copy", b"resource.k8s.io"];
+    !is_component
+        || !(1..=compute::SMALL_BYTES).contains(&message.len())
+        || words
+            .iter()
+            .any(|word| message.windows(word.len()).any(|it| it == *word))
+}
+
+fn within<T>(
+    deadline: tokio::time::Instant,
+    work: impl Future<Output = Result<T, Status>>,
+) -> impl Future<Output = Result<T, Status>> {
+    let late = |_| {
+        Err(Status::timeout(
+            "request did not complete within the allotted timeout",
+            0,
+        ))
+    };
+    tokio::time::timeout_at(deadline, work).map(move |timed| timed.unwrap_or_else(late))
 }
 
 fn is_grpc(request: &Request<Body>) -> bool {

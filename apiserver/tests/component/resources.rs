@@ -282,12 +282,9 @@ async fn every_error_carries_its_status() {
         matches!(api_status(&large)["code"].as_u64(), Some(413 | 422)),
         "{large}"
     );
-    // Beyond the message limit the transport itself rejects, without a Status.
     let huge = create(&mut client, &config_map("huge", 8 << 20)).await;
-    assert_eq!(
-        huge.expect_err("over the message limit").code(),
-        Code::OutOfRange
-    );
+    let huge = huge.expect_err("over the message limit");
+    assert_status(&huge, Code::InvalidArgument, 413, "RequestEntityTooLarge");
 }
 
 /// Follows the ConfigMaps of a namespace.

@@ -13,6 +13,12 @@ use crate::access::user::User;
 /// The RBAC API group.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
+/// The lists of a rule multiply, so a small role could otherwise take all memory. The role `admin` has under a thousand.
+const PERMISSIONS_MAX: usize = 100_000;
+
+/// Maximum number of missing permissions listed in the error.
+const SHOWN: usize = 20;
+
 /// A write as admission sees it.
 #[derive(Debug, Clone, Copy)]
 pub struct Write<'a> {
@@ -54,10 +60,21 @@ pub fn check(
     };
     let Some(wanted) = wanted else { return Ok(()) };
     let held = rbac::rules_for(policy, write.user, write.namespace);
+    if wanted
+        .iter()
+        .map(count_permissions)
+        .fold(0, usize::saturating_add)
+        > PERMISSIONS_MAX
+    {
+        return Err(format!(
+            "the rules grant more than {PERMISSIONS_MAX} single permissions, which needs the verb escalate or bind"
+        ));
+    }
     let lacking: Vec<Rule> = wanted
         .iter()
         .flat_map(single_permissions)
         .filter(|permission| !held.iter().any(|rule| covers(rule, permission)))
+        .take(SHOWN)
         .collect();
     if lacking.is_empty() {
         Ok(())
@@ -147,6 +164,22 @@ fn binding_rules_to_prove(
     ))
 }
 
+fn count_permissions(rule: &Rule) -> usize {
+    let lists = [&rule.api_groups, &rule.resources, &rule.resource_names];
+    let objects = lists
+        .iter()
+        .fold(1_usize, |all, list| all.saturating_mul(list.len().max(1)));
+    // Each one has copies of its words, so long ones count several times.
+    let words = lists
+        .into_iter()
+        .chain([&rule.verbs, &rule.non_resource_urls])
+        .flatten();
+    let weight = 1 + words.map(String::len).max().unwrap_or(0) / 256;
+    objects
+        .saturating_add(rule.non_resource_urls.len())
+        .saturating_mul(rule.verbs.len().saturating_mul(weight))
+}
+
 /// Expands a rule into single permissions, because several rules together may cover it.
 fn single_permissions(rule: &Rule) -> Vec<Rule> {
     let one = |text: &String| vec![text.clone()];
@@ -215,8 +248,6 @@ fn covers_url(held: &[String], wanted: &str) -> bool {
 }
 
 fn refusal(user: &User, lacking: &[Rule]) -> String {
-    /// Maximum number of missing permissions listed in the error.
-    const SHOWN: usize = 20;
     let groups: Vec<String> = user
         .groups
         .iter()
@@ -227,7 +258,7 @@ fn refusal(user: &User, lacking: &[Rule]) -> String {
         user.name,
         groups.join(" ")
     );
-    for rule in lacking.iter().take(SHOWN) {
+    for rule in lacking {
         text.push('\n');
         text.push_str(&describe(rule));
     }

@@ -59,7 +59,8 @@ type Key = (String, String);
 pub struct Policy {
     roles: HashMap<Key, Arc<[Rule]>>,
     bindings: HashMap<Key, Arc<Binding>>,
-    by_subject: HashMap<Subject, HashSet<Key>>,
+    /// With the namespace, so that the bindings of one cost the requests of others nothing.
+    by_subject: HashMap<(String, Subject), HashSet<Key>>,
 }
 
 impl Policy {
@@ -75,7 +76,7 @@ impl Policy {
                 let binding = Arc::new(Binding::of(object));
                 for (subject, _) in &binding.subjects {
                     self.by_subject
-                        .entry(subject.clone())
+                        .entry((key.0.clone(), subject.clone()))
                         .or_default()
                         .insert(key.clone());
                 }
@@ -102,9 +103,15 @@ impl Policy {
         self.roles.get(&(namespace.to_owned(), name.to_owned()))
     }
 
-    /// The bindings that name the subject, those of other namespaces included.
-    pub fn bindings_of(&self, subject: &Subject) -> impl Iterator<Item = &Arc<Binding>> {
-        let keys = self.by_subject.get(subject);
+    /// The bindings that name the subject in this namespace; with an empty one, the ClusterRoleBindings.
+    pub fn bindings_of(
+        &self,
+        namespace: &str,
+        subject: &Subject,
+    ) -> impl Iterator<Item = &Arc<Binding>> + use<'_> {
+        let keys = self
+            .by_subject
+            .get(&(namespace.to_owned(), subject.clone()));
         keys.into_iter()
             .flatten()
             .filter_map(|key| self.bindings.get(key))
@@ -115,6 +122,7 @@ impl Policy {
             return;
         };
         for (subject, _) in &old.subjects {
+            let subject = &(key.0.clone(), subject.clone());
             let emptied = self.by_subject.get_mut(subject).is_some_and(|keys| {
                 keys.remove(key);
                 keys.is_empty()

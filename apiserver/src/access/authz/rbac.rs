@@ -54,14 +54,22 @@ fn bindings_for<'a>(
         .collect();
     let mut found: Vec<(&Arc<Binding>, &str)> = Vec::new();
     for subject in &subjects {
-        for binding in policy.bindings_of(subject) {
-            if binding.namespace.is_empty() || binding.namespace == namespace {
+        for scope in [""]
+            .into_iter()
+            .chain((!namespace.is_empty()).then_some(namespace))
+        {
+            for binding in policy.bindings_of(scope, subject) {
                 let words = binding.subjects.iter().find(|(bound, _)| bound == subject);
                 found.push((binding, words.map_or("", |(_, words)| words)));
             }
         }
     }
     found.sort_by(|(a, _), (b, _)| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
+    // A large role that is bound many times must not be scanned as often. Few users have more bindings than this.
+    if found.len() > 16 {
+        let mut seen = std::collections::HashSet::new();
+        found.retain(|&(binding, _)| seen.insert((binding.to_cluster_role, &binding.role)));
+    }
     found.into_iter()
 }
 

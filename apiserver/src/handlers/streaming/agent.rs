@@ -39,6 +39,7 @@ const ADDRESS_TYPES: [&str; 5] = [
 #[derive(Clone)]
 pub struct Agents {
     connector: TlsConnector,
+    pub(super) shares: Arc<super::shares::Shares>,
 }
 
 /// An open connection.
@@ -56,6 +57,7 @@ impl Agents {
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self {
             connector: TlsConnector::from(Arc::new(config)),
+            shares: Arc::default(),
         })
     }
 

@@ -114,7 +114,7 @@ impl Streaming {
 
 /// What follows `.../proxy`, as the client wrote it: empty, or from a slash on.
 pub(super) fn path_suffix<'a>(raw: &'a str, info: &RequestInfo) -> &'a str {
-    let all = raw.trim_matches('/').split('/').count();
+    let all = crate::http::request::segments(raw).count();
     let before = all - info.parts.len().saturating_sub(3);
     let mut rest = raw;
     for _ in 0..before {

@@ -3,8 +3,8 @@
 //! Invariant: permissions are checked for the signer in the stored object, not the one that the client sent.
 
 use corten_api::json::Get;
-use corten_api::kinds::certificates::certificate_signing_request::organizations;
-use corten_api::rules::keys::SIGNER_CLIENT;
+use corten_api::kinds::certificates::certificate_signing_request::subject;
+use corten_api::rules::keys::{SIGNER_CLIENT, SIGNER_KUBELET_CLIENT, SIGNER_KUBELET_SERVING};
 use corten_api::status::Status;
 use corten_json::Value;
 
@@ -43,8 +43,17 @@ pub(super) fn signer(object: &Value) -> &str {
 }
 
 fn restrict_subject(review: &Review<'_>, new: &Value) -> Result<(), Status> {
-    let request = new.at("spec").text("request");
-    if signer(new) == SIGNER_CLIENT && organizations(request).iter().any(|name| name == MASTERS) {
+    let (users, groups) = subject(new.at("spec").text("request"));
+    let user = &review.context.user;
+    // Upstream has this rule in NodeRestriction.
+    if user.node_name().is_some()
+        && [SIGNER_KUBELET_CLIENT, SIGNER_KUBELET_SERVING].contains(&signer(new))
+        && users != [user.name.as_str()]
+    {
+        let why = format!("can only create a node CSR with CN={}", user.name);
+        return Err(review.target.forbidden(&why));
+    }
+    if signer(new) == SIGNER_CLIENT && groups.iter().any(|name| name == MASTERS) {
         return Err(review.target.forbidden(&format!(
             "use of {SIGNER_CLIENT} signer with {MASTERS} group is not allowed"
         )));
@@ -125,6 +134,28 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(made.into_value()["spec"]["username"], "jane");
+    }
+
+    #[tokio::test]
+    async fn a_node_requests_kubelet_certificates_only_for_itself() {
+        let node = User::authenticated("system:node:a", ["system:nodes"]);
+        let review = Review {
+            context: &Context::new(Arc::new(node)),
+            target: &Target::of(GROUP, RESOURCE, "", "").unwrap(),
+            operation: Operation::Create,
+        };
+        for (signer, allowed) in [
+            (SIGNER_KUBELET_CLIENT, false),
+            (SIGNER_KUBELET_SERVING, false),
+            ("example.com/other", true),
+        ] {
+            let for_jane = json!({"spec": {"request": MASTER.trim(), "signerName": signer}});
+            assert_eq!(
+                restrict_subject(&review, &for_jane).is_ok(),
+                allowed,
+                "{signer}"
+            );
+        }
     }
 
     #[tokio::test]

@@ -247,6 +247,36 @@ async fn a_node_cannot_choose_its_pod_cidrs() {
 }
 
 #[tokio::test]
+async fn the_errors_of_a_patch_do_not_show_a_node_the_pods_of_others() {
+    let api = TestApi::start().await;
+    let container = json!({"name": "c", "image": "i", "env": [{"name": "A", "value": "marker"}]});
+    let pod =
+        json!({"metadata": {"name": "p"}, "spec": {"nodeName": "b", "containers": [container]}});
+    api.create("", "pods", "default", pod).await;
+    let node = Context::new(Arc::new(User::authenticated(
+        "system:node:a",
+        ["system:nodes"],
+    )));
+    let target = Target::resolve("", "v1", "pods", "default", "p", "status").unwrap();
+    for (kind, patch) in [
+        (PatchKind::Merge, json!({"status": {"phase": 1}})),
+        (
+            PatchKind::Json,
+            json!([{"op": "test", "path": "/spec/containers/0/image", "value": "other"}]),
+        ),
+    ] {
+        let patch = patch.to_string();
+        let refused = api
+            .registry
+            .patch(&node, &target, kind, patch.as_bytes())
+            .await
+            .unwrap_err();
+        assert_eq!(refused.code(), 403, "{}", refused.message);
+        assert!(!refused.message.contains("marker"), "{}", refused.message);
+    }
+}
+
+#[tokio::test]
 async fn an_admitted_create_is_stored_only_while_its_namespace_is_active() {
     use crate::registry::admission::namespace::commit_while_active;
     let api = TestApi::start().await;
@@ -283,5 +313,15 @@ async fn an_admitted_create_is_stored_only_while_its_namespace_is_active() {
             store.get(&target.store_key()).await.unwrap().is_some(),
             code.is_none()
         );
+    }
+}
+
+#[test]
+fn selectors_have_a_limited_number_of_requirements() {
+    let target = Target::of("", "pods", "default", "").unwrap();
+    for (count, is_accepted) in [(100, true), (101, false)] {
+        let labels = Vec::from_iter((0..count).map(|it| format!("!k{it}"))).join(",");
+        let selection = crate::registry::read::selection(&target, &labels, "");
+        assert_eq!(selection.is_ok(), is_accepted);
     }
 }

@@ -307,6 +307,55 @@ async fn a_grpc_call_without_a_deadline_times_out() {
     let watch = chain.handle(&peer, call("Watch"));
     let unlimited = tokio::time::timeout(10 * REQUEST_TIMEOUT, watch).await;
     assert!(unlimited.is_err(), "watches last");
+    let never = futures::stream::pending::<Result<http_body::Frame<bytes::Bytes>, BoxError>>();
+    let unfinished = call("Watch").map(|_| http_body_util::StreamBody::new(never).boxed_unsync());
+    assert_eq!(
+        chain.handle(&peer, unfinished).await.headers()["grpc-status"],
+        "4"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_request_that_computes_leaves_the_workers_to_others() {
+    let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+    let (released, started) = (
+        Arc::new(parking_lot::Mutex::new(released)),
+        Arc::new(tokio::sync::Notify::new()),
+    );
+    let notify = Arc::clone(&started);
+    let busy: Handler = Arc::new(move |_, _| {
+        notify.notify_one();
+        let was_released = released
+            .lock()
+            .recv_timeout(Duration::from_secs(30))
+            .is_ok();
+        Box::pin(async move { respond::json(&json!(was_released)) })
+    });
+    let chain = chain_with(echo("rest"), busy);
+    let peer = Peer {
+        user: Some(Arc::new(jane())),
+        ..Peer::default()
+    };
+    let request =
+        Request::post("/corten.api.v1.Resources/Patch").header(CONTENT_TYPE, "application/grpc");
+    let request = request.body(full("small")).expect("a request");
+    let kind = corten_base::tasks::TaskKind::Background;
+    let call =
+        corten_base::tasks::spawn(
+            "call",
+            kind,
+            async move { chain.handle(&peer, request).await },
+        );
+    started.notified().await;
+    corten_base::tasks::spawn("other", kind, async move { release.send(()) });
+    let body = call
+        .await
+        .expect("no panic")
+        .into_body()
+        .collect()
+        .await
+        .expect("a body");
+    assert_eq!(body.to_bytes().trim_ascii(), b"true");
 }
 
 #[tokio::test(start_paused = true)]
@@ -336,4 +385,23 @@ async fn the_parameter_timeout_shortens_the_deadline() {
             "{timeout}"
         );
     }
+}
+
+#[test]
+fn only_plain_messages_of_components_stay_on_the_workers() {
+    let node = User::authenticated("system:node:a", ["system:nodes"]);
+    for (user, message, is_costly) in [
+        (&node, r#"{"status": {}}"#, false),
+        (&node, "status: *other", true),
+        (&node, r#"[{"op": "copy"}]"#, true),
+        (&jane(), "{}", true),
+    ] {
+        assert_eq!(
+            may_compute_long(user, &full(message), message.as_bytes()),
+            is_costly,
+            "{message}"
+        );
+    }
+    assert!(may_compute_long(&node, &full("a body over REST"), b""));
+    assert!(!may_compute_long(&jane(), &empty(), b""));
 }

@@ -46,6 +46,7 @@ pub struct Item {
     /// The revision that wrote this state.
     pub revision: Revision,
     json: Json,
+    /// In the order of their keys.
     pub labels: Box<[(Box<str>, Box<str>)]>,
     /// The other fields for field selectors that are not empty: each name, and where its value ends in `field_values`.
     fields: Box<[(&'static str, usize)]>,
@@ -132,7 +133,9 @@ impl Item {
                 let pair = |(key, value): (&Text, &Value)| {
                     (key.as_str().into(), value.as_str().unwrap_or("").into())
                 };
-                labels.iter().map(pair).collect()
+                let mut pairs: Box<[(Box<str>, Box<str>)]> = labels.iter().map(pair).collect();
+                pairs.sort_unstable();
+                pairs
             })
             .unwrap_or_default();
         let custom = descriptor
@@ -261,8 +264,8 @@ impl Item {
 
     /// The value of a label.
     pub fn label(&self, key: &str) -> Option<&str> {
-        let found = self.labels.iter().find(|(name, _)| &**name == key);
-        found.map(|(_, value)| &**value)
+        let found = self.labels.binary_search_by(|(name, _)| (**name).cmp(key));
+        Some(&self.labels[found.ok()?].1)
     }
 
     /// The value of a selectable field; `None` can also mean an empty one.

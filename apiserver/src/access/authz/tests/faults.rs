@@ -153,6 +153,22 @@ fn a_star_among_resource_names_grants_no_other_name() {
 }
 
 #[test]
+fn a_role_with_too_many_single_permissions_is_not_expanded() {
+    let words = Vec::from_iter((0..50).map(|number| format!("w{number}")));
+    let rule = json!({"apiGroups": words.clone(), "resources": words.clone(), "verbs": words});
+    let write = escalation::Write {
+        user: &User::authenticated("r", ["readers"]),
+        resource: "clusterroles",
+        namespace: "",
+        name: "new",
+        old: None,
+        new: &json!({"rules": [rule]}),
+    };
+    let refusal = sample().check_escalation(&write).unwrap_err();
+    assert!(refusal.contains("more than 100000"), "{refusal}");
+}
+
+#[test]
 fn a_binding_is_judged_by_the_stored_role_while_the_index_lags() {
     let live = sample();
     let write = escalation::Write {
@@ -168,4 +184,17 @@ fn a_binding_is_judged_by_the_stored_role_while_the_index_lags() {
         assert_eq!(live.check_binding(&write, Some(&role)).is_ok(), allowed);
     }
     assert!(live.check_binding(&write, None).is_err());
+}
+
+#[test]
+fn the_bindings_of_a_namespace_are_not_visited_for_others() {
+    use crate::access::authz::policy::{Policy, Subject};
+    let (mut policy, group) = (Policy::default(), Subject::Group("g".to_owned()));
+    let binding = json!({"metadata": {"namespace": "a", "name": "b"}, "roleRef": {"kind": "ClusterRole", "name": "view"},
+        "subjects": [{"kind": "Group", "name": "g"}]});
+    policy.set("rolebindings", &binding);
+    assert_eq!(
+        ["a", "b", ""].map(|it| policy.bindings_of(it, &group).count()),
+        [1, 0, 0]
+    );
 }

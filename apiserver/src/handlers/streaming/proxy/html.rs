@@ -36,6 +36,10 @@ pub(super) fn rewrite(page: &[u8], prefix: &str, host: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(page.len() + page.len() / 8);
     let mut rest = page;
     while let Some(at) = rest.iter().position(|byte| *byte == b'<') {
+        // The client chooses the prefix, and the pod the number of links.
+        if out.len() > 2 * super::PAGE_BYTES_MAX {
+            return page.to_vec();
+        }
         out.extend_from_slice(&rest[..at]);
         rest = &rest[at..];
         let end = if rest.starts_with(b"<!--") {
