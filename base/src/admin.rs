@@ -37,6 +37,7 @@ pub type AdminResponse = Response<Full<Bytes>>;
 #[derive(Clone)]
 pub struct AdminServer {
     inner: Arc<Inner>,
+    has_private_metrics: bool,
 }
 
 struct Inner {
@@ -66,7 +67,15 @@ impl AdminServer {
                 registry: Mutex::new(registry),
                 slis: Slis::new(),
             }),
+            has_private_metrics: false,
         }
+    }
+
+    /// If `is_private`, the ports that this handle serves give `/metrics` only to their own host.
+    #[must_use]
+    pub fn with_private_metrics(mut self, is_private: bool) -> Self {
+        self.has_private_metrics = is_private;
+        self
     }
 
     /// The registry of readiness checks.

@@ -173,6 +173,7 @@ impl HostSettings {
             listen_peer_urls: vec![url(self.ip, ports::STORE_PEER)],
             initial_cluster: cluster.join(","),
             listen_metrics: Some(SocketAddr::from((self.ip, ports::STORE_METRICS)).to_string()),
+            private_metrics: true,
             ..settings::store(&self.pki, &format!("store-{}", self.name))
         }
     }

@@ -23,7 +23,7 @@ fn leader(cluster: &Cluster) -> Result<String> {
         let url = format!("http://{}:2381/metrics", host.ip);
         let out = cluster
             .lab()
-            .beside("curl")
+            .on_host(&host.name, "curl")?
             .args(["-fsS", "-m", "2", &url])
             .output()?;
         let text = String::from_utf8_lossy(&out.stdout).into_owned();

@@ -83,6 +83,9 @@ pub struct Config {
     /// Address of the admin port (livez, readyz, metrics), as in 127.0.0.1:2381. Default: none.
     #[arg(long)]
     pub listen_metrics: Option<String>,
+    /// Give other hosts only the health checks of that port, and not its metrics.
+    #[arg(long)]
+    pub private_metrics: bool,
     /// Milliseconds between heartbeats.
     #[arg(long, default_value_t = 100)]
     pub heartbeat_interval: u64,

@@ -106,9 +106,10 @@ impl Store {
         drop(listen::bind_all(&settings.listen_client)?);
         Ok(Store {
             peers,
+            admin: AdminServer::new("corten-store")
+                .with_private_metrics(settings.config.private_metrics),
             settings,
             in_process: mpsc::channel(IN_PROCESS_BACKLOG),
-            admin: AdminServer::new("corten-store"),
         })
     }
 

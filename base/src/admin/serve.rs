@@ -78,7 +78,13 @@ impl AdminServer {
             let service = service_fn(move |request: Request<hyper::body::Incoming>| {
                 let admin = self.clone();
                 async move {
-                    Ok::<_, Infallible>(match super::profile(request.uri()).filter(|_| is_local) {
+                    if !is_local && !admin.is_public(request.uri().path()) {
+                        return Ok(refusal(
+                            StatusCode::FORBIDDEN,
+                            "this is served only to the same host\n",
+                        ));
+                    }
+                    Ok::<_, Infallible>(match super::profile(request.uri()) {
                         Some(profile) => profile.await,
                         None => admin.answer_or_explain(&request),
                     })
@@ -100,18 +106,25 @@ impl AdminServer {
         });
     }
 
+    /// The port has no authentication. Profiles cost CPU time, and the errors of loops quote objects.
+    fn is_public(&self, path: &str) -> bool {
+        !(path.starts_with("/debug") || self.has_private_metrics && path.starts_with("/metrics"))
+    }
+
     fn answer_or_explain<B>(&self, request: &Request<B>) -> AdminResponse {
-        self.respond(request).unwrap_or_else(|| {
-            let mut missing = Response::new(Full::new(Bytes::from_static(
-                b"not found; try /livez /readyz /healthz /metrics /version /debug/loops /debug/pprof/profile\n",
-            )));
-            *missing.status_mut() = StatusCode::NOT_FOUND;
-            missing
-        })
+        let text = "not found; try /livez /readyz /healthz /metrics /version /debug/loops /debug/pprof/profile\n";
+        self.respond(request)
+            .unwrap_or_else(|| refusal(StatusCode::NOT_FOUND, text))
     }
 }
 
-/// Whether the client is on this host. The port has no authentication, so only such a client gets a profile.
+fn refusal(status: StatusCode, text: &'static str) -> AdminResponse {
+    let mut response = Response::new(Full::new(Bytes::from_static(text.as_bytes())));
+    *response.status_mut() = status;
+    response
+}
+
+/// Whether the client is on this host.
 fn is_local(stream: &TcpStream) -> bool {
     matches!((stream.peer_addr(), stream.local_addr()), (Ok(peer), Ok(local)) if peer.ip() == local.ip())
 }
@@ -146,6 +159,33 @@ mod tests {
 
     use super::*;
     use crate::ports::connect_from;
+
+    #[tokio::test]
+    async fn other_hosts_get_health_checks_and_nothing_private() {
+        let admin = AdminServer::new("test").with_private_metrics(true);
+        let address = admin
+            .serve(([127, 0, 0, 1], 0).into(), None, Shutdown::new())
+            .await
+            .unwrap();
+        for (client, path, code) in [
+            (2, "/livez", 200),
+            (2, "/debug/loops", 403),
+            (2, "/metrics", 403),
+            (1, "/debug/loops", 200),
+            (1, "/metrics", 200),
+        ] {
+            let (mut stream, mut response) = (connect_from(client, address).await, String::new());
+            stream
+                .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
+                .await
+                .unwrap();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert!(
+                response.starts_with(&format!("HTTP/1.0 {code}")),
+                "{client} {path}: {response}"
+            );
+        }
+    }
 
     #[tokio::test]
     async fn idle_connections_of_one_client_leave_room_for_others() {

@@ -56,7 +56,9 @@ pub(super) struct Restore {
 
 impl Restore {
     pub(super) async fn run(self, given: &clap::ArgMatches) -> Result<()> {
-        let config = member_config(self.config.as_deref(), self.member.clone(), given)?;
+        let mut config = member_config(self.config.as_deref(), self.member.clone(), given)?;
+        // Without a final slash, because temporary files are named by appending to it.
+        config.data_dir = config.data_dir.components().collect();
         // Fail before the download.
         corten_store::check_empty(&config.data_dir)?;
         let secret = self.secret.secret()?;
@@ -66,11 +68,17 @@ impl Restore {
         };
         let (location, name) = self.find().await?;
         let file = match &location {
-            Location::Directory(dir) => Fetched::Here(dir.join(&name)),
-            Location::S3(_) => {
+            Location::Directory(dir) if matches!(secret, corten_store_backup::Secret::None) => {
+                Fetched::Here(dir.join(&name))
+            }
+            // A private copy, so that what is restored is what was verified.
+            Location::Directory(_) | Location::S3(_) => {
                 let mut path = config.data_dir.clone().into_os_string();
                 path.push(".download");
                 let fetched = Fetched::Temporary(path.into());
+                if let Some(parent) = fetched.path().parent() {
+                    std::fs::create_dir_all(parent)?;
+                }
                 corten_store_backup::fetch(&location, &name, fetched.path()).await?;
                 fetched
             }

@@ -232,6 +232,16 @@ fn restore_bare(root: &Path, to: &str, key: &str) {
         restored.contains("at revision 1000000021"),
         "the default: {restored}"
     );
+    std::fs::write(&file, b"CORTENB1 is the start of plain rows").expect("replaced");
+    let fourth = Store::new(root, "fourth");
+    let replaced = [
+        &bare[..3],
+        &[fourth.config()],
+        &bare[4..],
+        &["--without-manifest"],
+    ]
+    .concat();
+    fails(&replaced, 1, "may have been replaced");
 }
 
 #[tokio::test(flavor = "multi_thread")]

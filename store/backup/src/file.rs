@@ -86,9 +86,18 @@ pub fn open<'a>(
     let raw = head.starts_with(RAW_MAGIC);
     let whole = io::Cursor::new(head).chain(from);
     if raw {
+        refuse_plain(secret)?;
         return Ok(Box::new(whole));
     }
     Ok(Box::new(unpack(whole, secret)?.0))
+}
+
+/// Fails if there is a secret: whoever gives one expects content that was authenticated with it.
+pub fn refuse_plain(secret: &Secret) -> Result<(), OpenError> {
+    match secret {
+        Secret::None => Ok(()),
+        _ => Err(crate::seal::SealError::NotEncrypted.into()),
+    }
 }
 
 /// Opens what a `Packer` wrote.

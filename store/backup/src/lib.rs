@@ -32,7 +32,7 @@ pub mod rows;
 mod seal;
 mod take;
 
-pub use file::{OpenError, open};
+pub use file::{OpenError, open, refuse_plain};
 pub use key::{Secret, SecretError};
 pub use location::s3::{Credentials, S3, S3Error, S3Options};
 pub use location::{Item, Location, LocationError};

@@ -7,6 +7,7 @@ mod source;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use corten_base::tasks::{TaskKind, spawn};
@@ -262,6 +263,7 @@ fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, Take
         .create_new(true)
         .read(true)
         .write(true)
+        .mode(0o600)
         .open(path)
         .map_err(failed)?;
     let packer = Packer::begin(Counted::new(file), secret).map_err(failed)?;
@@ -334,7 +336,13 @@ pub fn fetch<'a>(
         let mut reader = location.open(file).await?;
         let to = to.to_owned();
         let copy = move || -> io::Result<()> {
-            let mut file = File::create(&to)?;
+            // A run that was killed may have left one, with any mode.
+            let _ = std::fs::remove_file(&to);
+            let mut file = File::options()
+                .create_new(true)
+                .write(true)
+                .mode(0o600)
+                .open(&to)?;
             io::copy(&mut reader, &mut file)?;
             file.sync_all()
         };

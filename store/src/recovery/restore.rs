@@ -92,6 +92,7 @@ pub fn restore(
     let unusable = |error| RestoreError::Open(backup.to_owned(), error);
     let file = File::open(backup).map_err(|error| unusable(error.into()))?;
     if etcd::is_snapshot(&file).map_err(|error| unusable(error.into()))? {
+        corten_store_backup::refuse_plain(secret).map_err(unusable)?;
         return fill(&settings, how, |rocks| {
             let rows = etcd::import(&file, rocks);
             rows.map_err(|error| RestoreError::Etcd(backup.to_owned(), error))

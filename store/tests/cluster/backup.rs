@@ -96,6 +96,12 @@ async fn a_sealed_backup_is_verified_and_becomes_clusters_of_one_three_and_five(
         [manifest.file.clone(), format!("{}.json", manifest.file)],
         "nothing temporary is left"
     );
+    let file = dir
+        .path()
+        .join(&manifest.file)
+        .metadata()
+        .expect("the file");
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&file) & 0o777, 0o600);
     let again = corten_store_backup::verify(&location, &manifest.file, &secret).await;
     assert_eq!(again.expect("good"), manifest);
     put(old.member(0), "k/late", b"after the backup").await;
@@ -195,7 +201,9 @@ async fn an_invalid_backup_is_reported_and_not_restored() {
     let mut bolt = vec![0; 4096];
     bolt[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
     // An intact etcd snapshot can be restored, but does not verify as a backup of ours.
-    let (restored, verified) = attempt(&bolt, &secret).await;
+    let (restored, _) = attempt(&bolt, &secret).await;
+    assert!(restored.contains("though a key was given"), "{restored}");
+    let (restored, verified) = attempt(&bolt, &Secret::None).await;
     assert!(restored.contains("does not end with a hash"), "{restored}");
     assert!(verified.contains("not a backup"), "{verified}");
 
