@@ -157,7 +157,7 @@ impl Controllers {
             &config.cluster_signing_kubelet_serving_key_file,
         )?;
         let token_key = config.service_account_private_key_file.as_deref();
-        let token_keys = token_key.map(read_keys).transpose()?;
+        let (token_keys, digest_key) = token_key.map(read_keys).transpose()?.unzip();
         let client = match client {
             Some(client) => client,
             None => Client::connect(&config.client)?,
@@ -171,6 +171,7 @@ impl Controllers {
                 signing_ca: signing_ca.map(Arc::new),
                 serving_ca: serving_ca.map(Arc::new),
                 token_keys: token_keys.map(Arc::new),
+                digest_key: digest_key.unwrap_or_default(),
             },
             admin: AdminServer::new("corten-controllers"),
             election: LeaderConfig::new(LEASE, &LeaderConfig::process_identity()),
@@ -252,13 +253,15 @@ impl Controllers {
 }
 
 /// The key that signs tokens of service accounts.
-fn read_keys(path: &Path) -> Result<Keys, StartError> {
+/// The keys, and their text.
+fn read_keys(path: &Path) -> Result<(Keys, String), StartError> {
     let pem = std::fs::read_to_string(path).map_err(|source| StartError::TokenKeyFile {
         path: path.to_owned(),
         source,
     })?;
-    Keys::new(&pem, &[]).map_err(|source| StartError::TokenKey {
+    let keys = Keys::new(&pem, &[]).map_err(|source| StartError::TokenKey {
         path: path.to_owned(),
         source,
-    })
+    })?;
+    Ok((keys, pem))
 }

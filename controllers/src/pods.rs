@@ -22,6 +22,15 @@ pub fn controller_uid<T: corten_client::object::Cached>(object: &T) -> Vec<Strin
         .collect()
 }
 
+/// The JSON of the pods in one plan. As trees they take up to thirty times as much.
+const PLAN_BYTES_MAX: usize = 8 << 20;
+
+/// How many pods one plan creates from this template: `max`, or fewer if it is large.
+pub(crate) fn burst(max: usize, template: &impl serde::Serialize) -> usize {
+    let bytes = serde_json::to_vec(template).map_or(usize::MAX, |it| it.len());
+    (PLAN_BYTES_MAX / bytes.max(1)).max(1).min(max)
+}
+
 /// Drops the parts of a cached pod's spec that only its node reads. References to Secrets and claims stay.
 ///
 /// The status stays whole, because it is written back. An update of the spec would be refused.

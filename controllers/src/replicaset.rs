@@ -246,8 +246,10 @@ fn create<K: Replicated>(set: &K, count: usize, plan: &mut Plan) {
     };
     let namespace = set.metadata().namespace();
     let pod = pods::from_template(template, namespace, controller_reference(set));
-    plan.actions
-        .extend(std::iter::repeat_n(Action::create(&pod), count));
+    plan.actions.extend(std::iter::repeat_n(
+        Action::create(&pod),
+        pods::burst(count, template),
+    ));
 }
 
 #[cfg(test)]

@@ -26,8 +26,11 @@ const BY_CONFIG: &str = "config";
 const CHANGED: &str = "corten.dev/config-changed";
 /// Hexadecimal digits of a digest.
 const DIGEST_DIGITS: usize = 16;
+/// Enough to tell a key from the one before it.
+const KEY_ID_DIGITS: usize = 8;
 
-/// A digest for each `configmap/name` and `secret/name`; empty for one that does not exist.
+/// A digest for each `configmap/name@key` and `secret/name@key`; empty for one that does not exist. With another key, or
+/// under a release that has none, all references are new, and so nothing rolls.
 type Digests = BTreeMap<String, String>;
 
 trait Workload: Object {
@@ -57,6 +60,8 @@ workloads! {
 struct Restarter<K: Workload> {
     client: Client,
     workloads: Cache<K>,
+    /// A secret of the servers. Without it, whoever reads the workload or a backup could guess a weak password.
+    key: String,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -75,6 +80,7 @@ fn start_for<K: Workload>(caches: &Caches, starter: &mut Starter) {
     let controller = Restarter {
         client: starter.client_of(K::CONTROLLER),
         workloads: workloads.clone(),
+        key: starter.credentials.digest_key.clone(),
     };
     let runner = starter
         .runner(controller)
@@ -133,7 +139,7 @@ impl<K: Workload> Restarter<K> {
         users.iter().map(|it| ObjectName::of(&**it)).collect()
     }
 
-    /// A Secret's digest is salted with its UID, because those who may only read the workload could guess a weak password.
+    /// With the UID, so that equal Secrets do not show as such.
     async fn digest(&self, namespace: &str, used: &str) -> Result<String> {
         let content = match used.split_once('/').unwrap_or_default() {
             ("secret", name) => {
@@ -145,7 +151,9 @@ impl<K: Workload> Restarter<K> {
                 map.map(|it| json!([it.data, it.binary_data]))
             }
         };
-        Ok(content.map(|it| digest_of(&it)).unwrap_or_default())
+        Ok(content
+            .map(|it| digest_of(&json!([self.key, namespace, it])))
+            .unwrap_or_default())
     }
 }
 
@@ -169,8 +177,10 @@ impl<K: Workload> Reconciler for Restarter<K> {
             return Ok(Step::Done);
         };
         let mut digests = Digests::new();
+        let key_id = digest_of(&json!(self.key));
         for used in used_by(&*workload) {
-            digests.insert(used.clone(), self.digest(&key.namespace, &used).await?);
+            let digest = self.digest(&key.namespace, &used).await?;
+            digests.insert(format!("{used}@{}", &key_id[..KEY_ID_DIGITS]), digest);
         }
         Ok(match run.execute(plan(&*workload, digests)).await {
             actions if actions.is_empty() => Step::Done,
@@ -193,10 +203,11 @@ fn plan<K: Workload>(workload: &K, mut digests: Digests) -> Plan {
     for (name, digest) in &mut digests {
         match seen.get(name) {
             Some(old) if digest.is_empty() => digest.clone_from(old),
-            Some(old) if old != digest => changed.push(name.clone()),
+            Some(old) if old != digest => changed.extend(name.split('@').next()),
             _ => {}
         }
     }
+    let changed = changed.join(", ");
     let note = (!digests.is_empty()).then(|| json!(digests).to_string());
     if note.as_deref() == noted {
         return Plan::nothing();
@@ -206,7 +217,6 @@ fn plan<K: Workload>(workload: &K, mut digests: Digests) -> Plan {
         return Plan::of([Action::merge(workload, patch)]);
     }
     // With the generation it is new even after `kubectl rollout undo`.
-    let changed = changed.join(", ");
     patch["spec"]["template"]["metadata"]["annotations"][CHANGED] =
         format!("{changed} at generation {}", meta.generation.unwrap_or(0)).into();
     let message = format!("Replacing the pods, because {changed} changed");
@@ -241,6 +251,16 @@ mod tests {
             _ => noted,
         };
         (actions.len(), note.unwrap_or_default().to_owned())
+    }
+
+    #[test]
+    fn another_key_rolls_nothing() {
+        for noted in [r#"{"a":"1"}"#, r#"{"a@old":"1"}"#] {
+            assert_eq!(
+                check(Some(noted), &[("a@new", "2")]),
+                (1, r#"{"a@new":"2"}"#.into())
+            );
+        }
     }
 
     #[test]

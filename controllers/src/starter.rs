@@ -45,6 +45,8 @@ pub(crate) struct Credentials {
     pub(crate) signing_ca: Option<Arc<Authority>>,
     pub(crate) serving_ca: Option<Arc<Authority>>,
     pub(crate) token_keys: Option<Arc<Keys>>,
+    /// The text of `token_keys`, as a secret that all replicas share and that is not in the store. Empty without them.
+    pub(crate) digest_key: String,
 }
 
 impl Starter {

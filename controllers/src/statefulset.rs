@@ -169,11 +169,11 @@ impl StatefulSets {
         using.map(|set| ObjectName::of(&**set)).collect()
     }
 
-    /// The claims of all existing and desired pods.
+    /// The claims of all existing pods, and of those that the next plan may create.
     fn claims_of(&self, set: &StatefulSet, pods: &[&[Arc<Pod>]]) -> Claims {
-        let wanted = identity::ordinals(set);
         let present = pods.iter().flat_map(|pods| pods.iter());
-        let present = present.filter_map(|pod| identity::ordinal(pod));
+        let present = Vec::from_iter(present.filter_map(|pod| identity::ordinal(pod)));
+        let wanted = identity::ordinals(set).take(present.len() + rollout::creates_max(set));
         let ordinals: BTreeSet<i32> = wanted.chain(present).collect();
         let namespace = set.metadata.namespace();
         ordinals

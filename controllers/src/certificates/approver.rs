@@ -167,9 +167,9 @@ impl Approver {
             .unwrap_or_default();
         let Some(node) = user
             .strip_prefix(signing::NODE_PREFIX)
-            .filter(|it| !it.is_empty())
+            .filter(|it| corten_api::names::dns1123_subdomain(it).is_empty())
         else {
-            return Ok(None);
+            return Ok(Some("the subject has no valid node name".to_owned()));
         };
         let exists = self.client.get_opt::<Node>("", node).await?.is_some();
         let bound_to = spec

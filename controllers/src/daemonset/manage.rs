@@ -166,7 +166,11 @@ fn surplus<'a>(snapshot: &Snapshot<'_>, running: &[&'a Arc<Pod>], work: &mut Pod
 pub(super) fn push_actions(snapshot: &Snapshot<'_>, work: &PodChanges<'_>, plan: &mut Plan) {
     let set = snapshot.set;
     plan.begin_group();
-    for node in work.create.iter().take(BURST) {
+    for node in work
+        .create
+        .iter()
+        .take(crate::pods::burst(BURST, &set.spec))
+    {
         plan.push(Action::create(&pod::new_pod(set, snapshot.hash, node)));
     }
     plan.begin_group();

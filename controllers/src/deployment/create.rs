@@ -57,7 +57,13 @@ pub(super) fn create(deployment: &Deployment, sets: &mut Sets, size: i32, plan: 
         plan.push(count_collision(deployment));
         return;
     }
-    let revision = sets.old.iter().map(Set::revision).max().unwrap_or(0) + 1;
+    let revision = sets
+        .old
+        .iter()
+        .map(Set::revision)
+        .max()
+        .unwrap_or(0)
+        .saturating_add(1);
     let set = new_set(deployment, spec, &name, &hash, (revision, size));
     plan.push(Action::create(&set));
     if size > 0 {

@@ -112,6 +112,7 @@ fn share(deployment: &Deployment, set: &Set, to_add: i32, left: i32) -> i32 {
     let after_total = i64::from(replicas(deployment) + max_surge(deployment));
     let Some(before) = before else { return 0 };
     // Rounded to the nearest, as upstream does.
+    let [size, after_total, before] = [size, after_total, before].map(i128::from);
     let new_size = (2 * size * after_total + before) / (2 * before);
     let share = i32::try_from(new_size - size).unwrap_or(0);
     if to_add > 0 {

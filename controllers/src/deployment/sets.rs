@@ -127,7 +127,7 @@ impl Sets {
 
     /// Pods that all sets together shall have.
     pub(super) fn total(&self) -> i32 {
-        self.all().map(|set| set.size).sum()
+        self.all().map(|set| set.size).fold(0, i32::saturating_add)
     }
 
     pub(super) fn available(&self) -> i32 {
@@ -147,7 +147,7 @@ impl Sets {
     pub(super) fn renumber(&self, deployment: &Deployment, plan: &mut Plan) {
         let Some(new) = &self.new else { return };
         let highest_old = self.old.iter().map(Set::revision).max().unwrap_or(0);
-        let revision = new.revision().max(highest_old + 1);
+        let revision = new.revision().max(highest_old.saturating_add(1));
         let mut patch = serde_json::Map::new();
         if revision != new.revision() {
             patch.insert(REVISION.to_owned(), json!(revision.to_string()));
@@ -306,7 +306,8 @@ fn limits(deployment: &Deployment) -> (i32, i32) {
         // Percentages may round to zero, which would stall the rollout.
         unavailable = 1;
     }
-    (surge, unavailable.min(total))
+    // So that it can be added to the replicas.
+    (surge.min(i32::MAX - total.max(0)), unavailable.min(total))
 }
 
 /// Pods allowed beyond `replicas`.

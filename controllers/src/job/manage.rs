@@ -92,6 +92,7 @@ fn missing(run: &Run<'_>, lacking: usize, plan: &mut Plan) -> Vec<Pod> {
             return Vec::new();
         }
     }
+    let lacking = crate::pods::burst(lacking, &run.spec.template);
     let indexes: Vec<Option<i32>> = match &run.indexes {
         None => vec![None; lacking],
         Some(indexes) => {

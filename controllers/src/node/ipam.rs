@@ -150,9 +150,16 @@ impl NodeIpam {
         }
     }
 
-    /// The subnets of a pod's addresses, unless it has finished.
+    /// The subnets of a pod's addresses, unless it has finished, or is a mirror pod, which any node can make up.
     fn in_use(&self, pod: &Pod) -> Vec<IpNet> {
-        let status = pod.status.iter().filter(|_| !is_terminal(pod));
+        let is_mirror = pod
+            .metadata
+            .annotation(corten_api::rules::keys::MIRROR_POD)
+            .is_some();
+        let status = pod
+            .status
+            .iter()
+            .filter(|_| !is_terminal(pod) && !is_mirror);
         let ips = status.flat_map(|status| status.pod_ips.iter().flatten());
         ips.filter_map(|it| self.subnet_of(it.ip.parse().ok()?))
             .collect()

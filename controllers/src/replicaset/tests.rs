@@ -189,3 +189,17 @@ fn an_old_set_first_leaves_the_nodes_of_its_successor() {
     let plan = controller.plan(&view, "2026-01-01T01:00:00Z".parse().expect("time"));
     assert_eq!(summarize(&plan)[0], "delete pods d/b");
 }
+
+#[test]
+fn a_large_template_is_copied_fewer_times_in_one_plan() {
+    let mut large = json!(set(500));
+    large["spec"]["template"]["metadata"]["annotations"] = json!({"a": "x".repeat(64 << 10)});
+    let large: ReplicaSet = serde_json::from_value(large).expect("replica set");
+    let creates = |set| {
+        summarize(&plan(set, vec![]))
+            .iter()
+            .filter(|it| it.starts_with("create"))
+            .count()
+    };
+    assert_eq!((creates(set(500)), creates(large)), (500, 127));
+}

@@ -16,6 +16,11 @@ use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use super::{Claims, identity, is_rolling, min_ready_seconds, name_of, retention, storage};
 use crate::history::{self, data};
 
+/// Missing pods that one plan deals with, as for a ReplicaSet. Their creation causes the next plan.
+pub(super) fn creates_max(set: &StatefulSet) -> usize {
+    crate::pods::burst(500, &set.spec)
+}
+
 /// A revision's name and pod template.
 pub(super) struct PodRevision {
     pub(super) name: String,
@@ -48,7 +53,7 @@ pub(super) struct Rollout<'a> {
     claims: &'a Claims,
     now: Timestamp,
     ordered: bool,
-    /// One entry for each wanted ordinal.
+    /// The wanted ordinals that have a pod, and the first [`creates_max`] that have none.
     replicas: BTreeMap<i32, Option<&'a Arc<Pod>>>,
     /// Pods beyond the wanted ordinals, highest first.
     condemned: Vec<(i32, &'a Arc<Pod>)>,
@@ -71,18 +76,23 @@ impl<'a> Rollout<'a> {
         claims: &'a Claims,
         now: Timestamp,
     ) -> Self {
-        let mut replicas: BTreeMap<i32, Option<&Arc<Pod>>> = identity::ordinals(set)
-            .map(|ordinal| (ordinal, None))
-            .collect();
+        let (ordinals, mut replicas) = (identity::ordinals(set), BTreeMap::new());
         let mut condemned = Vec::new();
         for pod in pods {
             let Some(ordinal) = identity::ordinal(pod) else {
                 continue; // ignore a pod without a valid ordinal
             };
-            match replicas.get_mut(&ordinal) {
-                Some(slot) => *slot = Some(pod),
-                None => condemned.push((ordinal, pod)),
+            if ordinals.contains(&ordinal) {
+                replicas.insert(ordinal, Some(pod));
+            } else {
+                condemned.push((ordinal, pod));
             }
+        }
+        let missing = ordinals.filter(|ordinal| !replicas.contains_key(ordinal));
+        // Pods below the partition get the current template, which may be the larger one.
+        let count = crate::pods::burst(creates_max(set), &current.template);
+        for ordinal in Vec::from_iter(missing.take(count)) {
+            replicas.insert(ordinal, None);
         }
         condemned.sort_by_key(|(ordinal, _)| std::cmp::Reverse(*ordinal));
         let policy = set.spec.pod_management_policy.as_deref();
@@ -308,7 +318,7 @@ impl<'a> Rollout<'a> {
         let strategy = self.set.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
         let partition = rolling.and_then(|rolling| rolling.partition).unwrap_or(0);
-        let total = i32::try_from(self.replicas.len()).unwrap_or(i32::MAX);
+        let total = i32::try_from(identity::ordinals(self.set).len()).unwrap_or(i32::MAX);
         let allowed = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         // A small percentage may round to zero, which would stall the rollout.
         let allowed = allowed.map_or(1, |allowed| scaled(allowed, total, false).max(1));
@@ -338,7 +348,8 @@ impl<'a> Rollout<'a> {
             .filter_map(|(_, pod)| pod.filter(|pod| self.is_outdated(pod)))
             .partition(|pod| self.is_unavailable(pod));
         let is_down = |pod: &&Option<&Arc<Pod>>| pod.is_none_or(|pod| self.is_unavailable(pod));
-        let down = self.replicas.values().filter(is_down).count();
+        let later = identity::ordinals(self.set).len() - self.replicas.len();
+        let down = self.replicas.values().filter(is_down).count() + later;
 
         available.truncate(allowed.saturating_sub(down));
         broken.append(&mut available);

@@ -303,3 +303,11 @@ fn changes_enqueue_the_sets_they_are_about() {
     free.metadata.name = Some("else-0".to_owned());
     assert_eq!(controller.of_pod(&Change::Added(Arc::new(free))), []);
 }
+
+#[test]
+fn one_plan_creates_a_limited_number_of_pods() {
+    let change = json!({"spec": {"replicas": 2_000, "podManagementPolicy": "Parallel"}});
+    let words = summarize(&plan(set(change), vec![]));
+    assert_eq!(words.len(), 500);
+    assert_eq!(words[499], "create pods d/web-499");
+}
