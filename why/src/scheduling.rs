@@ -206,6 +206,10 @@ fn explain(case: &Case<'_>, node: &str, reason: &Reason, details: &Details<'_>) 
             )
         }
         Reason::Spread | Reason::SpreadLabel => spread(case, *reason == Reason::SpreadLabel),
+        Reason::TooManyTerms => cause(
+            "Unschedulable",
+            "it has too many affinity terms and spread constraints".into(),
+        ),
         Reason::Volumes(conflict) => volumes(case, node, conflict),
         Reason::Devices(conflict) => device_claim(case).unwrap_or_else(|| {
             cause(

@@ -93,6 +93,7 @@ impl HardSpread {
 /// The inter-pod, volume and device constraints on one pod.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
+    has_too_many_terms: bool,
     affinity: Option<Affinity>,
     /// The pod's own anti-affinity terms; domains with matching pods are excluded.
     avoid: Vec<(Term, Domains)>,
@@ -107,6 +108,7 @@ impl Context {
     /// Computes the state for `pod`.
     pub fn build(cluster: &mut Cluster, pod: &PodInfo) -> Self {
         Self {
+            has_too_many_terms: pod.has_too_many_terms,
             affinity: affinity(cluster, pod),
             avoid: pod
                 .anti_affinity
@@ -134,7 +136,8 @@ impl Context {
 
     /// Whether there are no such constraints.
     pub fn is_empty(&self) -> bool {
-        self.affinity.is_none()
+        !self.has_too_many_terms
+            && self.affinity.is_none()
             && self.avoid.is_empty()
             && self.avoided.is_empty()
             && self.spread.is_empty()
@@ -144,6 +147,9 @@ impl Context {
 
     /// Why the pod cannot go to a node, if so.
     pub fn check(&self, slot: usize) -> Option<Reason> {
+        if self.has_too_many_terms {
+            return Some(Reason::TooManyTerms);
+        }
         if let Some(conflict) = self.volumes.as_ref().and_then(|it| it.check(slot)) {
             return Some(Reason::Volumes(conflict));
         }

@@ -43,6 +43,7 @@ pub enum Reason {
     ExistingAntiAffinity,
     Spread,
     SpreadLabel,
+    TooManyTerms,
     Volumes(Conflict),
     Devices(DeviceConflict),
 }
@@ -82,6 +83,10 @@ impl Reason {
                 "node(s) didn't satisfy existing pods anti-affinity rules".to_owned()
             }
             Self::Spread => "node(s) didn't match pod topology spread constraints".to_owned(),
+            Self::TooManyTerms => format!(
+                "node(s) were not tried for a pod with over {} affinity terms and spread constraints",
+                super::pod::TERMS_MAX
+            ),
             Self::SpreadLabel => {
                 "node(s) didn't match pod topology spread constraints (missing required label)"
                     .to_owned()
@@ -127,6 +132,7 @@ impl Reason {
             Self::AntiAffinity => "pod anti-affinity".to_owned(),
             Self::ExistingAntiAffinity => "anti-affinity of pods there".to_owned(),
             Self::Spread => "spread constraint".to_owned(),
+            Self::TooManyTerms => "too many terms".to_owned(),
             Self::SpreadLabel => "lacks the spread constraint's label".to_owned(),
         }
     }
@@ -138,6 +144,7 @@ impl Reason {
             | Self::AntiAffinity
             | Self::ExistingAntiAffinity
             | Self::Spread
+            | Self::TooManyTerms
             | Self::SpreadLabel => 0,
             Self::Devices(_) | Self::Volumes(_) => 1,
             Self::TooManyPods => 1_000,
@@ -160,6 +167,7 @@ impl Reason {
             self,
             Self::Affinity
                 | Self::SpreadLabel
+                | Self::TooManyTerms
                 | Self::Volumes(Conflict::Affinity)
                 | Self::Devices(DeviceConflict::AllocatedElsewhere)
         )
@@ -181,6 +189,7 @@ impl Reason {
             | Self::Taint { .. }
             | Self::Affinity
             | Self::Devices(_)
+            | Self::TooManyTerms
             | Self::SpreadLabel => false,
         }
     }
@@ -200,6 +209,7 @@ impl Reason {
             | Self::ExistingAntiAffinity
             | Self::Spread
             | Self::SpreadLabel => waits::PODS | waits::NODE,
+            Self::TooManyTerms => waits::NODE,
         }
     }
 }

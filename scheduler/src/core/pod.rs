@@ -22,6 +22,9 @@ use k8s_openapi::api::core::v1::{
 use super::resources::{Resources, pod_requests, pod_score_requests};
 use super::volumes::PodClaim;
 
+/// The inter-pod terms and spread constraints of one pod. The work grows with their square, and one task schedules all pods.
+pub const TERMS_MAX: usize = 128;
+
 /// The constraints of a pod that depend only on a node's labels, taints and declared features.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StaticSpec {
@@ -170,6 +173,8 @@ pub struct PodInfo {
     /// The pods that default spreading counts if a Service selects this pod. Otherwise it counts the controller's pods.
     pub default_siblings: Option<Siblings>,
     pub gated: bool,
+    /// It had more than [`TERMS_MAX`] terms and spread constraints. They are dropped, and it fits no node.
+    pub has_too_many_terms: bool,
     /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
 }
@@ -236,6 +241,7 @@ impl PodInfo {
             spread_hard: spreads(spec, &namespace, "DoNotSchedule"),
             spread_soft: spreads(spec, &namespace, "ScheduleAnyway"),
             default_siblings: None,
+            has_too_many_terms: false,
             gated: spec
                 .scheduling_gates
                 .as_ref()
@@ -246,6 +252,17 @@ impl PodInfo {
             namespace,
             labels,
         }
+        .within_limit()
+    }
+
+    fn within_limit(mut self) -> Self {
+        let terms = self.affinity.len() + self.anti_affinity.len() + self.preferred.len();
+        if terms + self.spread_hard.len() + self.spread_soft.len() > TERMS_MAX {
+            (self.affinity, self.anti_affinity, self.preferred) = Default::default();
+            (self.spread_hard, self.spread_soft) = Default::default();
+            self.has_too_many_terms = true;
+        }
+        self
     }
 
     /// `namespace/name`.

@@ -280,3 +280,19 @@ scenarios!(
     gangs_start_whole_or_not_at_all,
     gangs_preempt_and_are_preempted_as_one
 );
+
+#[test]
+fn a_pod_with_too_many_terms_fits_no_node() {
+    let term = json!({"topologyKey": "zone", "labelSelector": {}});
+    for (count, outcome) in [
+        (128, "n1"),
+        (
+            129,
+            "none: 0/1 nodes are available: 1 node(s) were not tried",
+        ),
+    ] {
+        let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": vec![&term; count]});
+        let spec = json!({"affinity": {"podAntiAffinity": terms}});
+        run(&format!("node n1\npod p spec={spec}\nplace p -> {outcome}"));
+    }
+}

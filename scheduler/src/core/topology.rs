@@ -9,6 +9,9 @@ use super::node::NodeInfo;
 /// The node is in no domain of the key.
 pub const NONE: u32 = u32::MAX;
 
+/// Clusters have a few keys, but pods can name any. Beyond this all are computed again.
+const KEYS_LIMIT: usize = 256;
+
 /// One topology key.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
@@ -61,9 +64,12 @@ pub struct Topologies {
 }
 
 impl Topologies {
-    /// The topology of a key, computed at its first use.
+    /// The topology of a key, computed at its first use. Its ids may differ from those of an earlier call.
     pub fn of(&mut self, key: &str, nodes: &[NodeInfo]) -> &Topology {
         if !self.keys.contains_key(key) {
+            if self.keys.len() >= KEYS_LIMIT {
+                self.keys.clear();
+            }
             let mut topology = Topology::default();
             for (slot, node) in nodes.iter().enumerate() {
                 topology.set(
@@ -84,5 +90,22 @@ impl Topologies {
                 node.spec.as_ref().and_then(|spec| spec.labels.get(key)),
             );
         }
+        // Values that no node has any more are forgotten by computing the key again.
+        self.keys
+            .retain(|_, it| it.domains() <= 2 * it.ids.len() + 16);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_that_are_kept_have_a_limit() {
+        let mut topologies = Topologies::default();
+        for key in 0..=KEYS_LIMIT {
+            topologies.of(&key.to_string(), &[]);
+        }
+        assert!(topologies.keys.len() <= KEYS_LIMIT);
     }
 }

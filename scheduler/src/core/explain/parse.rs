@@ -6,7 +6,7 @@ use corten_api::rules::quantity::base_units;
 use super::{Conflict, DETAILS_LEAD, DeviceConflict, Reason};
 
 /// The reasons whose text has no variable part.
-const PLAIN: [Reason; 18] = [
+const PLAIN: [Reason; 19] = [
     Reason::TooManyPods,
     Reason::Ports,
     Reason::NodeAffinity,
@@ -17,6 +17,7 @@ const PLAIN: [Reason; 18] = [
     Reason::ExistingAntiAffinity,
     Reason::Spread,
     Reason::SpreadLabel,
+    Reason::TooManyTerms,
     Reason::Volumes(Conflict::Affinity),
     Reason::Volumes(Conflict::NoVolume),
     Reason::Volumes(Conflict::NoSpace(None)),
