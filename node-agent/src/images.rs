@@ -77,7 +77,8 @@ pub struct Images {
     slots: tokio::sync::Semaphore,
     /// One pull per reference: later callers wait for the first and then find the image.
     flights: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// Held for reading while images are looked up or pulled, for writing while they are collected.
+    /// Held for reading while an image is looked up or preloaded, for writing while images are collected. A registry
+    /// decides how long a pull takes, so a pull has a lease of the store instead.
     gate: tokio::sync::RwLock<()>,
     /// When images were last asked for, by config id; since this process began.
     last_used: Mutex<HashMap<String, Instant>>,
@@ -211,6 +212,7 @@ impl Images {
         let began = Instant::now();
         let record = Box::pin(self.pull(request, &reference)).await?;
         drop(slot);
+        self.record_pulled(&record.id).await?;
         drop(guard);
         let pulled = PullOutcome {
             took: began.elapsed(),
@@ -223,6 +225,17 @@ impl Images {
         })
     }
 
+    /// Fails if garbage collection chose the image before this use was recorded.
+    async fn record_pulled(&self, id: &str) -> Result<(), ImageError> {
+        let _gate = self.gate.read().await;
+        if self.store.find(id).is_none() {
+            let cause = format!("image {id} was removed during its pull; try again");
+            return Err(ImageError::Store { cause });
+        }
+        self.record_use(id);
+        Ok(())
+    }
+
     /// The image, if it is present and the pod may use it. To a pod that may not, it looks absent.
     async fn usable(
         &self,
@@ -230,6 +243,7 @@ impl Images {
         name: &str,
         repository: Option<String>,
     ) -> Result<Option<ImageRecord>, ImageError> {
+        let _gate = self.gate.read().await;
         let Some(Entry { record, access }) = self.present(name).await? else {
             return Ok(None);
         };
@@ -247,6 +261,7 @@ impl Images {
                 tracing::warn!(%error, name, "cannot record a pod's access to an image");
             }
         }
+        self.record_use(&record.id);
         Ok(Some(record))
     }
 
@@ -291,10 +306,7 @@ impl ImageService for Images {
         request: &ImageRequest,
         progress: Option<mpsc::Sender<PullProgress>>,
     ) -> Result<EnsuredImage, ImageError> {
-        let _gate = self.gate.read().await;
-        let ensured = self.ensure(request, progress).await?;
-        self.record_use(&ensured.record.id);
-        Ok(ensured)
+        self.ensure(request, progress).await
     }
 
     async fn find(&self, reference: &str) -> Result<Option<ImageRecord>, ImageError> {

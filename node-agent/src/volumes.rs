@@ -17,7 +17,7 @@ mod empty_dir;
 pub(crate) mod host_path;
 mod tokens;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nix::mount::{MsFlags, mount};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use crate::container::spec::containers;
@@ -61,6 +62,9 @@ pub struct Volumes {
     tokens: Tokens,
     storage: Option<Arc<Storage>>,
     certificates: Option<Certificates>,
+    /// The bytes of each API-backed volume, by pod uid and name. One that cannot be refreshed keeps its files, so it
+    /// still counts.
+    sizes: Mutex<HashMap<String, HashMap<String, usize>>>,
 }
 
 impl Volumes {
@@ -71,6 +75,7 @@ impl Volumes {
             tokens: Tokens::default(),
             storage: None,
             certificates: None,
+            sizes: Mutex::default(),
         }
     }
 
@@ -127,7 +132,7 @@ impl Volumes {
             })?),
         };
         if let Some(payload) = payload {
-            self.write(&dir, &request.pod, &payload).await?;
+            self.write(request, volume, payload).await?;
         }
         Ok(PreparedVolume {
             host_path: dir,
@@ -145,6 +150,7 @@ impl Volumes {
     ) -> Result<Option<Payload>, SetupError> {
         content::Reader {
             is_refresh,
+            bytes_elsewhere: self.bytes_elsewhere(request, volume),
             source: &*self.source,
             tokens: &self.tokens,
             certificates: self.certificates.as_ref(),
@@ -154,8 +160,26 @@ impl Volumes {
         .await
     }
 
-    async fn write(&self, dir: &Path, pod: &Pod, payload: &Payload) -> Result<(), SetupError> {
-        let (dir, payload, group) = (dir.to_owned(), payload.clone(), fs_group(pod));
+    fn bytes_elsewhere(&self, request: &VolumeRequest, volume: &Volume) -> usize {
+        let sizes = self.sizes.lock();
+        let of_pod = sizes.get(&request.pod_ref.uid).into_iter().flatten();
+        of_pod
+            .filter(|(name, _)| **name != volume.name)
+            .map(|(_, bytes)| bytes)
+            .sum()
+    }
+
+    async fn write(
+        &self,
+        request: &VolumeRequest,
+        volume: &Volume,
+        payload: Payload,
+    ) -> Result<(), SetupError> {
+        let (dir, group) = (
+            directory_of(&request.pod_dir, volume),
+            fs_group(&request.pod),
+        );
+        let bytes = payload.bytes;
         let work = corten_base::tasks::blocking(move || {
             if payload.sensitive {
                 ensure_mounted(&dir, "tmpfs", None, Access::CONTENT)?
@@ -167,7 +191,11 @@ impl Volumes {
                 dir.display()
             )))
         });
-        work.await?
+        work.await??;
+        let mut sizes = self.sizes.lock();
+        let of_pod = sizes.entry(request.pod_ref.uid.clone()).or_default();
+        of_pod.insert(volume.name.clone(), bytes);
+        Ok(())
     }
 }
 
@@ -206,14 +234,7 @@ impl VolumeService for Volumes {
         for volume in volumes(&request.pod) {
             let refreshed = async {
                 match self.content(request, volume, true).await? {
-                    Some(payload) => {
-                        self.write(
-                            &directory_of(&request.pod_dir, volume),
-                            &request.pod,
-                            &payload,
-                        )
-                        .await
-                    }
+                    Some(payload) => self.write(request, volume, payload).await,
                     None => Ok(()),
                 }
             };
@@ -253,6 +274,7 @@ impl VolumeService for Volumes {
 
     async fn teardown(&self, pod: &PodRef, pod_dir: &Path) -> Result<(), VolumeError> {
         self.tokens.forget(&pod.uid);
+        self.sizes.lock().remove(&pod.uid);
         if let Some(certificates) = &self.certificates {
             certificates.remove_pod(&pod.uid);
         }

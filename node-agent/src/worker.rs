@@ -26,6 +26,7 @@ use corten_base::tasks::{self, TaskKind};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::devices::PodHealth;
 use crate::pod::{Action, Event, PodMachine, Termination};
@@ -117,6 +118,10 @@ pub(crate) struct Shared {
     progress: Arc<Progress>,
     pub(crate) sender: mpsc::Sender<Event>,
     pub(crate) volumes: Mutex<BTreeMap<String, PreparedVolume>>,
+    /// One container at a time, so that a pod takes only one thread of the blocking pool for that.
+    configuring: tokio::sync::Semaphore,
+    /// Cancelled once the pod begins to stop.
+    stopping: CancellationToken,
     /// When and why an image volume last failed.
     image_volume_failure: Mutex<Option<(std::time::Instant, crate::traits::VolumeError)>>,
 }
@@ -182,6 +187,8 @@ fn spawn(
         first: pod.clone(),
         progress: Arc::clone(&handle.progress),
         volumes: Mutex::default(),
+        configuring: tokio::sync::Semaphore::new(1),
+        stopping: CancellationToken::new(),
         image_volume_failure: Mutex::default(),
     });
     let first = match refusal {
@@ -240,6 +247,9 @@ impl Worker {
             self.checkpoint(now);
             self.show(now);
             self.perform(actions);
+            if self.machine.stop.is_some() {
+                self.shared.stopping.cancel();
+            }
             let (progress, machine) = (&self.shared.progress, &self.machine);
             progress.is_reported.store(
                 self.publisher.is_settled()

@@ -51,9 +51,25 @@ struct Candidate {
 impl Evictor {
     /// Runs until `shutdown`.
     pub(crate) async fn run(self, shutdown: Shutdown) {
+        tokio::select! {
+            biased;
+            // The loops never end. They are apart, so that a long walk of files does not delay eviction for memory.
+            () = shutdown.wait() => {}
+            () = self.monitor_pressure() => {}
+            () = self.monitor_storage_limits() => {}
+        }
+    }
+
+    async fn monitor_storage_limits(&self) {
+        loop {
+            let took = self.enforce_storage_limits().await;
+            tokio::time::sleep(ROUND.max(took * DISK_SHARE)).await;
+        }
+    }
+
+    async fn monitor_pressure(&self) {
         let mut gauge = Gauge::default();
         let mut leaving: Option<WorkerHandle> = None;
-        let mut measure_at = Instant::now();
         let mut enforced = None;
         loop {
             self.enforce_allocatable(&mut enforced);
@@ -66,10 +82,6 @@ impl Evictor {
                 *known = shown;
                 changed
             });
-            if Instant::now() >= measure_at {
-                let took = self.enforce_storage_limits().await;
-                measure_at = Instant::now() + took * DISK_SHARE;
-            }
             // Evict one pod at a time: wait until the previous one has stopped.
             if leaving.as_ref().is_some_and(is_quiet) {
                 leaving = None;
@@ -79,11 +91,7 @@ impl Evictor {
             {
                 leaving = self.reclaim(resource).await;
             }
-            tokio::select! {
-                biased;
-                () = shutdown.wait() => return,
-                () = tokio::time::sleep(ROUND) => {}
-            }
+            tokio::time::sleep(ROUND).await;
         }
     }
 

@@ -17,8 +17,13 @@ use rustix::io::Errno;
 pub const OPAQUE: &str = "trusted.overlay.opaque";
 /// Symbolic links in one path, as in containerd.
 const LINKS_MAX: usize = 255;
+/// Linux's limit for one path, and the components of one with its links: each takes a system call for each layer.
+const PATH_BYTES_MAX: usize = 4096;
+const WALK_STEPS_MAX: usize = 4096;
 /// The most that is read of `/etc/passwd` and the like.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
+/// The memory for the paths that one copy or walk keeps. A hundred thousand directories of usual depth fit.
+const COPY_BYTES_MAX: usize = 64 << 20;
 
 /// Layer directories, lowest first.
 #[derive(Clone, Copy)]
@@ -27,6 +32,10 @@ pub struct RootFs<'a>(pub &'a [PathBuf]);
 /// One name of the merged tree: a file, or the directories that are merged, topmost first. Empty if it is absent.
 #[derive(Default)]
 struct Node(Vec<(PathBuf, Metadata)>);
+
+/// The bytes of memory that a copy may still take.
+#[derive(Clone, Copy)]
+struct Budget(usize);
 
 impl RootFs<'_> {
     /// The path relative to the root, without symbolic links and `..`. It need not exist.
@@ -61,36 +70,46 @@ impl RootFs<'_> {
 
     /// Copies a tree to the new path `to`, with all metadata and hard links. An absent one becomes an empty directory.
     pub fn copy(self, path: &Path, to: &Path) -> io::Result<()> {
+        self.copy_within(path, to, Budget(COPY_BYTES_MAX))
+    }
+
+    fn copy_within(self, path: &Path, to: &Path, mut budget: Budget) -> io::Result<()> {
         let (_, top) = self.walk(path)?;
         match top.file() {
             None => return make_directory(to),
             Some((_, metadata)) if !metadata.is_dir() => return Err(Errno::NOTDIR.into()),
-            Some(_) => {}
+            Some(_) => fs::create_dir(to)?,
         }
-        let (mut pending, mut copied, mut inodes) =
-            (vec![(top, to.to_owned())], Vec::new(), HashMap::new());
-        while let Some((node, to)) = pending.pop() {
-            let Some((from, metadata)) = node.file() else {
-                continue;
-            };
-            if metadata.is_dir() {
-                fs::create_dir(&to)?;
-                for name in node.names()? {
-                    pending.push((node.child(&name)?, to.join(name)));
+        let mut pending = vec![(top, to.to_owned())];
+        // The first copy of each file that has several names, by inode.
+        let mut linked: HashMap<u64, PathBuf> = HashMap::new();
+        while let Some((directory, copy)) = pending.pop() {
+            for name in directory.names(budget)? {
+                let (node, to) = (directory.child(&name)?, copy.join(name));
+                let Some((from, metadata)) = node.file() else {
+                    continue;
+                };
+                if metadata.is_dir() {
+                    budget.spend(node.bytes() + to.capacity())?;
+                    fs::create_dir(&to)?;
+                    pending.push((node, to));
+                } else if let Some(first) = linked.get(&metadata.ino()) {
+                    fs::hard_link(first, &to)?;
+                } else {
+                    copy_content(from, metadata, &to)?;
+                    copy_metadata(from, metadata, &to)?;
+                    if metadata.nlink() > 1 {
+                        budget.spend(size_of::<(u64, PathBuf)>() + to.capacity())?;
+                        linked.insert(metadata.ino(), to);
+                    }
                 }
-            } else if let Some(first) = inodes.insert(metadata.ino(), to.clone()) {
-                fs::hard_link(first, &to)?;
-            } else {
-                copy_content(from, metadata, &to)?;
             }
-            copied.push((from.clone(), metadata.clone(), to));
+            // This comes last, because a new entry changes its directory's time and inherits its default ACL.
+            if let Some((from, metadata)) = directory.file() {
+                copy_metadata(from, metadata, &copy)?;
+            }
         }
-        // This comes last, because a new entry changes its directory's time.
-        copied.iter().try_for_each(|(from, metadata, to)| {
-            copy_access(metadata, to)?;
-            copy_xattrs(from, to)?;
-            copy_time(metadata, to)
-        })
+        Ok(())
     }
 
     fn walk(self, path: &Path) -> io::Result<(PathBuf, Node)> {
@@ -99,11 +118,16 @@ impl RootFs<'_> {
             .iter()
             .rev()
             .map(|it| Ok((it.clone(), it.metadata()?)));
+        if path.as_os_str().len() > PATH_BYTES_MAX {
+            return Err(Errno::NAMETOOLONG.into());
+        }
+        let (mut budget, mut steps) = (Budget(COPY_BYTES_MAX), 0..WALK_STEPS_MAX);
         let mut nodes = vec![Node(roots.collect::<io::Result<_>>()?)];
         let reversed =
             |path: &Path| -> Vec<PathBuf> { path.iter().rev().map(PathBuf::from).collect() };
         let (mut resolved, mut rest, mut links) = (PathBuf::new(), reversed(path), 0);
         while let Some(part) = rest.pop() {
+            steps.next().ok_or(Errno::NAMETOOLONG)?;
             match part.components().next() {
                 Some(Component::RootDir) => {
                     nodes.truncate(1);
@@ -119,6 +143,7 @@ impl RootFs<'_> {
                             rest.extend(reversed(&link.read_link()?));
                         }
                         None => {
+                            budget.spend(node.bytes())?;
                             nodes.push(node);
                             resolved.push(name);
                         }
@@ -160,16 +185,38 @@ impl Node {
         Ok(Self(found))
     }
 
-    /// The names in a directory, those of whiteouts included.
-    fn names(&self) -> io::Result<BTreeSet<OsString>> {
+    /// The names in a directory, those of whiteouts included. They must fit `budget`, but are not kept for long.
+    fn names(&self, mut budget: Budget) -> io::Result<BTreeSet<OsString>> {
         let mut names = BTreeSet::new();
         for (directory, _) in &self.0 {
             for entry in directory.read_dir()? {
-                names.insert(entry?.file_name());
+                let name = entry?.file_name();
+                budget.spend(size_of::<OsString>() + name.len())?;
+                names.insert(name);
             }
         }
         Ok(names)
     }
+
+    /// The memory that it takes.
+    fn bytes(&self) -> usize {
+        let paths: usize = self.0.iter().map(|(path, _)| path.capacity()).sum();
+        paths + self.0.len() * size_of::<(PathBuf, Metadata)>()
+    }
+}
+
+impl Budget {
+    fn spend(&mut self, bytes: usize) -> io::Result<()> {
+        let left = self.0.checked_sub(bytes);
+        self.0 = left.ok_or_else(|| io::Error::other("it has too many files"))?;
+        Ok(())
+    }
+}
+
+fn copy_metadata(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
+    copy_access(metadata, to)?;
+    copy_xattrs(from, to)?;
+    copy_time(metadata, to)
 }
 
 fn copy_content(from: &Path, metadata: &Metadata, to: &Path) -> io::Result<()> {
@@ -273,5 +320,43 @@ mod tests {
         fs::remove_file(&file).unwrap();
         symlink("/proc/version", &file).unwrap();
         assert_eq!(read(), "");
+    }
+
+    #[test]
+    fn a_path_has_a_limited_number_of_components_also_through_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let layers = [dir.path().to_owned()];
+        symlink("a/../".repeat(500), dir.path().join("link")).unwrap();
+        for (path, is_resolved) in [
+            ("link/".repeat(4), true),
+            ("link/".repeat(5), false),
+            ("a/".repeat(2049), false),
+        ] {
+            assert_eq!(RootFs(&layers).resolve(path.as_ref()).is_ok(), is_resolved);
+        }
+    }
+
+    #[test]
+    fn a_copy_keeps_only_directories_and_hard_links_and_those_within_a_budget() {
+        let dir = tempfile::tempdir().unwrap();
+        let layers = [dir.path().join("layer")];
+        let paths = |kind: &str| {
+            let parent = layers[0].join(kind);
+            fs::create_dir_all(&parent).unwrap();
+            ["a", "b", "c", "d"].map(|name| parent.join(name))
+        };
+        for (file, link) in paths("linked").iter().zip(paths("links")) {
+            fs::write(file, "").unwrap();
+            fs::hard_link(file, link).unwrap();
+        }
+        for (file, directory) in paths("plain").iter().zip(paths("directories")) {
+            fs::write(file, "").unwrap();
+            fs::create_dir(directory).unwrap();
+        }
+        let names = Budget(4 * (size_of::<OsString>() + 1));
+        for (kind, fits) in [("plain", true), ("linked", false), ("directories", false)] {
+            let copied = RootFs(&layers).copy_within(kind.as_ref(), &dir.path().join(kind), names);
+            assert_eq!(copied.is_ok(), fits, "{kind}: {copied:?}");
+        }
     }
 }

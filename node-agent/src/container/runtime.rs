@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 
 use super::sandbox::Sandbox;
 use super::sandbox::owned::Owner;
+use super::spec::devices::images_are_nodev;
 use super::spec::sysctls::Setting;
 use crate::cgroup::{Cgroups, ContainerStats};
 use crate::supervisor::record::{
@@ -186,6 +187,11 @@ impl OciRuntime {
             runtime: runtime.clone(),
             runtime_root: self.settings.root.clone(),
             layers: request.layers.clone(),
+            root_nodev: Option::zip(
+                request.config.process().as_ref(),
+                request.config.linux().as_ref(),
+            )
+            .is_some_and(|(process, linux)| images_are_nodev(process, linux)),
             tty: request.tty,
             stdin: request.stdin,
             stdin_once: request.stdin_once,
@@ -407,7 +413,10 @@ impl ContainerRuntime for OciRuntime {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        match crate::tree::remove(&container.dir.0) {
+        // The container decides how many files its writable layer has.
+        let dir = container.dir.0.clone();
+        let removed = corten_base::tasks::blocking(move || crate::tree::remove(&dir)).await;
+        match removed.unwrap_or_else(|panic| Err(panic.into())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RuntimeError::Io {
                 what: "removing the container directory",
                 source: error,

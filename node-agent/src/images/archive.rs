@@ -16,7 +16,7 @@ use super::manifest::{
 use super::names;
 use super::stack::{Content, Layer, Stack};
 use super::store::Store;
-use super::unpack::{self, Position};
+use super::unpack::{self, NameBudget, Position};
 use crate::container::rootfs::RootFs;
 use crate::traits::{ImageError, ImageRecord};
 
@@ -71,7 +71,13 @@ pub(super) fn import(store: &Arc<Store>, path: &Path) -> Result<Vec<ImageRecord>
         path: path.to_owned(),
         source,
     })?;
-    unpack::extract(&mut stream, &scratch, Position::Lowest).map_err(content)?;
+    unpack::extract(
+        &mut stream,
+        &scratch,
+        Position::Lowest,
+        &NameBudget::default(),
+    )
+    .map_err(content)?;
     let root = [scratch.to_path_buf()];
     let archive = Archive(RootFs(&root));
     // Current Docker writes both, and only the index has digests.
@@ -187,7 +193,7 @@ impl Archive<'_> {
                     .map(|digest| names::with_digest(&reference, digest)),
             );
         }
-        let mut stack = Stack::new(Arc::clone(store));
+        let (mut stack, budget) = (Stack::new(Arc::clone(store)), NameBudget::default());
         for (layer, blob) in Layer::all(&image.configuration.diff_ids)
             .iter()
             .zip(&image.blobs)
@@ -198,7 +204,8 @@ impl Archive<'_> {
                 Some(stored) => stored,
                 None => {
                     let scratch = store.scratch();
-                    let unpacked = unpack::unpack(file, &scratch, &layer.diff_id, layer.position);
+                    let unpacked =
+                        unpack::unpack(file, &scratch, &layer.diff_id, layer.position, &budget);
                     Content::New(
                         scratch,
                         unpacked.map_err(|error| content(format!("{blob}: {error}")))?,

@@ -113,8 +113,8 @@ impl Collector {
 }
 
 impl Images {
-    /// Removes unused images while the disk is too full, and returns them. Blocking. Does nothing during a pull or
-    /// lookup, whose layers must stay on disk.
+    /// Removes unused images while the disk is too full, and returns them. Blocking. Does nothing during a lookup,
+    /// whose image must stay on disk. The store keeps what running pulls have leased.
     pub(super) fn collect(
         &self,
         thresholds: Thresholds,

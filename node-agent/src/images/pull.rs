@@ -20,8 +20,8 @@ use super::names;
 use super::registry::hosts::Host;
 use super::registry::{Endpoint, Failures, RegistryError, download};
 use super::stack::{Content, Layer, Stack};
-use super::store::Store;
-use super::unpack::{UnpackError, unpack};
+use super::store::{Lease, Store};
+use super::unpack::{NameBudget, UnpackError, unpack};
 use crate::traits::{ImageError, ImageRecord};
 
 /// Concurrent downloads of one image, as in containerd.
@@ -52,7 +52,12 @@ struct Pull<'a> {
     reference: &'a Reference,
     endpoints: Vec<Endpoint>,
     downloads: Semaphore,
+    budget: NameBudget,
 }
+
+/// A layer on its way from one blocking task to the next. If the pull ends first, its files are deleted on the blocking
+/// pool.
+struct Waiting(Option<Content>);
 
 /// What a reference stands for.
 enum Resolved {
@@ -77,6 +82,7 @@ pub(super) async fn pull(
             reference,
             endpoints: endpoints.collect(),
             downloads: Semaphore::new(CONCURRENT_LAYERS_MAX),
+            budget: NameBudget::default(),
         };
         let credential = login.and_then(|it| it.credential);
         match pull
@@ -123,10 +129,23 @@ impl PullError {
     }
 }
 
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        if let Some(Content::New(scratch, _)) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn_blocking(move || drop(scratch));
+        }
+    }
+}
+
 impl Pull<'_> {
     async fn run(mut self, grant: Grant) -> Result<ImageRecord, PullError> {
-        let (digest, mut record) = match self.resolve().await? {
-            Resolved::Stored(digest, record) => (digest, *record),
+        let (digest, (mut record, _lease)) = match self.resolve().await? {
+            Resolved::Stored(digest, record) => {
+                let lease = self.store.lease(record.layers.iter().cloned());
+                (digest, (*record, lease))
+            }
             Resolved::New(digest, document) => (digest, self.image(document).await?),
         };
         record.image_id = names::with_digest(self.reference, &digest);
@@ -198,20 +217,33 @@ impl Pull<'_> {
         }
     }
 
-    /// The image without its names.
-    async fn image(&self, document: Document) -> Result<ImageRecord, PullError> {
+    /// The image without its names, and the lease that keeps its layers until it is stored.
+    async fn image(&self, document: Document) -> Result<(ImageRecord, Lease), PullError> {
         let manifest = self.manifest(document).await?;
         let text = self.document("blobs", &manifest.config.digest).await?;
         let (configuration, blobs) = manifest.with_configuration(&text)?;
-        Ok(ImageRecord {
+        let layers = Layer::all(&configuration.diff_ids);
+        let lease = self.lease(&layers, &blobs);
+        let record = ImageRecord {
             id: manifest.config.digest.to_string(),
             size_bytes: blobs.iter().fold(0, |sum, it| it.size.saturating_add(sum)),
-            layers: self
-                .layers(Layer::all(&configuration.diff_ids), &blobs)
-                .await?,
+            layers: self.layers(layers, &blobs, Arc::clone(&lease)).await?,
             config: configuration.run,
             ..ImageRecord::default()
-        })
+        };
+        Ok((record, lease))
+    }
+
+    fn lease(&self, layers: &[Layer], blobs: &[Descriptor]) -> Lease {
+        let layers = layers.iter().flat_map(|it| it.paths(self.store));
+        let downloads = blobs.iter().map(|it| self.download_path(it));
+        self.store.lease(layers.chain(downloads))
+    }
+
+    /// The repository is in the name, so that no other one can spoil the download.
+    fn download_path(&self, blob: &Descriptor) -> PathBuf {
+        self.store
+            .download_path(Digest::of(names::with_digest(self.reference, &blob.digest)).hex())
     }
 
     async fn manifest(&self, mut document: Document) -> Result<Box<Manifest>, PullError> {
@@ -244,15 +276,19 @@ impl Pull<'_> {
         &self,
         layers: Vec<Layer>,
         blobs: &[Descriptor],
+        lease: Lease,
     ) -> Result<Vec<PathBuf>, PullError> {
         let mut contents: futures::stream::FuturesOrdered<_> = layers
             .iter()
             .zip(blobs)
             .map(|(layer, blob)| self.layer(layer, blob))
             .collect();
-        let (sender, arrived) = std::sync::mpsc::sync_channel(layers.len());
+        let (sender, arrived) = std::sync::mpsc::sync_channel::<Waiting>(layers.len());
         let (mut stack, order) = (Stack::new(Arc::clone(self.store)), layers.clone());
         let stacked = spawn_blocking(move || {
+            // This task outlives a cancelled pull, and reads the layers below the one that it adds.
+            let _lease = lease;
+            let arrived = arrived.into_iter().filter_map(|mut it| it.0.take());
             let mut committed = Instant::now();
             for (layer, content) in order.iter().zip(arrived) {
                 stack.push(layer, content)?;
@@ -276,10 +312,10 @@ impl Pull<'_> {
         fetched.map(|()| directories)
     }
 
-    async fn layer(&self, layer: &Layer, blob: &Descriptor) -> Result<Content, PullError> {
+    async fn layer(&self, layer: &Layer, blob: &Descriptor) -> Result<Waiting, PullError> {
         let _slot = self.downloads.acquire().await;
         if let Some(stored) = layer.find(self.store) {
-            return Ok(stored);
+            return Ok(Waiting(Some(stored)));
         }
         let mut sources: Vec<_> = self
             .endpoints
@@ -291,10 +327,7 @@ impl Pull<'_> {
                 .iter()
                 .filter_map(|url| self.endpoints.first().zip(Url::parse(url).ok())),
         );
-        // The repository is in the name, so that no other one can spoil the download.
-        let partial = self
-            .store
-            .download_path(Digest::of(names::with_digest(self.reference, &blob.digest)).hex());
+        let partial = self.download_path(blob);
         let mut failures = Failures::default();
         for (endpoint, url) in sources {
             for is_first in [true, false] {
@@ -302,8 +335,9 @@ impl Pull<'_> {
                 let is_resumed = download.is_resumed();
                 let (store, own, digest) =
                     (Arc::clone(self.store), layer.clone(), blob.digest.clone());
+                let budget = self.budget.share();
                 let unpacking =
-                    spawn_blocking(move || unpack_verified(&store, &own, reader, &digest));
+                    spawn_blocking(move || unpack_verified(&store, &own, reader, &digest, &budget));
                 match (download.run(endpoint, &url).await, unpacking.await?) {
                     (_, Some(unpacked)) => {
                         return unpacked
@@ -329,14 +363,15 @@ fn unpack_verified(
     layer: &Layer,
     blob: download::Blob,
     digest: &Digest,
-) -> Option<Result<Content, UnpackError>> {
+    budget: &NameBudget,
+) -> Option<Result<Waiting, UnpackError>> {
     let mut blob = Hashed {
         inner: blob,
         hasher: digest.hasher(),
     };
     let scratch = store.scratch();
-    let content = unpack(&mut blob, &scratch, &layer.diff_id, layer.position)
+    let content = unpack(&mut blob, &scratch, &layer.diff_id, layer.position, budget)
         .map(|it| Content::New(scratch, it));
     io::copy(&mut blob, &mut io::sink()).ok()?;
-    (blob.hasher.finish() == *digest).then_some(content)
+    (blob.hasher.finish() == *digest).then(|| content.map(|it| Waiting(Some(it))))
 }

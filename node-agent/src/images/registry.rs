@@ -34,6 +34,8 @@ const RETRIES_MAX: u32 = 5;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 /// A longer `Retry-After` is left to the pod's back-off.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The most that is read of a token or an error. Real ones have a few KiB, and parsed JSON is many times its text.
+const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 const MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.oci.image.manifest.v1+json, application/vnd.oci.image.index.v1+json, */*";
@@ -89,6 +91,7 @@ impl Endpoint {
         let text = body(
             self.request(Method::GET, &self.url(collection, name), 0)
                 .await?,
+            DOCUMENT_BYTES_MAX,
         )
         .await?;
         match Digest::try_from(name.to_owned()) {
@@ -253,11 +256,11 @@ fn redirection(response: &Response) -> Option<Url> {
         .then(|| response.url().join(header(response, LOCATION)).ok())?
 }
 
-async fn body(mut response: Response) -> Result<Vec<u8>, RegistryError> {
+async fn body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>, RegistryError> {
     let mut text = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         text.extend_from_slice(&chunk);
-        if text.len() as u64 > DOCUMENT_BYTES_MAX {
+        if text.len() as u64 > bytes_max {
             return Err(RegistryError::Protocol("a document is too large"));
         }
     }
@@ -270,7 +273,8 @@ async fn refusal(response: Response, login: Option<&Login>) -> RegistryError {
     let status = response.status();
     let retry_after = Duration::from_secs(header(&response, RETRY_AFTER).parse().unwrap_or(0));
     let errors: serde_json::Value =
-        serde_json::from_slice(&body(response).await.unwrap_or_default()).unwrap_or_default();
+        serde_json::from_slice(&body(response, MESSAGE_BYTES_MAX).await.unwrap_or_default())
+            .unwrap_or_default();
     let said = match errors["errors"][0]["message"].as_str() {
         Some(message) => format!("{status}: {message:.300}"),
         None => status.to_string(),

@@ -54,10 +54,13 @@ impl Layer {
         layers
     }
 
+    /// Where it may be in the store.
+    pub(super) fn paths(&self, store: &Store) -> [PathBuf; 2] {
+        [true, false].map(|is_independent| store.layer_path(&self.name(is_independent)))
+    }
+
     pub(super) fn find(&self, store: &Store) -> Option<Content> {
-        let paths =
-            [true, false].map(|is_independent| store.layer_path(&self.name(is_independent)));
-        paths
+        self.paths(store)
             .into_iter()
             .find(|it| it.is_dir())
             .map(Content::Stored)

@@ -8,9 +8,10 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,11 @@ const TIME_STEP: Duration = Duration::from_secs(2);
 pub(super) struct Store {
     root: PathBuf,
     known: RwLock<RecordCache>,
+    leases: Mutex<Vec<Weak<HashSet<PathBuf>>>>,
 }
+
+/// Layers and downloads that this process does not remove until the last clone is dropped. They need not exist yet.
+pub(super) type Lease = Arc<HashSet<PathBuf>>;
 
 /// The content of an image's file. No crash can leave the image without its grants, nor those without the image.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +105,7 @@ impl Store {
         let store = Self {
             root: root.to_owned(),
             known: RwLock::default(),
+            leases: Mutex::default(),
         };
         store.reload(&mut store.known.write())?;
         Ok(store)
@@ -217,6 +223,31 @@ impl Store {
         Scratch(self.root.join("tmp").join(uuid::Uuid::new_v4().to_string()))
     }
 
+    /// Keeps what a pull uses before a record refers to it. Take the lease before looking for the files.
+    pub(super) fn lease(&self, paths: impl Iterator<Item = PathBuf>) -> Lease {
+        let lease: Lease = Arc::new(paths.collect());
+        let mut leases = self.leases.lock();
+        leases.retain(|it| it.strong_count() > 0);
+        leases.push(Arc::downgrade(&lease));
+        lease
+    }
+
+    /// Moves a layer or a download to scratch, unless it is leased. A crash while it is deleted there cannot leave a
+    /// part of it under its final name.
+    fn set_aside(&self, path: &Path) -> Result<Option<Scratch>, ImageError> {
+        let leases = self.leases.lock();
+        if leases
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|it| it.contains(path))
+        {
+            return Ok(None);
+        }
+        let aside = self.scratch();
+        std::fs::rename(path, &*aside).map_err(|e| failed("remove", path, &e))?;
+        Ok(Some(aside))
+    }
+
     /// Gives complete directories their final names. Another worker may have been first: its layer is as good.
     pub(super) fn commit_layers(&self, layers: &[(&Scratch, &str)]) -> Result<(), ImageError> {
         self.publish(layers, sync_files)
@@ -247,6 +278,8 @@ impl Store {
 
     /// Removes what failed pulls have left for at least `age`: incomplete downloads, and layers of no image.
     pub(super) fn sweep(&self, age: Duration) -> Result<(), ImageError> {
+        // It is declared first, so that the files are deleted after the lock is released.
+        let mut deleted = Vec::new();
         let _alone = self.lock()?;
         let records: Option<Vec<_>> = self
             .records()?
@@ -273,8 +306,7 @@ impl Store {
                 .map(|it| SystemTime::UNIX_EPOCH + Duration::from_secs(it.ctime().unsigned_abs()));
             let is_old = changed.is_ok_and(|it| it.elapsed().is_ok_and(|it| it >= age));
             if is_old && !used.contains(&*entry.file_name()) {
-                std::fs::rename(entry.path(), &*self.scratch())
-                    .map_err(|e| failed("remove", &entry.path(), &e))?;
+                deleted.extend(self.set_aside(&entry.path())?);
             }
         }
         Ok(())
@@ -364,10 +396,9 @@ impl Store {
         // An image may list a layer more than once.
         let own: HashSet<&PathBuf> = record.layers.iter().collect();
         for layer in own.difference(&used) {
-            // Rename before deleting, so that a crash cannot leave a partial layer under its final name.
-            let aside = self.scratch();
-            std::fs::rename(layer, &*aside).map_err(|e| failed("remove", layer, &e))?;
-            deleted.push(aside);
+            // A record may spell the store's root in another way than a lease does.
+            let name = layer.file_name().unwrap_or_default().to_string_lossy();
+            deleted.extend(self.set_aside(&self.layer_path(&name))?);
         }
         Ok(())
     }
@@ -463,6 +494,32 @@ mod tests {
         assert_eq!(left(Duration::MAX), [true; 4]);
         drop(held);
         assert_eq!(left(Duration::ZERO), [false, false, false, true]);
+    }
+
+    #[test]
+    fn leased_layers_and_downloads_outlast_removal_and_sweeping() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let store = Store::open(dir.path()).expect("store");
+        let paths = [store.layer_path("shared"), store.download_path("a")];
+        paths
+            .iter()
+            .try_for_each(std::fs::create_dir)
+            .expect("made");
+        let record = ImageRecord {
+            id: "old".to_owned(),
+            layers: vec![paths[0].clone()],
+            ..ImageRecord::default()
+        };
+        store.put(record, Access::default()).expect("kept");
+        let lease = store.lease(paths.iter().cloned());
+        store.remove("old").expect("removed");
+        let left = || {
+            store.sweep(Duration::ZERO).expect("swept");
+            paths.each_ref().map(|it| it.exists())
+        };
+        assert_eq!(left(), [true; 2]);
+        drop(lease);
+        assert_eq!(left(), [false; 2]);
     }
 
     #[test]

@@ -271,10 +271,10 @@ async fn a_full_disk_removes_only_unused_images() {
     let below: &dyn Fn() -> std::io::Result<u8> = &|| Ok(84);
     let roomy = images.collect(thresholds, &in_use, below, later);
     assert!(roomy.expect("collect").is_empty(), "there is room");
-    let pulling = images.gate.read().await;
+    let lookup = images.gate.read().await;
     let busy = images.collect(thresholds, &in_use, full, later);
-    assert!(busy.expect("collect").is_empty(), "an image is on its way");
-    drop(pulling);
+    assert!(busy.expect("collect").is_empty(), "an image is looked up");
+    drop(lookup);
     let unknown = || Err(std::io::Error::other("unreadable"));
     assert!(images.collect(thresholds, &unknown, full, later).is_err());
     images.record_use(&ids[1]);
@@ -292,4 +292,36 @@ async fn a_full_disk_removes_only_unused_images() {
         .map(|r| r.id)
         .collect();
     assert_eq!(left, HashSet::from([ids[0].clone(), ids[1].clone()]));
+}
+
+/// One slow pull used to switch garbage collection off.
+#[tokio::test]
+async fn images_are_collected_while_a_pull_waits_for_its_registry() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let images = open(dir.path());
+    let imported = images.import(archive(dir.path(), "a:1", "one")).await;
+    let id = imported.expect("import")[0].id.clone();
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("a port");
+    let image = format!("{}/x:1", silent.local_addr().expect("an address"));
+    let request = request(&image, PullPolicy::Always);
+    let mut pull = images.ensure_present(&request, None);
+    let _connection = tokio::select! {
+        biased;
+        ended = &mut pull => panic!("{ended:?}"),
+        accepted = silent.accept() => accepted.expect("a connection"),
+    };
+    let thresholds = Thresholds {
+        high: 85,
+        low: 80,
+        age_min: std::time::Duration::ZERO,
+    };
+    let gone = images.collect(
+        thresholds,
+        &|| Ok(HashSet::new()),
+        &|| Ok(99),
+        Instant::now(),
+    );
+    assert_eq!(gone.expect("collect"), [id]);
 }

@@ -3,6 +3,7 @@
 //! [`unpack`] needs no other layer, so an image's layers are unpacked side by side. [`Unpacked::inherit`] then adds what
 //! depends on the layers below. Invariant: nothing outside the directory is changed, whatever the archive says.
 
+mod budget;
 mod entries;
 mod tree;
 
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use super::digest::{Digest, Hashed};
 use crate::container::rootfs::{self, RootFs};
+pub(super) use budget::NameBudget;
 use tree::Tree;
 
 /// Where an unpacked stream is cut off, against decompression bombs.
@@ -43,10 +45,12 @@ pub(super) enum Position {
 }
 
 /// What remains to be done to an unpacked layer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Unpacked {
     /// The directories that were made for other entries, by relative path.
     parents: BTreeMap<PathBuf, Parent>,
+    /// Pays for `parents`.
+    budget: NameBudget,
     has_whiteouts: bool,
 }
 
@@ -65,12 +69,13 @@ pub(super) fn unpack(
     into: &Path,
     diff_id: &Digest,
     position: Position,
+    budget: &NameBudget,
 ) -> Result<Unpacked, UnpackError> {
     let mut hashed = Hashed {
         inner: decompressed(blob)?,
         hasher: diff_id.hasher(),
     };
-    let unpacked = extract(&mut hashed, into, position)?;
+    let unpacked = extract(&mut hashed, into, position, budget)?;
     match hashed.hasher.finish() {
         found if found == *diff_id => Ok(unpacked),
         found => Err(UnpackError::Digest {
@@ -85,9 +90,10 @@ pub(super) fn extract(
     stream: &mut dyn Read,
     into: &Path,
     position: Position,
+    budget: &NameBudget,
 ) -> Result<Unpacked, UnpackError> {
     let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream.take(UNPACKED_BYTES_MAX));
-    let mut tree = Tree::create(into, position)?;
+    let mut tree = Tree::create(into, position, budget)?;
     let applied = entries::for_each(&mut stream, |entry| tree.apply(entry));
     let drained = applied.and_then(|()| Ok(io::copy(&mut stream, &mut io::sink())?));
     if stream.get_ref().limit() == 0 {

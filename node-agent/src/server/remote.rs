@@ -136,7 +136,8 @@ pub(super) fn status(exit: &StreamExit) -> Bytes {
 
 /// Reads `{"Width":80,"Height":24}`, as every protocol here sends it.
 pub(super) fn terminal_size(bytes: &[u8]) -> Option<TerminalSize> {
-    let value: serde_json::Value = serde_json::from_slice(bytes).ok()?;
+    // A tree takes many times the memory of its text.
+    let value: serde_json::Value = serde_json::from_slice(&bytes[..bytes.len().min(256)]).ok()?;
     let side = |name: &str| {
         value
             .get(name)

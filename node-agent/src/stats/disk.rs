@@ -1,5 +1,5 @@
-//! Measures a pod's ephemeral storage: writable layers, logs and emptyDir volumes. Read-only; blocks while it walks the
-//! files.
+//! Measures a pod's ephemeral storage: writable layers, logs, emptyDir volumes and the files that the agent mounts.
+//! Read-only; blocks while it walks the files.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::CStr;
@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::Stat;
 
 use crate::paths::Paths;
+use crate::supervisor::record::ContainerDir;
 use crate::traits::PodRef;
 use crate::tree;
 
@@ -52,6 +53,8 @@ pub struct ContainerDisk {
 pub struct PodDisk {
     pub containers: BTreeMap<String, ContainerDisk>,
     pub volumes: BTreeMap<String, DiskUsage>,
+    /// `/etc/hosts` and the files beside it, which containers can write to.
+    pub etc: DiskUsage,
 }
 
 impl PodDisk {
@@ -83,12 +86,16 @@ impl PodDisk {
         Self {
             containers: containers.collect(),
             volumes: volumes.collect(),
+            etc: below(&dir.join("etc")),
         }
     }
 
     pub fn total(&self) -> DiskUsage {
         let containers = self.containers.values().map(|disk| disk.root + disk.logs);
-        containers.chain(self.volumes.values().copied()).sum()
+        containers
+            .chain(self.volumes.values().copied())
+            .chain([self.etc])
+            .sum()
     }
 }
 
@@ -115,7 +122,8 @@ impl Sizes {
 
 /// What one run of a container has written outside the pod's volumes. Blocking.
 pub fn written_by(run: &Path) -> DiskUsage {
-    below(&run.join("upper")) + below(&run.join("volumes"))
+    let termination_log = ContainerDir(run.to_owned()).termination_log();
+    below(&run.join("upper")) + below(&run.join("volumes")) + below(&termination_log)
 }
 
 /// The directory of a container's latest run.
@@ -125,7 +133,7 @@ fn newest(runs: &Path) -> Option<PathBuf> {
     Some(runs.join(numbers.max()?.to_string()))
 }
 
-/// The usage of a directory tree, like `du -x`: symlinks are not followed and hard links count once. Files deleted
+/// The usage of a file or a tree, like `du -x`: symlinks are not followed and hard links count once. Files deleted
 /// meanwhile are skipped.
 pub fn below(directory: &Path) -> DiskUsage {
     let Ok(top) = rustix::fs::lstat(directory) else {

@@ -33,8 +33,23 @@ pub(super) fn write(
     }
     let version = format!("..{}", uuid::Uuid::new_v4());
     let fresh = dir.join(&version);
-    fs::create_dir(&fresh)?;
-    fs::set_permissions(&fresh, Permissions::from_mode(0o755))?;
+    // A part of a version is not left behind, because each retry would add one that no limit counts.
+    write_version(&fresh, files, group).inspect_err(|_| drop(crate::tree::remove(&fresh)))?;
+    let swap = dir.join(DATA_NEW);
+    let _ = fs::remove_file(&swap); // left by a crash
+    symlink(&version, &swap)?;
+    fs::rename(&swap, dir.join(DATA))?;
+    links(dir, files)?;
+    drop_old(dir, &version)
+}
+
+fn write_version(
+    fresh: &Path,
+    files: &BTreeMap<String, File>,
+    group: Option<u32>,
+) -> io::Result<()> {
+    fs::create_dir(fresh)?;
+    fs::set_permissions(fresh, Permissions::from_mode(0o755))?;
     for (path, file) in files {
         let target = fresh.join(path);
         if let Some(parent) = target.parent() {
@@ -52,12 +67,7 @@ pub(super) fn write(
         }
         fs::set_permissions(&target, Permissions::from_mode(mode))?;
     }
-    let swap = dir.join(DATA_NEW);
-    let _ = fs::remove_file(&swap); // left by a crash
-    symlink(&version, &swap)?;
-    fs::rename(&swap, dir.join(DATA))?;
-    links(dir, files)?;
-    drop_old(dir, &version)
+    Ok(())
 }
 
 /// Whether `dir` shows a whole version.

@@ -20,17 +20,20 @@ use crate::traits::{ObjectSource, SetupError, SourceError, VolumeRequest};
 /// Upstream's default mode of such files.
 const MODE_DEFAULT: i32 = 0o644;
 
-/// Keys can be listed many times, so a small pod could otherwise ask for any amount of the agent's memory.
-const VOLUME_BYTES_MAX: usize = 64 << 20;
+/// For all such volumes of a pod together. Objects and keys can be listed many times, so a small pod could otherwise ask
+/// for any amount of the agent's memory.
+pub(super) const POD_BYTES_MAX: usize = 64 << 20;
 
 /// The files of one volume.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Payload {
     pub(super) files: BTreeMap<String, File>,
     /// Must never touch a disk.
     pub(super) sensitive: bool,
-    /// The content that was inserted, counting files that were replaced.
-    bytes: usize,
+    /// The files that were inserted with their paths, counting those that were replaced.
+    pub(super) bytes: usize,
+    /// The size of the pod's other volumes.
+    bytes_elsewhere: usize,
 }
 
 pub(super) struct Reader<'a> {
@@ -39,12 +42,17 @@ pub(super) struct Reader<'a> {
     pub(super) certificates: Option<&'a Certificates>,
     pub(super) request: &'a VolumeRequest,
     pub(super) is_refresh: bool,
+    /// The size of the pod's other volumes.
+    pub(super) bytes_elsewhere: usize,
 }
 
 impl Reader<'_> {
     /// The payload of a volume, or `None` when it is of another kind.
     pub(super) async fn read(&self, volume: &Volume) -> Result<Option<Payload>, SetupError> {
-        let mut payload = Payload::default();
+        let mut payload = Payload {
+            bytes_elsewhere: self.bytes_elsewhere,
+            ..Payload::default()
+        };
         if let Some(map) = &volume.config_map {
             let projection = ConfigMapProjection {
                 items: map.items.clone(),
@@ -307,11 +315,11 @@ fn insert(
             "path {path:?} is not allowed in a volume"
         )));
     }
-    payload.bytes += content.len();
-    if payload.bytes > VOLUME_BYTES_MAX {
+    payload.bytes += size_of::<(String, File)>() + path.len() + content.len();
+    if payload.bytes + payload.bytes_elsewhere > POD_BYTES_MAX {
         return Err(SetupError::Invalid(format!(
-            "the files of the volume are larger than {} MiB",
-            VOLUME_BYTES_MAX >> 20
+            "the configMap, secret, downwardAPI and projected volumes of the pod are larger than {} MiB together",
+            POD_BYTES_MAX >> 20
         )));
     }
     let mode = u32::try_from(mode.unwrap_or(MODE_DEFAULT)).unwrap_or_default() & 0o777;
@@ -330,10 +338,12 @@ mod tests {
 
     #[test]
     fn the_files_of_a_volume_have_a_common_size_limit() {
-        let (mut payload, half) = (Payload::default(), || vec![0; VOLUME_BYTES_MAX / 2]);
-        insert(&mut payload, "a", half(), None).unwrap();
-        insert(&mut payload, "b", half(), None).unwrap();
-        let error = insert(&mut payload, "c", vec![0], None).unwrap_err();
+        let mut payload = Payload {
+            bytes_elsewhere: POD_BYTES_MAX - 1000,
+            ..Payload::default()
+        };
+        insert(&mut payload, "a", vec![0; 600], None).unwrap();
+        let error = insert(&mut payload, &"b".repeat(400), Vec::new(), None).unwrap_err();
         assert!(error.to_string().contains("larger than 64 MiB"), "{error}");
     }
 }

@@ -415,3 +415,28 @@ fn volumes_in_memory_are_not_swapped_out_where_the_kernel_can_prevent_it() {
         .find(|it| it.contains(&*volume.to_string_lossy()));
     assert_eq!(line.expect("listed").contains("noswap"), probe.is_ok());
 }
+
+#[tokio::test]
+async fn the_volumes_of_a_pod_share_one_size_limit() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let objects = Arc::new(Objects::default());
+    let fill = |bytes: usize| {
+        let data = map(json!({"a": "x".repeat(bytes)}));
+        objects.maps.lock().insert("m".to_owned(), data);
+    };
+    let volumes = Volumes::new(Arc::clone(&objects) as Arc<dyn ObjectSource>);
+    let taken = HashMap::from([("other".to_owned(), content::POD_BYTES_MAX - 1000)]);
+    volumes.sizes.lock().insert("u".to_owned(), taken);
+    let both = ["v", "w"].map(|name| json!({"name": name, "configMap": {"name": "m"}}));
+    let request = request(dir.path(), json!(both));
+    fill(500);
+    assert_eq!(volumes.setup(&request).await.expect_err("full").volume, "w");
+    fill(300);
+    volumes.setup(&request).await.expect("both fit");
+    volumes.refresh(&request).await.expect("each counts once");
+    fill(500);
+    assert_eq!(
+        volumes.refresh(&request).await.expect_err("full").volume,
+        "w"
+    );
+}

@@ -1,5 +1,6 @@
 //! Performing the machine's actions. Each runs in its own task and reports back with one event; failures are events too.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -332,6 +333,8 @@ async fn pull(shared: Arc<Shared>, pod: Arc<Pod>, spec: ContainerSpec) -> Event 
     let result = loop {
         tokio::select! {
             biased;
+            // The worker has ended. A pod that waits for the same image goes on with the downloads.
+            () = shared.sender.closed() => return Event::Tick,
             Some(step) = updates.recv() => {
                 if step == PullProgress::Started {
                     let _ = shared.sender.send(Event::Pulling { container: container.clone() }).await;
@@ -377,11 +380,16 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
         .iter()
         .flat_map(|spec| spec.image_pull_secrets.iter().flatten());
     let (mut found, mut missing) = (Vec::new(), Vec::new());
+    let mut seen = HashSet::new();
     // Validation lets empty names pass; they mean nothing.
     for name in references
         .map(|reference| &reference.name)
         .filter(|name| !name.is_empty())
     {
+        // Each repetition would cost a copy of the Secret and a login at the registry.
+        if !seen.insert(name) {
+            continue;
+        }
         match shared
             .context
             .objects

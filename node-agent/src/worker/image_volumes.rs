@@ -83,7 +83,10 @@ async fn pull_and_mount(
         pod: shared.pod_ref.clone(),
         image,
     };
-    let pulled = shared.context.images.ensure_present(&request, None).await?;
+    // The worker cannot end before the setup of volumes has, so this pull is cancelled as soon as the pod stops.
+    let pulling = shared.context.images.ensure_present(&request, None);
+    let pulled = shared.stopping.run_until_cancelled(pulling).await;
+    let pulled = pulled.ok_or_else(|| SetupError::Invalid("the pod is stopping".to_owned()))??;
     mount_layers(&shared.pod_dir(), name, &pulled.record)
         .map_err(SetupError::host("cannot mount the image"))
 }

@@ -2,11 +2,12 @@
 //!
 //! The configuration itself is `spec::generate`'s.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use corten_base::tasks::blocking;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, VolumeMount};
 use oci_spec::runtime::{LinuxSeccomp, Spec};
 
@@ -30,6 +31,9 @@ use crate::traits::SourceError;
 const SERVICES_POLLS: u32 = 40;
 const SERVICES_POLL: std::time::Duration = std::time::Duration::from_millis(50);
 
+/// Each is a copy and a mount. Real images have a few.
+const IMAGE_VOLUMES_MAX: usize = 256;
+
 /// Everything that a container's OCI configuration is made of, and the configuration.
 pub(super) async fn configuration(
     shared: &Arc<Shared>,
@@ -38,13 +42,18 @@ pub(super) async fn configuration(
 ) -> Result<Spec, SpecError> {
     let context = &shared.context;
     let env = environment(shared, request).await?;
-    let [passwd, group] =
-        ["etc/passwd", "etc/group"].map(|it| RootFs(&request.image.layers).read_text(it));
+    // Image and pod decide how long the work on files takes, and it must not stop the tasks of the node.
+    let _turn = shared.configuring.acquire().await;
+    let layers = request.image.layers.clone();
+    let read = move || ["etc/passwd", "etc/group"].map(|it| RootFs(&layers).read_text(it));
+    let [passwd, group] = blocking(read)
+        .await
+        .map_err(|error| SpecError::Create(error.to_string()))?;
     let image = &request.image.config;
     let user = user::resolve(&request.pod, &request.spec, &image.user, &passwd, &group)?;
     std::fs::create_dir_all(&container.dir.0)
         .map_err(|error| SpecError::Create(error.to_string()))?;
-    let mut volumes = bind_mounts(shared, request, &env)?;
+    let mut volumes = bind_mounts(shared, request, &env).await?;
     add_anonymous_volumes(request, container, &mut volumes).await?;
     make_termination_log(container)?;
     let sandbox = shared.sandbox(&request.pod);
@@ -103,8 +112,14 @@ fn pid_namespace(
     let Some((name, attempt)) = target else {
         return Ok(PidNamespace::Own);
     };
+    namespace_of_target(name, shared.container(name, *attempt).dir.started())
+}
+
+fn namespace_of_target(
+    name: &str,
+    started: Option<StartedRecord>,
+) -> Result<PidNamespace, SpecError> {
     // The number of a process that has ended may be that of any other by now.
-    let started = shared.container(name, *attempt).dir.started();
     let running = started
         .filter(StartedRecord::process_exists)
         .ok_or_else(|| {
@@ -247,7 +262,7 @@ async fn env_sources(
     Ok(sources)
 }
 
-fn bind_mounts(
+async fn bind_mounts(
     shared: &Shared,
     request: &Request,
     env: &[(String, String)],
@@ -281,7 +296,9 @@ fn bind_mounts(
             let pin = crate::paths::subpaths_dir(&shared.pod_dir())
                 .join(&request.spec.name)
                 .join(index.to_string());
-            subpath::pin(&volume.host_path, &sub, &pin).map_err(|error| {
+            let (root, to) = (volume.host_path.clone(), pin.clone());
+            let pinned = blocking(move || subpath::pin(&root, &sub, &to)).await;
+            pinned.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
                 SpecError::Config(format!(
                     "failed to prepare subPath for volumeMount \"{}\" of container \"{}\": {error}",
                     wanted.name, request.spec.name
@@ -302,6 +319,8 @@ fn bind_mounts(
             read_only: wanted.read_only == Some(true) || volume.read_only,
             read_only_below: read_only_below(wanted, shared.context.host.recursive_read_only)?,
             propagation,
+            is_from_image: crate::volumes::volumes(&request.pod)
+                .any(|it| it.image.is_some() && it.name == wanted.name),
         });
     }
     Ok(mounts)
@@ -314,16 +333,18 @@ async fn add_anonymous_volumes(
     container: &Container,
     mounts: &mut Vec<BindMount>,
 ) -> Result<(), SpecError> {
-    for (index, path) in request.image.config.volumes.iter().enumerate() {
-        let (path, cleaned) = (absolute(path), |it: &str| {
-            RootFs(&[]).resolve(it.as_ref()).ok()
-        });
-        if mounts
-            .iter()
-            .map(|it| it.container_path.as_str())
-            .chain(["/"])
-            .any(|it| cleaned(it) == cleaned(&path))
-        {
+    let volumes = &request.image.config.volumes;
+    if volumes.len() > IMAGE_VOLUMES_MAX {
+        return Err(SpecError::Create(format!(
+            "the image has more than {IMAGE_VOLUMES_MAX} VOLUMEs"
+        )));
+    }
+    let cleaned = |it: &str| RootFs(&[]).resolve(it.as_ref()).ok();
+    let mounted = mounts.iter().map(|it| it.container_path.as_str());
+    let mut taken = BTreeSet::from_iter(mounted.chain(["/"]).filter_map(cleaned));
+    for (index, path) in volumes.iter().enumerate() {
+        let path = absolute(path);
+        if cleaned(&path).is_some_and(|it| !taken.insert(it)) {
             continue;
         }
         let parent = container.dir.path("volumes");
@@ -342,6 +363,7 @@ async fn add_anonymous_volumes(
             read_only: false,
             read_only_below: false,
             propagation: Propagation::None,
+            is_from_image: true,
         });
     }
     Ok(())
@@ -422,5 +444,35 @@ fn absolute(path: &str) -> String {
         path.to_owned()
     } else {
         format!("/{path}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::supervisor::record::process_start_ticks;
+
+    #[test]
+    fn an_ephemeral_container_joins_only_the_process_that_its_target_started() {
+        let pid = i32::try_from(std::process::id()).unwrap();
+        let ticks = process_start_ticks(pid).unwrap();
+        let record = |pid_start_ticks: u64, boot_id: String| StartedRecord {
+            pid,
+            pid_start_ticks,
+            supervisor_pid: pid,
+            boot_id,
+            started_at: jiff::Timestamp::UNIX_EPOCH,
+        };
+        assert_eq!(
+            namespace_of_target("c", Some(record(ticks, boot_id()))),
+            Ok(PidNamespace::Path(format!("/proc/{pid}/ns/pid").into()))
+        );
+        for ended in [
+            None,
+            Some(record(ticks + 1, boot_id())),
+            Some(record(ticks, "earlier".to_owned())),
+        ] {
+            assert!(namespace_of_target("c", ended).is_err());
+        }
     }
 }

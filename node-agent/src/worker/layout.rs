@@ -274,16 +274,21 @@ pub(super) async fn erase(shared: &Shared) {
     }
     let logs = shared.context.paths.pod_logs(&shared.pod_ref);
     shared.unlink_logs(&logs);
-    let remove = |dir: &Path| match crate::tree::remove(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(pod = %shared.pod_ref, dir = %dir.display(), %error, "not removed");
-        }
-        _ => {}
-    };
-    remove(&logs);
+    remove_tree(shared, logs).await;
     // Left alone by a crash, the record would pass for a new pod.
     let _ = std::fs::remove_file(dir.join("pod.json"));
-    remove(&dir);
+    remove_tree(shared, dir).await;
+}
+
+/// Runs on the blocking pool, because the pod decides how many files there are.
+async fn remove_tree(shared: &Shared, dir: PathBuf) {
+    let root = dir.clone();
+    let removed = corten_base::tasks::blocking(move || crate::tree::remove(&root)).await;
+    if let Err(error) = removed.unwrap_or_else(|panic| Err(panic.into()))
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(pod = %shared.pod_ref, dir = %dir.display(), %error, "not removed");
+    }
 }
 
 /// Whether a container of the pod runs without a fencing deadline.

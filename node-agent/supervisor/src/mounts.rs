@@ -1,12 +1,15 @@
 //! Mounts that belong to one supervisor: a private mount namespace, the cover over a hybrid cgroup tree, and the
 //! container's overlay root. They vanish with the process, so nothing is left behind by a crash. Host mounts are never changed.
 
+use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::statvfs::{FsFlags, statvfs};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 
 use super::staged::Users;
@@ -90,7 +93,12 @@ pub fn lower_directories(layers: &[PathBuf]) -> Vec<&Path> {
 /// namespace it is where `Users::root` says, and the layers' owners are the namespace's.
 ///
 /// The layers are named through short links in `<dir>/l`, because mount options must fit one page.
-pub fn mount_overlay(dir: &Path, layers: &[PathBuf], users: Option<&Users>) -> io::Result<()> {
+pub fn mount_overlay(
+    dir: &Path,
+    layers: &[PathBuf],
+    users: Option<&Users>,
+    nodev: bool,
+) -> io::Result<()> {
     let links = dir.join("l");
     for name in ["upper", "work", "rootfs", "l"] {
         std::fs::create_dir_all(dir.join(name))?;
@@ -130,13 +138,44 @@ pub fn mount_overlay(dir: &Path, layers: &[PathBuf], users: Option<&Users>) -> i
         "lowerdir={},upperdir=../upper,workdir=../work",
         lower.join(":")
     );
-    let rootfs = users.map_or_else(|| dir.join("rootfs"), Users::root);
+    let mut flags = MsFlags::empty();
+    flags.set(MsFlags::MS_NODEV, nodev);
     mount(
         Some("overlay"),
-        &rootfs,
+        &root_point(dir, users),
         Some("overlay"),
-        MsFlags::empty(),
+        flags,
         Some(options.as_str()),
     )?;
     std::env::set_current_dir(dir)
+}
+
+/// Makes sure that the root of the created container with this first process has `nodev`. The flag belongs to each
+/// mount, and the container has its own. Call it before the container starts.
+pub fn ensure_root_nodev(dir: &Path, users: Option<&Users>, pid: i32) -> io::Result<()> {
+    let root = PathBuf::from(format!("/proc/{pid}/root"));
+    let found = statvfs(&root)?.flags();
+    // The process of a runtime with its own kernel has another root, which is not ours to change.
+    if found.contains(FsFlags::ST_NODEV)
+        || root.metadata()?.dev() != root_point(dir, users).metadata()?.dev()
+    {
+        return Ok(());
+    }
+    let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NODEV;
+    flags.set(MsFlags::MS_RDONLY, found.contains(FsFlags::ST_RDONLY));
+    let namespace = File::open(format!("/proc/{pid}/ns/mnt"))?;
+    // A thread enters the namespace, so that the supervisor keeps its own root and working directory.
+    let remount = std::thread::Builder::new().spawn(move || {
+        unshare(CloneFlags::CLONE_FS)?;
+        setns(namespace, CloneFlags::CLONE_NEWNS)?;
+        mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
+    })?;
+    let remounted = remount
+        .join()
+        .map_err(|_| io::Error::other("the thread panicked"))?;
+    Ok(remounted?)
+}
+
+fn root_point(dir: &Path, users: Option<&Users>) -> PathBuf {
+    users.map_or_else(|| dir.join("rootfs"), Users::root)
 }

@@ -22,6 +22,9 @@ pub struct SuperviseSpec {
     pub runtime_root: PathBuf,
     /// Unpacked image layers, lowest first.
     pub layers: Vec<PathBuf>,
+    /// Whether the root file system is mounted with `nodev`.
+    #[serde(default)]
+    pub root_nodev: bool,
     pub tty: bool,
     pub stdin: bool,
     /// Close the container's stdin when the first attached client leaves.

@@ -113,7 +113,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
         mounts::cover(point)?;
     }
     staged::prepare(&spec.staged, spec.users.as_ref())?;
-    mounts::mount_overlay(&dir.0, &spec.layers, spec.users.as_ref())
+    mounts::mount_overlay(&dir.0, &spec.layers, spec.users.as_ref(), spec.root_nodev)
         .map_err(|error| io::Error::other(format!("mounting the root file system: {error}")))?;
     shared.attach_all(&dir.0)?;
     let log = CriLog::open(&spec.log_path, spec.log_max_bytes, spec.log_max_files)?;
@@ -127,6 +127,10 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
             .ok_or_else(|| io::Error::other("the runtime wrote no pid"))?,
         rustix::process::PidfdFlags::empty(),
     )?;
+    if spec.root_nodev {
+        mounts::ensure_root_nodev(&dir.0, spec.users.as_ref(), pid)
+            .map_err(|error| io::Error::other(format!("setting nodev on the root: {error}")))?;
+    }
     cgroups
         .forbid_swap(&spec.cgroup_path)
         .map_err(|error| io::Error::other(format!("forbidding swap: {error}")))?;

@@ -197,3 +197,35 @@ async fn containers_do_not_swap_with_or_without_a_limit() {
     node.delete(&worker, &pod, 1).await;
     node.clean_up();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_that_may_not_make_device_nodes_cannot_open_those_of_its_image() {
+    use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
+    let node = Node::new("nodev");
+    let (null, kind) = (node.dir.join("image/null"), FileType::CharacterDevice);
+    mknodat(CWD, &null, kind, Mode::RUSR, makedev(1, 3)).expect("a device node");
+    let line = "exec 2> /dev/null; test -c /null && echo present; cat /null && echo open; \
+                touch /new && echo writable; echo end; sleep 1000";
+    for (name, context, wanted) in [
+        ("plain", json!({}), "present\nopen\nwritable\nend\n"),
+        (
+            "dropped",
+            json!({"capabilities": {"drop": ["MKNOD"]}}),
+            "present\nwritable\nend\n",
+        ),
+        (
+            "fixed",
+            json!({"capabilities": {"drop": ["ALL"]}, "readOnlyRootFilesystem": true}),
+            "present\nend\n",
+        ),
+    ] {
+        let mut container = shell("c", line);
+        container["securityContext"] = context;
+        let pod = pod(name, json!({"containers": [container]}));
+        let worker = node.start(&pod);
+        node.wait(&pod, "running", is_running).await;
+        assert_eq!(whole_log(&node, name).await, wanted, "{name}");
+        node.delete(&worker, &pod, 1).await;
+    }
+    node.clean_up();
+}

@@ -93,6 +93,7 @@ mod tests {
                 volumes: [("v", v), ("w", w)]
                     .map(|(n, b)| (n.to_owned(), taken(b)))
                     .into(),
+                ..PodDisk::default()
             };
             exceeded(&pod, &disk).unwrap_or_default()
         };

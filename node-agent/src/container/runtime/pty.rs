@@ -24,6 +24,7 @@ pub fn open(size: TerminalSize) -> io::Result<(PtyMaster, OwnedFd)> {
     let flags = rustix::fs::fcntl_getfl(master.as_fd())?;
     rustix::fs::fcntl_setfl(master.as_fd(), flags | rustix::fs::OFlags::NONBLOCK)?;
     rustix::io::fcntl_setfd(master.as_fd(), rustix::io::FdFlags::CLOEXEC)?;
+    rustix::io::fcntl_setfd(pair.slave.as_fd(), rustix::io::FdFlags::CLOEXEC)?;
     let master = PtyMaster(Arc::new(register(master)?));
     master.resize(size)?;
     Ok((master, pair.slave))

@@ -1,19 +1,20 @@
 //! Device nodes of a container, and the rules of its device cgroup. Pure.
 
-use oci_spec::runtime::{LinuxDevice, LinuxDeviceCgroup, LinuxDeviceType};
+use oci_spec::runtime::{
+    Capability, Linux, LinuxDevice, LinuxDeviceCgroup, LinuxDeviceType, Process,
+};
 
 use crate::host::Device;
 
 /// The character devices that every container may use, by major and minor number: null, zero, full, random, urandom,
-/// tty, console, ptmx, and all pseudo-terminals.
-const STANDARD: [(i64, Option<i64>); 9] = [
+/// tty, ptmx, and all pseudo-terminals.
+const STANDARD: [(i64, Option<i64>); 8] = [
     (1, Some(3)),
     (1, Some(5)),
     (1, Some(7)),
     (1, Some(8)),
     (1, Some(9)),
     (5, Some(0)),
-    (5, Some(1)),
     (5, Some(2)),
     (136, None),
 ];
@@ -67,8 +68,50 @@ pub fn rules(devices: &[Device], privileged: bool) -> Vec<LinuxDeviceCgroup> {
     rules
 }
 
+/// Whether the files of images are mounted with `nodev`: a container that may not make device nodes gets none from its image
+/// either. The exception is one whose own nodes are outside `/dev`, and thus among those files.
+pub fn images_are_nodev(process: &Process, linux: &Linux) -> bool {
+    let capabilities = process.capabilities().as_ref();
+    let bounding = capabilities.and_then(|it| it.bounding().as_ref());
+    let mut nodes = linux.devices().iter().flatten();
+    !bounding.is_some_and(|it| it.contains(&Capability::Mknod))
+        && nodes.all(|it| it.path().starts_with("/dev"))
+}
+
 fn any_device(allow: bool, access: &str) -> LinuxDeviceCgroup {
     let mut rule = LinuxDeviceCgroup::default();
     rule.set_allow(allow).set_access(Some(access.to_owned()));
     rule
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_console_of_the_host_is_not_allowed() {
+        let is_console = |it: &LinuxDeviceCgroup| (it.major(), it.minor()) == (Some(5), Some(1));
+        assert!(!rules(&[], false).iter().any(is_console));
+    }
+
+    #[test]
+    fn images_are_nodev_unless_the_container_needs_devices_among_their_files() {
+        for (capability, path, wanted) in [
+            ("CAP_KILL", "/dev/disk", true),
+            ("CAP_KILL", "/mnt/disk", false),
+            ("CAP_MKNOD", "/dev/disk", false),
+        ] {
+            let process = json!({"cwd": "/", "user": {"uid": 0, "gid": 0}, "capabilities": {"bounding": [capability]}});
+            let linux = json!({"devices": [{"path": path, "type": "b", "major": 7, "minor": 0}]});
+            let process: Process = serde_json::from_value(process).unwrap();
+            let linux: Linux = serde_json::from_value(linux).unwrap();
+            assert_eq!(
+                images_are_nodev(&process, &linux),
+                wanted,
+                "{capability} {path}"
+            );
+        }
+    }
 }

@@ -108,16 +108,17 @@ pub fn resolve(
     Ok(services.into_iter().chain(env.variables).collect())
 }
 
+/// Variables in the order in which they were first set, within one [`Budget`].
 #[derive(Default)]
-struct Environment {
-    variables: Vec<(String, String)>,
+pub(super) struct Environment {
+    pub(super) variables: Vec<(String, String)>,
     /// The index of each name in `variables`.
     places: HashMap<String, usize>,
     budget: Budget,
 }
 
 impl Environment {
-    fn set(&mut self, name: String, value: String) -> Result<(), SpecError> {
+    pub(super) fn set(&mut self, name: String, value: String) -> Result<(), SpecError> {
         self.budget.spend(name.len() + value.len())?;
         let next = self.variables.len();
         let place = *self.places.entry(name.clone()).or_insert(next);

@@ -1,7 +1,7 @@
 //! `$(VAR)` references in env values, command, args, subPathExpr and the commands of probes. `$$` is a literal `$`; unknown
 //! names stay as written.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use k8s_openapi::api::core::v1::EnvVar;
 
@@ -42,13 +42,17 @@ pub fn expand(
 ) -> Result<String, SpecError> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
+    // No reference ends in the bytes after the last `)`. Searching them for each `$(` would take quadratic time.
+    let unclosed_bytes = text.rsplit(')').next().map_or(0, str::len);
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
         if let Some(tail) = rest.strip_prefix('$') {
             out.push('$');
             rest = tail;
-        } else if let Some((name, tail)) = rest.strip_prefix('(').and_then(|t| t.split_once(')')) {
+        } else if rest.len() > unclosed_bytes
+            && let Some((name, tail)) = rest.strip_prefix('(').and_then(|t| t.split_once(')'))
+        {
             match lookup(name) {
                 Some(value) => {
                     budget.spend(value.len())?;
@@ -107,10 +111,11 @@ pub fn expand_strictly(
 /// The command of an exec probe. It is asked for without the container's environment, so only values that are written plainly
 /// in `env` are known; a variable with another source is empty.
 pub fn expand_probe_command(command: &[String], env: &[EnvVar]) -> Result<Vec<String>, SpecError> {
-    let lookup = |name: &str| {
-        let last = env.iter().rev().find(|var| var.name == name)?;
-        Some(last.value.clone().unwrap_or_default())
-    };
+    let values: HashMap<&str, &str> = env
+        .iter()
+        .map(|var| (var.name.as_str(), var.value.as_deref().unwrap_or_default()))
+        .collect();
+    let lookup = |name: &str| values.get(name).map(|value| (*value).to_owned());
     expand_all(command, &lookup)
 }
 
@@ -129,6 +134,7 @@ mod tests {
             ("$(B)", "$(B)"),
             ("$A $", "$A $"),
             ("$(A", "$(A"),
+            ("$(A)$(A$$$(", "1$(A$$("),
             ("$($(A))", "$($(A))"),
         ] {
             let expanded = expand(text, &lookup, &mut Budget::default());

@@ -1,5 +1,6 @@
 //! Assembles the OCI runtime configuration of one container. Pure.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Pod, SeccompProfile};
@@ -10,6 +11,7 @@ use oci_spec::runtime::{
 };
 
 use super::apparmor;
+use super::env::Environment;
 use super::expand::expand_all;
 use super::mounts::{self, BindMount, MountOptions, PodFiles, Propagation};
 use super::user::ResolvedUser;
@@ -102,10 +104,12 @@ pub fn oci_config(inputs: &ContainerInputs<'_>) -> Result<Spec, SpecError> {
         .termination_message_path
         .as_deref()
         .unwrap_or(TERMINATION_PATH);
+    let (process, linux) = (process(inputs)?, linux(inputs, privileged));
     let mount_options = MountOptions {
         privileged,
         read_only_root,
         mapped: inputs.first_id.is_some(),
+        images_nodev: devices::images_are_nodev(&process, &linux),
     };
     let mounts = mounts::list(
         inputs.files,
@@ -118,10 +122,10 @@ pub fn oci_config(inputs: &ContainerInputs<'_>) -> Result<Spec, SpecError> {
         .set_readonly(Some(read_only_root));
     let mut spec: Spec = blank();
     spec.set_version("1.0.2".to_owned())
-        .set_process(Some(process(inputs)?))
+        .set_process(Some(process))
         .set_root(Some(root))
         .set_mounts(Some(mounts))
-        .set_linux(Some(linux(inputs, privileged)));
+        .set_linux(Some(linux));
     Ok(spec)
 }
 
@@ -131,7 +135,7 @@ fn process(inputs: &ContainerInputs<'_>) -> Result<Process, SpecError> {
     let context = container.security_context.clone().unwrap_or_default();
     let privileged = context.privileged == Some(true);
     let tty = container.tty == Some(true);
-    let env = environment(inputs, tty);
+    let env = environment(inputs, tty)?;
     let args = command_line(inputs)?;
     let cwd = [
         container.working_dir.as_deref(),
@@ -180,17 +184,13 @@ fn process(inputs: &ContainerInputs<'_>) -> Result<Process, SpecError> {
 }
 
 /// The image's variables, overlaid with the container's; `NAME=value`.
-fn environment(inputs: &ContainerInputs<'_>, tty: bool) -> Vec<String> {
-    let mut pairs: Vec<(String, String)> = Vec::new();
-    let mut set = |name: &str, value: &str| match pairs.iter_mut().find(|(known, _)| known == name)
-    {
-        Some(entry) => value.clone_into(&mut entry.1),
-        None => pairs.push((name.to_owned(), value.to_owned())),
-    };
-    set("PATH", DEFAULT_PATH);
-    set("HOSTNAME", inputs.hostname);
+fn environment(inputs: &ContainerInputs<'_>, tty: bool) -> Result<Vec<String>, SpecError> {
+    let mut env = Environment::default();
+    let mut set = |name: &str, value: &str| env.set(name.to_owned(), value.to_owned());
+    set("PATH", DEFAULT_PATH)?;
+    set("HOSTNAME", inputs.hostname)?;
     if tty {
-        set("TERM", "xterm");
+        set("TERM", "xterm")?;
     }
     // Runtimes look the home up in /etc/passwd; without an entry runc takes this, and crun nothing. A volume may have one.
     let covered = |mount: &BindMount| {
@@ -198,7 +198,7 @@ fn environment(inputs: &ContainerInputs<'_>, tty: bool) -> Vec<String> {
         matches!(path, "/etc" | "/etc/passwd")
     };
     if !inputs.user.in_passwd && !inputs.volumes.iter().any(covered) {
-        set("HOME", "/");
+        set("HOME", "/")?;
     }
     let of_image = inputs.image.env.iter().filter_map(|it| it.split_once('='));
     let of_pod = inputs
@@ -207,24 +207,22 @@ fn environment(inputs: &ContainerInputs<'_>, tty: bool) -> Vec<String> {
         .map(|(name, value)| (name.as_str(), value.as_str()));
     // runc takes an empty `HOME` for an absent one, and crun does not.
     for (name, value) in of_image.chain(of_pod).filter(|it| *it != ("HOME", "")) {
-        set(name, value);
+        set(name, value)?;
     }
-    pairs
-        .into_iter()
+    let pairs = env.variables.into_iter();
+    Ok(pairs
         .map(|(name, value)| format!("{name}={value}"))
-        .collect()
+        .collect())
 }
 
 /// Command and args over the image's entrypoint and cmd, with `$(VAR)` expanded from the container's own variables.
 fn command_line(inputs: &ContainerInputs<'_>) -> Result<Vec<String>, SpecError> {
-    let lookup = |name: &str| {
-        inputs
-            .env
-            .iter()
-            .rev()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value.clone())
-    };
+    let values: HashMap<&str, &str> = inputs
+        .env
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect();
+    let lookup = |name: &str| values.get(name).map(|value| (*value).to_owned());
     let expanded =
         |list: &Option<Vec<String>>| expand_all(list.as_deref().unwrap_or_default(), &lookup);
     let command = expanded(&inputs.container.command)?;

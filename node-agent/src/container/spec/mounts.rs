@@ -21,6 +21,8 @@ pub struct BindMount {
     /// Recursively read-only.
     pub read_only_below: bool,
     pub propagation: Propagation,
+    /// An image volume, or the copy for a `VOLUME`.
+    pub is_from_image: bool,
 }
 
 /// Mount propagation between host and container.
@@ -67,6 +69,8 @@ pub struct MountOptions {
     pub read_only_root: bool,
     /// The container has a user namespace, so host files need ID-mapped mounts.
     pub mapped: bool,
+    /// The result of `devices::images_are_nodev`.
+    pub images_nodev: bool,
 }
 
 /// The whole list in mounting order.
@@ -83,8 +87,9 @@ pub fn list(
             .any(|mount| clean(&mount.container_path) == path)
     };
     let access = if options.read_only_root { "ro" } else { "rw" };
-    let bind = |source: &Path, destination: &str, words: [&str; 2]| {
-        let mut words = vec!["rbind", words[0], words[1]];
+    let bind = |source: &Path, destination: &str, more: &[&str]| {
+        let mut words = vec!["rbind"];
+        words.extend_from_slice(more);
         // Anybody may write to the shared memory, whoever its owner is; and old kernels cannot map a tmpfs.
         words.extend((options.mapped && source != files.shm).then_some(MAPPED));
         mount("bind", source, destination, &words)
@@ -96,7 +101,7 @@ pub fn list(
         ("/etc/resolv.conf", &files.resolv_conf, access),
     ] {
         if !taken(path) {
-            mounts.push(bind(source, path, ["rprivate", access]));
+            mounts.push(bind(source, path, &["rprivate", access]));
         }
     }
     let mut volumes: Vec<&BindMount> = volumes.iter().collect();
@@ -108,11 +113,12 @@ pub fn list(
             (false, true) => "ro",
             (false, false) => "rw",
         };
-        let words = [mount.propagation.option(), access];
-        mounts.push(bind(&mount.host_path, &mount.container_path, words));
+        let mut words = vec![mount.propagation.option(), access];
+        words.extend((mount.is_from_image && options.images_nodev).then_some("nodev"));
+        mounts.push(bind(&mount.host_path, &mount.container_path, &words));
     }
     if let Some((source, path)) = termination {
-        mounts.push(bind(source, path, ["rprivate", "rw"]));
+        mounts.push(bind(source, path, &["rprivate", "rw"]));
     }
     mounts
 }
@@ -179,11 +185,13 @@ mod tests {
             read_only: false,
             read_only_below: false,
             propagation: Propagation::None,
+            is_from_image: false,
         };
         let options = MountOptions {
             privileged: false,
             read_only_root: false,
             mapped: false,
+            images_nodev: true,
         };
         let volumes = [mount("/a/b/c"), mount("/etc/hosts/"), mount("/a")];
         let mounts = list(

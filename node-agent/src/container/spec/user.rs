@@ -5,6 +5,11 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::SpecError;
 
+/// To the kernel, the next number means "leave the ID as it is".
+const ID_MAX: u32 = u32::MAX - 1;
+/// With `runAsNonRoot`, IDs must be in the range that the API accepts, as with the kubelet.
+const NON_ROOT_ID_MAX: u32 = i32::MAX.cast_unsigned();
+
 /// Numbers for the runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolvedUser {
@@ -80,13 +85,8 @@ pub fn resolve(
             }
         },
     };
-    check_non_root(
-        &context.run_as_non_root.or(pod_context.run_as_non_root),
-        uid,
-        named,
-        container,
-        image_name,
-    )?;
+    let non_root = context.run_as_non_root.or(pod_context.run_as_non_root);
+    check_non_root(&non_root, uid, named, container, image_name)?;
     // Several names can have one ID, each with its own groups.
     let account = accounts(passwd).find(|it| {
         if named {
@@ -133,6 +133,16 @@ pub fn resolve(
     }
     additional_gids.sort_unstable();
     additional_gids.dedup();
+    let id_max = match non_root {
+        Some(true) => NON_ROOT_ID_MAX,
+        _ => ID_MAX,
+    };
+    let highest = additional_gids.iter().copied().fold(uid.max(gid), u32::max);
+    if highest > id_max {
+        return Err(SpecError::Config(format!(
+            "user or group id {highest} is out of range: must be between 0 and {id_max}, inclusive"
+        )));
+    }
     Ok(ResolvedUser {
         uid,
         gid,
@@ -168,6 +178,12 @@ fn check_non_root(
         };
         return Err(SpecError::Config(cause.to_owned()));
     }
+    if uid > NON_ROOT_ID_MAX {
+        return Err(SpecError::Config(format!(
+            "container has runAsNonRoot and image has an invalid user id ({uid}). (Must be 1-({NON_ROOT_ID_MAX})): \
+             must be between 0 and {NON_ROOT_ID_MAX}, inclusive"
+        )));
+    }
     Ok(())
 }
 
@@ -181,8 +197,9 @@ mod tests {
 
     use super::*;
 
-    const PASSWD: &str = "root:x:0:0::/root:/bin/sh\nweb:x:101:102::/:/bin/sh\n";
-    const GROUP: &str = "root:x:0:\nweb:x:102:\nextra:x:200:other,web\n";
+    const PASSWD: &str = "root:x:0:0::/root:/bin/sh\nweb:x:101:102::/:/bin/sh\n\
+                          no-user:x:4294967295:1\nno-group:x:301:4294967295\nmember:x:302:1\n";
+    const GROUP: &str = "root:x:0:\nweb:x:102:\nextra:x:200:other,web\nnone:x:4294967295:member\n";
 
     fn check(
         pod: serde_json::Value,
@@ -234,5 +251,29 @@ mod tests {
             user(101, 102, &[102, 200])
         );
         assert!(check(json!({}), json!({}), "nobody").is_err());
+    }
+
+    #[test]
+    fn ids_from_the_image_must_be_in_range() {
+        for (non_root, image, is_accepted) in [
+            (true, "2147483647:2147483647", true),
+            (true, "2147483648", false),
+            (true, "1:2147483648", false),
+            (false, "4294967294:4294967294", true),
+            (false, "4294967295", false),
+            (false, "1:4294967295", false),
+            (false, "1:none", false),
+            (false, "no-user", false),
+            (false, "no-group", false),
+            (false, "member", false),
+        ] {
+            match check(json!({"runAsNonRoot": non_root}), json!({}), image) {
+                Ok(user) => assert!(is_accepted, "{image}: {user:?}"),
+                Err(error) => assert!(
+                    !is_accepted && error.contains("must be between"),
+                    "{image}: {error}"
+                ),
+            }
+        }
     }
 }

@@ -7,7 +7,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http_auth::{ChallengeParser, ChallengeRef};
 use reqwest::{Response, Url};
 
-use super::{Endpoint, HOPS_MAX, RegistryError, body, redirection, refusal};
+use super::{Endpoint, HOPS_MAX, MESSAGE_BYTES_MAX, RegistryError, body, redirection, refusal};
 use crate::images::auth::{Login, Secret};
 
 /// The `Authorization` header for the next try; `None` if there is nothing to answer with.
@@ -98,7 +98,7 @@ async fn token(
         return Err(refusal(response, login).await);
     }
     let answer: serde_json::Value =
-        serde_json::from_slice(&body(response).await?).unwrap_or_default();
+        serde_json::from_slice(&body(response, MESSAGE_BYTES_MAX).await?).unwrap_or_default();
     let token = ["access_token", "token"]
         .iter()
         .find_map(|key| answer[key].as_str().filter(|it| !it.is_empty()));

@@ -2,6 +2,16 @@
 
 use super::*;
 
+/// Unpacks with a budget of its own.
+fn unpack(
+    blob: &[u8],
+    into: &Path,
+    diff_id: &Digest,
+    position: Position,
+) -> Result<Unpacked, UnpackError> {
+    super::unpack(blob, into, diff_id, position, &NameBudget::default())
+}
+
 fn layer(entries: &[(&str, &[u8])]) -> (Vec<u8>, Digest) {
     let mut builder = tar::Builder::new(Vec::new());
     for (path, content) in entries {
@@ -34,7 +44,7 @@ fn files_and_whiteouts_in_every_compression() {
     for blob in [bytes.clone(), gz.finish().expect("gzip"), zst] {
         let dir = tempfile::tempdir().expect("temp dir");
         let into = dir.path().join("layer");
-        unpack(&blob[..], &into, &digest, Position::Upper).expect("unpacks");
+        unpack(&blob, &into, &digest, Position::Upper).expect("unpacks");
         assert_eq!(std::fs::read(into.join("etc/conf")).expect("file"), b"x");
         let meta = std::fs::symlink_metadata(into.join("etc/gone")).expect("whiteout");
         assert!(std::os::unix::fs::FileTypeExt::is_char_device(
@@ -66,7 +76,7 @@ fn a_pipe_needs_no_device_numbers_and_keeps_its_mode() {
     let digest = Digest::of(&bytes);
     let dir = tempfile::tempdir().expect("temp dir");
     let into = dir.path().join("layer");
-    unpack(&bytes[..], &into, &digest, Position::Upper).expect("unpacks");
+    unpack(&bytes, &into, &digest, Position::Upper).expect("unpacks");
     let meta = into.join("pipe").symlink_metadata().expect("pipe");
     assert!(std::os::unix::fs::FileTypeExt::is_fifo(&meta.file_type()));
     assert_eq!(
@@ -81,7 +91,7 @@ fn a_wrong_digest_is_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
     let other = Digest::of("other");
     let error =
-        unpack(&bytes[..], &dir.path().join("l"), &other, Position::Upper).expect_err("refused");
+        unpack(&bytes, &dir.path().join("l"), &other, Position::Upper).expect_err("refused");
     assert!(matches!(error, UnpackError::Digest { .. }), "{error}");
 }
 
@@ -91,7 +101,7 @@ fn nothing_is_written_outside_the_layer() {
     let (bytes, digest) = layer(&[("../escaped", b"1"), ("/abs", b"2"), ("../.wh.other", b"")]);
     std::fs::write(dir.path().join("other"), b"v").expect("other");
     let into = dir.path().join("layer");
-    unpack(&bytes[..], &into, &digest, Position::Upper).expect("unpacks what is inside");
+    unpack(&bytes, &into, &digest, Position::Upper).expect("unpacks what is inside");
     assert!(!dir.path().join("escaped").exists());
     assert!(dir.path().join("other").exists());
     assert!(into.join("abs").exists());
@@ -123,15 +133,7 @@ fn a_link_that_leads_out_is_not_followed() {
         .expect("file");
     let bytes = builder.into_inner().expect("finish");
     let digest = Digest::of(&bytes);
-    assert!(
-        unpack(
-            &bytes[..],
-            &dir.path().join("layer"),
-            &digest,
-            Position::Upper
-        )
-        .is_ok()
-    );
+    assert!(unpack(&bytes, &dir.path().join("layer"), &digest, Position::Upper).is_ok());
     assert!(!outside.join("file").exists());
 }
 
@@ -155,8 +157,32 @@ fn layers_set_no_trusted_attributes() {
     let bytes = builder.into_inner().expect("finish");
     let digest = Digest::of(&bytes);
     let dir = tempfile::tempdir().expect("temp dir");
-    unpack(&bytes[..], &dir.path().join("l"), &digest, Position::Upper).expect("unpacks");
+    unpack(&bytes, &dir.path().join("l"), &digest, Position::Upper).expect("unpacks");
     let get = |name| xattr::get(dir.path().join("l/a/file"), name).expect("attribute");
     assert_eq!(get("trusted.example"), None);
     assert_eq!(get("user.example"), Some(b"2".to_vec()));
+}
+
+#[test]
+fn layers_that_wait_share_one_budget_for_names() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (bytes, digest) = layer(&[("a/file", b"")]);
+    let budget = NameBudget::new("a".len() + size_of::<(PathBuf, Parent)>());
+    let unpack_into = |name: &str| {
+        super::unpack(
+            &bytes[..],
+            &dir.path().join(name),
+            &digest,
+            Position::Upper,
+            &budget,
+        )
+    };
+    let waiting = unpack_into("first").expect("it fits");
+    let error = unpack_into("second").expect_err("the budget is spent");
+    assert!(
+        error.to_string().contains("too many directories"),
+        "{error}"
+    );
+    drop(waiting);
+    unpack_into("third").expect("it fits again");
 }

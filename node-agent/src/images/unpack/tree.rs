@@ -2,6 +2,7 @@
 //!
 //! Invariant: no system call gets a path with a symbolic link above its last component, or follows one there.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -14,42 +15,42 @@ use rustix::io::Errno;
 use tar_core::EntryType;
 
 use super::entries::Entry;
-use super::{Parent, Position, Unpacked};
+use super::{NameBudget, Parent, Position, Unpacked};
 use crate::container::rootfs::{self, OPAQUE, RootFs};
 
 /// The writeback of a file of this size starts at once, so that the sync at the end has little to wait for.
 const WRITEBACK_BYTES_MIN: u64 = 256 << 10;
-/// The memory for the names of one layer's directories. A million of usual length fit.
-const NAME_BYTES_MAX: usize = 128 << 20;
 
 pub(super) struct Tree {
-    name_bytes: usize,
     root: PathBuf,
     position: Position,
     /// The previous entry's directory, as named and as resolved. Most entries share it.
     last_directory: Option<(PathBuf, PathBuf)>,
     /// These are set last, because a new entry changes its directory's time.
     directory_times: Vec<(PathBuf, Timespec)>,
+    /// Pays for `directory_times`.
+    budget: NameBudget,
     unpacked: Unpacked,
 }
 
 impl Tree {
-    pub(super) fn create(root: &Path, position: Position) -> io::Result<Self> {
+    pub(super) fn create(root: &Path, position: Position, budget: &NameBudget) -> io::Result<Self> {
         rootfs::make_directory(root)?;
         Ok(Self {
             root: root.to_owned(),
             position,
-            name_bytes: 0,
             last_directory: None,
             directory_times: Vec::new(),
-            unpacked: Unpacked::default(),
+            budget: budget.share(),
+            unpacked: Unpacked {
+                parents: BTreeMap::new(),
+                budget: budget.share(),
+                has_whiteouts: false,
+            },
         })
     }
 
     pub(super) fn apply(&mut self, entry: &mut Entry<'_>) -> io::Result<()> {
-        if self.name_bytes > NAME_BYTES_MAX {
-            return Err(io::Error::other("the layer has too many directories"));
-        }
         let named = clean(&entry.header.path);
         let (Some(directory), Some(name)) = (named.parent(), named.file_name()) else {
             // The root's owner and mode are those of the container's writable layer.
@@ -76,7 +77,8 @@ impl Tree {
             Ok(()) => {}
         }
         if entry.header.is_dir() {
-            self.name_bytes += named.capacity() + size_of::<(PathBuf, Timespec)>();
+            self.budget
+                .spend(named.capacity() + size_of::<(PathBuf, Timespec)>())?;
             self.directory_times.push((named, entry.time()));
         }
         set_metadata(entry, &path)
@@ -111,7 +113,8 @@ impl Tree {
             relative.push(name);
             match rootfs::make_directory(&self.root.join(&relative)) {
                 Ok(()) => {
-                    self.name_bytes += relative.as_os_str().len() + size_of::<(PathBuf, Parent)>();
+                    let bytes = relative.as_os_str().len() + size_of::<(PathBuf, Parent)>();
+                    self.unpacked.budget.spend(bytes)?;
                     self.unpacked.parents.insert(
                         relative.clone(),
                         Parent {

@@ -2,10 +2,19 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::errno::Errno;
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+
 use crate::volumes::csi::run;
+
+/// Above those that `losetup --find` gives to other programs first.
+const NUMBERS: std::ops::Range<i32> = 256..1 << 20;
+/// Another process may take the same number at the same moment.
+const ATTEMPTS: usize = 8;
 
 /// A loop device, held open so that the kernel cannot give its number to another file.
 pub(super) struct LoopDevice {
@@ -51,14 +60,12 @@ impl LoopDevice {
         if let Some(device) = Self::find(file)? {
             return Ok(device);
         }
-        let attach = |direct_io| {
-            run(
-                losetup(&["--find", "--show", "--nooverlap", direct_io]).arg(file),
-                &[0],
-            )
-        };
-        // Direct I/O keeps data from being cached twice, but not every file system has it.
-        let path = attach("--direct-io=on").or_else(|_| attach("--direct-io=off"))?;
+        let path = with_unused_device(|device| {
+            let attach =
+                |direct_io| run(losetup(&["--nooverlap", direct_io, device]).arg(file), &[0]);
+            // Direct I/O keeps data from being cached twice, but not every file system has it.
+            attach("--direct-io=on").or_else(|_| attach("--direct-io=off"))
+        })?;
         Ok(Self {
             _open: File::open(&path)?,
             path: path.into(),
@@ -75,7 +82,9 @@ impl LoopDevice {
     /// top of it. A container knows its device only by number, and the kernel reuses the number of one that is not open.
     pub(super) fn pin(&self) -> io::Result<()> {
         if !self.is_pinned()? {
-            run(losetup(&["--find", "--read-only"]).arg(&self.path), &[0])?;
+            with_unused_device(|device| {
+                run(losetup(&["--read-only", device]).arg(&self.path), &[0])
+            })?;
         }
         Ok(())
     }
@@ -87,6 +96,68 @@ impl LoopDevice {
     pub(super) fn detach(self) -> io::Result<()> {
         Self::find(&self.path)?.map_or(Ok(()), Self::detach)?;
         run(losetup(&["--detach"]).arg(&self.path), &[0]).map(drop)
+    }
+}
+
+/// Calls `attach` with the path of a new device, and returns that. An existing device without a file will not do: a pod may
+/// still have it open from an earlier volume.
+fn with_unused_device(attach: impl Fn(&str) -> io::Result<String>) -> io::Result<String> {
+    static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock();
+    let control = File::options()
+        .read(true)
+        .write(true)
+        .open("/dev/loop-control")?;
+    let mut outcome = Err(io::Error::other("all loop devices are in use"));
+    for number in NUMBERS
+        .filter(|it| recreate(&control, *it).is_ok())
+        .take(ATTEMPTS)
+    {
+        let device = format!("/dev/loop{number}");
+        outcome = make_node(number)
+            .and_then(|()| attach(&device))
+            .map(|_| device);
+        if outcome.is_ok() {
+            break;
+        }
+    }
+    outcome
+}
+
+/// Where `/dev` is no devtmpfs, as in a container, the kernel does not make the node of a new device.
+fn make_node(number: i32) -> io::Result<()> {
+    let path = PathBuf::from(format!("/dev/loop{number}"));
+    if path.exists() {
+        return Ok(());
+    }
+    let numbers = fs::read_to_string(format!("/sys/block/loop{number}/dev"))?;
+    let parse =
+        |(major, minor): (&str, &str)| Some(makedev(major.parse().ok()?, minor.parse().ok()?));
+    let device = numbers
+        .trim()
+        .split_once(':')
+        .and_then(parse)
+        .ok_or(Errno::EINVAL)?;
+    Ok(mknod(
+        &path,
+        SFlag::S_IFBLK,
+        Mode::S_IRUSR | Mode::S_IWUSR,
+        device,
+    )?)
+}
+
+/// Fails if the device has a file, or is open.
+#[expect(unsafe_code, reason = "only an ioctl tells whether a device is open")]
+fn recreate(control: &File, number: i32) -> nix::Result<()> {
+    nix::ioctl_write_int_bad!(loop_ctl_add, 0x4C80);
+    nix::ioctl_write_int_bad!(loop_ctl_remove, 0x4C81);
+    let control = control.as_raw_fd();
+    // SAFETY: both requests take their argument by value, and the descriptor is open.
+    unsafe {
+        match loop_ctl_remove(control, number) {
+            Ok(_) | Err(Errno::ENODEV) => loop_ctl_add(control, number).map(drop),
+            Err(errno) => Err(errno),
+        }
     }
 }
 
@@ -139,6 +210,20 @@ fn losetup(args: &[&str]) -> Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_device_that_somebody_has_open_gets_no_file() {
+        let held = std::cell::OnceCell::new();
+        let first = with_unused_device(|device| {
+            drop(held.set(File::open(device)?));
+            Ok(String::new())
+        });
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(1 << 20).unwrap();
+        let device = LoopDevice::attach(file.path()).unwrap();
+        assert_ne!(device.path, Path::new(&first.unwrap()));
+        device.detach().unwrap();
+    }
 
     #[test]
     fn a_pinned_device_keeps_its_file_until_the_agent_detaches_it() {
