@@ -6,8 +6,10 @@
 //! ```
 //!
 //! Invariant: the kernel and [`evaluate`] give the same verdict; `tests/kernel` compares them on real packets.
+//! The exception is a namespace over its budget: the kernel allows its isolated pods nothing.
 
 mod allowed;
+mod budget;
 mod compile;
 mod enforce;
 mod evaluate;

@@ -51,6 +51,19 @@ impl Users {
         (users, error)
     }
 
+    /// The size of the names and hashes.
+    pub fn bytes(&self) -> usize {
+        let of_hash = |hash: &Hash| match hash {
+            Hash::Bcrypt(text) | Hash::Plain(text) => text.len(),
+            Hash::Md5 { magic, salt, sum } => magic.len() + salt.len() + sum.len(),
+            Hash::Sha1 { salt, sum } => salt.len() + sum.len(),
+        };
+        self.0
+            .iter()
+            .map(|(user, hash)| user.len() + of_hash(hash))
+            .sum()
+    }
+
     pub(crate) fn get(&self, user: &str) -> Option<&Hash> {
         self.0.get(user)
     }

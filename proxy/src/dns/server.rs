@@ -17,15 +17,16 @@ use parking_lot::RwLock;
 use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 
 use super::cache::Responses;
 use super::forward::Upstreams;
 use super::settings::Settings;
 use super::zone::{self, Answer, Zone};
 
-/// Concurrently forwarded UDP queries.
+/// Concurrently forwarded UDP queries, in total and per source address, so that one pod cannot use them all. With an
+/// upstream that answers in 20 ms, one pod can still ask 12,000 times a second.
 const FORWARDS: usize = 1_024;
+const FORWARDS_OF_ONE: usize = 256;
 /// Concurrent TCP connections, in total and per source address, so that one pod cannot use them all.
 const TCP_CLIENTS: usize = 1_024;
 const TCP_CLIENTS_OF_ONE: usize = 32;
@@ -45,7 +46,7 @@ struct Server {
     current: RwLock<Arc<(Settings, Responses)>>,
     zone: Zone,
     upstreams: Upstreams,
-    forwards: Arc<Semaphore>,
+    forwards: ClientLimit,
     clients: ClientLimit,
 }
 
@@ -63,7 +64,7 @@ pub async fn serve(
         current: RwLock::default(),
         zone,
         upstreams,
-        forwards: Arc::new(Semaphore::new(FORWARDS)),
+        forwards: ClientLimit::new(FORWARDS, FORWARDS_OF_ONE),
         clients: ClientLimit::new(TCP_CLIENTS, TCP_CLIENTS_OF_ONE),
     });
     spawn_until("dns-settings", &shutdown.clone(), async move {
@@ -108,6 +109,30 @@ pub async fn serve(
     Ok(())
 }
 
+/// Refuses a message that is larger than any query, before the work of decoding it. A query has one question, at most one
+/// answer or authority record, and an OPT and a signature as additional ones.
+fn refuse_by_header(message: &[u8]) -> Option<Step> {
+    const QUERY_BYTES_MAX: usize = 4096;
+    let (header, _) = message.split_first_chunk::<12>()?;
+    let count = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
+    if message.len() <= QUERY_BYTES_MAX
+        && count(4) <= 1
+        && count(6) <= 1
+        && count(8) <= 1
+        && count(10) <= 2
+    {
+        return None;
+    }
+    let is_response = header[2] & 0x80 != 0;
+    // The ID, the opcode and RD stay; QR is set, and the code is FORMERR.
+    let refusal = [&header[..2], &[header[2] & 0x79 | 0x80, 1], &[0; 8]].concat();
+    Some(if is_response {
+        Step::Drop
+    } else {
+        Step::Answer(refusal)
+    })
+}
+
 async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdown) {
     let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
@@ -131,7 +156,7 @@ async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdow
             }
             Step::Drop => {}
             Step::Forward(forward) => {
-                let Ok(slot) = Arc::clone(&server.forwards).try_acquire_owned() else {
+                let Some(slot) = server.forwards.try_acquire(peer.ip()) else {
                     continue;
                 };
                 let (server, socket) = (Arc::clone(&server), Arc::clone(&socket));
@@ -211,6 +236,9 @@ impl Server {
 
     /// Resolves a query as far as the cluster zone allows.
     fn local(&self, question: &[u8], over_tcp: bool) -> Step {
+        if let Some(refusal) = refuse_by_header(question) {
+            return refusal;
+        }
         let Ok(request) = Message::from_vec(question) else {
             return Step::Drop;
         };

@@ -182,8 +182,15 @@ impl Zone {
             },
             _ => return Answer::NxDomain,
         };
+        let is_wanted = |found: &Port| match port {
+            Some((name, protocol)) => {
+                found.name.eq_ignore_ascii_case(name)
+                    && found.protocol.eq_ignore_ascii_case(protocol)
+            }
+            None => matches!(kind, RecordType::SRV | RecordType::ANY),
+        };
         let targets = if ips.is_empty() || host.is_some() {
-            self.endpoints(&service, of, host)
+            self.endpoints(&service, of, host, is_wanted)
         } else {
             let target = |ip| Target {
                 ip,
@@ -193,23 +200,31 @@ impl Zone {
                     .iter()
                     .flatten()
                     .filter_map(Port::of_service)
+                    .filter(is_wanted)
+                    .take(PORTS_MAX)
                     .collect(),
             };
             ips.into_iter().map(target).collect()
         };
-        answer(name, targets, port, kind)
+        answer(name, targets, port.is_some(), kind)
     }
 
     /// Endpoints with this host name, or all: ready ones, or whatever is there with `publishNotReadyAddresses`.
-    fn endpoints(&self, service: &Service, of: &ObjectName, host: Option<&str>) -> Vec<Target> {
+    fn endpoints(
+        &self,
+        service: &Service,
+        of: &ObjectName,
+        host: Option<&str>,
+        is_wanted: impl Fn(&Port) -> bool,
+    ) -> Vec<Target> {
         let spec = service.spec.as_ref();
         let all = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
         let base = self.service_name(&of.namespace, &of.name);
         let key = format!("{}/{}", of.namespace, of.name);
-        let mut targets = Vec::new();
+        let (mut targets, mut ports_left) = (Vec::new(), PORTS_MAX);
         for slice in self.slices.by_index(BY_SERVICE, &key) {
             let ports = slice.ports.iter().flatten().filter_map(Port::of_slice);
-            let ports: Vec<Port> = ports.collect();
+            let ports: Vec<Port> = ports.filter(&is_wanted).collect();
             let usable =
                 |e: &&Endpoint| all || e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true);
             for endpoint in slice.endpoints.iter().flatten().filter(usable) {
@@ -219,7 +234,8 @@ impl Zone {
                 if host.is_none_or(|host| label.eq_ignore_ascii_case(host))
                     && let Ok(name) = base.prepend_label(label.as_bytes())
                 {
-                    let ports = ports.clone();
+                    let ports = Vec::from_iter(ports.iter().take(ports_left.max(1)).cloned());
+                    ports_left = ports_left.saturating_sub(ports.len());
                     targets.push(Target { ip, name, ports });
                 }
             }
@@ -273,7 +289,7 @@ impl Zone {
             let service = self.services.get_named(&of)?;
             cluster_ips(&service)
                 .is_empty()
-                .then(|| self.endpoints(&service, &of, None))
+                .then(|| self.endpoints(&service, &of, None, |_| false))
         };
         let slices = self.slices.by_index(BY_ADDRESS, &text);
         let targets = slices
@@ -287,6 +303,9 @@ impl Zone {
             .collect()
     }
 }
+
+/// Beyond so many ports in all, each target gives only one. No more SRV records fit a message of 64 KiB.
+const PORTS_MAX: usize = 4_096;
 
 /// Something that a name leads to: a cluster address or an endpoint.
 struct Target {
@@ -336,22 +355,9 @@ fn host_of(endpoint: &Endpoint) -> Option<(IpAddr, String)> {
     Some((ip, endpoint.hostname.clone().unwrap_or_else(made)))
 }
 
-/// The answer from those targets that have `port`, given by name and protocol.
-fn answer(
-    name: &Name,
-    mut targets: Vec<Target>,
-    port: Option<(&str, &str)>,
-    kind: RecordType,
-) -> Answer {
-    let is_wanted = |found: &Port| {
-        port.is_none_or(|(name, protocol)| {
-            found.name.eq_ignore_ascii_case(name) && found.protocol.eq_ignore_ascii_case(protocol)
-        })
-    };
-    for target in &mut targets {
-        target.ports.retain(is_wanted);
-    }
-    if port.is_some() {
+/// The answer from `targets`; if the query `names_a_port`, only from those that have it.
+fn answer(name: &Name, mut targets: Vec<Target>, names_a_port: bool, kind: RecordType) -> Answer {
+    if names_a_port {
         targets.retain(|target| !target.ports.is_empty());
     }
     if targets.is_empty() {

@@ -82,8 +82,10 @@ pub(super) struct Part {
     created: Option<Time>,
     /// Whether it is an Ingress whose default backend may serve any host.
     has_default: bool,
+    /// Whether the certificate of a merged host is only a wildcard of its Ingress, which a listener's replaces.
+    has_wildcard_offer: bool,
     /// The routes of an Ingress depend on other Ingresses, so they are built with each pattern.
-    ingress: Option<Arc<Ingress>>,
+    ingress: Option<Box<ingresses::Source>>,
 }
 
 /// A host with its routes and their ranks. A route of higher rank wins, whatever its path.
@@ -169,7 +171,7 @@ impl Routes {
         if needs_gateways {
             objects.extend(self.set_gateways(&gateways));
         }
-        let old_default = self.oldest_default().cloned();
+        let old_default = self.oldest_default().map(|it| Arc::clone(&it.ingress));
         let is_default_stale = old_default
             .as_ref()
             .is_some_and(|it| has_stale_guards(it, &objects));
@@ -199,9 +201,8 @@ impl Routes {
             self.defaults.set(&key, default);
             self.replace(key, part, &mut rebuilt);
         }
-        if is_default_stale
-            || old_default.as_ref().map(Arc::as_ptr) != self.oldest_default().map(Arc::as_ptr)
-        {
+        let new_default = self.oldest_default().map(|it| Arc::as_ptr(&it.ingress));
+        if is_default_stale || old_default.as_ref().map(Arc::as_ptr) != new_default {
             patterns.extend(self.patterns.by_value().keys().cloned());
             patterns.insert(String::new());
         }
@@ -258,9 +259,9 @@ impl Routes {
         changed
     }
 
-    fn oldest_default(&self) -> Option<&Arc<Ingress>> {
+    fn oldest_default(&self) -> Option<&ingresses::Source> {
         let key = self.defaults.by_value().values().next()?.first()?;
-        self.parts.get(key)?.ingress.as_ref()
+        self.parts.get(key)?.ingress.as_deref()
     }
 
     fn merge(&self, pattern: &String, inputs: &Inputs) -> Part {
@@ -275,12 +276,8 @@ impl Routes {
             .iter()
             .filter_map(|it| it.ingress.as_deref())
             .collect();
-        let mut merged = ingresses::merge(
-            pattern,
-            &ingresses,
-            self.oldest_default().map(Arc::as_ref),
-            inputs,
-        );
+        let mut merged = ingresses::merge(pattern, &ingresses, self.oldest_default(), inputs);
+        let mut is_replaceable = merged.has_wildcard_offer;
         for (frontend, (host, routes)) in parts
             .iter()
             .filter_map(|it| it.hosts.get(pattern))
@@ -289,7 +286,9 @@ impl Routes {
             let (into, all_routes) = merged.entry(*frontend, pattern);
             into.is_exclusive |= host.is_exclusive;
             into.is_listener |= host.is_listener;
-            if into.certificate.is_none() {
+            if into.certificate.is_none()
+                || (host.certificate.is_some() && std::mem::take(&mut is_replaceable))
+            {
                 into.certificate.clone_from(&host.certificate);
             }
             all_routes.extend_from_slice(routes);
@@ -408,12 +407,15 @@ pub fn review(
     else {
         return Vec::new();
     };
+    let others = served
+        .iter()
+        .filter(|other| ingresses::hosts(other).any(|it| hosts.contains_key(it)));
+    let others = Vec::from_iter(others.filter_map(|other| ingresses::part(other, &inputs)));
     for host in hosts.keys() {
-        let rivals = served.iter().filter(|other| {
-            ingresses::hosts(other).any(|it| it == host)
-                && ingresses::part(other, &inputs).is_some_and(|it| it.hosts.contains_key(host))
-        });
-        let rivals = Vec::from_iter(rivals.map(Arc::as_ref));
+        let rivals = others.iter().filter(|it| it.hosts.contains_key(host));
+        let rivals = rivals.filter_map(|it| it.ingress.as_deref());
+        let rivals =
+            Vec::from_iter(rivals.filter(|it| ingresses::hosts(&it.ingress).any(|it| it == host)));
         warnings.extend(ingresses::merge(host, &rivals, None, &inputs).warnings);
     }
     let own = corten_client::object::reference(&**ingress);

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::networking::v1::NetworkPolicyPort;
 
+use super::budget::{Budget, ENTRY_STEPS, OverBudget, PREFIX_ELEMENTS};
 use super::pod::PodInfo;
 use super::ranges::{self, Addresses};
 use super::rule::{self, Direction, Ports, Rule};
@@ -15,13 +16,22 @@ use super::snapshot::{Index, Member};
 #[derive(Default)]
 pub(super) struct Allowed {
     /// Peers on every protocol and port.
-    pub(super) pods: BTreeSet<IpAddr>,
+    pods: BTreeSet<IpAddr>,
     /// Peers on a single port.
-    pub(super) pod_ports: BTreeSet<(IpAddr, Ports)>,
+    pod_ports: BTreeSet<(IpAddr, Ports)>,
     /// Ranges on every protocol and port; they may overlap.
-    pub(super) blocks: Vec<Addresses>,
+    blocks: Vec<Addresses>,
     /// Ranges on some ports; both may overlap.
-    pub(super) block_ports: BTreeMap<Ports, Vec<Addresses>>,
+    block_ports: BTreeMap<Ports, Vec<Addresses>>,
+}
+
+/// The same as [`Allowed`], without overlaps.
+#[derive(Default)]
+pub(super) struct Sets {
+    pub(super) pods: BTreeSet<IpAddr>,
+    pub(super) pod_ports: BTreeSet<(IpAddr, Ports)>,
+    pub(super) blocks: Vec<Addresses>,
+    pub(super) block_ports: Vec<(Addresses, Ports)>,
 }
 
 impl Allowed {
@@ -32,29 +42,65 @@ impl Allowed {
         pod: &PodInfo,
         direction: Direction,
         index: &Index<'a>,
-    ) {
+        budget: &mut Budget,
+    ) -> Result<(), OverBudget> {
         // For egress each peer is the server.
         let server = (direction == Direction::Ingress).then_some(pod);
         if rule.peers.is_empty() {
-            self.add_blocks(&[ranges::everything(index.family)], rule.ports, server);
+            self.add_blocks(
+                &[ranges::everything(index.family)],
+                rule.ports,
+                server,
+                budget,
+            )?;
             for port in rule.ports {
                 if server.is_none() && rule::resolve(port, None).is_none() {
-                    self.add_pods(&index.members, std::slice::from_ref(port), None);
+                    self.add_pods(&index.members, std::slice::from_ref(port), None, budget)?;
                 }
             }
         }
         for peer in rule.peers {
             match &peer.ip_block {
                 Some(block) => {
-                    let mut blocks = rule::block_addresses(block, index.family);
+                    budget.work(block.except.as_ref().map_or(0, Vec::len), ENTRY_STEPS)?;
+                    let blocks = rule::block_addresses(block, index.family);
                     if direction == Direction::Ingress {
-                        blocks.extend(index.tunnels_of(&blocks));
+                        // As single addresses, which cost far less than ranges. The server resolves the names of ports.
+                        let tunnels = index.tunnels_of(&blocks, budget)?.into_iter();
+                        self.add_pods(
+                            &Vec::from_iter(tunnels.map(|ip| (ip, pod))),
+                            rule.ports,
+                            server,
+                            budget,
+                        )?;
                     }
-                    self.add_blocks(&blocks, rule.ports, server);
+                    self.add_blocks(&blocks, rule.ports, server, budget)?;
                 }
-                None => self.add_pods(&index.select(peer, pod.namespace()), rule.ports, server),
+                None => {
+                    let peers = index.select(peer, pod.namespace(), budget)?;
+                    self.add_pods(&peers, rule.ports, server, budget)?;
+                }
             }
         }
+        Ok(())
+    }
+
+    /// Removes the overlaps, and charges for the elements that remain.
+    pub(super) fn into_sets(self, budget: &mut Budget) -> Result<Sets, OverBudget> {
+        let blocks = ranges::merge(self.blocks);
+        budget.store(self.pods.len() + self.pod_ports.len() + blocks.len() * PREFIX_ELEMENTS)?;
+        let block_ports = ranges::disjoint(&self.block_ports, budget)?;
+        for &((first, last), ports) in &block_ports {
+            let prefixes = ranges::prefixes(first, last)
+                + ranges::prefixes(ports.first.into(), ports.last.into());
+            budget.store(prefixes * PREFIX_ELEMENTS)?;
+        }
+        Ok(Sets {
+            pods: self.pods,
+            pod_ports: self.pod_ports,
+            blocks,
+            block_ports,
+        })
     }
 
     fn add_blocks(
@@ -62,13 +108,16 @@ impl Allowed {
         blocks: &[Addresses],
         ports: &[NetworkPolicyPort],
         server: Option<&PodInfo>,
-    ) {
+        budget: &mut Budget,
+    ) -> Result<(), OverBudget> {
+        budget.work(blocks.len(), ports.len().max(1) * ENTRY_STEPS)?;
         if ports.is_empty() {
             self.blocks.extend(blocks);
         }
         for ports in ports.iter().filter_map(|port| rule::resolve(port, server)) {
             self.block_ports.entry(ports).or_default().extend(blocks);
         }
+        Ok(())
     }
 
     fn add_pods(
@@ -76,7 +125,9 @@ impl Allowed {
         peers: &[Member<'_>],
         ports: &[NetworkPolicyPort],
         server: Option<&PodInfo>,
-    ) {
+        budget: &mut Budget,
+    ) -> Result<(), OverBudget> {
+        budget.work(peers.len() * ports.len().max(1), ENTRY_STEPS)?;
         for &(ip, peer) in peers {
             if ports.is_empty() {
                 self.pods.insert(ip);
@@ -96,5 +147,6 @@ impl Allowed {
                 }
             }
         }
+        Ok(())
     }
 }

@@ -10,6 +10,7 @@
 //! Every packet of the client is checked, not only the first, so revoking a rule cuts open connections.
 //! Invariant: the number of lookups for a packet does not depend on the number of policies or pods.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use corten_api::rules::MetaExt;
@@ -19,7 +20,8 @@ use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use sha2::{Digest, Sha256};
 
-use super::allowed::Allowed;
+use super::allowed::{Allowed, Sets};
+use super::budget::{Budget, OverBudget};
 use super::pod::PodInfo;
 use super::ranges::{self, Addresses};
 use super::rule::{self, Direction};
@@ -30,8 +32,24 @@ use super::table::{Table, Tables};
 const NEIGHBOR_DISCOVERY: &str =
     "ip6 hoplimit 255 icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept";
 
+/// Local pods that share a chain.
+struct Group<'a> {
+    policies: Vec<&'a NetworkPolicy>,
+    /// Any one of them.
+    pod: &'a PodInfo,
+    direction: Direction,
+}
+
+/// The groups of one namespace, by the names of their chains.
+type Groups<'a> = BTreeMap<String, Group<'a>>;
+
 /// The tables for the pods of the snapshot's node.
 pub fn compile(snapshot: &Snapshot) -> Tables {
+    compile_within(snapshot, &Budget::FULL)
+}
+
+/// Each namespace gets `budget` for each address family.
+fn compile_within(snapshot: &Snapshot, budget: &Budget) -> Tables {
     let mut tables = Tables::default();
     let opening = [
         "ct direction reply accept",
@@ -57,7 +75,7 @@ pub fn compile(snapshot: &Snapshot) -> Tables {
     tables.bridge.set("isolated", "ifname");
     for cidr in &snapshot.pod_cidrs {
         add_tunnel_check(&mut tables.inet, cidr.trunc());
-        add_family(&mut tables, snapshot, cidr.trunc());
+        add_family(&mut tables, snapshot, cidr.trunc(), budget);
     }
     if let Some(bridge) = snapshot
         .cni_bridge
@@ -104,8 +122,8 @@ pub fn veth_name(uid: &str) -> String {
     format!("ve{}", digest(uid, 6))
 }
 
-fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet) {
-    let Tables { inet, bridge } = tables;
+fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet, budget: &Budget) {
+    let Tables { inet, bridge, .. } = tables;
     let family = Family::of(cidr);
     let (ip, kind, known) = (family.nft(), family.nft_type(), known_set(family));
     let probe = corten_net::probe::address(cidr);
@@ -144,9 +162,34 @@ fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet) {
     inet.set(&format!("self-{ip}"), &format!("{kind} . {kind}"))
         .extend(hairpins);
     local().for_each(|(_, pod)| add_source_check(bridge, pod));
+    for (namespace, groups) in add_jumps(tables, snapshot, &index) {
+        // All of the namespace's chains drop. If only the last ones did, a new pod could change which pods are cut off.
+        let all = expand(&groups, &index, budget.clone()).unwrap_or_else(|OverBudget| {
+            tables.over_budget.insert(namespace.to_owned());
+            groups.values().map(|_| Sets::default()).collect()
+        });
+        for ((chain, group), sets) in groups.iter().zip(all) {
+            add_lookups(&mut tables.inet, chain, sets, group.direction, family);
+        }
+    }
+}
+
+/// Sends the packets of each isolated pod to the chain of its group. Returns the groups by namespace.
+fn add_jumps<'a>(
+    tables: &mut Tables,
+    snapshot: &'a Snapshot,
+    index: &Index<'a>,
+) -> BTreeMap<&'a str, Groups<'a>> {
+    let Tables { inet, bridge, .. } = tables;
+    let (ip, kind) = (index.family.nft(), index.family.nft_type());
+    let mut namespaces: BTreeMap<&'a str, Groups<'a>> = BTreeMap::new();
     for direction in Direction::ALL {
         let mut jumps = Vec::new();
-        for (address, pod) in local() {
+        for &(address, pod) in index
+            .members
+            .iter()
+            .filter(|(_, pod)| pod.node == snapshot.node)
+        {
             let all = snapshot.policies.iter().map(|policy| &**policy);
             let policies: Vec<_> = all
                 .filter(|policy| rule::isolates(policy, pod, direction))
@@ -154,8 +197,14 @@ fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet) {
             if policies.is_empty() {
                 continue;
             }
-            let group = add_group(inet, &policies, pod, direction, &index);
-            jumps.push((address.to_string(), format!(": jump {group}")));
+            let chain = chain_name(&policies, pod, direction, index.family);
+            jumps.push((address.to_string(), format!(": jump {chain}")));
+            let groups = namespaces.entry(pod.namespace()).or_default();
+            groups.entry(chain).or_insert(Group {
+                policies,
+                pod,
+                direction,
+            });
             if direction == Direction::Ingress {
                 let veth = format!("\"{}\"", veth_name(uid(pod)));
                 bridge.set("isolated", "ifname").insert(veth, String::new());
@@ -167,6 +216,7 @@ fn add_family(tables: &mut Tables, snapshot: &Snapshot, cidr: IpNet) {
         )
         .extend(jumps);
     }
+    namespaces
 }
 
 /// Policies identify pods by address, so a pod may use and advertise only its own. That rules out link-local traffic
@@ -191,13 +241,12 @@ fn add_source_check(bridge: &mut Table, pod: &PodInfo) {
         .insert(format!("\"{veth}\""), format!(": goto {veth}"));
 }
 
-/// Returns the chain of the pod's group, and adds it if it is new.
-fn add_group<'a>(
-    table: &mut Table,
-    policies: &[&'a NetworkPolicy],
+/// The chain of the pod's group.
+fn chain_name(
+    policies: &[&NetworkPolicy],
     pod: &PodInfo,
     direction: Direction,
-    index: &Index<'a>,
+    family: Family,
 ) -> String {
     let rules = || {
         policies
@@ -213,19 +262,32 @@ fn add_group<'a>(
         .filter(|port| direction == Direction::Ingress && rule::resolve(port, None).is_none());
     let numbers: Vec<_> = named.map(|port| rule::resolve(port, Some(pod))).collect();
     let identity = digest(&format!("{} {names:?} {numbers:?}", pod.namespace()), 12);
-    let chain = format!("{}-{}-{identity}", direction.name(), index.family.nft());
-    if !table.chains.contains_key(&chain) {
+    format!("{}-{}-{identity}", direction.name(), family.nft())
+}
+
+/// What each group of one namespace allows, in their order.
+fn expand<'a>(
+    groups: &Groups<'a>,
+    index: &Index<'a>,
+    mut budget: Budget,
+) -> Result<Vec<Sets>, OverBudget> {
+    let mut all = Vec::new();
+    for group in groups.values() {
         let mut allowed = Allowed::default();
-        rules().for_each(|rule| allowed.add(rule, pod, direction, index));
-        add_lookups(table, &chain, allowed, direction, index.family);
+        for &policy in &group.policies {
+            for rule in rule::rules(policy, group.direction) {
+                allowed.add(rule, group.pod, group.direction, index, &mut budget)?;
+            }
+        }
+        all.push(allowed.into_sets(&mut budget)?);
     }
-    chain
+    Ok(all)
 }
 
 fn add_lookups(
     table: &mut Table,
     chain: &str,
-    allowed: Allowed,
+    allowed: Sets,
     direction: Direction,
     family: Family,
 ) {
@@ -268,10 +330,7 @@ fn add_lookups(
             ranges::address(last, family),
         )
     };
-    let blocks: Vec<String> = ranges::merge(allowed.blocks)
-        .into_iter()
-        .map(addresses)
-        .collect();
+    let blocks: Vec<String> = allowed.blocks.into_iter().map(addresses).collect();
     // Named after its contents, so that a change replaces the set instead of splitting its ranges in place.
     let mut intervals = |key: &(String, String), elements: Vec<String>| {
         lookup(
@@ -283,11 +342,11 @@ fn add_lookups(
     };
     intervals(&by_address, blocks);
     // A set per protocol: with nft 1.0.6 the kernel refuses `meta l4proto` in the key of an interval set.
-    let block_ports = ranges::disjoint(&allowed.block_ports);
     for protocol in rule::PROTOCOLS {
         let key = format!("meta l4proto {protocol} {} . th dport", by_address.0);
         let kind = format!("{} . inet_service", by_address.1);
-        let elements = block_ports
+        let elements = allowed
+            .block_ports
             .iter()
             .filter(|(_, ports)| ports.protocol == protocol)
             .map(|(ips, ports)| {
@@ -318,4 +377,74 @@ fn digest(text: &str, bytes: usize) -> String {
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    /// The namespaces `large` and `small` have one pod each. The first has this rule, and the second allows one peer.
+    fn snapshot(rule: &Value) -> Snapshot {
+        let mut snapshot = Snapshot {
+            node: "n".to_owned(),
+            pod_cidrs: vec!["10.0.0.0/24".parse().unwrap()],
+            ..Snapshot::default()
+        };
+        let small = json!({"from": [{"podSelector": {}}]});
+        for (namespace, ip, rule) in [("large", "10.0.0.2", rule), ("small", "10.0.0.3", &small)] {
+            let metadata = json!({"namespace": namespace, "name": "p", "uid": namespace});
+            let pod = json!({"metadata": metadata, "spec": {"nodeName": "n", "containers": []}, "status": {"podIPs": [{"ip": ip}]}});
+            let policy = json!({"metadata": metadata, "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [rule]}});
+            snapshot.pods.push(Arc::new(from_value(pod).unwrap()));
+            snapshot
+                .policies
+                .push(Arc::new(from_value(policy).unwrap()));
+        }
+        snapshot
+    }
+
+    #[test]
+    fn the_subnet_of_five_thousand_nodes_fits_the_budget() {
+        let ports = Value::from_iter((1..=20).map(|it| json!({"port": 2 * it})));
+        let mut given =
+            snapshot(&json!({"from": [{"ipBlock": {"cidr": "172.16.0.0/16"}}], "ports": ports}));
+        let tunnel =
+            |[high, low]: [u8; 2]| ([172, 16, high, low].into(), [10, high + 1, low, 0].into());
+        given.tunnels = (0..5_000_u16).map(|it| tunnel(it.to_be_bytes())).collect();
+        assert!(compile(&given).over_budget.is_empty());
+    }
+
+    #[test]
+    fn a_namespace_over_its_budget_is_allowed_nothing_and_others_keep_their_rules() {
+        let ports = |count: u16| Value::from_iter((1..=count).map(|it| json!({"port": 2 * it})));
+        let ranges = Value::from_iter((1..=12).map(|it| json!({"port": it, "endPort": 100})));
+        let selector =
+            json!({"matchExpressions": vec![json!({"key": "a", "operator": "Exists"}); 1000]});
+        let (own, block) = (
+            json!([{"podSelector": {}}]),
+            json!([{"ipBlock": {"cidr": "192.0.2.0/24"}}]),
+        );
+        // Each is over in one way: hash elements, interval elements, overlapping ranges, selection.
+        for (steps, elements, rule) in [
+            (1000, 10, json!({"from": own, "ports": ports(11)})),
+            (1000, 10, json!({"from": block, "ports": ports(1)})),
+            (1000, 1000, json!({"from": block, "ports": ranges})),
+            (1000, 10, json!({"from": [{"podSelector": selector}]})),
+        ] {
+            let given = snapshot(&rule);
+            assert!(compile(&given).over_budget.is_empty(), "{rule}");
+            let mut tables = compile_within(&given, &Budget { steps, elements });
+            assert_eq!(
+                Vec::from_iter(std::mem::take(&mut tables.over_budget)),
+                ["large"],
+                "{rule}"
+            );
+            let nobody = json!({"from": [{"podSelector": {"matchLabels": {"a": "b"}}}]});
+            assert_eq!(tables, compile(&snapshot(&nobody)), "{rule}");
+        }
+    }
 }

@@ -185,12 +185,17 @@ impl Enforcer {
             let compiled = blocking(move || {
                 let peers = peers.iter().flat_map(Cache::list).collect();
                 let now = snapshot(&node, &relevant, peers, &nodes, cni_cidrs, cni_bridge);
-                (!now.pod_cidrs.is_empty()).then(|| compile(&now))
+                let mut tables = (!now.pod_cidrs.is_empty()).then(|| compile(&now))?;
+                tables
+                    .over_budget
+                    .extend(relevant.too_large.iter().cloned());
+                Some(tables)
             });
             // The Node is not registered yet, or was deleted while its pods still run.
             let Some(tables) = compiled.await else {
                 return Ok(true);
             };
+            warn_over_budget(&tables, self.wanted.as_deref());
             self.wanted = Some(Arc::new(tables));
         }
         let Some(wanted) = self.wanted.clone() else {
@@ -222,6 +227,18 @@ pub async fn remove_tables() -> Result<(), CommandError> {
     match intact_tables() {
         0 => Ok(()),
         _ => nft::apply(&Tables::removal()).await,
+    }
+}
+
+/// Logs each namespace once, when it goes over its budget.
+fn warn_over_budget(new: &Tables, old: Option<&Tables>) {
+    for namespace in &new.over_budget {
+        if old.is_none_or(|old| !old.over_budget.contains(namespace)) {
+            tracing::warn!(
+                %namespace,
+                "the namespace's NetworkPolicies have too many peers and ports; on this node they allow nothing"
+            );
+        }
     }
 }
 

@@ -20,7 +20,7 @@ pub struct PodInfo {
     pub node: String,
     /// Empty for pods that policies ignore: hostNetwork pods, and terminal ones, whose addresses are reused.
     pub ips: Vec<IpAddr>,
-    /// Name, protocol and number.
+    /// Name, protocol and number, in the order of the first two. A pod may have thousands, and a policy too.
     named_ports: Vec<(String, &'static str, u16)>,
 }
 
@@ -47,9 +47,11 @@ impl PodInfo {
 
     /// The number of a named container port.
     pub(super) fn port(&self, name: &str, protocol: &str) -> Option<u16> {
-        let mut ports = self.named_ports.iter();
+        let ports = &self.named_ports;
+        let at = ports.partition_point(|port| (port.0.as_str(), port.1) < (name, protocol));
         ports
-            .find(|port| port.0 == name && port.1 == protocol)
+            .get(at)
+            .filter(|port| port.0 == name && port.1 == protocol)
             .map(|port| port.2)
     }
 
@@ -69,7 +71,7 @@ impl From<Pod> for PodInfo {
             .status
             .filter(|_| !terminal && spec.host_network != Some(true));
         let ips = status.and_then(|status| status.pod_ips).unwrap_or_default();
-        let named_ports = long_running_containers(&spec)
+        let mut named_ports: Vec<_> = long_running_containers(&spec)
             .flat_map(|container| container.ports.iter().flatten())
             .filter_map(|port| {
                 let number = u16::try_from(port.container_port).ok()?;
@@ -80,6 +82,8 @@ impl From<Pod> for PodInfo {
                 ))
             })
             .collect();
+        // The sort is stable, so the first container with a name still wins.
+        named_ports.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
         Self {
             metadata: pod.metadata,
             node: spec.node_name.unwrap_or_default(),

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use corten_api::rules::ip::Family;
 use ipnet::IpNet;
 
+use super::budget::{Budget, ENTRY_STEPS, OverBudget};
 use super::rule::{PROTOCOLS, Ports};
 
 /// The first and the last address of a range, as numbers.
@@ -61,8 +62,22 @@ pub(super) fn subtract((mut first, last): Addresses, holes: Vec<Addresses>) -> V
     left
 }
 
+/// How many prefixes the kernel splits a range into, or one more if the range is a single prefix.
+pub(super) fn prefixes(first: u128, last: u128) -> usize {
+    let Some(bit) = (first ^ last).checked_ilog2() else {
+        return 1;
+    };
+    // On each side of the highest bit that differs, there is a prefix for each bit of that side's size.
+    let mask = (1_u128 << bit) - 1;
+    let count = ((!first & mask) + 1).count_ones() + ((last & mask) + 1).count_ones();
+    usize::try_from(count).expect("it is at most 256")
+}
+
 /// The same pairs of address and port, each in exactly one element.
-pub(super) fn disjoint(allowed: &BTreeMap<Ports, Vec<Addresses>>) -> Vec<(Addresses, Ports)> {
+pub(super) fn disjoint(
+    allowed: &BTreeMap<Ports, Vec<Addresses>>,
+    budget: &mut Budget,
+) -> Result<Vec<(Addresses, Ports)>, OverBudget> {
     let mut elements: Vec<(Addresses, Ports)> = Vec::new();
     for protocol in PROTOCOLS {
         let all = || {
@@ -78,9 +93,15 @@ pub(super) fn disjoint(allowed: &BTreeMap<Ports, Vec<Addresses>>) -> Vec<(Addres
         // The elements that reach the current port, by index. Extending them keeps the set small.
         let mut open = BTreeMap::new();
         for (&first, last) in starts.iter().zip(ends) {
-            let covering = all().filter(|(ports, _)| (ports.first..=ports.last).contains(&first));
+            budget.work(allowed.len(), 1)?;
+            let covering =
+                || all().filter(|(ports, _)| (ports.first..=ports.last).contains(&first));
+            budget.work(
+                covering().map(|(_, ranges)| ranges.len()).sum(),
+                ENTRY_STEPS,
+            )?;
             let before = std::mem::take(&mut open);
-            for addresses in merge(covering.flat_map(|(_, ranges)| ranges).copied().collect()) {
+            for addresses in merge(covering().flat_map(|(_, ranges)| ranges).copied().collect()) {
                 let index = before.get(&addresses).copied().unwrap_or_else(|| {
                     elements.push((
                         addresses,
@@ -97,7 +118,7 @@ pub(super) fn disjoint(allowed: &BTreeMap<Ports, Vec<Addresses>>) -> Vec<(Addres
             }
         }
     }
-    elements
+    Ok(elements)
 }
 
 #[cfg(test)]
@@ -134,7 +155,8 @@ mod tests {
             for &(ips, (first, last)) in &given {
                 allowed.entry(Ports { protocol: "tcp", first, last }).or_default().push(ips);
             }
-            let elements = disjoint(&allowed);
+            let mut budget = Budget::FULL;
+            let elements = disjoint(&allowed, &mut budget).unwrap();
             for (ip, port) in ADDRESSES.into_iter().flat_map(|ip| PORTS.map(|port| (ip, port))) {
                 let expected = given.iter().any(|&(ips, ports)| has(ips, ip) && has(ports, port));
                 let found = elements.iter().filter(|(ips, ports)| has(*ips, ip) && has((ports.first, ports.last), port));

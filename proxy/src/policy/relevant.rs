@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
+use super::budget::empty_if_too_large;
 use super::pod::PodInfo;
 use super::rule::{self, Direction, Rule};
 
@@ -41,6 +42,8 @@ pub(super) struct Relevant {
     pub(super) local: Vec<Arc<PodInfo>>,
     /// In order of namespace and name.
     pub(super) policies: Vec<Arc<NetworkPolicy>>,
+    /// The namespaces whose policies have lost their rules.
+    pub(super) too_large: BTreeSet<String>,
     /// Each with the namespace of its policy.
     peers: Vec<(String, NetworkPolicyPeer)>,
     /// Whether a rule allows egress to a named port of any pod.
@@ -61,13 +64,18 @@ impl Relevant {
         let mut all = Self {
             local: local.clone(),
             policies: Vec::new(),
+            too_large: BTreeSet::new(),
             peers: Vec::new(),
             has_all: false,
             has_blocks: false,
             namespaces: namespaces.clone(),
         };
         for pods in local.chunk_by(|a, b| a.namespace() == b.namespace()) {
-            for policy in policies.list_namespace(pods[0].namespace()) {
+            let mut listed = policies.list_namespace(pods[0].namespace());
+            if empty_if_too_large(&mut listed) {
+                all.too_large.insert(pods[0].namespace().to_owned());
+            }
+            for policy in listed {
                 for direction in Direction::ALL {
                     if pods.iter().any(|it| rule::isolates(&policy, it, direction)) {
                         for rule in rule::rules(&policy, direction) {

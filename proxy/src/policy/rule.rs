@@ -95,15 +95,24 @@ pub(super) fn selects_peer(
     pod: &PodInfo,
     namespace_labels: Option<&LabelMap>,
 ) -> bool {
-    let in_namespace = match &peer.namespace_selector {
-        Some(selector) => namespace_labels.is_some() && selects(selector, namespace_labels),
-        None => peer.pod_selector.is_some() && pod.namespace() == namespace,
-    };
-    in_namespace
+    selects_namespace(peer, namespace, pod.namespace(), namespace_labels)
         && peer
             .pod_selector
             .iter()
             .all(|selector| selects(selector, pod.metadata.labels.as_ref()))
+}
+
+/// Whether a peer in a policy of the namespace `own` can select pods of the namespace with this name and these labels.
+pub(super) fn selects_namespace(
+    peer: &NetworkPolicyPeer,
+    own: &str,
+    name: &str,
+    labels: Option<&LabelMap>,
+) -> bool {
+    match &peer.namespace_selector {
+        Some(selector) => labels.is_some() && selects(selector, labels),
+        None => peer.pod_selector.is_some() && name == own,
+    }
 }
 
 /// The block's addresses of one family, without its exceptions.

@@ -9,9 +9,13 @@ use corten_api::rules::selector::LabelMap;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 
+use super::budget::{Budget, OverBudget};
 use super::pod::PodInfo;
 use super::ranges::{Addresses, number};
-use super::rule::selects_peer;
+use super::rule::{selects_namespace, selects_peer};
+
+/// Comparing an address or a value costs far less than looking up a label.
+const COMPARISONS_PER_STEP: usize = 16;
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +45,8 @@ pub(super) struct Index<'a> {
     pub(super) family: Family,
     pub(super) members: Vec<Member<'a>>,
     by_label: HashMap<(&'a str, &'a str), Vec<Member<'a>>>,
+    /// With this, a peer is not charged for the pods that are known only for other namespaces' policies.
+    by_namespace: BTreeMap<&'a str, Vec<Member<'a>>>,
     namespaces: &'a HashMap<String, LabelMap>,
     tunnels: &'a [(IpAddr, IpAddr)],
 }
@@ -61,7 +67,12 @@ impl<'a> Index<'a> {
             owners.extend(ips.map(|ip| (*ip, pod)));
         }
         let mut by_label: HashMap<_, Vec<_>> = HashMap::new();
+        let mut by_namespace: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (&ip, &pod) in &owners {
+            by_namespace
+                .entry(pod.namespace())
+                .or_default()
+                .push((ip, pod));
             for (key, value) in pod.metadata.labels.iter().flatten() {
                 by_label
                     .entry((key.as_str(), value.as_str()))
@@ -73,43 +84,86 @@ impl<'a> Index<'a> {
             family,
             members: owners.into_iter().collect(),
             by_label,
+            by_namespace,
             namespaces: &snapshot.namespaces,
             tunnels: &snapshot.tunnels,
         }
     }
 
-    /// The tunnel addresses of the nodes whose own address is in one of the blocks.
-    pub(super) fn tunnels_of(&self, blocks: &[Addresses]) -> Vec<Addresses> {
+    /// The tunnel addresses of the nodes whose own address is in one of the blocks, unless they are in one too.
+    pub(super) fn tunnels_of(
+        &self,
+        blocks: &[Addresses],
+        budget: &mut Budget,
+    ) -> Result<Vec<IpAddr>, OverBudget> {
+        budget.work(self.tunnels.len() / COMPARISONS_PER_STEP, blocks.len())?;
         let is_listed = |ip| {
             Family::of(ip) == self.family
                 && blocks
                     .iter()
                     .any(|(first, last)| (*first..=*last).contains(&number(ip)))
         };
-        self.tunnels
+        let listed = self
+            .tunnels
             .iter()
-            .filter(|it| is_listed(it.0))
-            .map(|it| (number(it.1), number(it.1)))
-            .collect()
+            .filter(|it| is_listed(it.0) && !is_listed(it.1));
+        Ok(listed.map(|it| it.1).collect())
     }
 
     /// The pods that a peer in a policy of `namespace` selects.
-    pub(super) fn select(&self, peer: &'a NetworkPolicyPeer, namespace: &str) -> Vec<Member<'a>> {
+    pub(super) fn select(
+        &self,
+        peer: &'a NetworkPolicyPeer,
+        namespace: &str,
+        budget: &mut Budget,
+    ) -> Result<Vec<Member<'a>>, OverBudget> {
+        let steps = steps_to_match(peer);
         let required = peer
             .pod_selector
             .iter()
             .flat_map(|selector| selector.match_labels.iter().flatten());
-        let candidates = required
+        let labeled = required
             .map(|(key, value)| {
                 self.by_label
                     .get(&(key.as_str(), value.as_str()))
                     .map_or(&[][..], Vec::as_slice)
             })
-            .min_by_key(|members| members.len())
-            .unwrap_or(&self.members);
+            .min_by_key(|members| members.len());
+        let candidates: Vec<&[Member<'a>]> = match labeled {
+            Some(members) => vec![members],
+            None => {
+                budget.work(self.by_namespace.len(), steps)?;
+                let is_selected = |name: &str| {
+                    selects_namespace(peer, namespace, name, self.namespaces.get(name))
+                };
+                let selected = self
+                    .by_namespace
+                    .iter()
+                    .filter(|(name, _)| is_selected(name));
+                selected.map(|(_, members)| members.as_slice()).collect()
+            }
+        };
+        budget.work(candidates.iter().map(|it| it.len()).sum(), steps)?;
         let selected = |(_, pod): &Member<'_>| {
             selects_peer(peer, namespace, pod, self.namespaces.get(pod.namespace()))
         };
-        candidates.iter().copied().filter(selected).collect()
+        Ok(candidates
+            .into_iter()
+            .flatten()
+            .copied()
+            .filter(selected)
+            .collect())
     }
+}
+
+/// What it costs to match one pod against the peer's selectors.
+fn steps_to_match(peer: &NetworkPolicyPeer) -> usize {
+    let mut steps = 1;
+    for selector in peer.pod_selector.iter().chain(&peer.namespace_selector) {
+        steps += selector.match_labels.as_ref().map_or(0, BTreeMap::len);
+        for expression in selector.match_expressions.iter().flatten() {
+            steps += 1 + expression.values.as_ref().map_or(0, Vec::len) / COMPARISONS_PER_STEP;
+        }
+    }
+    steps
 }

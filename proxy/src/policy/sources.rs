@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use tokio::sync::Notify;
 
+use super::budget::empty_if_too_large;
 use super::relevant::Relevant;
 use super::{Connection, Direction, Party, PodInfo, Snapshot, evaluate};
 
@@ -97,7 +98,8 @@ impl Sources {
                 protocol: "tcp",
                 port: to.port(),
             };
-            let policies = self.policies.list_namespace(pod.namespace());
+            let mut policies = self.policies.list_namespace(pod.namespace());
+            empty_if_too_large(&mut policies);
             evaluate(&policies, &connection, Direction::Ingress).allows()
         })
     }
@@ -218,7 +220,9 @@ fn tunnels(node: &Node) -> Vec<(IpAddr, IpAddr)> {
         .flat_map(|it| it.addresses.iter().flatten());
     let ips = addresses
         .filter(|it| it.type_ == "InternalIP")
-        .filter_map(|it| it.address.parse::<IpAddr>().ok());
+        .filter_map(|it| it.address.parse::<IpAddr>().ok())
+        // The node reports them itself, and they count against the budgets of namespaces.
+        .take(4);
     ips.filter_map(|ip| {
         Some((
             ip,

@@ -1,6 +1,6 @@
 //! The wanted or applied contents of the policy tables, and the nft script from one to another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::rules::network_policy::TABLE;
 
@@ -12,6 +12,8 @@ pub(super) const FAMILIES: [&str; 2] = ["inet", "bridge"];
 pub struct Tables {
     pub(super) inet: Table,
     pub(super) bridge: Table,
+    /// The namespaces whose isolated pods are allowed nothing, because their policies cost too much.
+    pub(super) over_budget: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

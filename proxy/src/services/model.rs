@@ -206,6 +206,15 @@ pub fn service_ports(
     });
     let given = |port: Option<i32>| port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0);
     let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
+    let (balancer_ips, source_ranges) = (
+        balancer_ips(service, family),
+        source_ranges(service, family),
+    );
+    let addresses =
+        external_ips.len() + balancer_ips.len() + source_ranges.as_ref().map_or(0, Vec::len);
+    if is_too_large(service, addresses, slices, family) {
+        return Vec::new();
+    }
     let make = |port: &ApiPort| {
         let name = PortName {
             namespace: service.metadata.namespace().to_owned(),
@@ -218,7 +227,7 @@ pub fn service_ports(
             protocol,
             cluster_ip,
             port: u16::try_from(port.port).ok()?,
-            balancer_ips: balancer_ips(service, family),
+            balancer_ips: balancer_ips.clone(),
             is_gateway: service.metadata.label(GATEWAY_LABEL).is_some(),
             external_ips: external_ips.clone(),
             node_port: given(port.node_port),
@@ -227,7 +236,7 @@ pub fn service_ports(
             preferred: None, // set later from `hints`, which needs the node's zone
             external_local: local(&spec.external_traffic_policy),
             internal_local: local(&spec.internal_traffic_policy),
-            source_ranges: source_ranges(service, family),
+            source_ranges: source_ranges.clone(),
             flow_targets: match protocol {
                 Protocol::Udp => flow_targets(&listed),
                 Protocol::Tcp | Protocol::Sctp => BTreeSet::new(),
@@ -237,6 +246,41 @@ pub fn service_ports(
         Some((name, made))
     };
     spec.ports.iter().flatten().filter_map(make).collect()
+}
+
+/// Each port has its own copy of the addresses and endpoints, and all Services share one process and one nft transaction. This
+/// allows 100 ports with 5,000 endpoints.
+const ENTRIES_MAX: usize = 512_000;
+
+fn is_too_large(
+    service: &Service,
+    addresses: usize,
+    slices: &[&EndpointSlice],
+    family: Family,
+) -> bool {
+    let ports = service
+        .spec
+        .iter()
+        .flat_map(|it| it.ports.iter().flatten())
+        .count();
+    let endpoints: usize = slices
+        .iter()
+        .filter(|it| it.address_type == family.as_str())
+        .map(|it| it.endpoints.iter().flatten().count())
+        .sum();
+    let is_too_large = ports.saturating_mul(1 + addresses + endpoints) > ENTRIES_MAX;
+    if is_too_large {
+        let (namespace, name) = (service.metadata.namespace(), service.metadata.name());
+        tracing::warn!(
+            namespace,
+            name,
+            ports,
+            addresses,
+            endpoints,
+            "the Service is too large, and gets no rules"
+        );
+    }
+    is_too_large
 }
 
 /// Upstream's default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
@@ -355,6 +399,24 @@ mod tests {
             "spec": {"clusterIP": "10.96.0.7", "ports": [{"name": "web", "port": 80, "nodePort": 30080}]},
         }))
         .expect("service")
+    }
+
+    #[test]
+    fn ports_times_addresses_of_a_service_have_a_limit() {
+        assert!(!is_too_large(&service(), ENTRIES_MAX - 1, &[], Family::V4));
+        let one = slice(json!([{"addresses": ["10.244.1.2"]}]));
+        assert!(is_too_large(
+            &service(),
+            ENTRIES_MAX - 1,
+            &[&one],
+            Family::V4
+        ));
+        assert!(!is_too_large(
+            &service(),
+            ENTRIES_MAX - 1,
+            &[&one],
+            Family::V6
+        ));
     }
 
     #[test]

@@ -252,3 +252,50 @@ async fn serves(addr: SocketAddr, question: &[u8]) -> bool {
     let framed = [&length.to_be_bytes()[..], question].concat();
     stream.write_all(&framed).await.is_ok() && stream.read_u16().await.is_ok()
 }
+
+#[tokio::test]
+async fn one_client_cannot_take_all_slots_for_forwarded_queries() {
+    let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.expect("bind"));
+    let greedy = UdpSocket::bind("127.0.0.2:0").await.expect("bind");
+    let (addr, shutdown) = (socket.local_addr().expect("addr"), Shutdown::new());
+    let server = Arc::new(Server {
+        current: RwLock::default(),
+        zone: zone(1),
+        upstreams: Upstreams::new(Vec::new(), "".into(), addr.ip()),
+        forwards: ClientLimit::new(3, 1),
+        clients: ClientLimit::new(1, 1),
+    });
+    let _share = server
+        .forwards
+        .try_acquire(greedy.local_addr().expect("addr").ip());
+    spawn(
+        "dns-udp",
+        TaskKind::Background,
+        udp_loop(server, socket, shutdown.clone()),
+    );
+    let [outside, inside] = ["example.test.", "big.d.svc.cluster.local."].map(question);
+    greedy.send_to(&outside, addr).await.expect("send");
+    let answer = ask(addr, &outside).await;
+    assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
+    // The first answer that it gets is for its second query, which needs no slot.
+    greedy.send_to(&inside, addr).await.expect("send");
+    let mut buffer = vec![0; 4096];
+    let length = greedy.recv(&mut buffer).await.expect("receive");
+    let answer = Message::from_vec(&buffer[..length]).expect("decodes");
+    assert_eq!(answer.answers.len(), 1);
+    shutdown.trigger();
+}
+
+#[test]
+fn a_message_with_more_records_than_a_query_is_refused_by_its_header() {
+    let header = |additional| [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, additional];
+    assert!(refuse_by_header(&header(2)).is_none());
+    let Some(Step::Answer(refusal)) = refuse_by_header(&header(3)) else {
+        panic!("it is not refused");
+    };
+    let refusal = Message::from_vec(&refusal).unwrap().metadata;
+    assert_eq!(
+        (refusal.id, refusal.response_code),
+        (7, ResponseCode::FormErr)
+    );
+}

@@ -297,3 +297,21 @@ async fn no_nxdomain_before_the_caches_have_synced() {
     }
     shutdown.trigger();
 }
+
+#[test]
+fn endpoints_times_ports_of_one_answer_have_a_limit() {
+    let endpoints =
+        Vec::from_iter((1..=100).map(|it| json!({"addresses": [format!("10.244.0.{it}")]})));
+    let mut wide = slice("db", json!(endpoints));
+    wide.ports = serde_json::from_value(json!(Vec::from_iter(
+        (1..=100).map(|it| json!({"name": format!("p{it}"), "port": it}))
+    )))
+    .expect("ports");
+    let mut zone = zone();
+    zone.slices = Cache::fixed([wide], CacheOptions::all().index(BY_SERVICE, service_of));
+    let of = ObjectName::new("default", "db");
+    let service = zone.services.get_named(&of).expect("it exists");
+    let targets = zone.endpoints(&service, &of, None, |_| true);
+    assert_eq!(targets.len(), 100);
+    assert!(targets.iter().map(|it| it.ports.len()).sum::<usize>() <= PORTS_MAX + 100);
+}

@@ -23,16 +23,16 @@ const SNIPPETS: [&str; 2] = [
 ];
 
 #[derive(Default)]
-pub(super) struct AccessAnnotations<'a> {
+pub(super) struct AccessAnnotations {
     /// Without authentication, which depends on other objects.
     plain: Access,
     pub(super) is_basic: bool,
     pub(super) secret: Option<ObjectName>,
-    realm: &'a str,
+    realm: String,
     url: Option<AuthUrl>,
     method: Option<Method>,
     sign_in: Option<Template>,
-    sign_in_parameter: Option<&'a str>,
+    sign_in_parameter: Option<String>,
     request_redirect: Option<Template>,
     response_headers: Vec<String>,
 }
@@ -44,9 +44,9 @@ struct AuthUrl {
     target: Template,
 }
 
-impl<'a> AccessAnnotations<'a> {
+impl AccessAnnotations {
     /// Whether the annotation is one of these. `None` if its value is invalid.
-    pub(super) fn set(&mut self, name: &str, value: &'a str) -> Option<bool> {
+    pub(super) fn set(&mut self, name: &str, value: &str) -> Option<bool> {
         let ranges = || items(value).map(range).collect::<Option<Vec<_>>>();
         let rate = &mut self.plain.rate;
         match name {
@@ -65,12 +65,12 @@ impl<'a> AccessAnnotations<'a> {
             "limit-whitelist" | "limit-allowlist" => rate.exempt = ranges()?,
             "auth-type" => self.is_basic = (value == "basic").then_some(true)?,
             "auth-secret-type" => (value == "auth-file").then_some(())?,
-            "auth-realm" => self.realm = value,
+            "auth-realm" => self.realm = value.to_owned(),
             "auth-url" => self.url = Some(AuthUrl::parse(value)?),
             "auth-method" => self.method = Some(value.parse().ok()?),
             "auth-signin" => self.sign_in = Some(Template::parse(value)?),
             "auth-signin-redirect-param" => {
-                self.sign_in_parameter = Template::parse(value).map(|_| Some(value))?
+                self.sign_in_parameter = Template::parse(value).map(|_| Some(value.to_owned()))?
             }
             "auth-request-redirect" => self.request_redirect = Some(Template::parse(value)?),
             "auth-response-headers" => {
@@ -117,7 +117,7 @@ impl<'a> AccessAnnotations<'a> {
             let users = Arc::clone(inputs.users.get(self.secret.as_ref()?)?);
             access.basic = Some(BasicAuth {
                 namespace: owner.namespace.clone().unwrap_or_default(),
-                realm: self.realm.to_owned(),
+                realm: self.realm.clone(),
                 users,
             });
         }
@@ -136,7 +136,7 @@ impl<'a> AccessAnnotations<'a> {
     fn sign_in(&self) -> Option<Template> {
         let (url, name) = (
             self.sign_in.as_ref()?.as_str(),
-            self.sign_in_parameter.unwrap_or("rd"),
+            self.sign_in_parameter.as_deref().unwrap_or("rd"),
         );
         if url
             .split(['?', '&'])

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an access restriction that cannot be enforced closes the route.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
@@ -38,7 +39,7 @@ const DEFAULTS: [(&str, &str); 5] = [
 ];
 
 #[derive(Default)]
-pub(super) struct Annotations<'a> {
+pub(super) struct Annotations {
     pub(super) ssl_redirect: Option<bool>,
     pub(super) force_ssl_redirect: bool,
     /// With its status code.
@@ -49,7 +50,7 @@ pub(super) struct Annotations<'a> {
     use_regex: bool,
     pub(super) protocol: Option<Protocol>,
     pub(super) limits: Limits,
-    pub(super) access: AccessAnnotations<'a>,
+    pub(super) access: AccessAnnotations,
     pub(super) filters: Filters,
     has_cors: bool,
     cors: CorsFilter,
@@ -58,22 +59,24 @@ pub(super) struct Annotations<'a> {
     /// Whether it only gets some of another Ingress's requests, under that one's annotations.
     pub(super) is_canary: bool,
     pub(super) canary: Canary,
+    /// The size of the values that each route has a copy of.
+    pub(super) bytes: usize,
     /// Messages about annotations that are unknown or invalid.
     pub(super) errors: Vec<String>,
 }
 
-impl<'a> Annotations<'a> {
+impl Annotations {
     /// `routes` is the number of the Ingress's rules and paths.
-    pub(super) fn parse(meta: &'a ObjectMeta, routes: usize) -> Self {
+    pub(super) fn parse(meta: &ObjectMeta, routes: usize) -> Self {
         let mut parsed = Self::default();
         for (name, value) in DEFAULTS {
             parsed.set(name, value, meta);
         }
         let mut bytes = 0;
-        let ignored = meta.annotation(IGNORE).unwrap_or_default();
+        let ignored = BTreeSet::from_iter(items(meta.annotation(IGNORE).unwrap_or_default()));
         for (key, value) in meta.annotations.iter().flatten() {
             let (name, value) = (key.strip_prefix(PREFIX), value.trim());
-            if items(ignored).any(|it| it == key) {
+            if ignored.contains(key.as_str()) {
                 continue;
             }
             match name.map_or(Some(false), |name| parsed.set(name, value, meta)) {
@@ -99,6 +102,8 @@ impl<'a> Annotations<'a> {
             return Self {
                 is_closed: true,
                 is_canary: parsed.is_canary,
+                // The closed paths must cover as much as they would if they were served.
+                use_regex: parsed.use_regex || parsed.rewrite_target.is_some(),
                 errors,
                 ..Self::default()
             };
@@ -111,7 +116,8 @@ impl<'a> Annotations<'a> {
         }
         // ingress-nginx responds with a literal `*`, with which browsers allow no credentials.
         parsed.cors.allow_credentials &= !parsed.cors.allow_origins.iter().any(|it| it == "*");
-        parsed.filters.cors = parsed.has_cors.then(|| std::mem::take(&mut parsed.cors));
+        parsed.filters.cors = parsed.has_cors.then_some(std::mem::take(&mut parsed.cors));
+        parsed.bytes = bytes;
         parsed.canary.share.1 = parsed.canary.share.1.max(100);
         parsed
     }
@@ -139,7 +145,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// Whether the annotation is known. `None` if its value is invalid. They come in the order of their names.
-    fn set(&mut self, name: &str, value: &'a str, meta: &ObjectMeta) -> Option<bool> {
+    fn set(&mut self, name: &str, value: &str, meta: &ObjectMeta) -> Option<bool> {
         let flag = || value.to_ascii_lowercase().parse::<bool>().ok();
         let url = || Template::parse(value).filter(|_| !value.is_empty());
         let list = || items(value).map(str::to_owned).collect();

@@ -1,13 +1,13 @@
 //! The routes of Ingresses. Rules for one host are merged; of two equal ones, the older Ingress's wins.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corten_api::rules::ingress::{HTTP_PORT, HTTPS_PORT, secrets_of};
 use corten_client::ObjectName;
 use corten_client::object::reference;
 use corten_ingress::model::{
-    Access, Action, Canary, Certificates, Filters, Forward, Frontend, Match, Route, Target,
+    Access, Action, Canary, Certificates, Filters, Forward, Frontend, Match, Route, Target, Text,
     name_matches,
 };
 use corten_ingress::template::Template;
@@ -24,6 +24,14 @@ use crate::ingress::inputs::{Content, Inputs};
 const ACME_PATH: &str = "/.well-known/acme-challenge";
 /// The rules and TLS hosts of one Ingress. Each host is merged by itself, so the work grows with their square.
 const HOSTS_MAX: usize = 2000;
+/// The paths of one Ingress. A request tries those of its host one by one.
+const PATHS_MAX: usize = 5000;
+/// The length of one path, which is that of the longest URLs in common use.
+const PATH_BYTES_MAX: usize = 2048;
+/// The regular expressions of one Ingress. Each merge compiles them, and the server keeps up to 256 KiB for each.
+const REGEXES_MAX: usize = 1000;
+/// The annotations and users of a default backend that is copied into the hosts of all other Ingresses.
+const DEFAULT_BYTES_MAX: usize = 8 << 10;
 const HTTP: Frontend = Frontend {
     address: None,
     port: HTTP_PORT,
@@ -35,12 +43,12 @@ const HTTPS: Frontend = Frontend {
     tls: true,
 };
 
-/// One Ingress, parsed.
-struct Source<'a> {
+/// One Ingress, parsed once for all its hosts.
+pub(super) struct Source {
+    pub(super) ingress: Arc<Ingress>,
     name: ObjectName,
     owner: Owner,
-    spec: &'a IngressSpec,
-    annotations: Annotations<'a>,
+    annotations: Annotations,
 }
 
 /// The routes of one host pattern.
@@ -51,7 +59,7 @@ struct Merge<'a> {
     /// Whether a path of the host is a regular expression.
     has_regex: bool,
     /// The paths of canaries that have not met their main path yet.
-    canaries: Vec<(&'a Source<'a>, &'a HTTPIngressPath)>,
+    canaries: Vec<(&'a Source, &'a HTTPIngressPath)>,
     /// Whether an Ingress has asked TLS for the host.
     is_secured: bool,
     /// Who has each path and path type.
@@ -66,12 +74,15 @@ pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
         part.warn(owner, "UnsupportedAnnotation", error.clone());
     }
     let mut patterns = Vec::from_iter(source.hosts());
-    let secured = source.spec.tls.iter().flatten();
-    let secured = secured.map(|tls| source.tls_names(tls, &inputs.certificates).len().max(1));
-    if patterns.len().max(secured.sum()) > HOSTS_MAX {
-        let why =
-            format!("the Ingress is not served: it has more than {HOSTS_MAX} rules or TLS hosts");
-        part.warn(owner, "TooManyHosts", why);
+    if let Some((reason, what)) = source.excess(&inputs.certificates) {
+        part.warn(
+            owner,
+            reason,
+            format!("the Ingress is not served: it has {what}"),
+        );
+        if annotations.is_restricted() && !annotations.is_canary {
+            close(&source, &mut part, inputs);
+        }
         return Some(part);
     }
     if !annotations.is_canary {
@@ -89,14 +100,20 @@ pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
         }
         part.port(owner, HTTP_PORT, false);
         part.port(owner, HTTPS_PORT, true);
-        let entries = source.spec.tls.iter().flatten();
+        let entries = source.spec().tls.iter().flatten();
         patterns.extend(
             entries
                 .flat_map(|tls| source.tls_names(tls, &inputs.certificates))
                 .map(String::as_str),
         );
-        part.has_default = source.spec.default_backend.is_some()
+        part.has_default = source.spec().default_backend.is_some()
             && inputs.settings.allows("", &source.name.namespace);
+        if part.has_default && !source.is_small(inputs) {
+            let why = format!(
+                "the default backend does not serve the hosts of other Ingresses: its annotations and users have more than {DEFAULT_BYTES_MAX} bytes"
+            );
+            part.warn(owner, "DefaultBackendTooLarge", why);
+        }
     }
     for pattern in BTreeSet::from_iter(patterns) {
         if part.may_use(owner, &inputs.settings, pattern) {
@@ -105,19 +122,52 @@ pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
     }
     part.created
         .clone_from(&ingress.metadata.creation_timestamp);
-    part.ingress = Some(Arc::clone(ingress));
+    part.ingress = Some(Box::new(source));
     Some(part)
+}
+
+/// Keeps the requests of a restricted Ingress that is not served from other routes, which may lead to the same backend.
+/// It may be of any size, so each host gets one route for all its paths, and is not merged with the Ingress.
+fn close(source: &Source, part: &mut Part, inputs: &Inputs) {
+    let mut by_host: BTreeMap<&str, Vec<&HTTPIngressPath>> = BTreeMap::new();
+    for rule in source.spec().rules.iter().flatten() {
+        let entries = by_host
+            .entry(rule.host.as_deref().unwrap_or_default())
+            .or_default();
+        entries.extend(rule.http.iter().flat_map(|it| &it.paths));
+    }
+    part.port(&source.owner, HTTP_PORT, false);
+    part.port(&source.owner, HTTPS_PORT, true);
+    for (host, entries) in by_host {
+        if !part.may_use(&source.owner, &inputs.settings, host) {
+            continue;
+        }
+        let default = source.spec().default_backend.is_some().then(Match::default);
+        for matches in paths::cover_all(&entries).into_iter().chain(default) {
+            let route = Arc::new(Route {
+                source: Some(source_of(&source.owner)),
+                matches,
+                requires_tls: false,
+                access: None,
+                action: Action::Refuse(503),
+            });
+            for frontend in [HTTP, HTTPS] {
+                part.route(frontend, host, rank(host), Arc::clone(&route));
+            }
+        }
+    }
 }
 
 /// Merges the Ingresses that touch `host`, which come oldest first.
 pub(super) fn merge(
     host: &str,
-    ingresses: &[&Ingress],
-    oldest_default: Option<&Ingress>,
+    ingresses: &[&Source],
+    oldest_default: Option<&Source>,
     inputs: &Inputs,
 ) -> Part {
-    let all = ingresses.iter().copied().filter_map(Source::new);
-    let (canaries, sources): (Vec<_>, Vec<_>) = all.partition(|it| it.annotations.is_canary);
+    let all = ingresses.iter().copied();
+    let (canaries, sources): (Vec<&Source>, Vec<&Source>) =
+        all.partition(|it| it.annotations.is_canary);
     let mut merge = Merge {
         part: Part::default(),
         host,
@@ -128,13 +178,13 @@ pub(super) fn merge(
         }),
         canaries: canaries
             .iter()
-            .flat_map(|it| it.paths(host).map(move |entry| (it, entry)))
+            .flat_map(|&it| it.paths(host).map(move |entry| (it, entry)))
             .collect(),
         is_secured: false,
         taken: HashMap::new(),
     };
     merge.add_certificate(&sources, &inputs.certificates);
-    for source in sources.iter().filter(|it| it.hosts().any(|it| it == host)) {
+    for &source in sources.iter().filter(|it| it.hosts().any(|it| it == host)) {
         merge.add_rules(source);
     }
     merge.add_default_backend(&sources, oldest_default);
@@ -158,18 +208,61 @@ fn hosts_of(spec: &IngressSpec) -> impl Iterator<Item = &str> {
     rules.map(|rule| rule.host.as_deref().unwrap_or_default())
 }
 
-impl<'a> Source<'a> {
-    fn new(ingress: &'a Ingress) -> Option<Self> {
+impl Source {
+    fn new(ingress: &Arc<Ingress>) -> Option<Self> {
         let rules = ingress.spec.as_ref()?.rules.iter().flatten();
         let routes = rules
             .map(|it| 1 + it.http.as_ref().map_or(0, |it| it.paths.len()))
             .sum();
         Some(Self {
-            name: ObjectName::of(ingress),
-            owner: Arc::new(reference(ingress)),
-            spec: ingress.spec.as_ref()?,
+            ingress: Arc::clone(ingress),
+            name: ObjectName::of(&**ingress),
+            owner: Arc::new(reference(&**ingress)),
             annotations: Annotations::parse(&ingress.metadata, routes),
         })
+    }
+
+    fn spec(&self) -> &IngressSpec {
+        let spec = self.ingress.spec.as_ref();
+        spec.expect("an Ingress without a spec is not parsed")
+    }
+
+    /// The first limit that the Ingress is over: the reason of its warning, and what it has too much of.
+    fn excess(&self, certificates: &Certificates) -> Option<(&'static str, String)> {
+        let secured = self.spec().tls.iter().flatten();
+        let secured: usize = secured
+            .map(|tls| self.tls_names(tls, certificates).len().max(1))
+            .sum();
+        let rules = self.spec().rules.iter().flatten();
+        let entries = rules.flat_map(|it| &it.http).flat_map(|it| &it.paths);
+        let all: Vec<&str> = entries.map(paths::written).collect();
+        let longest = all.iter().map(|it| it.len()).max().unwrap_or_default();
+        // Each path of a canary has its own copy of the header's pattern.
+        let has_pattern = matches!(self.annotations.canary.header_value, Some(Text::Regex(_)));
+        let regexes = all
+            .iter()
+            .filter(|it| has_pattern || paths::has_operator(it) || self.annotations.uses_regex(it));
+        let hosts = self.hosts().count().max(secured);
+        let limits = [
+            (hosts, HOSTS_MAX, "TooManyHosts", "rules or TLS hosts"),
+            (all.len(), PATHS_MAX, "TooManyPaths", "paths"),
+            (longest, PATH_BYTES_MAX, "PathTooLong", "bytes in a path"),
+            (
+                regexes.count(),
+                REGEXES_MAX,
+                "TooManyPaths",
+                "regular expressions",
+            ),
+        ];
+        let (_, max, reason, what) = limits.into_iter().find(|it| it.0 > it.1)?;
+        Some((reason, format!("more than {max} {what}")))
+    }
+
+    /// Whether any number of hosts may have a copy of its default backend.
+    fn is_small(&self, inputs: &Inputs) -> bool {
+        let secret = self.annotations.access.secret.as_ref();
+        let users = secret.and_then(|name| inputs.users.get(name));
+        self.annotations.bytes + users.map_or(0, |it| it.bytes()) <= DEFAULT_BYTES_MAX
     }
 
     fn secret(&self, tls: &IngressTLS) -> Option<String> {
@@ -185,9 +278,9 @@ impl<'a> Source<'a> {
             .map_or(&[], Vec::as_slice)
     }
 
-    fn paths(&self, host: &'a str) -> impl Iterator<Item = &'a HTTPIngressPath> + use<'a> {
+    fn paths<'a>(&'a self, host: &'a str) -> impl Iterator<Item = &'a HTTPIngressPath> + use<'a> {
         let rules = self
-            .spec
+            .spec()
             .rules
             .iter()
             .flatten()
@@ -195,36 +288,45 @@ impl<'a> Source<'a> {
         rules.flat_map(|it| &it.http).flat_map(|it| &it.paths)
     }
 
-    fn hosts(&self) -> impl Iterator<Item = &'a str> {
-        hosts_of(self.spec)
+    fn hosts(&self) -> impl Iterator<Item = &str> {
+        hosts_of(self.spec())
     }
 }
 
 impl<'a> Merge<'a> {
-    fn add_certificate(&mut self, sources: &[Source<'_>], certificates: &Certificates) {
+    fn add_certificate(&mut self, sources: &[&Source], certificates: &Certificates) {
         let mut offers = Vec::new();
         for source in sources {
             let has_rule = source.hosts().any(|it| it == self.host);
-            for tls in source.spec.tls.iter().flatten() {
+            for tls in source.spec().tls.iter().flatten() {
                 for name in source.tls_names(tls, certificates) {
-                    self.is_secured |=
+                    // Also with a wildcard, so that the host does not depend on who else offers one for that pattern.
+                    let is_offered =
                         name == self.host || (has_rule && name_matches(name, self.host));
-                    if name == self.host
-                        && let Some(key) = source.secret(tls)
-                    {
+                    self.is_secured |= is_offered;
+                    if is_offered && let Some(key) = source.secret(tls) {
                         let is_unnamed = tls.hosts.as_ref().is_none_or(Vec::is_empty);
-                        offers.push(((!certificates.contains_key(&key), is_unnamed), key));
+                        offers.push((
+                            (
+                                !certificates.contains_key(&key),
+                                name != self.host,
+                                is_unnamed,
+                            ),
+                            key,
+                        ));
                     }
                 }
             }
         }
-        // A usable Secret wins, then one that was named for the host, then the older Ingress's.
-        if let Some((_, key)) = offers.into_iter().min_by_key(|(order, _)| *order) {
+        // A usable Secret wins, then one without a wildcard, then one that was named for the host, then the older Ingress's.
+        if let Some(((_, is_wildcard, _), key)) = offers.into_iter().min_by_key(|(order, _)| *order)
+        {
+            self.part.has_wildcard_offer = is_wildcard;
             self.part.host(HTTPS, self.host).certificate = Some(key);
         }
     }
 
-    fn add_rules(&mut self, source: &'a Source<'a>) {
+    fn add_rules(&mut self, source: &'a Source) {
         let (host, annotations) = (self.host, &source.annotations);
         for frontend in [HTTP, HTTPS] {
             self.part.host(frontend, host).is_exclusive = true;
@@ -277,7 +379,7 @@ impl<'a> Merge<'a> {
     }
 
     /// A canary of another namespace could take all requests, so it counts only if the settings give the host to both.
-    fn canary(&mut self, main: &Source<'_>, entry: &HTTPIngressPath) -> Option<Canary> {
+    fn canary(&mut self, main: &Source, entry: &HTTPIngressPath) -> Option<Canary> {
         let is_shared = self.inputs.settings.owners(self.host).is_some();
         let at = self.canaries.iter().position(|(source, it)| {
             (&it.path, &it.path_type) == (&entry.path, &entry.path_type)
@@ -291,17 +393,21 @@ impl<'a> Merge<'a> {
     }
 
     /// Each host gets the default backend of one of its own Ingresses, or else the oldest of all.
-    fn add_default_backend(&mut self, sources: &[Source<'_>], oldest: Option<&Ingress>) {
+    fn add_default_backend(&mut self, sources: &[&Source], oldest: Option<&Source>) {
         let host = self.host;
-        let own = || sources.iter().filter(|it| it.hosts().any(|it| it == host));
+        let own = || {
+            sources
+                .iter()
+                .copied()
+                .filter(|it| it.hosts().any(|it| it == host))
+        };
         let oldest = oldest
-            .filter(|_| host.is_empty() || own().next().is_some())
-            .and_then(Source::new);
+            .filter(|it| host.is_empty() || own().next().is_some() && it.is_small(self.inputs));
         let offer = own()
-            .find(|it| it.spec.default_backend.is_some())
-            .or(oldest.as_ref());
+            .find(|it| it.spec().default_backend.is_some())
+            .or(oldest);
         if let Some(source) = offer
-            && let Some(backend) = &source.spec.default_backend
+            && let Some(backend) = &source.spec().default_backend
         {
             let action = self.action(source, backend, None, None);
             self.add_route(source, RANK_DEFAULT, Match::default(), action);
@@ -310,7 +416,7 @@ impl<'a> Merge<'a> {
 
     fn action(
         &mut self,
-        source: &Source<'_>,
+        source: &Source,
         backend: &IngressBackend,
         rewrite: Option<&Template>,
         canary: Option<Canary>,
@@ -358,9 +464,9 @@ impl<'a> Merge<'a> {
 
     fn backend(
         &mut self,
-        source: &Source<'_>,
+        source: &Source,
         backend: &IngressBackend,
-        annotations: &Annotations<'_>,
+        annotations: &Annotations,
     ) -> Option<String> {
         let Some(service) = &backend.service else {
             self.part.warn(
@@ -378,7 +484,7 @@ impl<'a> Merge<'a> {
         Some(self.part.service(Some(&source.owner), service))
     }
 
-    fn add_route(&mut self, source: &Source<'_>, rank: usize, matches: Match, action: Action) {
+    fn add_route(&mut self, source: &Source, rank: usize, matches: Match, action: Action) {
         let (annotations, is_acme) = (&source.annotations, matches.path.starts_with(ACME_PATH));
         let access = match is_acme {
             true => Some(annotations.access.without_auth()),

@@ -11,6 +11,8 @@ use super::annotations::Annotations;
 
 /// A path with one of these is not literal.
 const OPERATORS: [char; 11] = ['(', ')', '[', '{', '*', '+', '?', '|', '^', '$', '\\'];
+/// A cover uses no more of a path than this, so that it always compiles. One that does not would match nothing.
+const COVER_CHARS_MAX: usize = 256;
 
 pub(super) fn written(entry: &HTTPIngressPath) -> &str {
     entry
@@ -20,15 +22,19 @@ pub(super) fn written(entry: &HTTPIngressPath) -> &str {
         .unwrap_or("/")
 }
 
+pub(super) fn has_operator(path: &str) -> bool {
+    path.contains(OPERATORS)
+}
+
 /// Once a host has one regular expression, ingress-nginx reads all its paths so. Here the literal paths of other Ingresses
 /// keep the meaning that the API gives them, unless they are restricted.
 pub(super) fn parse(
     entry: &HTTPIngressPath,
-    annotations: &Annotations<'_>,
+    annotations: &Annotations,
     host_has_regex: bool,
 ) -> Result<Match, String> {
     let (path, is_exact) = (written(entry), entry.path_type == "Exact");
-    let has_operator = path.contains(OPERATORS);
+    let has_operator = has_operator(path);
     // Other controllers have other wildcards.
     if annotations.is_closed && has_operator {
         return Ok(cover(path));
@@ -65,14 +71,46 @@ fn starts_with(text: &str) -> Pattern {
 
 /// Matches all that begins with the literal start of a path, in any dialect of regular expressions.
 pub(super) fn cover(path: &str) -> Match {
+    Match::regex(path, Pattern::new(format!("(?i)^{}", literal_start(path))))
+}
+
+/// One match that covers all these paths and ranks above each. It goes by the letters and digits with which they all
+/// begin, because those mean the same in a literal path and in a regular expression.
+pub(super) fn cover_all(entries: &[&HTTPIngressPath]) -> Option<Match> {
+    let all = || entries.iter().copied().map(written);
+    let word = |path: &str| -> String {
+        let start = literal_start(path);
+        let rest = start.strip_prefix('/').unwrap_or_default();
+        rest.chars()
+            .take_while(char::is_ascii_alphanumeric)
+            .collect()
+    };
+    let common = all().map(word).reduce(|a, b| {
+        let pairs = a.chars().zip(b.chars());
+        pairs.take_while(|(a, b)| a == b).map(|(a, _)| a).collect()
+    })?;
+    Some(Match {
+        path: format!("{}/", all().max_by_key(|it| it.len())?),
+        is_exact: entries.iter().any(|it| it.path_type == "Exact"),
+        regex: Some(Pattern::new(format!("(?i)^/?{common}"))),
+        ..Match::default()
+    })
+}
+
+fn literal_start(path: &str) -> String {
+    let mut depth = 0_isize;
+    for byte in path.bytes() {
+        match byte {
+            b'(' => depth += 1,
+            b')' => depth -= 1,
+            b'|' if depth <= 0 => return String::new(),
+            _ => {}
+        }
+    }
     let (start, rest) = path.split_at(path.find(OPERATORS).unwrap_or(path.len()));
-    let mut start = start.to_owned();
+    let mut start = String::from_iter(start.chars().take(COVER_CHARS_MAX));
     if rest.starts_with(['?', '*', '{']) {
         start.pop();
     }
-    let is_outside_groups = |at| path[..at].matches('(').count() <= path[..at].matches(')').count();
-    if path.match_indices('|').any(|(at, _)| is_outside_groups(at)) {
-        start.clear();
-    }
-    Match::regex(path, Pattern::new(format!("(?i)^{start}")))
+    start
 }

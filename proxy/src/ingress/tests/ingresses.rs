@@ -57,6 +57,47 @@ async fn an_ingress_with_too_many_hosts_is_not_served_and_others_are() {
 }
 
 #[tokio::test]
+async fn an_ingress_over_a_limit_is_not_served_and_stays_closed_if_it_is_restricted() {
+    let long = format!("/admin/{}", "x".repeat(2042));
+    let restricted = [("allowlist-source-range", "127.0.0.1")];
+    for (rules, count, path, reason) in [
+        (2001, 1, "/admin", "large TooManyHosts"),
+        (1, 5001, "/admin", "large TooManyPaths"),
+        (1, 1001, "/admin/(a|b)", "large TooManyPaths"),
+        (1, 1, long.as_str(), "large PathTooLong"),
+    ] {
+        for (annotations, expected) in [(&restricted[..], "503"), (&[][..], "a /admin/a")] {
+            let rule = format!("x {path} ImplementationSpecific b");
+            let mut large = ingress("large", &vec![rule.as_str(); rules], annotations);
+            let paths = &mut large["spec"]["rules"][0]["http"]["paths"];
+            *paths = Value::Array(vec![paths[0].clone(); count]);
+            let mut fixture = Fixture::new([large, ingress("open", &["x / Prefix a"], &[])]);
+            assert_eq!(warnings(&mut fixture), [reason]);
+            let cases = format!("GET x /admin/a -> {expected}\nGET x /other -> a /other");
+            fixture.check(&cases).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_large_default_backend_is_not_copied_into_the_hosts_of_others() {
+    let realm = "x".repeat((8 << 10) + 1);
+    let mut large = ingress(
+        "large",
+        &["own /p Prefix a"],
+        &[("auth-realm", realm.as_str())],
+    );
+    large["spec"]["defaultBackend"] = service("b");
+    let mut fixture = Fixture::new([large, ingress("plain", &["plain /p Prefix a"], &[])]);
+    assert_eq!(warnings(&mut fixture), ["large DefaultBackendTooLarge"]);
+    let cases = "
+        GET own / -> b /
+        GET unknown / -> b /
+        GET plain / -> 404";
+    fixture.check(cases).await;
+}
+
+#[tokio::test]
 async fn the_older_ingress_wins_a_conflict_and_gives_the_default_backend() {
     let mut young = ingress(
         "a-young",
@@ -193,6 +234,20 @@ fn with_tls() -> Fixture {
     ingress["spec"]["tls"] =
         json!([{"secretName": "wildcard"}, {"secretName": "exact", "hosts": ["a.x.test"]}]);
     Fixture::new([ingress])
+}
+
+#[tokio::test]
+async fn a_host_keeps_its_own_wildcard_certificate_whoever_else_has_one() {
+    let (mut own, mut other) = (
+        ingress("own", &["shop.x.test / Prefix a"], &[]),
+        ingress("other", &["b.test / Prefix b"], &[]),
+    );
+    own["spec"]["tls"] = json!([{"secretName": "own"}]);
+    other["spec"]["tls"] = json!([{"secretName": "other", "hosts": ["*.x.test"]}]);
+    let mut fixture = Fixture::new([other, own]);
+    let [own, other] = ["own", "other"].map(|secret| fixture.issue(secret, &["*.x.test"]));
+    assert_eq!(presented(&fixture.connect_tls("shop.x.test").await), own);
+    assert_eq!(presented(&fixture.connect_tls("rest.x.test").await), other);
 }
 
 #[tokio::test]

@@ -1,0 +1,105 @@
+//! What the policies of one namespace may cost on one node, for each address family. Pure.
+//!
+//! All namespaces share one compiler and one nft transaction, and rules grow with addresses times ports.
+//! Invariant: work is charged before it is done, and by counts instead of time, so equal snapshots give equal rules.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+
+use super::rule::{self, Direction};
+
+/// Rules, ports and the terms of peers' selectors, which are matched against each pod that changes. 1,000 policies with a peer
+/// each have about 5,000.
+const ITEMS_MAX: usize = 20_000;
+/// A step is about one comparison of a label, so these take a second or two. 1,000 policies with a peer each need 60,000.
+const STEPS_MAX: usize = 50_000_000;
+/// The steps for an address or range that is kept in memory. That allows two million of them, or about 100 MiB.
+pub(super) const ENTRY_STEPS: usize = 25;
+/// In elements of hash sets. nft must load them, beside those of other namespaces, well within its timeout of 30 s.
+const ELEMENTS_MAX: usize = 500_000;
+/// What each prefix of a range counts as, because the kernel copies an interval set as it grows. That allows about
+/// 20,000 pairs of CIDR and port.
+pub(super) const PREFIX_ELEMENTS: usize = 8;
+
+/// What is left to spend.
+#[derive(Clone, Debug)]
+pub(super) struct Budget {
+    pub(super) steps: usize,
+    pub(super) elements: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct OverBudget;
+
+impl Budget {
+    pub(super) const FULL: Self = Self {
+        steps: STEPS_MAX,
+        elements: ELEMENTS_MAX,
+    };
+
+    /// Charges `steps` for each of `count` items. Finding that there is nothing to do counts as one of either.
+    pub(super) fn work(&mut self, count: usize, steps: usize) -> Result<(), OverBudget> {
+        let cost = count.max(1).saturating_mul(steps.max(1));
+        self.steps = self.steps.checked_sub(cost).ok_or(OverBudget)?;
+        Ok(())
+    }
+
+    /// Charges for what the kernel has to hold.
+    pub(super) fn store(&mut self, elements: usize) -> Result<(), OverBudget> {
+        self.elements = self.elements.checked_sub(elements).ok_or(OverBudget)?;
+        Ok(())
+    }
+}
+
+/// Takes all rules out of a namespace's policies if they are too many, so that they allow nothing. Returns whether it did.
+pub(super) fn empty_if_too_large(policies: &mut [Arc<NetworkPolicy>]) -> bool {
+    let terms = |selector: &LabelSelector| {
+        let expressions = selector.match_expressions.iter().flatten();
+        let values = expressions.map(|it| 1 + it.values.as_ref().map_or(0, Vec::len) / 16);
+        1 + selector.match_labels.as_ref().map_or(0, |it| it.len()) + values.sum::<usize>()
+    };
+    let mut items = 0;
+    for (policy, direction) in policies
+        .iter()
+        .flat_map(|it| Direction::ALL.map(|to| (it, to)))
+    {
+        for rule in rule::rules(policy, direction) {
+            let selectors = rule
+                .peers
+                .iter()
+                .flat_map(|it| [&it.pod_selector, &it.namespace_selector]);
+            items += 1 + rule.ports.len() + selectors.flatten().map(terms).sum::<usize>();
+        }
+    }
+    if items > ITEMS_MAX {
+        for spec in policies
+            .iter_mut()
+            .filter_map(|it| Arc::make_mut(it).spec.as_mut())
+        {
+            (spec.ingress, spec.egress) = (None, None);
+        }
+    }
+    items > ITEMS_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn too_many_rules_allow_nothing_and_still_isolate() {
+        for (count, left) in [(ITEMS_MAX, ITEMS_MAX), (ITEMS_MAX + 1, 0)] {
+            let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": vec![json!({}); count]});
+            let mut policies = [Arc::new(
+                serde_json::from_value(json!({"spec": spec})).unwrap(),
+            )];
+            assert_eq!(empty_if_too_large(&mut policies), left == 0);
+            assert_eq!(rule::rules(&policies[0], Direction::Ingress).len(), left);
+            assert!(policies[0].spec.as_ref().unwrap().policy_types.is_some());
+        }
+    }
+}
