@@ -98,6 +98,13 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
                 "the keys of these Secrets are missing: {:?}",
                 census.secrets
             );
+            census.history.remove(&census.primary);
+            for (key, count) in &census.history {
+                progress(
+                    "history",
+                    &format!("{count} records of Secrets keep {key} until they expire"),
+                );
+            }
             report_others(&census, progress);
             ensure!(
                 census.outdated.is_empty(),

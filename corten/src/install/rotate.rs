@@ -188,6 +188,11 @@ impl<'a> Driver<'a> {
             self.phase(Phase::Trust, "trust").await?;
             objects::delete_join_tokens(&self.client, self.progress).await?;
             tokio::time::sleep(RELOAD_DELAY).await;
+            // Again, because only by now do all API servers apply the policy and refuse the tokens.
+            retry(STEP_TIMEOUT, async || {
+                objects::remove_revoked(&self.client, &self.rotation.revoked).await
+            })
+            .await?;
         }
         if self.rotation.phase <= Phase::Sign {
             self.phase(Phase::Sign, "sign").await?;

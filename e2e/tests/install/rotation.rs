@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use corten_e2e::Cluster;
 use corten_e2e::cluster::step;
 
@@ -48,6 +49,8 @@ fn a_rotation_fails_no_request_and_locks_out_removed_hosts() -> Result<()> {
         "h2 is a server",
     )?;
 
+    resist_removal(&cluster, "h5")?;
+
     step("h5 is revoked; the command and a daemon are killed");
     let load = Load::start(&cluster, 3)?;
     let revoking = ["certificates", "rotate", "--grace=1h", "--revoke=h5"];
@@ -66,6 +69,7 @@ fn a_rotation_fails_no_request_and_locks_out_removed_hosts() -> Result<()> {
     kill_after(&cluster, "h2", &revoking[..3], "", "grace")?;
     load.finish()?;
     old.check(&cluster, true)?;
+    ensure!(kubectl(&cluster, "get node/h5 csr/open --ignore-not-found")?.is_empty());
 
     step("the ConfigMap is lost, as by a restore; clients have the new kubeconfig");
     kubectl(&cluster, "delete configmaps -l is=counter")?;
@@ -103,6 +107,32 @@ fn a_rotation_fails_no_request_and_locks_out_removed_hosts() -> Result<()> {
     voters_are(&cluster, "h6", &["h1", "h2", "h3", "h6"])?;
     ensure!(status(&cluster, &old.dir, "h6", 6443, "/version", &[])? == "200");
     kubectl(&cluster, "get --raw /api/v1/nodes/h5/proxy/pods").map(drop)
+}
+
+fn resist_removal(cluster: &Cluster, node: &str) -> Result<()> {
+    let finalizer = r#"-p={"metadata":{"finalizers":["example.com/hold"]}}"#;
+    cluster.kubectl(&["patch", "node", node, finalizer])?;
+    let user = format!("--as=system:node:{node}");
+    let create = ["create", "-f-", &user, "--as-group=system:nodes"];
+    cluster
+        .kubectl_with(&create, &open_request(node)?)
+        .map(drop)
+}
+
+/// A node's signing request that nobody approves, and that it keeps with a finalizer.
+fn open_request(node: &str) -> Result<String> {
+    let mut params = rcgen::CertificateParams::new(["192.0.2.9".to_owned()])?;
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, format!("system:node:{node}"));
+    let pem = params
+        .serialize_request(&rcgen::KeyPair::generate()?)?
+        .pem()?;
+    Ok(format!(
+        "---\n{{apiVersion: certificates.k8s.io/v1, kind: CertificateSigningRequest, metadata: {{name: open, finalizers: [example.com/hold]}},
+        spec: {{request: {}, signerName: kubernetes.io/kubelet-serving, usages: [server auth]}}}}",
+        BASE64_STANDARD.encode(pem)
+    ))
 }
 
 /// What a thief of a server's PKI directory and of two tokens would have.

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use corten_client::Client;
+use corten_api::rules::MetaExt;
 use corten_client::options::{ListOptions, Patch};
+use corten_client::{Client, Object, Target};
 use k8s_openapi::api::admissionregistration::v1::{
     ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
+use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
 use serde_json::json;
 
@@ -23,18 +25,14 @@ const POLICY: &str = "corten-revoked-nodes";
 /// Aggregated API servers trust the CAs in this ConfigMap. API servers only ever add to it.
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
 
-/// Keeps these workers from registering again and from requesting certificates, and deletes their Nodes.
+/// Keeps these workers from registering again and from requesting certificates.
 pub(super) async fn revoke(client: &Client, nodes: &BTreeSet<String>) -> Result<()> {
     if nodes.is_empty() {
         return Ok(());
     }
-    let users = Vec::from_iter(
-        nodes
-            .iter()
-            .map(|it| identities::node_client(it).request.common_name),
-    );
-    let rule = json!({"apiGroups": ["", "certificates.k8s.io"], "apiVersions": ["*"], "operations": ["CREATE"],
-        "resources": ["nodes", "certificatesigningrequests", "serviceaccounts/token", "podcertificaterequests"]});
+    let users = users_of(nodes);
+    let rule = json!({"apiGroups": ["", "certificates.k8s.io"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"],
+        "resources": ["nodes", "nodes/status", "certificatesigningrequests", "serviceaccounts/token", "podcertificaterequests"]});
     let validation = json!({"expression": format!("!(request.userInfo.username in {})", json!(users)), "message": "this node was revoked"});
     for (kind, spec) in [
         (
@@ -49,10 +47,52 @@ pub(super) async fn revoke(client: &Client, nodes: &BTreeSet<String>) -> Result<
         let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": POLICY}, "spec": spec});
         seed::apply_object(client, object).await?;
     }
+    remove_revoked(client, nodes).await
+}
+
+fn users_of(nodes: &BTreeSet<String>) -> Vec<String> {
+    Vec::from_iter(
+        nodes
+            .iter()
+            .map(|it| identities::node_client(it).request.common_name),
+    )
+}
+
+/// Deletes the Nodes of revoked workers, and the signing requests that they or the holders of join tokens have made. The new
+/// CA would otherwise sign those that are still open.
+pub(super) async fn remove_revoked(client: &Client, nodes: &BTreeSet<String>) -> Result<()> {
     for node in nodes {
-        delete::<Node>(client, "", node).await?;
+        purge::<Node>(client, node).await?;
+    }
+    let users = users_of(nodes);
+    let options = ListOptions::default();
+    for request in client
+        .list_readable::<CertificateSigningRequest>(&options)
+        .await?
+    {
+        let user = request.spec.username.unwrap_or_default();
+        let is_issued = request.status.is_some_and(|it| it.certificate.is_some());
+        if !is_issued && (users.contains(&user) || user.starts_with("system:bootstrap:")) {
+            purge::<CertificateSigningRequest>(client, request.metadata.name()).await?;
+        }
     }
     Ok(())
+}
+
+/// Deletes a cluster-wide object, whatever finalizers its author gave it. They are removed before, because the object may be
+/// too large to be marked as terminating, and again afterwards, when no new one can be added.
+async fn purge<K: Object>(client: &Client, name: &str) -> Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"finalizers": null}}));
+    let release = async || match client
+        .patch_raw(&Target::of::<K>().named(name), &patch)
+        .await
+    {
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    };
+    release().await?;
+    delete::<K>(client, "", name).await?;
+    Ok(release().await?)
 }
 
 /// A server that was removed has a copy of them, and they name only the old CA.
@@ -69,10 +109,10 @@ pub(super) async fn renew_token_secrets(client: &Client, progress: Progress<'_>)
     let select =
         ListOptions::default().fields(&format!("type={}", corten_api::account_token::SECRET_TYPE));
     let secrets = retry(STEP_TIMEOUT, async || {
-        Ok(client.list::<Secret>(&select).await?)
+        Ok(client.list_readable::<Secret>(&select).await?)
     })
     .await?;
-    for secret in secrets.items {
+    for secret in secrets {
         let name = corten_client::ObjectName::of(&secret);
         if secret.immutable == Some(true) {
             progress(
@@ -84,10 +124,10 @@ pub(super) async fn renew_token_secrets(client: &Client, progress: Progress<'_>)
             continue;
         }
         let patch = Patch::Merge(json!({"data": {"token": null}}));
-        let clear = async || match client
-            .patch::<Secret>(&name.namespace, &name.name, &patch)
-            .await
-        {
+        let target = Target::of::<Secret>()
+            .in_namespace(&name.namespace)
+            .named(&name.name);
+        let clear = async || match client.patch_raw(&target, &patch).await {
             Err(error) if !error.is_not_found() => Err(error.into()),
             _ => Ok(()),
         };
@@ -125,7 +165,7 @@ pub(super) async fn finish(
         client.update(&map).await?;
     }
     for node in &rotation.revoked {
-        delete::<Node>(client, "", node).await?;
+        purge::<Node>(client, node).await?;
     }
     delete::<ValidatingAdmissionPolicyBinding>(client, "", POLICY).await?;
     delete::<ValidatingAdmissionPolicy>(client, "", POLICY).await?;
