@@ -43,7 +43,8 @@ install_archive() {
     tar --zstd -xf "$1" -C "$work" --exclude='*/bin/corten-*' || fail "cannot unpack $package; it needs zstd"
     launcher="$(cd "$work" && echo opt/corten/*/bin/corten)"
     "$work/$launcher" stage ${unsigned:+--allow-unsigned} "$1"
-    ln -sf "/$launcher" /usr/local/bin/corten
+    # From then on, `corten stage` keeps the link on the newest release.
+    [ -e /usr/local/bin/corten ] || ln -sf "/$launcher" /usr/local/bin/corten
     PATH="$PATH:/usr/local/bin"
     command -v kubectl > /dev/null || ln -sf corten /usr/local/bin/kubectl
 }

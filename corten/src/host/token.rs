@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::seed::{self, JOINING_NODES, NAMESPACE};
+use crate::cluster::roles::Role;
 use crate::cluster::{ports, url};
 use crate::host::config::{Installation, Kind, is_dns_name};
 
@@ -157,6 +158,9 @@ pub async fn create(
         node.is_none_or(is_dns_name),
         "--name must be a lower-case DNS name"
     );
+    if kind == Kind::Server || node.is_some() {
+        refuse_older_server(installation)?;
+    }
     let members = installation.store().members().await?;
     installation.save_members(&crate::cluster::membership::addresses(&members))?;
     let client = installation.client()?;
@@ -186,6 +190,19 @@ pub async fn create(
         keys::publish(&client, installation, &token, &secret).await?;
     }
     Ok(token)
+}
+
+/// The command is that of the newest installed release, but the servers enforce a token's limits, and 0.1 knows none.
+fn refuse_older_server(installation: &Installation) -> Result<()> {
+    for role in [Role::Apiserver, Role::Controllers] {
+        let release = super::releases::active(&installation.layout, role.into())?;
+        ensure!(
+            !release.starts_with("0.1."),
+            "the cluster runs release {release}, which neither binds a token to a name nor uses it only once; upgrade it first, or use {}",
+            installation.layout.launcher(role.into()).display()
+        );
+    }
+    Ok(())
 }
 
 /// ID, description, expiration and node name of each bootstrap token.

@@ -17,6 +17,7 @@ use crate::cluster::roles::Role;
 use crate::host::config::Installation;
 use crate::host::probe;
 use crate::host::release::Version;
+use crate::host::seed::NAMESPACE;
 use crate::host::units::Unit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -78,13 +79,31 @@ pub(super) async fn after(
             Err(_) => sleep(POLL_INTERVAL).await,
         }
     }
-    if !survivors.is_empty() {
-        for (name, id) in containers(installation, |_| true).await? {
-            ensure!(
-                survivors.get(&name).is_none_or(|before| *before == id),
-                "container {name} was restarted"
-            );
-        }
+    if survivors.is_empty() {
+        return Ok(());
+    }
+    check_survivors(survivors, &containers(installation, |_| true).await?)
+}
+
+/// Whoever may create pods can have them exit at any moment. So restarts count against the agent only in `kube-system`, or in
+/// more than one namespace.
+fn check_survivors(before: &Containers, now: &Containers) -> Result<()> {
+    let is_restarted = |name: &&String| now.get(*name).is_some_and(|id| *id != before[*name]);
+    let mut first_of_namespace = BTreeMap::new();
+    for name in before.keys().filter(is_restarted) {
+        let namespace = name.split('/').next().unwrap_or_default();
+        first_of_namespace.entry(namespace).or_insert(name.as_str());
+    }
+    let names = Vec::from_iter(first_of_namespace.values().copied().take(3)).join(", ");
+    ensure!(
+        first_of_namespace.len() <= 1 && !first_of_namespace.contains_key(NAMESPACE),
+        "containers were restarted: {names}"
+    );
+    if !names.is_empty() {
+        tracing::warn!(
+            container = names,
+            "a container has restarted together with the node agent"
+        );
     }
     Ok(())
 }
@@ -146,7 +165,6 @@ async fn stays_healthy(
     pid: i32,
 ) -> Result<()> {
     check(installation, unit, step.version).await?;
-    let first = RequestCounts::read(installation, unit).await?;
     let until = Instant::now() + step.min_ready;
     while Instant::now() < until {
         sleep(POLL_INTERVAL).await;
@@ -156,9 +174,7 @@ async fn stays_healthy(
         installation.units().pid(unit).await? == Some(pid),
         "the process exited; see its log"
     );
-    RequestCounts::read(installation, unit)
-        .await?
-        .check_since(first)
+    Ok(())
 }
 
 async fn check(installation: &Installation, unit: Unit, version: Version) -> Result<()> {
@@ -179,13 +195,22 @@ async fn check(installation: &Installation, unit: Unit, version: Version) -> Res
                 .find(|member| member.name == installation.host.name);
             check_member(installation, own.context("it is not a member")?).await
         }
-        // A real read, so that an idle cluster also notices a server that is ready but fails requests.
-        Unit::Role(Role::Apiserver) => probe::get(installation, unit, "/api/v1/namespaces/default")
-            .await
-            .map(drop),
+        Unit::Role(Role::Apiserver) => check_api_server(installation).await,
         Unit::Role(Role::NodeAgent) => check_node(installation, version).await,
         _ => Ok(()),
     }
+}
+
+/// Only the gate's own requests count, because any client can cause a 5xx for itself.
+async fn check_api_server(installation: &Installation) -> Result<()> {
+    let own_node = format!(
+        "/api/v1/nodes?fieldSelector=metadata.name%3D{}",
+        installation.host.name
+    );
+    for path in ["/api/v1/namespaces/default", &own_node, "/apis/apps/v1"] {
+        probe::get(installation, Role::Apiserver.into(), path).await?;
+    }
+    Ok(())
 }
 
 /// The release of the process that is serving now.
@@ -268,7 +293,7 @@ async fn containers(
     let mut found = Containers::new();
     for Pod {
         metadata, status, ..
-    } in client.list::<Pod>(&here).await?.items
+    } in client.list_readable::<Pod>(&here).await?
     {
         if metadata.deletion_timestamp.is_some() {
             continue;
@@ -317,46 +342,6 @@ pub(super) async fn store_facts(installation: &Installation) -> Result<StoreFact
     })
 }
 
-/// Requests that an API server has served since it started; zero for other units.
-#[derive(Clone, Copy, Default)]
-struct RequestCounts {
-    total: u64,
-    failed: u64,
-}
-
-impl RequestCounts {
-    async fn read(installation: &Installation, unit: Unit) -> Result<Self> {
-        if unit != Unit::Role(Role::Apiserver) {
-            return Ok(Self::default());
-        }
-        Ok(Self::parse(
-            &probe::get(installation, unit, "/metrics").await?,
-        ))
-    }
-
-    fn parse(metrics: &str) -> Self {
-        let mut counts = Self::default();
-        for (labels, value) in samples(metrics, "apiserver_request_total") {
-            counts.total += value;
-            if labels.contains("code=\"5") {
-                counts.failed += value;
-            }
-        }
-        counts
-    }
-
-    /// Less than 1 % may be 5xx. A single one is no rate, however few requests there were.
-    fn check_since(self, first: Self) -> Result<()> {
-        let total = self.total.saturating_sub(first.total);
-        let failed = self.failed.saturating_sub(first.failed);
-        ensure!(
-            failed <= 1 || failed * 100 < total,
-            "{failed} of {total} requests failed with 5xx"
-        );
-        Ok(())
-    }
-}
-
 /// The labels and integer values of one metric in Prometheus' text format.
 pub(super) fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, u64)> {
     metrics.lines().filter_map(move |line| {
@@ -370,22 +355,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_server_errors_within_the_window_count_against_an_api_server() {
-        let counts = |refused: u64, failed: u64| {
-            RequestCounts::parse(&format!(
-                "apiserver_request_total{{verb=\"GET\",code=\"404\"}} {refused}\n\
-                 apiserver_request_total{{verb=\"GET\",code=\"503\"}} {failed}\n"
-            ))
+    fn the_restarts_of_one_tenant_do_not_count_against_the_agent() {
+        let names = ["a/p/c", "a/q/c", "b/p/c", "kube-system/p/c"];
+        let containers = |restarted: &[&str]| {
+            let id = |name| restarted.contains(&name).to_string();
+            Containers::from(names.map(|name| (name.to_owned(), id(name))))
         };
-        for (refused, failed, passes) in [
-            (0, 0, true),
-            (5, 1, true),
-            (991, 9, true),
-            (990, 10, false),
-            (0, 2, false),
+        for (restarted, passes) in [
+            (&names[..0], true),
+            (&names[..2], true),
+            (&names[1..3], false),
+            (&names[3..], false),
         ] {
-            let checked = counts(refused, 50 + failed).check_since(counts(0, 50));
-            assert_eq!(checked.is_ok(), passes, "{refused}, {failed}");
+            let checked = check_survivors(&containers(&[]), &containers(restarted));
+            assert_eq!(checked.is_ok(), passes, "{restarted:?}");
         }
+        assert!(check_survivors(&containers(&[]), &Containers::new()).is_ok());
     }
 }

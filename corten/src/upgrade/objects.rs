@@ -122,10 +122,12 @@ fn read_key(request: &mut Request, key: &str, value: &str) -> Result<()> {
     Ok(())
 }
 
-/// All hosts, read from the API.
+/// All hosts, read from the API. As in a cache, a Node that cannot be decoded is left out: workers write their own.
 pub async fn hosts(client: &Client) -> Result<Vec<Host>> {
-    let nodes = client.list::<Node>(&ListOptions::default()).await?;
-    Ok(nodes.items.iter().filter_map(host).collect())
+    let nodes = client
+        .list_readable::<Node>(&ListOptions::default())
+        .await?;
+    Ok(nodes.iter().filter_map(host).collect())
 }
 
 /// The host behind a Node; `None` for a worker without a host daemon, such as a stock kubelet.

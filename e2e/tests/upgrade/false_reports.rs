@@ -52,12 +52,15 @@ fn lie(cluster: &Cluster) -> Result<()> {
     })?;
     report["outcome"] = json!({"step": id, "error": "a false alarm"});
     publish(&report)?;
+    add_latest_time(cluster)?;
     let said = cluster.corten("h1", &upgrade)?;
     has(&said, &["Soaking", "h2 is left out", "a false alarm"])?;
     contains(&cluster.corten("h1", &["upgrade", "finalize"])?, "Complete")?;
     new.runs_on(cluster, &hosts[..1], 1)?;
 
     step("the worker is repaired");
+    let reset = r#"-p={"metadata":{"managedFields":[{}]}}"#;
+    cluster.kubectl(&["patch", "node/h2", "--type=merge", reset])?;
     cluster.lab().start_host("h2", None)?;
     eventually("its own report is back", || {
         let row = format!("{0:<13}{0:<13}", old.version);
@@ -70,6 +73,16 @@ fn lie(cluster: &Cluster) -> Result<()> {
     })?;
     cluster.corten("h1", &upgrade)?;
     new.runs_on(cluster, hosts, 1)
+}
+
+/// A time that the API accepts, and that a `Timestamp` cannot hold. The node itself cannot write its Node afterwards.
+fn add_latest_time(cluster: &Cluster) -> Result<()> {
+    let entry = json!({"manager": "late", "operation": "Update", "apiVersion": "v1", "time": "9999-12-31T23:59:59Z",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:metadata": {"f:labels": {"f:kubernetes.io/os": {}}}}});
+    contains(
+        &patch_own_node(cluster, &json!({"managedFields": [entry]}))?,
+        "9999-12-31",
+    )
 }
 
 fn patch_own_node(cluster: &Cluster, metadata: &Value) -> Result<String> {

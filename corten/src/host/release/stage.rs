@@ -91,7 +91,7 @@ fn unpack(file: &Path, scratch: &Path, allow_unsigned: bool) -> Result<(Version,
     }
 }
 
-/// The archive is not verified yet, so it chooses no links, devices, owners or modes, and cannot fill the disk.
+/// The archive is not verified yet, so it chooses no links, devices, owners or modes, and its size has a limit.
 fn extract(file: &Path, scratch: &Path) -> Result<()> {
     let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(file)?)?.take(BYTES_MAX));
     for (index, entry) in archive.entries()?.enumerate() {
