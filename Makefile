@@ -7,7 +7,7 @@ ENV := . xtask/setup/env.sh
 # When this run began: each long step is recorded, and `times` prints their durations at the end.
 export CORTEN_BEGAN := $(or $(CORTEN_BEGAN),$(shell date +%s))
 
-.PHONY: help up down lab package check fix setup-test test test-long e2e conformance sim fuzz bench root setup-build build
+.PHONY: help up down lab package check fix setup-test test test-long e2e conformance sim fuzz soak bench root setup-build build
 
 help:
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-12s %s\n", $$1, $$2 }'
@@ -76,6 +76,13 @@ sim: setup-build ## Simulate clusters under faults: SEEDS=n of them, or without 
 fuzz: setup-build ## Feed mutated input to every decoder of the store and the API server, without end
 	@$(ENV); cargo test --workspace --locked --lib --no-run; seed=$$(date +%s); while :; do seed=$$((seed + 1000000000)); \
 	  step "seed $$seed"; CORTEN_FUZZ_SEED=$$seed CORTEN_FUZZ_SECONDS=$${FUZZ_SECONDS:-60} cargo test --workspace --locked --lib fuzz:: ; done
+
+soak: root setup-build ## Two hours of load and random faults on six hosts; fails if a role grows. MINUTES=, SEED=
+	@xtask/setup/packages.sh run python; xtask/setup/tools.sh kubectl
+	@$(ENV); optimize_rocksdb; step "building (release)"; cargo build --release --locked --workspace --bin corten; \
+	  examples/demo/image.sh "$$CORTEN_CACHE/demo.tar"; step "running the soak"; \
+	  python3 -B e2e/soak/soak.py --corten "$$CARGO_TARGET_DIR/release/corten" --image "$$CORTEN_CACHE/demo.tar" \
+	  --out "$$CARGO_TARGET_DIR/release/soak" --minutes "$(or $(MINUTES),120)" --seed "$(or $(SEED),1)"
 
 bench: setup-test ## Measure Corten beside its peers: SUITE=machine, store, api, ...; ARGS=--help
 	@bench/run.sh "$(or $(SUITE),machine)" $(ARGS)
