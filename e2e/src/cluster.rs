@@ -97,6 +97,12 @@ impl Cluster {
         Ok(self)
     }
 
+    /// Runs this executable as `corten` from now on, instead of the build.
+    pub fn with_command(mut self, corten: &Path) -> Result<Self> {
+        self.lab = Some(Lab::open(&self.dir, corten)?);
+        Ok(self)
+    }
+
     /// The lab.
     pub fn lab(&self) -> &Lab {
         self.lab.as_ref().expect("only the destructor takes it")
@@ -392,6 +398,12 @@ pub fn step(what: &str) {
 pub fn tool(name: &str) -> Result<PathBuf> {
     let cache = std::env::var_os("CORTEN_CACHE").context("run this test with `make e2e`")?;
     Ok(Path::new(&cache).join("bin").join(name))
+}
+
+/// The output of `make package`, or the directory that `CORTEN_DIST` names.
+pub fn dist() -> PathBuf {
+    let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../dist");
+    std::env::var_os("CORTEN_DIST").map_or_else(|| default.into(), PathBuf::from)
 }
 
 /// The `corten` executable that was built beside this test.

@@ -36,14 +36,14 @@ const SOAK_STARTED: &str = "corten_upgrade_soak_started_timestamp_seconds";
 #[test]
 #[ignore = "six hosts for several minutes: make e2e SUITE=upgrade"]
 fn an_upgrade_and_its_rollback_fail_no_request_and_restart_no_container() {
-    let cluster = Cluster::bare("upgrade", 6).expect("hosts");
+    let cluster = releases::hosts("upgrade", 6).expect("hosts");
     there_and_back(&cluster, &QUICK).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
 #[ignore = "takes ten minutes and an idle machine: make e2e SUITE=upgrade"]
 fn the_default_gates_meet_the_time_targets() {
-    let cluster = Cluster::bare("upgtime", 6).expect("hosts");
+    let cluster = releases::hosts("upgtime", 6).expect("hosts");
     let (bad_release, write) =
         there_and_back(&cluster, &[]).unwrap_or_else(|error| panic!("{error:#}"));
     assert!(bad_release <= Duration::from_secs(60), "{bad_release:?}");
@@ -52,14 +52,14 @@ fn the_default_gates_meet_the_time_targets() {
 
 #[test]
 fn a_single_host_recovers_from_a_bad_daemon_and_a_bad_api_server() {
-    let cluster = Cluster::bare("upgone", 1).expect("a host");
+    let cluster = releases::hosts("upgone", 1).expect("a host");
     single_host(&cluster).unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
 #[ignore = "waits for the timeouts of a silent host: make e2e SUITE=upgrade"]
 fn an_upgrade_outlasts_a_full_disk_and_a_host_that_is_cut_off() {
-    let cluster = Cluster::bare("upgcut", 3).expect("hosts");
+    let cluster = releases::hosts("upgcut", 3).expect("hosts");
     full_disk_and_partition(&cluster)
         .unwrap_or_else(|error| panic!("{error:#}\n{}", status(&cluster)));
 }
@@ -113,6 +113,12 @@ fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Dura
     let mut objects = EveryKind::discover(cluster)?;
     objects.step(cluster)?;
     let load = Load::start(cluster, SERVERS)?;
+    if old.version.starts_with("0.1.") {
+        contains(
+            &cluster.corten_fails("h1", &["token", "create", "server"])?,
+            "upgrade it first",
+        )?;
+    }
 
     new.stage_defective(cluster, &HOSTS, "*'exec store'*", "exit 1")?;
     let began = Instant::now();

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::{binary, step};
+use corten_e2e::cluster::{binary, dist, step};
 use corten_e2e::vm::{TIMEOUT, Vm, output};
 use corten_e2e::wait::{has, until};
 
@@ -64,8 +64,7 @@ fn the_package_works_on_real_hosts() {
 
 /// Installs the package whose name ends with `suffix`.
 fn install(vm: &mut Vm, suffix: &str, dir: &Path) -> Result<()> {
-    let dist =
-        PathBuf::from(std::env::var("CORTEN_DIST").unwrap_or_else(|_| format!("{ROOT}/dist")));
+    let dist = dist();
     let sums = std::fs::read_to_string(dist.join("SHA256SUMS"))?;
     let (_, package) = sums
         .lines()

@@ -1,5 +1,5 @@
 //! Two releases made of the one built executable by patching its version stamp, and defective variants of the newer.
-//! With `CORTEN_PREVIOUS`, the older one is that executable of the real previous release.
+//! With `CORTEN_PREVIOUS`, both are real: the packages in that directory, and those of `make package`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use corten::cluster::roles::Role;
 use corten_base::version;
-use corten_e2e::cluster::{Cluster, binary};
+use corten_e2e::cluster::{Cluster, binary, dist};
 
 /// The store level of the older release; the newer one has the build's, which is higher.
 pub(crate) const OLD_LEVEL: u32 = 2;
@@ -17,11 +17,26 @@ pub(crate) const OLD_LEVEL: u32 = 2;
 pub(crate) struct Release {
     pub(crate) version: String,
     pub(crate) executable: PathBuf,
+    /// The `.tar.zst` of a real release.
+    archive: Option<PathBuf>,
+}
+
+/// Hosts with nothing installed, whose command `corten` is that of the newer release.
+pub(crate) fn hosts(name: &str, count: u8) -> Result<Cluster> {
+    let cluster = Cluster::bare(name, count)?;
+    if previous().is_none() {
+        return Ok(cluster);
+    }
+    let new = Release::unpack(&dist(), cluster.dir())?;
+    cluster.with_command(&new.executable)
 }
 
 impl Release {
     /// N-1, which has the build's version, and N.
     pub(crate) fn pair(dir: &Path) -> Result<(Self, Self)> {
+        if let Some(previous) = previous() {
+            return Ok((Self::unpack(&previous, dir)?, Self::unpack(&dist(), dir)?));
+        }
         let old = version::version();
         let (major, rest) = old.split_once('.').context("no major version")?;
         let minor: u32 = rest.split('.').next().unwrap_or_default().parse()?;
@@ -37,39 +52,47 @@ impl Release {
             Ok(Self {
                 version: version.to_owned(),
                 executable,
+                archive: None,
             })
         };
-        if let Some(previous) = previous() {
-            return Ok((Self::copy_of(&previous, dir)?, patched(old, None)?));
-        }
         Ok((
             patched(old, Some(OLD_LEVEL))?,
             patched(&format!("{major}.{}.0", minor + 1), None)?,
         ))
     }
 
-    fn copy_of(source: &Path, dir: &Path) -> Result<Self> {
-        let printed = Command::new(source)
-            .arg("--version")
-            .output()
-            .context("CORTEN_PREVIOUS")?
-            .stdout;
-        let version = str::from_utf8(&printed)?
-            .split(' ')
-            .nth(1)
-            .context("no version")?
-            .to_owned();
-        let executable = dir.join(format!("corten-{version}"));
-        fs::copy(source, &executable)?;
-        File::open(&executable)?.sync_all()?;
+    /// Unpacks the archive in the directory `packages` below `dir`, unless that is done.
+    fn unpack(packages: &Path, dir: &Path) -> Result<Self> {
+        let sums = fs::read_to_string(packages.join("SHA256SUMS"))
+            .with_context(|| format!("{} has no packages", packages.display()))?;
+        let name = sums
+            .split_whitespace()
+            .find(|it| it.ends_with(".tar.zst"))
+            .context("no archive")?;
+        let version = name.split('-').nth(1).context("no version")?.to_owned();
+        let archive = packages.join(name).canonicalize()?;
+        sh(
+            dir,
+            &format!(
+                "test -e opt/corten/{version} || {{ tar -xf {}; sync -f .; }}",
+                archive.display()
+            ),
+        )?;
         Ok(Self {
+            executable: dir.join(format!("opt/corten/{version}/bin/corten")),
             version,
-            executable,
+            archive: Some(archive),
         })
     }
 
     /// Lays it down, signed, as a package would.
     pub(crate) fn install(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
+        if let Some(archive) = &self.archive {
+            let archive = archive.to_string_lossy();
+            return hosts
+                .iter()
+                .try_for_each(|host| cluster.corten(host, &["stage", &archive]).map(drop));
+        }
         self.install_unsigned(cluster, hosts)?;
         for host in hosts {
             let (version, dir) = (&self.version, cluster.dir().display());
@@ -88,9 +111,21 @@ impl Release {
     /// As release 0.1 is. By hard links: a debug build is too large to copy for each host.
     pub(crate) fn install_unsigned(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
         for host in hosts {
-            let bin = cluster.layout(host)?.release_dir(&self.version).join("bin");
-            fs::create_dir_all(&bin)?;
-            fs::hard_link(&self.executable, bin.join("corten"))?;
+            let layout = cluster.layout(host)?;
+            if self.archive.is_some() {
+                sh(
+                    cluster.dir(),
+                    &format!(
+                        "cp -al --parents opt/corten/{} {}",
+                        self.version,
+                        layout.root.display()
+                    ),
+                )?;
+            } else {
+                let bin = layout.release_dir(&self.version).join("bin");
+                fs::create_dir_all(&bin)?;
+                fs::hard_link(&self.executable, bin.join("corten"))?;
+            }
         }
         Ok(())
     }
@@ -149,9 +184,13 @@ impl Release {
                 .map(|role| (role.name(), cluster.lab().role_pid(host, *role)));
             for (name, pid) in roles.chain([("host", cluster.lab().daemon_pid(host))]) {
                 let pid = pid?.with_context(|| format!("{name} on {host} is down"))?;
-                let running = std::fs::metadata(format!("/proc/{pid}/exe"))?.ino();
+                let (running, release) = (
+                    PathBuf::from(format!("/proc/{pid}/exe")),
+                    cluster.layout(host)?.release_dir(&self.version),
+                );
                 ensure!(
-                    running == wanted,
+                    running.metadata()?.ino() == wanted
+                        || (self.archive.is_some() && running.read_link()?.starts_with(release)),
                     "{name} on {host} does not run {}",
                     self.version
                 );
@@ -174,7 +213,10 @@ pub(crate) fn trust_new_key(cluster: &Cluster, hosts: &[&str]) -> Result<()> {
         cluster.dir(),
         "test -e release-key || ssh-keygen -q -t ed25519 -N '' -f release-key",
     )?;
-    let key = fs::read_to_string(cluster.dir().join("release-key.pub"))?;
+    let mut key = fs::read_to_string(cluster.dir().join("release-key.pub"))?;
+    if previous().is_some() {
+        key += &fs::read_to_string(dist().join("release-keys"))?;
+    }
     for host in hosts {
         corten_base::pki::write_public(&cluster.layout(host)?.release_keys_file(), &key)?;
     }
