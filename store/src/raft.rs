@@ -15,6 +15,7 @@ pub(crate) mod applied;
 pub(crate) mod codec;
 pub(crate) mod forward;
 pub(crate) mod heartbeat;
+pub(crate) mod heartbeat_acks;
 pub(crate) mod identity;
 pub(crate) mod known_peers;
 pub(crate) mod log_store;

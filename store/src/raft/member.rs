@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::applied::AppliedIndex;
 use super::forward::{Answer, Attempt, Forwarder, Session};
+use super::heartbeat_acks::HeartbeatAcks;
 use super::identity::Identity;
 use super::quorum_pause::QuorumPause;
 use super::read::{ReadError, ReadGate};
@@ -76,6 +77,7 @@ pub(crate) struct Parts {
     pub(crate) quorum_timeout: Duration,
     /// Pauses replication while this leader has no quorum.
     pub(crate) quorum_pause: QuorumPause,
+    pub(crate) acks: HeartbeatAcks,
     pub(crate) metrics: Metrics,
 }
 
@@ -105,7 +107,7 @@ enum Route {
 impl Member {
     pub(crate) fn new(parts: Parts) -> Arc<Self> {
         let me = parts.identity.member;
-        let source = confirm::ReadSource::new(parts.raft.clone(), Arc::clone(&parts.peers), me);
+        let source = confirm::ReadSource::new(&parts, me);
         let gate = ReadGate::start(source, parts.applied.clone(), REQUEST_TIMEOUT);
         Arc::new_cyclic(|this| Self {
             forwarder: Forwarder::new(Arc::clone(&parts.peers)),

@@ -15,13 +15,14 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::codec;
+use super::heartbeat_acks::HeartbeatAcks;
 use super::log_store::LogStore;
 use super::quorum_pause::QuorumPause;
 use super::snapshot::SnapshotDir;
@@ -37,6 +38,7 @@ pub(crate) struct NetworkFactory {
     peers: Arc<Peers>,
     metrics: Metrics,
     quorum_pause: QuorumPause,
+    acks: HeartbeatAcks,
     log: LogStore,
 }
 
@@ -45,12 +47,14 @@ impl NetworkFactory {
         peers: Arc<Peers>,
         metrics: Metrics,
         quorum_pause: QuorumPause,
+        acks: HeartbeatAcks,
         log: LogStore,
     ) -> Self {
         Self {
             peers,
             metrics,
             quorum_pause,
+            acks,
             log,
         }
     }
@@ -63,6 +67,7 @@ impl NetworkFactory {
             peer_channel,
             round_trips: self.metrics.round_trips_to(&target),
             quorum_pause: self.quorum_pause.clone(),
+            acks: self.acks.clone(),
             log: self.log.clone(),
         }
     }
@@ -92,6 +97,7 @@ pub(crate) struct Link {
     peer_channel: PeerChannel,
     round_trips: Histogram,
     quorum_pause: QuorumPause,
+    acks: HeartbeatAcks,
     log: LogStore,
 }
 
@@ -121,6 +127,8 @@ impl NetStreamAppend<TypeConfig> for Link {
                 input,
                 option,
                 round_trips: self.round_trips.clone(),
+                target: self.target,
+                acks: self.acks.clone(),
             };
             return Box::pin(async move { Ok(heartbeats(beat)) });
         }
@@ -185,6 +193,8 @@ struct Heartbeat<S> {
     input: S,
     option: RPCOption,
     round_trips: Histogram,
+    target: MemberId,
+    acks: HeartbeatAcks,
 }
 
 fn heartbeats<S>(beat: Heartbeat<S>) -> BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>
@@ -193,7 +203,9 @@ where
 {
     Box::pin(futures::stream::unfold(Some(beat), |beat| async move {
         let mut beat = beat?;
-        let request = codec::append_request_to_pb(&beat.input.next().await?);
+        let request = beat.input.next().await?;
+        let (term, sent) = (request.vote.leader_id.term, beat.acks.stamp());
+        let request = codec::append_request_to_pb(&request);
         let began = SystemClock.now();
         let result = call(&beat.option, beat.client.heartbeat(request)).await;
         if result.is_ok() {
@@ -202,6 +214,10 @@ where
         }
         let result = result
             .and_then(|message| codec::append_result(&message).map_err(|error| network(&error)));
+        // A follower whose log conflicts has accepted the leader too.
+        if matches!(result, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
+            beat.acks.record(beat.target, term, sent);
+        }
         let next = matches!(result, Ok(Ok(_))).then_some(beat);
         Some((result, next))
     }))

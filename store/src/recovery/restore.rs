@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -157,6 +158,11 @@ pub(crate) fn build_beside<T, E: From<RestoreError>>(
     let building = PathBuf::from(building);
     // What an interrupted attempt has left.
     remove(&building).map_err(failed)?;
+    // The rows are not encrypted here, and a file that another user has opened stays readable for them.
+    std::fs::DirBuilder::new()
+        .mode(0o700)
+        .create(&building)
+        .map_err(failed)?;
     match fill(&building) {
         Ok(filled) => Ok((building, filled)),
         Err(error) => {

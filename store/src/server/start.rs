@@ -25,6 +25,7 @@ use crate::config::{ClusterState, Settings};
 use crate::metrics::Metrics;
 use crate::raft::applied::AppliedIndex;
 use crate::raft::heartbeat;
+use crate::raft::heartbeat_acks::HeartbeatAcks;
 use crate::raft::identity::{self, Identity};
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::Machine;
@@ -224,11 +225,12 @@ pub(crate) async fn agree(
             .validate()
             .map_err(|error| StoreError::Consensus(error.to_string()))?,
     );
-    let quorum_pause = QuorumPause::default();
+    let (quorum_pause, acks) = (QuorumPause::default(), HeartbeatAcks::default());
     let network = NetworkFactory::new(
         Arc::clone(&peers),
         metrics.clone(),
         quorum_pause.clone(),
+        acks.clone(),
         log.clone(),
     );
     let raft = Raft::new(identity.member, config, network, log, handles.machine)
@@ -248,6 +250,7 @@ pub(crate) async fn agree(
         // Twice the time to detect a lost leader and elect another.
         quorum_timeout: 4 * settings.election,
         quorum_pause,
+        acks,
         metrics: metrics.clone(),
     }))
 }

@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use corten_proto::corten::store::v1 as pb;
 use openraft::ReadPolicy;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::time::timeout;
 
-use super::{Member, Raft, leader_may_change, leader_of};
+use super::{Member, Parts, Raft, leader_may_change, leader_of};
 use crate::raft::codec;
+use crate::raft::heartbeat_acks::{HeartbeatAcks, Sent};
 use crate::raft::read::{ReadError, ReadIndex};
 use crate::raft::transport::connect::{PeerChannel, Peers};
 use crate::raft::types::{LogId, MemberId, Vote};
@@ -73,7 +75,7 @@ async fn standing(raft: &Raft) -> Result<RaftView, ReadError> {
 impl Member {
     /// On the leader: confirms the leadership with a quorum and names the index that a read must see.
     pub(crate) async fn confirm_leadership(&self) -> Result<LogId, ReadError> {
-        confirm(&self.parts.raft).await
+        confirm(&self.parts.raft, &self.parts.acks, self.id()).await
     }
 
     /// Like `confirm_leadership`, but counts the vote of the requesting follower.
@@ -84,37 +86,73 @@ impl Member {
         let raft = &self.parts.raft;
         match standing(raft).await?.confirmed_by(self.id(), follower_vote) {
             Some(id) => Ok(id),
-            None => confirm(raft).await,
+            None => self.confirm_leadership().await,
         }
     }
 }
 
-async fn confirm(raft: &Raft) -> Result<LogId, ReadError> {
-    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-        Ok(linearizer) => Ok(*linearizer.read_log_id().log_id()),
+async fn confirm(raft: &Raft, acks: &HeartbeatAcks, me: MemberId) -> Result<LogId, ReadError> {
+    let arrival = Sent::After(acks.stamp());
+    // This sends the heartbeats, and mostly returns because they were acknowledged.
+    let id = match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        Ok(linearizer) => *linearizer.read_log_id().log_id(),
         Err(RaftError::APIError(
             LinearizableReadError::ForwardToLeader(_) | LinearizableReadError::QuorumNotEnough(_),
-        )) => Err(ReadError::NoLeader),
-        Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
+        )) => return Err(ReadError::NoLeader),
+        Err(RaftError::Fatal(_)) => return Err(ReadError::Stopped),
+    };
+    let mut changes = acks.changes();
+    let acknowledged = async {
+        while !is_acknowledged(raft, acks, me, &id, arrival) {
+            changes.changed().await.ok()?;
+        }
+        Some(id)
+    };
+    let deadline = Duration::from_millis(raft.config().heartbeat_interval);
+    let id = timeout(deadline, acknowledged).await.ok().flatten();
+    if id.is_none() {
+        tracing::info!("a read is not confirmed: no quorum has acknowledged its heartbeats");
     }
+    id.ok_or(ReadError::NoLeader)
+}
+
+/// Whether a quorum has acknowledged heartbeats of the leader that named `read_id`, which is always of its own term.
+pub(super) fn is_acknowledged(
+    raft: &Raft,
+    acks: &HeartbeatAcks,
+    me: MemberId,
+    read_id: &LogId,
+    sent: Sent,
+) -> bool {
+    let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
+    let voters = membership.membership().get_joint_config();
+    acks.is_quorum(me, voters, read_id.committed_leader_id().term, sent)
 }
 
 /// Finds read indexes, here or at the leader.
 pub(super) struct ReadSource {
     raft: Raft,
     peers: Arc<Peers>,
+    acks: HeartbeatAcks,
     me: MemberId,
 }
 
 impl ReadSource {
-    pub(super) fn new(raft: Raft, peers: Arc<Peers>, me: MemberId) -> Self {
-        Self { raft, peers, me }
+    pub(super) fn new(parts: &Parts, me: MemberId) -> Self {
+        Self {
+            raft: parts.raft.clone(),
+            peers: Arc::clone(&parts.peers),
+            acks: parts.acks.clone(),
+            me,
+        }
     }
 
     async fn ask(&self) -> Result<u64, ReadError> {
         let (leader, node) = leader_of(&self.raft).ok_or(ReadError::NoLeader)?;
         if leader == self.me {
-            return confirm(&self.raft).await.map(|id| id.index);
+            return confirm(&self.raft, &self.acks, self.me)
+                .await
+                .map(|id| id.index);
         }
         let question = pb::ReadIndexRequest {
             member: self.me.0,

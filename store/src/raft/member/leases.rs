@@ -18,6 +18,7 @@ use pb::raft_request::Command;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT};
+use crate::raft::heartbeat_acks::Sent;
 use crate::raft::transport::connect::PeerChannel;
 use crate::replica::{LeaseTtl, ProposeError};
 
@@ -95,6 +96,12 @@ impl Member {
             .get_read_linearizer(ReadPolicy::LeaseRead)
             .await;
         let linearizer = linearizer.map_err(|_| ProposeError::NotLeader)?;
+        let (raft, id) = (&self.parts.raft, linearizer.read_log_id().log_id());
+        let recently = Sent::Within(Duration::from_millis(raft.config().election_timeout_max));
+        if !super::confirm::is_acknowledged(raft, &self.parts.acks, self.id(), id, recently) {
+            let confirmed = self.confirm_leadership().await;
+            confirmed.map_err(|_| ProposeError::NotLeader)?;
+        }
         // A lease granted just now by another member's client must be known here.
         let index = linearizer.read_log_id().index();
         self.parts
