@@ -181,9 +181,11 @@ fn forward(at: &Zoned, seconds: i64) -> Option<Zoned> {
     at.checked_add(SignedDuration::from_secs(seconds)).ok()
 }
 
-/// The first moment of a day, in the zone of `at`.
+/// The first moment of a later day in the zone of `at`, but at least a minute after `at`. Where clocks fall back across
+/// midnight, that day has already begun once.
 fn midnight(day: Date, at: &Zoned) -> Option<Zoned> {
-    day.to_zoned(at.time_zone().clone()).ok()
+    let first = day.to_zoned(at.time_zone().clone()).ok()?;
+    Some(first.max(forward(at, 60)?))
 }
 
 #[cfg(test)]

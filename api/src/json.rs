@@ -144,8 +144,8 @@ pub(crate) fn items_at<'a>(object: &'a mut Value, key: &str) -> std::slice::Iter
     }
 }
 
-/// Compares ignoring the difference between absent, null, and empty lists, maps and strings, as the typed
-/// comparison of two decoded objects would.
+/// Compares ignoring the difference between absent, null, and empty lists, maps and strings. Where an empty struct or an empty
+/// value in a map has a meaning, use [`crate::schema::same_field`].
 pub(crate) fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) if a.ptr_eq(b) => true,
@@ -183,7 +183,7 @@ fn collect(path: &str, new: &Value, old: &Value, lines: &mut Vec<String>) {
                 collect(&format!("{path}[{i}]"), new, old, lines);
             }
         }
-        (new, old) if !same(new, old) => lines.push(format!("{path}: from {old} to {new}")),
+        (new, old) if new != old => lines.push(format!("{path}: from {old} to {new}")),
         _ => {}
     }
 }

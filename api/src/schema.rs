@@ -10,11 +10,13 @@ use corten_json::Value;
 
 use crate::meta::GroupVersionKind;
 
+mod equality;
 mod go_form;
 mod table;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use equality::{FieldName, same_field};
 pub use go_form::{from_go_form, to_go_form};
 
 /// The package of the types every group shares.

@@ -21,6 +21,7 @@ use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, keep, object_at, remove, same, set};
 use crate::level::ApiLevel;
+use crate::schema::{FieldName, same_field};
 use crate::validation::{addresses, names};
 
 pub use descriptor::{Column, ResourceDescriptor, Subresource};
@@ -387,6 +388,19 @@ pub(crate) fn keep_client_metadata(new: &mut Value, old: &Value) {
 /// Checks that a field is as it was, with upstream's wording.
 pub(crate) fn immutable(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     if !same(new, old) {
+        errors.invalid(path, new, "field is immutable");
+    }
+}
+
+/// Like [`immutable`], for a field that holds structs or maps.
+pub(crate) fn immutable_field(
+    field: FieldName<'_>,
+    new: &Value,
+    old: &Value,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
+    if !same_field(field, new, old) {
         errors.invalid(path, new, "field is immutable");
     }
 }

@@ -117,6 +117,18 @@ impl Budget {
 }
 
 impl Meter {
+    /// One that refuses more than `bytes` of work.
+    pub(crate) fn with_room(bytes: usize) -> Meter {
+        Meter {
+            cost: 0,
+            work: WORK_MAX.saturating_sub(bytes),
+        }
+    }
+
+    pub(crate) fn room(&self) -> usize {
+        WORK_MAX.saturating_sub(self.work)
+    }
+
     pub(crate) fn charge(&mut self, cost: u64) -> Result<()> {
         self.cost = self.cost.saturating_add(cost);
         if self.cost > PER_CALL_LIMIT {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::ast::{Expr, Kind};
 use crate::cost::{Budget, estimate};
+use crate::cost::{Meter, WORK_MAX};
 use crate::decl::Decl;
 use crate::error::{CompileError, EvalError, Issue};
 use crate::eval::bindings::{AUTHORIZER, Bindings, REQUEST_RESOURCE, VARIABLES};
@@ -75,14 +76,27 @@ impl Env {
 
     /// Parses and checks `source`. The caller judges the result type and the estimated cost.
     pub fn compile(&self, source: &str) -> Result<Program, CompileError> {
-        self.program(source).map_err(|issue| issue.locate(source))
+        let mut bytes_left = WORK_MAX;
+        self.compile_within(source, &mut bytes_left)
     }
 
-    fn program(&self, source: &str) -> Result<Program, Issue> {
+    /// The same for one of several expressions whose compiled regular expressions share `bytes_left`, at most 128 MiB.
+    pub fn compile_within(
+        &self,
+        source: &str,
+        bytes_left: &mut usize,
+    ) -> Result<Program, CompileError> {
+        let mut meter = Meter::with_room(*bytes_left);
+        let program = self.program(source, &mut meter);
+        *bytes_left = meter.room();
+        program.map_err(|issue| issue.locate(source))
+    }
+
+    fn program(&self, source: &str, meter: &mut Meter) -> Result<Program, Issue> {
         let mut root = parser::parse(source, self.bind)?;
         checker::check(&mut root, self)?;
         let estimated_cost = estimate::of(&root, self);
-        optimize::optimize(&mut root)?;
+        optimize::optimize(&mut root, meter)?;
         Ok(Program {
             source: source.into(),
             root: Arc::new(root),

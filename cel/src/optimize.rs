@@ -9,13 +9,9 @@ use crate::library::conversions;
 use crate::pattern::Pattern;
 use crate::value::Value;
 
-pub(crate) fn optimize(root: &mut Expr) -> Result<(), Issue> {
-    visit(root, &mut Meter::default())
-}
-
-fn visit(expr: &mut Expr, meter: &mut Meter) -> Result<(), Issue> {
+pub(crate) fn optimize(expr: &mut Expr, meter: &mut Meter) -> Result<(), Issue> {
     for arg in &mut expr.args {
-        visit(arg, meter)?;
+        optimize(arg, meter)?;
     }
     if let Some(value) = fold(expr, meter)? {
         expr.kind = Kind::Constant(value);

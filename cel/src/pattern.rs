@@ -27,6 +27,8 @@ pub struct Pattern {
     regex: Arc<Regex>,
     /// What compiling it is charged as.
     cost_bytes: usize,
+    /// What a search is charged for each byte of text.
+    cost_per_byte: usize,
 }
 
 /// Why a regular expression is invalid.
@@ -38,6 +40,7 @@ pub struct PatternError {
 }
 
 const TOO_LARGE: &str = "expression too large";
+const BAD_REPEAT: &str = "invalid repeat count";
 const BAD_ESCAPE: &str = "invalid escape sequence";
 const BAD_RANGE: &str = "invalid character class range";
 
@@ -56,6 +59,7 @@ impl Pattern {
         let mut translator = Translator {
             rest: source,
             folded: None,
+            size: Size::default(),
         };
         let translated = translator.expression().map_err(error)?;
         let folded = translator.folded.unwrap_or(0);
@@ -72,6 +76,7 @@ impl Pattern {
                         source: source.into(),
                         regex: Arc::new(regex),
                         cost_bytes: size_limit.max(folded),
+                        cost_per_byte: source.len().div_ceil(4) + translator.size.copies,
                     });
                 }
                 Err(regex::Error::CompiledTooBig(_)) => {}
@@ -101,6 +106,16 @@ impl Pattern {
         compiled.map_err(|error| failed(error.to_string()))
     }
 
+    /// Charges one search of `text`.
+    pub(crate) fn charge(&self, text: &str, meter: &mut Meter) -> Result<(), EvalError> {
+        meter.allocate(text.len().saturating_mul(self.cost_per_byte))
+    }
+
+    /// Charges a search for a further match, which may read to the end of `text` again.
+    pub(crate) fn charge_again(&self, text: &str, meter: &mut Meter) -> Result<(), EvalError> {
+        meter.visit(text.len().saturating_mul(self.cost_per_byte))
+    }
+
     pub(crate) fn find_all<'t>(&self, text: &'t str) -> impl Iterator<Item = &'t str> {
         self.regex.find_iter(text).map(|found| found.as_str())
     }
@@ -110,11 +125,71 @@ struct Translator<'s> {
     rest: &'s str,
     /// The code points of the classes since the first flag `i`.
     folded: Option<usize>,
+    size: Size,
+}
+
+/// How counted repetitions multiply an expression.
+#[derive(Default)]
+struct Size {
+    /// The atoms that the automaton has beyond those of the source.
+    copies: usize,
+    /// The innermost open group, and those around it.
+    current: Group,
+    outer: Vec<Group>,
+    /// The last atom or closed group, which a repetition applies to.
+    last: Group,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Group {
+    atoms: usize,
+    /// The largest product of nested repeat counts.
+    repeats: u32,
+}
+
+impl Group {
+    const ATOM: Self = Self {
+        atoms: 1,
+        repeats: 1,
+    };
+}
+
+impl Size {
+    fn add(&mut self, group: Group) {
+        self.last = group;
+        self.current.atoms += group.atoms;
+        self.current.repeats = self.current.repeats.max(group.repeats);
+    }
+
+    fn add_piece(&mut self, piece: &str) -> Translated<()> {
+        match (piece.starts_with('('), piece.ends_with(')')) {
+            (true, false) => self.outer.push(std::mem::take(&mut self.current)),
+            (false, true) => {
+                let around = self.outer.pop().ok_or("unexpected )")?;
+                let closed = std::mem::replace(&mut self.current, around);
+                self.add(closed);
+            }
+            _ => self.add(Group::ATOM),
+        }
+        Ok(())
+    }
+
+    /// As in Go, the limit on a count also holds for the product of nested ones.
+    fn repeat(&mut self, count: u32) -> Translated<()> {
+        let repeats = self.last.repeats.max(1).saturating_mul(count);
+        if repeats > REPEAT_MAX {
+            return Err(BAD_REPEAT);
+        }
+        let atoms = self.last.atoms * (count as usize).saturating_sub(1);
+        self.copies += atoms;
+        self.add(Group { atoms, repeats });
+        Ok(())
+    }
 }
 
 impl<'s> Translator<'s> {
     fn expression(&mut self) -> Translated {
-        let (mut output, mut open_groups, mut after_repetition) = (String::new(), 0_usize, false);
+        let (mut output, mut after_repetition) = (String::new(), false);
         while !self.rest.is_empty() {
             if let Some(operator) = self.repetition()? {
                 if std::mem::replace(&mut after_repetition, true) {
@@ -123,15 +198,21 @@ impl<'s> Translator<'s> {
                 output.extend([operator, if self.eat("?") { "?" } else { "" }]);
                 continue;
             }
+            if self.eat("\\Q") {
+                let quoted = self.until("\\E");
+                for c in quoted.unwrap_or_else(|| self.take(self.rest.len())).chars() {
+                    after_repetition = false;
+                    self.size.add(Group::ATOM);
+                    output.push_str(&literal(c));
+                }
+                continue;
+            }
             after_repetition = false;
             let piece = self.atom()?;
-            open_groups += usize::from(piece.starts_with('('));
-            open_groups = open_groups
-                .checked_sub(piece.ends_with(')').into())
-                .ok_or("unexpected )")?;
+            self.size.add_piece(&piece)?;
             output.push_str(&piece);
         }
-        if open_groups == 0 {
+        if self.size.outer.is_empty() {
             Ok(output)
         } else {
             Err("missing closing )")
@@ -156,8 +237,11 @@ impl<'s> Translator<'s> {
         };
         let bounds = count(min).zip(count(if max.is_empty() { min } else { max }));
         match bounds.filter(|_| after.starts_with('}')) {
-            Some((min, max)) if min > max || max > REPEAT_MAX => Err("invalid repeat count"),
-            Some(_) => Ok(Some(self.take(counts.len() + 2))),
+            Some((min, max)) if min > max => Err(BAD_REPEAT),
+            Some((_, max)) => {
+                self.size.repeat(max)?;
+                Ok(Some(self.take(counts.len() + 2)))
+            }
             None => Ok(None),
         }
     }
@@ -170,12 +254,6 @@ impl<'s> Translator<'s> {
             [b'.' | b'^' | b'$' | b'|' | b')', ..] => self.take(1).to_owned(),
             [b'\\', b'A' | b'z', ..] => self.take(2).to_owned(),
             [b'\\', b'b' | b'B', ..] => format!("(?-u:{})", self.take(2)),
-            _ if self.eat("\\Q") => {
-                let quoted = self
-                    .until("\\E")
-                    .unwrap_or_else(|| self.take(self.rest.len()));
-                quoted.chars().map(literal).collect()
-            }
             _ if self.eat("(") => self.group()?,
             _ if self.eat("[") => self.class()?,
             _ => literal(self.character()?),

@@ -192,6 +192,7 @@ fn patterns_mean_what_they_mean_in_go() {
         (r"^[[a]$", "[", true),
         (r"^[\w-.]+$", "a-.", true),
         ("a{,2}", "a{,2}", true),
+        ("(a{40}|b){25}c{0,1000}", "c", false),
         (r"\<a", "<a", true),
         (r"\Q.*\E", "ab", false),
     ];
@@ -203,7 +204,15 @@ fn patterns_mean_what_they_mean_in_go() {
         );
     }
     for invalid in [
-        "a**", "(?x)a", "(?=a)", r"\1", r"\u0041", "a{1001}", "[b-a]", "(a",
+        "a**",
+        "(?x)a",
+        "(?=a)",
+        r"\1",
+        r"\u0041",
+        "a{1001}",
+        "(a{40}b){26}",
+        "[b-a]",
+        "(a",
     ] {
         assert!(Pattern::new(invalid).is_err(), "{invalid}");
     }

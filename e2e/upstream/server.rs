@@ -11,6 +11,7 @@ mod objects;
 mod openapi;
 mod resources;
 mod scripts;
+mod updates;
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -30,6 +31,16 @@ use self::differences::Differences;
 #[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
 async fn responses_match_kube_apiserver() -> Result<()> {
     with_servers("upstream-logs", compare).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
+async fn updates_may_change_the_same_fields_as_on_kube_apiserver() -> Result<()> {
+    with_servers("upstream-logs/updates", async |ours, theirs| {
+        let [ours, theirs] = prepare(ours, theirs).await?;
+        updates::compare(&objects::cases()?, [&ours, &theirs]).await
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,6 +25,7 @@ pub mod node;
 pub mod place;
 pub mod pod;
 pub mod pod_groups;
+pub mod ports;
 pub mod preempt;
 pub mod resources;
 pub mod score;

@@ -131,3 +131,15 @@ fn zones_are_known_by_their_exact_names() {
         assert!(time_zone(name).is_none(), "{name}");
     }
 }
+
+/// At 02:31 UTC the clocks went from Sunday 00:01 back to Saturday 23:01, and the search used to go back with them.
+#[test]
+fn the_search_advances_where_clocks_fall_back_across_midnight() {
+    for (schedule, expected) in [
+        ("0 0 * * sun", "2010-11-07T03:30:00Z"),
+        ("0 12 * * mon", "2010-11-08T15:30:00Z"),
+    ] {
+        let found = next(schedule, "2010-11-07T02:30:00Z", "America/St_Johns");
+        assert_eq!(found, expected, "{schedule}");
+    }
+}

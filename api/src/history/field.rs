@@ -19,6 +19,9 @@ const BOOKKEEPING: [&str; 4] = [
 /// Characters of a value in a description.
 const VALUE_CHARS_MAX: usize = 48;
 
+/// What the paths of one diff may take in memory. Each repeats its ancestors' keys, so they can be far larger than the object.
+const PATH_BYTES_MAX: usize = 4 << 20;
+
 /// One field that differs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Field {
@@ -50,14 +53,63 @@ enum Step<'a> {
 
 /// The fields that differ, without `status` and the metadata that clients cannot change.
 ///
-/// An array is one field, unless it keeps its length and the names of its items.
+/// An array is one field, unless it keeps its length and the names of its items. If tens of thousands of fields differ, each
+/// top-level field but `metadata` is one.
 pub fn diff(old: &Value, new: &Value) -> Vec<Field> {
-    let mut found = Vec::new();
+    let mut found = Found::default();
     compare(&mut Vec::new(), old, new, &mut found);
-    found
+    if found.is_too_large() {
+        found = Found {
+            is_coarse: true,
+            ..Found::default()
+        };
+        compare(&mut Vec::new(), old, new, &mut found);
+    }
+    found.fields
 }
 
-fn compare<'a>(path: &mut Vec<Step<'a>>, old: &'a Value, new: &'a Value, found: &mut Vec<Field>) {
+#[derive(Default)]
+struct Found {
+    fields: Vec<Field>,
+    path_bytes: usize,
+    is_coarse: bool,
+}
+
+impl Found {
+    fn is_too_large(&self) -> bool {
+        !self.is_coarse && self.path_bytes > PATH_BYTES_MAX
+    }
+
+    fn add(&mut self, path: &[Step<'_>], old: &Value, new: &Value) {
+        if old == new {
+            return;
+        }
+        for step in path {
+            self.path_bytes += size_of::<Segment>();
+            if let Step::Key(key) = step {
+                self.path_bytes += key.len();
+            }
+        }
+        self.fields.push(Field {
+            path: path.iter().map(Step::owned).collect(),
+            old: old.clone(),
+            new: new.clone(),
+        });
+    }
+}
+
+fn compare<'a>(path: &mut Vec<Step<'a>>, old: &'a Value, new: &'a Value, found: &mut Found) {
+    if found.is_too_large() {
+        return;
+    }
+    if found.is_coarse
+        && !matches!(
+            path[..],
+            [] | [Step::Key("metadata")] | [Step::Key("metadata"), _]
+        )
+    {
+        return found.add(path, old, new);
+    }
     // Labels and annotations have many writers, so each is a field of its own, even the first.
     let is_open = matches!(
         path[..],
@@ -88,12 +140,7 @@ fn compare<'a>(path: &mut Vec<Step<'a>>, old: &'a Value, new: &'a Value, found: 
                 path.pop();
             }
         }
-        _ if old == new => {}
-        _ => found.push(Field {
-            path: path.iter().map(Step::owned).collect(),
-            old: old.clone(),
-            new: new.clone(),
-        }),
+        _ => found.add(path, old, new),
     }
 }
 
@@ -244,6 +291,19 @@ mod tests {
             fields.iter().for_each(|it| it.inverse().apply(&mut object));
             prop_assert_eq!(&object, &old);
         }
+    }
+
+    #[test]
+    fn a_diff_is_not_much_larger_than_its_objects() {
+        let object = |value: u8| {
+            let leaves = (0..100).map(|key| (key.to_string(), value));
+            let leaves: std::collections::BTreeMap<_, _> = leaves.collect();
+            let mut spec = json!({});
+            spec["k".repeat(PATH_BYTES_MAX / 50).as_str()] = Value::of(&leaves);
+            json!({"metadata": {"generation": value}, "spec": spec})
+        };
+        let fields = diff(&object(1), &object(2));
+        assert_eq!(Vec::from_iter(fields.iter().map(Field::name)), ["spec"]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use corten_json::{Map, Value};
 
 use crate::field::{Errors, Path};
 use crate::json::Get;
+use crate::schema::same_field;
 use crate::validation::names;
 
 /// Longest name of a driver.
@@ -66,7 +67,11 @@ fn validate_parameters(parameters: &Value, may_be_empty: bool, errors: &mut Erro
 
 /// Rejects a change of a field, with the message used for attribute classes.
 fn forbid_change(new: &Value, old: &Value, key: &str, errors: &mut Errors) {
-    if !crate::json::same(new.at(key), old.at(key)) {
+    if !same_field(
+        ("storage.v1.VolumeAttributesClass", key),
+        new.at(key),
+        old.at(key),
+    ) {
         let detail = format!("updates to {key} are forbidden.");
         errors.forbidden(&Path::new(key), detail);
     }

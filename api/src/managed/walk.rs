@@ -225,6 +225,9 @@ pub(super) fn fields_of(view: View, value: &Value) -> Set {
     set.build()
 }
 
+/// Each message has the whole path, which can be as long as the request.
+const REPEATED_MAX: usize = 20;
+
 /// What is named more than once in lists that merge, as `.path: duplicate entries for key [name="a"]`.
 pub(super) fn repeated(view: View, value: &Value) -> Vec<String> {
     let mut out = Vec::new();
@@ -258,7 +261,8 @@ fn collect_repeated(view: View, value: &Value, path: &mut String, out: &mut Vec<
                 }
             }
             let word = |element| format!("{path}: duplicate entries for key {element}");
-            out.extend(twice.into_iter().map(word));
+            let room = REPEATED_MAX.saturating_sub(out.len());
+            out.extend(twice.into_iter().take(room).map(word));
         }
         _ => {}
     }

@@ -40,13 +40,35 @@ pub const HTTPS_PORT: u16 = 443;
 pub const GATEWAY_PORT: u16 = 10264;
 /// The memory for a compiled regular expression, and as much for each thread's cache of it.
 const REGEX_BYTES_MAX: usize = 256 << 10;
+/// Parsing comes before the limit on memory. This is the longest header value that Gateway API allows.
+const REGEX_TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// Compiles a route's regular expression. It has RE2's syntax and matches bytes, in linear time. The error is one line.
 pub fn regex(text: &str) -> Result<regex::bytes::Regex, String> {
+    if text.len() > REGEX_TEXT_BYTES_MAX {
+        return Err(format!("it is longer than {REGEX_TEXT_BYTES_MAX} bytes"));
+    }
+    compile(text, REGEX_BYTES_MAX)
+}
+
+/// Like [`regex()`], with the size of its automaton in bytes, rounded up to a power of two of at least 1 KiB. The text may
+/// be longer, because the proxy wraps checked expressions and escapes literal paths, and those must still match.
+pub fn sized_regex(text: &str) -> Option<(regex::bytes::Regex, usize)> {
+    // The library does not tell the size, but it stops compiling as soon as a limit is exceeded.
+    (10..=REGEX_BYTES_MAX.ilog2())
+        .map(|exponent| 1_usize << exponent)
+        .find_map(|bytes| Some((compile(text, bytes).ok()?, bytes)))
+}
+
+fn compile(text: &str, bytes_max: usize) -> Result<regex::bytes::Regex, String> {
+    // The flag would override `unicode(false)`, and folding the case of a wide class takes 11 ms before any limit applies.
+    if has_unicode_flag(text) {
+        return Err("the flag u is not supported".to_owned());
+    }
     regex::bytes::RegexBuilder::new(text)
         .unicode(false)
         .dot_matches_new_line(true)
-        .size_limit(REGEX_BYTES_MAX)
+        .size_limit(bytes_max)
         .dfa_size_limit(REGEX_BYTES_MAX)
         .build()
         .map_err(|error| {
@@ -57,6 +79,22 @@ pub fn regex(text: &str) -> Result<regex::bytes::Regex, String> {
                 .unwrap_or_default()
                 .to_owned()
         })
+}
+
+/// Whether a group such as `(?iu)` or `(?u:a)` has the flag `u`. In doubt, as within a class, it has.
+fn has_unicode_flag(text: &str) -> bool {
+    text.match_indices('?').any(|(at, _)| {
+        let (before, after) = (&text[..at], &text[at + 1..]);
+        let opens_group = match before.strip_suffix('(') {
+            Some(start) => (start.len() - start.trim_end_matches('\\').len()).is_multiple_of(2),
+            // With the flag `x`, white space and comment lines may follow the parenthesis.
+            None => before.ends_with(char::is_whitespace),
+        };
+        let rest = after.trim_start_matches(['i', 'm', 's', 'R', 'U', 'u', 'x', '-']);
+        opens_group
+            && rest.starts_with([':', ')'])
+            && after[..after.len() - rest.len()].contains('u')
+    })
 }
 
 /// The name of the Ingress's class. The annotation wins, as it does in other controllers.
@@ -166,4 +204,38 @@ pub fn service_port<'a>(
         port.protocol.as_deref().unwrap_or("TCP") == "TCP"
             && (number == Some(port.port) || (name.is_some() && port.name.as_deref() == name))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expression_cannot_turn_on_unicode() {
+        for text in [
+            "(?u)a",
+            "(?iu:a)",
+            r"\\(?u-i)a",
+            "(?x)( ?u)a",
+            "(?x)(#\n?u)a",
+        ] {
+            assert!(
+                regex(text).is_err() && sized_regex(text).is_none(),
+                "{text}"
+            );
+        }
+        for text in [
+            "(?i)^/u", "(/?us)", "(?:u)", "(?P<u>a)", "(?U)a+", r"(\(?u)",
+        ] {
+            assert!(regex(text).is_ok(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_expressions_that_users_write_have_a_length_limit() {
+        let text = r"\x61".repeat(REGEX_TEXT_BYTES_MAX / 4);
+        assert!(regex(&text).is_ok());
+        let longer = format!("^{text}");
+        assert!(regex(&longer).is_err() && sized_regex(&longer).is_some());
+    }
 }

@@ -183,7 +183,8 @@ fn validate_owners(meta: &Value, path: &Path<'_>, errors: &mut Errors) {
                         "Only one reference can have Controller set to true. Found \"true\" in references for \
                          {first} and {name}"
                     );
-                    errors.invalid(path, meta.at("ownerReferences"), detail);
+                    // Each error has a copy of the whole list, so there is only one.
+                    return errors.invalid(path, meta.at("ownerReferences"), detail);
                 }
             }
         }

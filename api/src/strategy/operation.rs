@@ -155,7 +155,10 @@ fn prepare_update(level: ApiLevel, strategy: &dyn Strategy, new: &mut Value, old
     let changed = match properties.generation {
         Generation::None | Generation::First => false,
         Generation::SpecWith(feature) if !feature.is_on(level) => false,
-        Generation::Spec | Generation::SpecWith(_) => !same(new.at("spec"), old.at("spec")),
+        Generation::Spec | Generation::SpecWith(_) => match type_of(new) {
+            Some(ty) => !ty.same_field("spec", new.at("spec"), old.at("spec")),
+            None => !same(new.at("spec"), old.at("spec")),
+        },
         Generation::Content => content_changed(new, old),
     };
     // Deletion also increments the generation, but the registry does that.
@@ -166,10 +169,6 @@ fn prepare_update(level: ApiLevel, strategy: &dyn Strategy, new: &mut Value, old
 }
 
 fn content_changed(new: &Value, old: &Value) -> bool {
-    let ignored = |key: &str| matches!(key, "metadata" | "status" | "apiVersion" | "kind");
-    let differs = |a: &Value, b: &Value| {
-        a.as_object()
-            .is_some_and(|map| map.iter().any(|(k, v)| !ignored(k) && !same(v, b.at(k))))
-    };
-    differs(new, old) || differs(old, new)
+    let ignored = ["metadata", "status", "apiVersion", "kind"];
+    type_of(new).is_none_or(|ty| !ty.same(new, old, &ignored))
 }

@@ -59,13 +59,15 @@ pub(super) const FUNCTIONS: &[Function] = &[
 /// The second argument as a regular expression, for one search of the first.
 fn pattern(args: &mut Args<'_, '_>) -> Result<Pattern> {
     let source = args.str(1)?;
-    args.meter
-        .allocate(args.str(0)?.len().saturating_mul(source.len()) / 4)?;
-    if let Some(pattern) = args.constant_pattern.or(args.patterns.get(source)) {
-        return Ok(pattern.clone());
-    }
-    let pattern = Pattern::metered(source, args.meter)?;
-    args.patterns.insert(source.to_owned(), pattern.clone());
+    let pattern = match args.constant_pattern.or(args.patterns.get(source)) {
+        Some(known) => known.clone(),
+        None => {
+            let pattern = Pattern::metered(source, args.meter)?;
+            args.patterns.insert(source.to_owned(), pattern.clone());
+            pattern
+        }
+    };
+    pattern.charge(args.str(0)?, args.meter)?;
     Ok(pattern)
 }
 
@@ -84,9 +86,12 @@ fn find<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
 fn find_all<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
     let (pattern, text, limit) = (pattern(args)?, args.str(0)?, limit(args, 2)?);
     let found = pattern.find_all(text).take(limit);
-    // Each search may read to the end of the text.
     found
-        .map(|piece| args.meter.visit(text.len()).map(|()| Value::from(piece)))
+        .map(|piece| {
+            pattern
+                .charge_again(text, args.meter)
+                .map(|()| Value::from(piece))
+        })
         .collect()
 }
 

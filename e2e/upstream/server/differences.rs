@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 
 /// Maximum number of new differences to print.
-const SHOWN: usize = 300;
+const SHOWN: usize = 3000;
 
 pub(crate) struct Differences {
     patterns: Vec<&'static str>,

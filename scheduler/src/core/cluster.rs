@@ -286,7 +286,7 @@ impl Reservations {
             if waiting.uid != pod.uid && waiting.priority >= pod.priority {
                 extra.count += 1;
                 extra.requests.add(&waiting.requests, 1);
-                extra.ports.extend(waiting.ports.iter().cloned());
+                extra.ports.add(&waiting.ports);
             }
         }
         (extra.count > 0).then_some(extra)

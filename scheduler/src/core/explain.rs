@@ -5,7 +5,9 @@ mod parse;
 pub mod shortfall;
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::fmt::Write;
+use std::mem::{Discriminant, discriminant};
 
 use super::cluster::Cluster;
 use super::devices::filter::Conflict as DeviceConflict;
@@ -94,14 +96,15 @@ impl Reason {
         }
     }
 
-    /// Whether both have the same summary text.
-    fn reads_like(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Insufficient { resource: a, .. }, Self::Insufficient { resource: b, .. }) => {
-                a == b
-            }
-            (Self::Volumes(a), Self::Volumes(b)) => a.text() == b.text(),
-            _ => self == other,
+    /// Equal for reasons with the same summary text, without formatting it.
+    fn summary_key(&self) -> (Discriminant<Self>, &str, &str) {
+        let kind = discriminant(self);
+        match self {
+            Self::Insufficient { resource, .. } => (kind, &**resource, ""),
+            Self::Volumes(conflict) => (kind, conflict.text(), ""),
+            Self::Devices(conflict) => (kind, conflict.text(), ""),
+            Self::Taint { key, value } => (kind, key.as_str(), value.as_str()),
+            _ => (kind, "", ""),
         }
     }
 
@@ -248,6 +251,12 @@ impl NodeReasons {
     pub fn all(&self) -> impl Iterator<Item = &Reason> {
         std::iter::once(&self.first).chain(&self.more)
     }
+
+    fn reads_like(&self, other: &Self) -> bool {
+        self.all()
+            .map(Reason::summary_key)
+            .eq(other.all().map(Reason::summary_key))
+    }
 }
 
 /// The filter failures of an unschedulable pod. Thousands of nodes share a few reasons, so only distinct ones are
@@ -295,18 +304,18 @@ impl NoFit {
         if let Some(cause) = self.unusable_claim() {
             return format!("{lead}0/{total} nodes are available: {cause}.");
         }
-        let mut different: Vec<(&Reason, usize)> = Vec::new();
-        for reason in self.nodes.iter().flat_map(NodeReasons::all) {
-            match different
-                .iter_mut()
-                .find(|(other, _)| other.reads_like(reason))
-            {
-                Some((_, count)) => *count += 1,
-                None => different.push((reason, 1)),
+        let mut different: HashMap<_, (&Reason, usize)> = HashMap::new();
+        // Adjacent nodes mostly fail alike, and comparing is cheaper than hashing.
+        for run in self.nodes.chunk_by(NodeReasons::reads_like) {
+            for reason in run[0].all() {
+                different
+                    .entry(reason.summary_key())
+                    .or_insert((reason, 0))
+                    .1 += run.len();
             }
         }
         let mut parts: Vec<String> = different
-            .iter()
+            .values()
             .map(|(reason, count)| format!("{count} {}", reason.text()))
             .collect();
         parts.sort_unstable();

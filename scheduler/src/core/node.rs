@@ -4,12 +4,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use corten_api::rules::host_port::HostPort;
 use corten_api::rules::quantity;
 use corten_api::rules::selector::LabelMap;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::pod::PodInfo;
+use super::ports::UsedPorts;
 use super::resources::Resources;
 
 /// The fields of a Node that affect scheduling.
@@ -74,7 +74,7 @@ pub struct NodeInfo {
     pub requested: Resources,
     pub score_requested: (i64, i64),
     pub pods: HashMap<String, Arc<PodInfo>>,
-    ports: Vec<HostPort>,
+    ports: UsedPorts,
 }
 
 impl NodeInfo {
@@ -91,7 +91,7 @@ impl NodeInfo {
         self.requested.add(&pod.requests, 1);
         self.score_requested.0 += pod.score_requests.0;
         self.score_requested.1 += pod.score_requests.1;
-        self.ports.extend(pod.ports.iter().cloned());
+        self.ports.add(&pod.ports);
         let before = self.pods.insert(pod.uid.clone(), Arc::clone(pod));
         debug_assert!(before.is_none(), "a pod is counted once");
     }
@@ -102,19 +102,13 @@ impl NodeInfo {
         self.requested.add(&pod.requests, -1);
         self.score_requested.0 -= pod.score_requests.0;
         self.score_requested.1 -= pod.score_requests.1;
-        for port in &pod.ports {
-            if let Some(at) = self.ports.iter().position(|used| used == port) {
-                self.ports.swap_remove(at);
-            }
-        }
+        self.ports.remove(&pod.ports);
         Some(pod)
     }
 
     /// Whether a host port that the pod wants is taken.
     pub fn port_taken(&self, pod: &PodInfo) -> bool {
-        pod.ports
-            .iter()
-            .any(|port| self.ports.iter().any(|used| used.conflicts(port)))
+        self.ports.conflicts(&pod.ports)
     }
 
     /// Whether the pod's requests fit in addition to those of placed pods and `extra`.
@@ -143,7 +137,7 @@ impl NodeInfo {
 pub struct NominatedUsage {
     pub count: usize,
     pub requests: Resources,
-    pub ports: Vec<HostPort>,
+    pub ports: UsedPorts,
 }
 
 fn fits_beside(

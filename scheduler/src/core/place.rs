@@ -19,6 +19,8 @@ use super::statics::Verdict;
 const SEARCH_WHOLE: usize = 100;
 /// Never fewer candidates than this share, in percent.
 const SHARE_MIN: usize = 5;
+/// The insufficient resources that are reported per node. A pod may request any number of extended resources.
+const SHORTAGES_MAX: usize = 8;
 
 /// How to place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,11 +142,9 @@ fn has_room(
 ) -> bool {
     let reserved = reservations.before(node, pod);
     let port_reserved = || {
-        reserved.as_ref().is_some_and(|extra| {
-            pod.ports
-                .iter()
-                .any(|port| extra.ports.iter().any(|other| other.conflicts(port)))
-        })
+        reserved
+            .as_ref()
+            .is_some_and(|extra| extra.ports.conflicts(&pod.ports))
     };
     node.fits(pod, reserved.as_ref(), claimable)
         && (pod.ports.is_empty() || !(node.port_taken(pod) || port_reserved()))
@@ -243,6 +243,7 @@ fn by_room(
     reasons.extend(
         pod.requests
             .exceeding(&spec.allocatable, &used, claimable)
+            .take(SHORTAGES_MAX)
             .map(|short| Reason::Insufficient {
                 resource: match short.name {
                     "cpu" => Cow::Borrowed("cpu"),

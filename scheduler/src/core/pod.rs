@@ -141,7 +141,8 @@ pub struct PodInfo {
     pub namespace: String,
     pub name: String,
     pub labels: LabelMap,
-    /// The uid of the managing controller, unless it spreads its pods itself (DaemonSet, node).
+    /// The `namespace/uid` of the managing controller, unless it spreads its pods itself (DaemonSet, node). The namespace
+    /// is included because a pod can name any UID as its owner.
     pub owner: Option<String>,
     pub scheduler_name: String,
     /// Its PodGroup.
@@ -199,7 +200,7 @@ impl PodInfo {
         let status = pod.status.as_ref();
         let owner = corten_client::object::controller_of(meta)
             .filter(|owner| owner.kind != "DaemonSet" && owner.kind != "Node")
-            .map(|owner| owner.uid.clone());
+            .map(|owner| [namespace.as_str(), owner.uid.as_str()].join("/"));
         let (affinity, anti_affinity, preferred) = terms(spec, &namespace);
         let requests = pod_requests(pod);
         Self {

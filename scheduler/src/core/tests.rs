@@ -296,3 +296,25 @@ fn a_pod_with_too_many_terms_fits_no_node() {
         run(&format!("node n1\npod p spec={spec}\nplace p -> {outcome}"));
     }
 }
+
+#[test]
+fn a_node_reports_a_bounded_number_of_shortages() {
+    let requests = Vec::from_iter(('a'..='j').map(|name| format!("x.io/{name}=1"))).join(" ");
+    let reasons =
+        Vec::from_iter(('a'..='h').map(|name| format!("2 Insufficient x.io/{name}"))).join(", ");
+    run(&format!(
+        "node n1\nnode n2\npod p {requests}\nplace p -> none: 0/2 nodes are available: {reasons}."
+    ));
+}
+
+#[test]
+fn pods_of_different_namespaces_have_different_owners() {
+    let owner = |namespace| {
+        pod("p", &[("owner", "rs"), ("namespace", namespace)])
+            .0
+            .owner
+            .clone()
+    };
+    assert_eq!(owner("a"), owner("a"));
+    assert_ne!(owner("a"), owner("b"));
+}

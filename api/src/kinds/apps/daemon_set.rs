@@ -12,10 +12,11 @@ use super::workload::{
     validate_template_spec,
 };
 use crate::field::{Errors, FieldError, Path};
-use crate::json::{Get, default_to, object_at, same, set};
+use crate::json::{Get, default_to, object_at, set};
 use crate::kinds::core::pod;
 use crate::kinds::selectors::validate_label_selector;
 use crate::kinds::table;
+use crate::schema::same_field;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
     Column, Generation, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
@@ -116,7 +117,11 @@ impl Strategy for DaemonSet {
 
     fn carry_over(&self, new: &mut Value, old: &Value) {
         let template = |object: &Value| object.at("spec").at("template").clone();
-        let changed = !same(&template(new), &template(old));
+        let changed = !same_field(
+            ("apps.v1.DaemonSetSpec", "template"),
+            &template(new),
+            &template(old),
+        );
         let before = template_generation(old);
         set_template_generation(new, before.saturating_add(i64::from(changed)));
     }

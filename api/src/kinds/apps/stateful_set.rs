@@ -88,6 +88,7 @@ impl Strategy for StatefulSet {
 
     fn validate_new(&self, object: &Value, errors: &mut Errors) {
         validate::spec(object.at("spec"), validate::Depth::New, errors);
+        validate::claim_labels(object.at("spec"), errors);
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {

@@ -8,7 +8,7 @@ use crate::kinds::core::pod;
 use crate::kinds::selectors::validate_label_selector;
 use crate::rules::int_or_percent;
 use crate::selector::LabelSelector;
-use crate::strategy::immutable;
+use crate::strategy::immutable_field;
 use crate::strategy::object_meta::validate_template;
 
 /// Upstream's message for a selector that does not match the template.
@@ -135,7 +135,8 @@ pub(crate) fn validate_collisions(new: &Value, old: &Value, errors: &mut Errors)
 /// Rejects a selector change, which would orphan the existing pods.
 pub(crate) fn validate_selector_stays(new: &Value, old: &Value, errors: &mut Errors) {
     let (new, old) = (new.at("spec"), old.at("spec"));
-    immutable(
+    immutable_field(
+        ("apps.v1.DeploymentSpec", "selector"),
         new.at("selector"),
         old.at("selector"),
         &Path::new("spec.selector"),

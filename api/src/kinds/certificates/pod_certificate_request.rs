@@ -16,7 +16,7 @@ use crate::kinds::table::label_map;
 use crate::rules::certificates::lifetime_seconds;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, Fields, KindProperties, ResourceDescriptor, Strategy, Subresource, immutable,
+    Column, Fields, KindProperties, ResourceDescriptor, Strategy, Subresource, immutable_field,
     keep_client_metadata,
 };
 use crate::validation::names;
@@ -118,7 +118,13 @@ impl Strategy for PodCertificateRequest {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        immutable(new.at("spec"), old.at("spec"), &Path::new("spec"), errors);
+        immutable_field(
+            ("certificates.v1.PodCertificateRequest", "spec"),
+            new.at("spec"),
+            old.at("spec"),
+            &Path::new("spec"),
+            errors,
+        );
     }
 
     fn validate_status(&self, new: &Value, old: &Value, errors: &mut Errors) {

@@ -4,8 +4,9 @@ use corten_json::Value;
 use jiff::Timestamp;
 
 use crate::field::{Errors, Path};
-use crate::json::{Get, same};
+use crate::json::Get;
 use crate::rules::ingress::{CA_BUNDLE_FIELD, CA_BUNDLE_KEY};
+use crate::schema::same_field;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{Column, Fields, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
@@ -99,7 +100,7 @@ pub(crate) fn validate_immutable(new: &Value, old: &Value, keys: &[&str], errors
         errors.forbidden(&Path::new("immutable"), IMMUTABLE);
     }
     for key in keys {
-        if !same(new.at(key), old.at(key)) {
+        if !same_field(("core.v1.ConfigMap", key), new.at(key), old.at(key)) {
             errors.forbidden(&Path::new(key), IMMUTABLE);
         }
     }

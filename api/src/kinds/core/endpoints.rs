@@ -232,6 +232,11 @@ fn validate_port(port: &Value, name_required: bool, path: &Path<'_>, errors: &mu
         port.text("protocol"),
         names::PROTOCOLS,
     );
+    if let Some(protocol) = port.opt_text("appProtocol") {
+        for detail in names::qualified_name(protocol) {
+            errors.invalid_unless_stored(&path.child("appProtocol"), protocol, &detail);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -239,7 +244,7 @@ mod tests {
     use corten_json::json;
 
     use super::*;
-    use crate::field::errors::testing::{create, with};
+    use crate::field::errors::testing::{create, update, with};
 
     fn endpoints() -> Value {
         json!({"metadata": {"name": "a", "namespace": "b"}, "subsets": [
@@ -285,5 +290,17 @@ mod tests {
             errors,
             ["subsets[0]: Required value: must specify `addresses` or `notReadyAddresses`"]
         );
+    }
+
+    #[test]
+    fn an_app_protocol_is_a_qualified_name_unless_stored() {
+        let bad = with(endpoints(), "/subsets/0/ports/0/appProtocol", json!("a b"));
+        let is_refused = |errors: Vec<String>| {
+            errors
+                .iter()
+                .any(|it| it.starts_with("subsets[0].ports[0].appProtocol: Invalid"))
+        };
+        assert!(is_refused(create(&Endpoints, bad.clone())));
+        assert!(!is_refused(update(&Endpoints, bad.clone(), bad)));
     }
 }

@@ -86,6 +86,8 @@ impl Strategy for Node {
             if spec.list("podCIDRs").first() != Some(&first) {
                 set(spec, "podCIDRs", vec![first]);
             }
+        } else if let Some(first) = object.at("spec").list("podCIDRs").first().cloned() {
+            object["spec"]["podCIDR"] = first;
         }
         let Some(status) = object_at(object, "status") else {
             return;

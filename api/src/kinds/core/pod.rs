@@ -31,14 +31,15 @@ pub(crate) use validate::{
 pub use warnings::warnings;
 
 use crate::field::{Errors, Path};
-use crate::json::{Get, items_at, keep, object_at, same, set};
+use crate::json::{Get, items_at, keep, object_at, set};
 use crate::level::ApiLevel;
 use crate::meta::format_time;
 use crate::rules;
+use crate::schema::same_field;
 use crate::strategy::descriptor::{ALL_VERBS, CONNECT, CREATE, GET_PATCH_UPDATE, PROXY};
 use crate::strategy::{
     Column, Fields, Generation, GracefulDelete, KindProperties, Operation, Request,
-    ResourceDescriptor, Strategy, Subresource, keep_but_metadata,
+    ResourceDescriptor, Strategy, Subresource, keep_but_metadata, keep_client_metadata,
 };
 
 /// `pods` of the core group.
@@ -210,6 +211,7 @@ impl Strategy for Pod {
         }
         validate_spec(spec, &path, errors);
         validate::validate_volumes_of_pod(object, errors);
+        validate::validate_devices_of_pod(spec, &path, errors);
         annotations::validate_new(object, errors);
     }
 
@@ -243,6 +245,7 @@ impl Strategy for Pod {
         if subresource != "ephemeralcontainers" {
             return;
         }
+        keep_client_metadata(new, old);
         if let (Some(spec), Some(containers)) = (object_at(new, "spec"), containers) {
             set(spec, "ephemeralContainers", containers);
             defaults::containers(spec, "ephemeralContainers");
@@ -320,7 +323,7 @@ impl Strategy for Pod {
 
 /// Increments the generation for a spec change made through a subresource.
 fn grow_generation(new: &mut Value, old: &Value) {
-    if !same(new.at("spec"), old.at("spec"))
+    if !same_field(("core.v1.Pod", "spec"), new.at("spec"), old.at("spec"))
         && let Some(meta) = object_at(new, "metadata")
     {
         let generation = old.at("metadata").int("generation").unwrap_or(0);

@@ -5,12 +5,12 @@ use corten_json::Value;
 use jiff::Timestamp;
 
 use crate::field::{Errors, Path};
-use crate::json::{Get, default_absent, object_at, remove, same, set};
+use crate::json::{Get, default_absent, object_at, remove, set};
 use crate::kinds::core::event::{
     COLUMNS, DESCRIPTOR as CORE, PROPERTIES, REFERENCE_FIELDS, row, validate,
 };
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Fields, KindProperties, ResourceDescriptor, Strategy, immutable};
+use crate::strategy::{Fields, KindProperties, ResourceDescriptor, Strategy, immutable_field};
 
 /// `events` of events.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -110,7 +110,7 @@ impl Strategy for Event {
 
     /// Everything except labels, annotations and the series is immutable.
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        if !same(new.at("series"), old.at("series")) {
+        if new.at("series") != old.at("series") {
             validate_series(new, errors);
         }
         for key in FIXED {
@@ -120,7 +120,13 @@ impl Strategy for Event {
                 Some((_, core)) if *key != "reportingController" => core,
                 _ => key,
             };
-            immutable(new.at(key), old.at(key), &Path::new(name), errors);
+            immutable_field(
+                ("events.v1.Event", key),
+                new.at(key),
+                old.at(key),
+                &Path::new(name),
+                errors,
+            );
         }
     }
 

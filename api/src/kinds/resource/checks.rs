@@ -9,7 +9,7 @@ use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::Get;
 use crate::kinds::storage::validate_driver_name;
-use crate::rules::devices::selector::Selector;
+use crate::rules::devices::selector::Compiler;
 use crate::validation::declarative::long_name;
 use crate::validation::names;
 use crate::validation_rules::check_syntax_level;
@@ -160,7 +160,12 @@ pub(super) fn binding_conditions(device: &Value, path: &Path<'_>, errors: &mut E
 }
 
 /// Checks the expressions that choose devices.
-pub(super) fn selectors(selectors: &[Value], path: &Path<'_>, errors: &mut Errors) {
+pub(super) fn selectors(
+    selectors: &[Value],
+    compiler: &mut Compiler,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     for (i, selector) in bounded(selectors, SELECTORS_MAX, path, errors)
         .iter()
         .enumerate()
@@ -178,7 +183,7 @@ pub(super) fn selectors(selectors: &[Value], path: &Path<'_>, errors: &mut Error
             continue;
         }
         check_syntax_level(expression, &at, errors);
-        match Selector::compile_at(errors.level(), expression) {
+        match compiler.compile(expression) {
             Ok(selector) if selector.is_too_expensive() => {
                 errors.forbidden(&at, "too complex, exceeds cost limit")
             }

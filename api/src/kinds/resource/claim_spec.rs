@@ -7,6 +7,7 @@ use super::taints::{default_tolerations, validate_tolerations};
 use crate::features::Feature;
 use crate::field::{Errors, Path};
 use crate::json::{Get, default_to, items_at, set};
+use crate::rules::devices::selector::Compiler;
 use crate::validation::declarative::unique_by;
 use crate::validation::names;
 
@@ -102,8 +103,9 @@ pub(super) fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) 
     let known = RequestNames::of(spec);
     let at = path.child("requests");
     let requests = bounded(devices.list("requests"), REQUESTS_MAX, &at, errors);
+    let compiler = &mut Compiler::new(errors.level());
     for (i, request) in requests.iter().enumerate() {
-        validate_request(request, &at.index(i), errors);
+        validate_request(request, compiler, &at.index(i), errors);
     }
     unique_by(requests, &["name"], &at, errors);
     let at = path.child("constraints");
@@ -136,7 +138,12 @@ fn validate_attribute_names(constraint: &Value, path: &Path<'_>, errors: &mut Er
     }
 }
 
-fn validate_request(request: &Value, path: &Path<'_>, errors: &mut Errors) {
+fn validate_request(
+    request: &Value,
+    compiler: &mut Compiler,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     label(request.text("name"), &path.child("name"), errors);
     let either = "exactly one of `exactly` or `firstAvailable` is required";
     let alternatives = request.list("firstAvailable");
@@ -146,21 +153,28 @@ fn validate_request(request: &Value, path: &Path<'_>, errors: &mut Errors) {
             let detail = format!("{either}, but multiple fields are set");
             errors.invalid(path, &Value::Null, detail);
         }
-        (Some(exactly), true) => validate_devices(exactly, &path.child("exactly"), errors),
+        (Some(exactly), true) => {
+            validate_devices(exactly, compiler, &path.child("exactly"), errors)
+        }
         (None, false) => {
             let at = path.child("firstAvailable");
             let alternatives = bounded(alternatives, ALTERNATIVES_MAX, &at, errors);
             for (i, alternative) in alternatives.iter().enumerate() {
                 let at = at.index(i);
                 label(alternative.text("name"), &at.child("name"), errors);
-                validate_devices(alternative, &at, errors);
+                validate_devices(alternative, compiler, &at, errors);
             }
             unique_by(alternatives, &["name"], &at, errors);
         }
     }
 }
 
-fn validate_devices(request: &Value, path: &Path<'_>, errors: &mut Errors) {
+fn validate_devices(
+    request: &Value,
+    compiler: &mut Compiler,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     let class = request.text("deviceClassName");
     let at = path.child("deviceClassName");
     if class.is_empty() {
@@ -168,7 +182,12 @@ fn validate_devices(request: &Value, path: &Path<'_>, errors: &mut Errors) {
     } else {
         errors.invalid_each(&at, class, names::subdomain(class, false));
     }
-    selectors(request.list("selectors"), &path.child("selectors"), errors);
+    selectors(
+        request.list("selectors"),
+        compiler,
+        &path.child("selectors"),
+        errors,
+    );
     let count = request.int("count").unwrap_or(0);
     let at = path.child("count");
     match request.text("allocationMode") {

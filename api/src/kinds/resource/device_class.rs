@@ -7,6 +7,7 @@ use super::claim_spec::CONFIGS_MAX;
 use super::formats::extended_resource;
 use crate::field::{Errors, Path};
 use crate::json::{Get, same};
+use crate::rules::devices::selector::Compiler;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{Column, Generation, KindProperties, ResourceDescriptor, Strategy};
 
@@ -53,7 +54,13 @@ fn validate_spec(spec: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("spec");
     // Earlier versions stored selectors without compiling them.
     if spec.list("selectors") != old.list("selectors") {
-        selectors(spec.list("selectors"), &path.child("selectors"), errors);
+        let compiler = &mut Compiler::new(errors.level());
+        selectors(
+            spec.list("selectors"),
+            compiler,
+            &path.child("selectors"),
+            errors,
+        );
     }
     let stored = !old.is_null() && same(spec.at("config"), old.at("config"));
     let at = path.child("config");

@@ -11,7 +11,8 @@ use self::status::{drop_stale, validate_status};
 use super::claim_spec::{default_spec, validate_spec};
 use super::taints::default_tolerations;
 use crate::field::{Errors, Path};
-use crate::json::{Get, items_at, same, set};
+use crate::json::{Get, items_at, set};
+use crate::schema::same_field;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
     Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
@@ -76,7 +77,11 @@ impl Strategy for ResourceClaim {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        if !same(new.at("spec"), old.at("spec")) {
+        if !same_field(
+            ("resource.v1.ResourceClaim", "spec"),
+            new.at("spec"),
+            old.at("spec"),
+        ) {
             errors.invalid(&Path::new("spec"), &Value::Null, "field is immutable");
         }
     }

@@ -7,7 +7,7 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, object_at};
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::object_meta::validate_bare_template;
-use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, immutable};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, immutable_field};
 
 /// `resourceclaimtemplates` of resource.k8s.io/v1.
 pub static DESCRIPTOR: ResourceDescriptor = ResourceDescriptor {
@@ -55,7 +55,13 @@ impl Strategy for ResourceClaimTemplate {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        immutable(new.at("spec"), old.at("spec"), &Path::new("spec"), errors);
+        immutable_field(
+            ("resource.v1.ResourceClaimTemplate", "spec"),
+            new.at("spec"),
+            old.at("spec"),
+            &Path::new("spec"),
+            errors,
+        );
     }
 }
 

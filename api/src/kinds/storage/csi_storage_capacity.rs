@@ -10,7 +10,7 @@ use crate::kinds::core::node_labels;
 use crate::kinds::selectors::validate_label_selector;
 use crate::quantity::Quantity;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, immutable};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, immutable_field};
 use crate::validation::names;
 
 /// `csistoragecapacities` of storage.k8s.io/v1.
@@ -59,7 +59,13 @@ impl Strategy for CsiStorageCapacity {
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
         for key in ["nodeTopology", "storageClassName"] {
-            immutable(new.at(key), old.at(key), &Path::new(key), errors);
+            immutable_field(
+                ("storage.v1.CSIStorageCapacity", key),
+                new.at(key),
+                old.at(key),
+                &Path::new(key),
+                errors,
+            );
         }
     }
 

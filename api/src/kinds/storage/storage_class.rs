@@ -10,10 +10,9 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, default_absent};
 use crate::kinds::core::node_labels;
 use crate::rules::keys::{DEFAULT_STORAGE_CLASS, DEFAULT_STORAGE_CLASS_BETA};
+use crate::schema::same_field;
 use crate::strategy::descriptor::ALL_VERBS;
-use crate::strategy::{
-    Column, KindProperties, ResourceDescriptor, Strategy, declared_immutable, duration,
-};
+use crate::strategy::{Column, KindProperties, ResourceDescriptor, Strategy, duration};
 use crate::validation::names;
 
 /// `storageclasses` of storage.k8s.io/v1.
@@ -94,7 +93,9 @@ impl Strategy for StorageClass {
             "reclaimPolicy",
             "volumeBindingMode",
         ] {
-            declared_immutable(new.at(key), old.at(key), &Path::new(key), errors);
+            if !same_field(("storage.v1.StorageClass", key), new.at(key), old.at(key)) {
+                errors.invalid(&Path::new(key), &Value::Null, "field is immutable");
+            }
         }
     }
 

@@ -8,10 +8,11 @@ use crate::field::{Errors, Path};
 use crate::json::{Get, set};
 use crate::kinds::core::persistent_volume::{self, Context};
 use crate::kinds::core::volume_source;
+use crate::schema::same_field;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
-    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, declared_immutable,
-    duration, keep_client_metadata,
+    Column, KindProperties, ResourceDescriptor, Strategy, Subresource, duration,
+    keep_client_metadata,
 };
 use crate::validation::names;
 
@@ -90,7 +91,13 @@ impl Strategy for VolumeAttachment {
     }
 
     fn validate_change(&self, new: &Value, old: &Value, errors: &mut Errors) {
-        declared_immutable(new.at("spec"), old.at("spec"), &Path::new("spec"), errors);
+        if !same_field(
+            ("storage.v1.VolumeAttachment", "spec"),
+            new.at("spec"),
+            old.at("spec"),
+        ) {
+            errors.invalid(&Path::new("spec"), &Value::Null, "field is immutable");
+        }
     }
 
     fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {

@@ -15,6 +15,10 @@ const DOMAIN_BYTES_MAX: u64 = 63;
 const NAME_BYTES_MAX: u64 = 32;
 const VALUE_BYTES_MAX: u64 = 64;
 const ENTRIES_MAX: u64 = 32;
+/// Room for about 2,000 ordinary regular expressions, which take a second to compile.
+const COMPILED_BYTES_MAX: usize = 64 << 20;
+/// What a syntax tree takes, roughly.
+const BYTES_PER_SOURCE_BYTE: usize = 32;
 
 static ENVS: LazyLock<[Env; ApiLevel::ALL.len()]> =
     LazyLock::new(|| ApiLevel::ALL.map(environment));
@@ -47,17 +51,34 @@ pub struct Selector(Program);
 #[derive(Clone, Debug)]
 pub struct Selectable(Value<'static>);
 
-impl Selector {
-    /// Compiles a stored selector.
-    pub fn compile(expression: &str) -> Result<Selector, String> {
-        Self::compile_at(ApiLevel::LATEST, expression)
+/// Compiles the selectors of one claim, class or pod. They are kept in memory together, so they share one limit.
+#[derive(Debug)]
+pub struct Compiler {
+    level: ApiLevel,
+    bytes_left: usize,
+}
+
+impl Compiler {
+    /// Stored selectors are compiled at the latest level.
+    pub fn new(level: ApiLevel) -> Self {
+        Self {
+            level,
+            bytes_left: COMPILED_BYTES_MAX,
+        }
     }
 
     /// The error is the detail of a validation error.
-    pub fn compile_at(level: ApiLevel, expression: &str) -> Result<Selector, String> {
-        let program = ENVS[level.index()]
-            .compile(expression)
-            .map_err(|error| format!("compilation failed: {error}"))?;
+    pub fn compile(&mut self, expression: &str) -> Result<Selector, String> {
+        let too_large = || "the selectors are too large together".to_owned();
+        let left = self
+            .bytes_left
+            .checked_sub(expression.len() * BYTES_PER_SOURCE_BYTE);
+        self.bytes_left = left.ok_or_else(too_large)?;
+        let program = ENVS[self.level.index()].compile_within(expression, &mut self.bytes_left);
+        let program = program.map_err(|error| match self.bytes_left {
+            0 => too_large(),
+            _ => format!("compilation failed: {error}"),
+        })?;
         match program.result_type() {
             Type::Bool | Type::Any => Ok(Selector(program)),
             other => Err(format!(
@@ -65,7 +86,9 @@ impl Selector {
             )),
         }
     }
+}
 
+impl Selector {
     /// Whether the estimated cost is too high for a new selector.
     pub fn is_too_expensive(&self) -> bool {
         self.0.estimated_cost() > PER_CALL_LIMIT
@@ -156,13 +179,26 @@ mod tests {
     use crate::rules::typed;
 
     #[test]
+    fn selectors_that_are_compiled_together_share_a_limit() {
+        let mut compiler = Compiler::new(ApiLevel::LATEST);
+        compiler.bytes_left = 80 << 10;
+        let results = [0; 4].map(|_| compiler.compile("device.driver.matches('a')").err());
+        let refusal = Some("the selectors are too large together".to_owned());
+        assert_eq!(results, [None, None, refusal.clone(), refusal]);
+    }
+
+    #[test]
     fn selectors_see_typed_attributes_by_domain() {
         let device = typed(
             &json!({"name": "a", "capacity": {"memory": {"value": "2Gi"}},
             "attributes": {"fast": {"bool": true}, "b.io/firmware": {"version": "1.2.3"}}}),
         );
         let device = Selectable::new("a.io", &device);
-        let select = |source| Selector::compile(source)?.matches(&device, &mut Budget::new(100));
+        let select = |source| {
+            Compiler::new(ApiLevel::LATEST)
+                .compile(source)?
+                .matches(&device, &mut Budget::new(100))
+        };
         for source in [
             "device.attributes[device.driver].fast",
             "!device.allowMultipleAllocations",

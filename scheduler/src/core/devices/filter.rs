@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::level::ApiLevel;
 use corten_api::rules::devices::extended::Layout;
+use corten_api::rules::devices::selector::Compiler;
 use corten_api::rules::devices::{
     CONSUMERS_MAX, PodClaim, binding, consumers, has_finalizer, is_reserved_for, requested,
 };
@@ -179,6 +181,7 @@ impl<'d> Demand<'d> {
     ) -> Result<Self, Conflict> {
         let everywhere = |text: String| Conflict::Claim(text.into());
         let (mut claims, mut allocated, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+        let mut compiler = Compiler::new(ApiLevel::LATEST);
         let named = pod
             .device_claims
             .iter()
@@ -196,7 +199,7 @@ impl<'d> Demand<'d> {
             } else if let Some(spec) = requested(claim) {
                 for wanted in spec.requests.iter().flatten() {
                     requests.push(
-                        request::compile(devices, claims.len(), spec, wanted)
+                        request::compile(devices, claims.len(), spec, wanted, &mut compiler)
                             .map_err(everywhere)?,
                     );
                 }

@@ -1,7 +1,7 @@
 //! The requests of an unallocated claim in the form that the search needs, and the allocation that answers them.
 
 use corten_api::rules::devices::refers_to;
-use corten_api::rules::devices::selector::Selector;
+use corten_api::rules::devices::selector::{Compiler, Selector};
 use corten_api::rules::node_affinity::NAME_FIELD;
 use corten_api::rules::quantity::ResourceList;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
@@ -50,6 +50,7 @@ pub(super) fn compile<'d>(
     claim: usize,
     spec: &'d DeviceClaim,
     request: &'d DeviceRequest,
+    compiler: &mut Compiler,
 ) -> Result<Request<'d>, String> {
     // The documented limit. Validation lets more pass, and each is copied into every result.
     const TOLERATIONS_MAX: usize = 16;
@@ -57,9 +58,13 @@ pub(super) fn compile<'d>(
     macro_rules! alternative {
         ($name:expr, $source:expr, $admin_access:expr) => {{
             let (name, source) = ($name, $source);
-            let (class, selectors) =
-                selectors(devices, &source.device_class_name, &source.selectors)
-                    .map_err(|error| format!("request {name}: {error}"))?;
+            let (class, selectors) = selectors(
+                devices,
+                &source.device_class_name,
+                &source.selectors,
+                compiler,
+            )
+            .map_err(|error| format!("request {name}: {error}"))?;
             if source.tolerations.iter().flatten().count() > TOLERATIONS_MAX {
                 return Err(format!(
                     "request {name}: more than {TOLERATIONS_MAX} tolerations"
@@ -96,6 +101,7 @@ fn selectors<'d>(
     devices: &'d Devices,
     class: &str,
     own: &Option<Vec<DeviceSelector>>,
+    compiler: &mut Compiler,
 ) -> Result<(&'d DeviceClass, Vec<Selector>), String> {
     let class = devices
         .classes
@@ -103,7 +109,7 @@ fn selectors<'d>(
         .ok_or_else(|| format!("device class {class} does not exist"))?;
     let lists = class.spec.iter().flat_map(|it| &it.selectors).chain(own);
     let sources = lists.flatten().filter_map(|selector| selector.cel.as_ref());
-    let compiled = sources.map(|cel| Selector::compile(&cel.expression));
+    let compiled = sources.map(|cel| compiler.compile(&cel.expression));
     Ok((class, compiled.collect::<Result<_, _>>()?))
 }
 

@@ -129,6 +129,8 @@ fn updates_tolerate_existing_invalid_values() {
 #[test]
 fn generation_follows_the_webhooks() {
     let mut old = configuration();
+    old["apiVersion"] = json!("admissionregistration.k8s.io/v1");
+    old["kind"] = json!("ValidatingWebhookConfiguration");
     Operation::Create.prepare(VALIDATING, &mut old);
     assert_eq!(old["metadata"]["generation"], 1);
     let mut new = with(old.clone(), "/metadata/labels", json!({"a": "b"}));

@@ -285,3 +285,13 @@ fn row() {
     let expected = json!(["db", "2/1", "<unknown>", "c", "nginx:1"]);
     assert_eq!(Value::Array(row), expected);
 }
+
+#[test]
+fn claim_templates_times_selector_labels_have_a_limit() {
+    for (templates, refusals) in [(500, 0), (501, 1)] {
+        let spec = json!({"selector": {"matchLabels": {"a": "", "b": ""}}, "volumeClaimTemplates": Value::Array(vec![json!({}); templates])});
+        let mut errors = Errors::new();
+        validate::claim_labels(&spec, &mut errors);
+        assert_eq!(errors.len(), refusals);
+    }
+}

@@ -11,7 +11,7 @@ use crate::kinds::apps::workload::{
     is_zero, validate_int_or_percent, validate_non_negative, validate_selector,
     validate_selector_matches, validate_template_life, validate_template_spec,
 };
-use crate::strategy::immutable;
+use crate::strategy::immutable_field;
 use crate::validation::names;
 
 const IMMUTABLE: &[&str] = &[
@@ -32,6 +32,17 @@ pub(super) enum Depth {
     UpdateOfBroken,
 }
 
+/// Each claim of each pod gets a copy of the selector's labels. Both lists are immutable. Upstream has no limit.
+pub(super) fn claim_labels(spec: &Value, errors: &mut Errors) {
+    const COPIES_MAX: usize = 1000;
+    let labels = spec.at("selector").entries("matchLabels").count();
+    if labels * spec.list("volumeClaimTemplates").len() > COPIES_MAX {
+        let detail =
+            format!("their number times that of the selector's labels may not exceed {COPIES_MAX}");
+        errors.forbidden(&Path::new("spec.volumeClaimTemplates"), detail);
+    }
+}
+
 /// Checks an update.
 pub(super) fn change(new: &Value, old: &Value, errors: &mut Errors) {
     let mut before = Errors::at(errors.level());
@@ -44,7 +55,13 @@ pub(super) fn change(new: &Value, old: &Value, errors: &mut Errors) {
     spec(new, depth, errors);
     let path = Path::new("spec");
     for key in IMMUTABLE {
-        immutable(new.at(key), old.at(key), &path.child(key), errors);
+        immutable_field(
+            ("apps.v1.StatefulSetSpec", key),
+            new.at(key),
+            old.at(key),
+            &path.child(key),
+            errors,
+        );
     }
 }
 

@@ -5,12 +5,13 @@ use corten_json::Value;
 use super::{policies, selector};
 use crate::features::Feature;
 use crate::field::{Errors, Path};
-use crate::json::{Get, items_at, keep, object_at};
+use crate::json::{Get, items_at, keep, object_at, remove};
 use crate::kinds::apps::workload::{validate_non_negative, validate_template_spec};
 use crate::names;
 use crate::rules::conditions;
-use crate::strategy::immutable;
+use crate::strategy::{immutable, immutable_field};
 
+const SPEC: &str = "batch.v1.JobSpec";
 /// The list of the indexes that are done must fit into a status.
 const PARALLELISM_MAX: i64 = 100_000;
 /// So must the list of those that failed.
@@ -62,7 +63,13 @@ pub(super) fn change(job: &Value, stored: &Value, errors: &mut Errors) {
     selector::validate(new, errors);
     completions_change(new, old, errors);
     let stays = |key: &str, errors: &mut Errors| {
-        immutable(new.at(key), old.at(key), &path.child(key), errors);
+        immutable_field(
+            (SPEC, key),
+            new.at(key),
+            old.at(key),
+            &path.child(key),
+            errors,
+        );
     };
     stays("selector", errors);
     template_change(new.at("template"), stored, errors);
@@ -83,10 +90,22 @@ fn template_change(new: &Value, stored: &Value, errors: &mut Errors) {
     match (spec.flag("suspend"), resizes) {
         (true, true) if is_idle => {
             let before = with_resources_of(new.at("spec"), with_directives_of(new, old).at("spec"));
-            immutable(new.at("spec"), &before, &path.child("spec"), errors);
+            immutable_field(
+                ("core.v1.Pod", "spec"),
+                new.at("spec"),
+                &before,
+                &path.child("spec"),
+                errors,
+            );
         }
-        (true, false) if is_new => immutable(new, &with_directives_of(new, old), &path, errors),
-        _ => immutable(new, old, &path, errors),
+        (true, false) if is_new => immutable_field(
+            (SPEC, "template"),
+            new,
+            &with_directives_of(new, old),
+            &path,
+            errors,
+        ),
+        _ => immutable_field((SPEC, "template"), new, old, &path, errors),
     }
 }
 
@@ -259,6 +278,10 @@ fn with_directives_of(new: &Value, old: &Value) -> Value {
         }
         if let Some(affinity) = object_at(pod_spec, "affinity") {
             keep(affinity, from.at("affinity"), "nodeAffinity");
+            if affinity.as_object().is_some_and(corten_json::Map::is_empty) && !from.has("affinity")
+            {
+                remove(pod_spec, "affinity");
+            }
         }
     }
     mixed

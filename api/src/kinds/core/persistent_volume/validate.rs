@@ -9,6 +9,7 @@ use crate::json::{Get, differences, items_at, remove, same, set};
 use crate::kinds::core::node_labels;
 use crate::kinds::selectors::validate_node_selector;
 use crate::quantity::Quantity;
+use crate::schema::same_field;
 use crate::strategy::immutable;
 use crate::validation::names;
 
@@ -238,7 +239,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     {
         remove(driver, secret);
     }
-    if !same(&after, &before) {
+    if !same_field(("core.v1.PersistentVolume", "spec"), &after, &before) {
         let changed = differences("spec", &after, &before);
         let detail = format!("spec.persistentvolumesource is immutable after creation\n{changed}");
         errors.forbidden(&Path::new("spec.persistentvolumesource"), detail);

@@ -3,11 +3,12 @@
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
-use crate::json::{Get, differences, keep, object_at, remove, same, set};
+use crate::json::{Get, differences, keep, object_at, remove, set};
 use crate::kinds::core::persistent_volume::{validate_access_modes, validate_volume_mode};
 use crate::kinds::selectors::validate_label_selector;
 use crate::quantity::Quantity;
 use crate::rules::keys::STORAGE_CLASS_BETA;
+use crate::schema::same_field;
 use crate::strategy::immutable;
 use crate::strategy::object_meta::validate_bare_template;
 use crate::validation::names;
@@ -128,9 +129,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
         }
         keep(&mut masked, before, ATTRIBUTES_CLASS);
     }
-    // An empty class means no class; an absent one may be defaulted.
-    let absence = |key: &str| masked.has(key) != before.has(key);
-    if !same(&masked, before) || absence(CLASS) || absence(ATTRIBUTES_CLASS) {
+    if !same_field(("core.v1.PersistentVolumeClaim", "spec"), &masked, before) {
         let changed = differences("spec", &masked, before);
         let detail = format!(
             "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound \

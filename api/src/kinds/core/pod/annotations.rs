@@ -11,6 +11,8 @@ use crate::rules::keys::{MIRROR_POD, POD_DELETION_COST};
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
+const SECCOMP_FIELD: &str = "seccompProfile";
+const APP_ARMOR_FIELD: &str = "appArmorProfile";
 
 const AT: Path<'static> = Path::new("metadata.annotations");
 
@@ -22,6 +24,59 @@ pub(super) fn validate_new(pod: &Value, errors: &mut Errors) {
         errors.invalid(&AT.key(MIRROR_POD), annotations.at(MIRROR_POD), detail);
     }
     validate(pod, errors);
+    profiles_agree(annotations, pod.at("spec"), errors);
+}
+
+/// A profile that is given both as an annotation and as a field must be the same in both.
+fn profiles_agree(annotations: &Value, spec: &Value, errors: &mut Errors) {
+    let (path, shared) = (Path::new("spec"), spec.at("securityContext"));
+    if let Some(annotation) = annotations.opt_text(SECCOMP_POD) {
+        agrees(annotation, shared, SECCOMP_FIELD, &path, errors);
+    }
+    for key in ["initContainers", "containers"] {
+        let list = path.child(key);
+        for (i, container) in spec.list(key).iter().enumerate() {
+            let (name, own) = (container.text("name"), container.at("securityContext"));
+            let at = list.index(i);
+            if let Some(annotation) = annotations.opt_text(&format!("{SECCOMP_CONTAINER}{name}")) {
+                agrees(annotation, own, SECCOMP_FIELD, &at, errors);
+            }
+            if let Some(annotation) = annotations.opt_text(&format!("{APP_ARMOR}{name}")) {
+                // An annotation that names a profile overrides the pod's field, as the container's field would.
+                let inherits = !own.has(APP_ARMOR_FIELD) && matches!(annotation, "" | "localhost/");
+                let context = if inherits { shared } else { own };
+                agrees(annotation, context, APP_ARMOR_FIELD, &at, errors);
+            }
+        }
+    }
+}
+
+/// Compares an annotation with a field of the security context of the pod or container at `owner`.
+fn agrees(annotation: &str, context: &Value, field: &str, owner: &Path<'_>, errors: &mut Errors) {
+    let (profile, is_seccomp) = (context.at(field), field == SECCOMP_FIELD);
+    let local = annotation.strip_prefix("localhost/");
+    let same_type = match profile.text("type") {
+        "Unconfined" => annotation == "unconfined",
+        "RuntimeDefault" => {
+            annotation == "runtime/default" || (is_seccomp && annotation == "docker/default")
+        }
+        "Localhost" => local.is_some(),
+        _ => return,
+    };
+    let (key, noun) = if !same_type {
+        ("type", "type")
+    } else if local.is_some() && local != profile.opt_text("localhostProfile") {
+        ("localhostProfile", "profile")
+    } else {
+        return;
+    };
+    let module = if is_seccomp { "seccomp" } else { "apparmor" };
+    let at = owner.child("securityContext");
+    let at = at.child(field);
+    errors.forbidden(
+        &at.child(key),
+        format!("{module} {noun} in annotation and field must match"),
+    );
 }
 
 fn validate(pod: &Value, errors: &mut Errors) {

@@ -2,6 +2,7 @@
 
 mod faults;
 mod levels;
+mod refusals;
 mod upstream;
 
 use corten_json::{Value, json};
@@ -614,7 +615,9 @@ fn ephemeral_containers_are_only_added() {
         json!([{"name": "e", "image": "x"}]),
     );
     new["spec"]["nodeName"] = json!("elsewhere");
+    new["metadata"]["labels"] = json!({"moved": "yes"});
     Operation::Subresource("ephemeralcontainers", &old).prepare(&Pod, &mut new);
+    assert_eq!(new["metadata"]["labels"], old["metadata"]["labels"]);
     assert_eq!(new["spec"].get("nodeName"), None);
     assert!(
         Operation::Subresource("ephemeralcontainers", &old)
@@ -629,6 +632,34 @@ fn ephemeral_containers_are_only_added() {
         errors[0].to_string(),
         "spec.ephemeralContainers: Forbidden: existing ephemeral containers \"e\" may not be removed\n"
     );
+}
+
+#[test]
+fn an_update_adds_nothing_that_is_invalid_or_immutable() {
+    let mut old = with(pod(), "/spec/schedulingGates", json!([{"name": "g"}]));
+    Pod.default(&mut old);
+    for (pointer, value, expected) in [
+        (
+            "/spec/ephemeralContainers",
+            json!([{"name": "e", "image": "x"}]),
+            "spec: Forbidden: pod updates may not change",
+        ),
+        (
+            "/spec/volumes/0/downwardAPI",
+            json!({}),
+            "spec: Forbidden: pod updates may not change",
+        ),
+        (
+            "/spec/nodeSelector",
+            json!({"a b": "c"}),
+            "spec.nodeSelector: Invalid value",
+        ),
+    ] {
+        let new = with(old.clone(), pointer, value);
+        let errors = Operation::Update(&old).validate(&Pod, &new).finish();
+        let is_expected = |it: &crate::field::FieldError| it.to_string().starts_with(expected);
+        assert!(errors.iter().any(is_expected), "{errors:?}");
+    }
 }
 
 #[test]

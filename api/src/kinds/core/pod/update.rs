@@ -1,13 +1,17 @@
 //! Validation of pod updates. An update may change images and the active deadline, add tolerations, remove scheduling
 //! gates, and set a negative grace period to one second. The rest of the spec is immutable.
 
-use corten_json::Value;
+use std::net::IpAddr;
+
+use corten_json::{Value, json};
 
 use super::annotations;
-use super::validate::{INT32_MAX, ephemeral_containers, validate_tolerations};
+use super::validate::{INT32_MAX, changed_spec};
 use crate::field::{Errors, Path};
-use crate::json::{Get, differences, items_at, keep, same};
+use crate::json::{Get, differences, items_at, keep, same, set};
 use crate::rules::json::may_restart_all;
+use crate::rules::keys::MIRROR_POD;
+use crate::schema::same_field;
 use crate::strategy::legacy_addresses::validate_status_ip;
 use crate::validation::names;
 
@@ -17,6 +21,7 @@ const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].ima
 
 /// Checks an update of the main resource.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
+    changed_spec(new.at("spec"), old.at("spec"), errors);
     annotations::validate_change(new, old, errors);
     let (new, old) = (new.at("spec"), old.at("spec"));
     let path = Path::new("spec");
@@ -37,7 +42,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
     if !old.is_empty_at("schedulingGates") {
         narrowed_only(&mut masked, old, &path, errors);
     }
-    if !same(&masked, old) {
+    if !same_field(("core.v1.Pod", "spec"), &masked, old) {
         let changed = differences("spec", &masked, old);
         errors.forbidden(
             &path,
@@ -116,7 +121,6 @@ fn added_tolerations(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Err
             "existing toleration can not be modified except its tolerationSeconds",
         );
     }
-    validate_tolerations(new.list("tolerations"), path, errors);
 }
 
 fn removed_gates(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
@@ -142,12 +146,7 @@ fn mask(new: &Value, old: &Value) -> Value {
             keep(container, before, "image");
         }
     }
-    for key in [
-        "activeDeadlineSeconds",
-        "tolerations",
-        "schedulingGates",
-        "ephemeralContainers",
-    ] {
+    for key in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
         keep(&mut masked, old, key);
     }
     let grace = "terminationGracePeriodSeconds";
@@ -168,20 +167,16 @@ fn narrowed_only(masked: &mut Value, old: &Value, path: &Path<'_>, errors: &mut 
     keep(masked, old, "nodeSelector");
     let of = |spec: &Value| spec.at("affinity").at("nodeAffinity").clone();
     let (affinity, before) = (of(masked), of(old));
-    if same(&affinity, &before) {
+    if same_field(("core.v1.Affinity", "nodeAffinity"), &affinity, &before) {
         return;
     }
     let at = path.child("affinity");
     narrowed_terms(&affinity, &before, &at.child("nodeAffinity"), errors);
-    let Some(wanted) = masked
-        .get_mut("affinity")
-        .filter(|wanted| !wanted.is_null())
-    else {
-        keep(masked, old, "affinity");
-        return;
-    };
-    keep(wanted, old.at("affinity"), "nodeAffinity");
-    if wanted.as_object().is_some_and(corten_json::Map::is_empty) {
+    let mut rest = masked.opt("affinity").cloned().unwrap_or_else(|| json!({}));
+    keep(&mut rest, old.at("affinity"), "nodeAffinity");
+    if old.has("affinity") || rest != json!({}) {
+        set(masked, "affinity", rest);
+    } else {
         keep(masked, old, "affinity");
     }
 }
@@ -212,6 +207,15 @@ pub(super) fn validate_status(new: &Value, old: &Value, errors: &mut Errors) {
     let path = Path::new("status");
     let (status, before) = (new.at("status"), old.at("status"));
     status_lists(new, &path, errors);
+    changed_addresses(status, before, &path, errors);
+    let node = status.text("nominatedNodeName");
+    if !node.is_empty() && node != before.text("nominatedNodeName") {
+        errors.invalid_each(
+            &path.child("nominatedNodeName"),
+            node,
+            names::subdomain(node, false),
+        );
+    }
     if status.text("qosClass") != before.text("qosClass") && !before.is_empty_at("qosClass") {
         errors.invalid(
             &path.child("qosClass"),
@@ -257,6 +261,35 @@ pub(super) fn validate_status(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
+/// Unchanged addresses may stay, because release 0.1 has stored any list.
+fn changed_addresses(status: &Value, before: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let changed = |key: &str| status.at(key) != before.at(key);
+    if let Some(first) = status.list("hostIPs").first().map(|it| it.text("ip"))
+        && first != status.text("hostIP")
+        && (changed("hostIP") || changed("hostIPs"))
+    {
+        let at = path.child("hostIPs");
+        errors.invalid(&at.index(0).child("ip"), first, "must be equal to `hostIP`");
+    }
+    let is_ipv6 = |entry: &Value| {
+        entry
+            .text("ip")
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| ip.to_canonical().is_ipv6())
+    };
+    for key in ["podIPs", "hostIPs"] {
+        let is_one_per_family = match status.list(key) {
+            [] | [_] => true,
+            [first, second] => is_ipv6(first) != is_ipv6(second),
+            _ => false,
+        };
+        if !is_one_per_family && changed(key) {
+            let detail = "may specify no more than one IP for each IP family";
+            errors.invalid(&path.child(key), status.at(key), detail);
+        }
+    }
+}
+
 fn status_lists(pod: &Value, path: &Path<'_>, errors: &mut Errors) {
     let status = pod.at("status");
     let at = path.child("conditions");
@@ -289,10 +322,22 @@ fn status_lists(pod: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 /// Checks an update of the ephemeral containers: they may only be added.
 pub(super) fn validate_ephemeral(new: &Value, old: &Value, errors: &mut Errors) {
+    if old.at("metadata").at("annotations").has(MIRROR_POD) {
+        // Upstream prints its empty path like this.
+        errors.forbidden(
+            &Path::new("[]"),
+            "static pods do not support ephemeral containers",
+        );
+        return;
+    }
+    changed_spec(new.at("spec"), old.at("spec"), errors);
     annotations::validate_change(new, old, errors);
-    ephemeral_containers(new.at("spec"), errors);
     let path = Path::new("spec.ephemeralContainers");
     let after = new.at("spec").list("ephemeralContainers");
+    let same_container = |a: &Value, b: &Value| {
+        let [a, b] = [a, b].map(|it| Value::Array(vec![it.clone()]));
+        same_field(("core.v1.PodSpec", "ephemeralContainers"), &a, &b)
+    };
     for container in old.at("spec").list("ephemeralContainers") {
         let name = container.text("name");
         match after.iter().find(|c| c.text("name") == name) {
@@ -302,7 +347,7 @@ pub(super) fn validate_ephemeral(new: &Value, old: &Value, errors: &mut Errors) 
                     format!("existing ephemeral containers {name:?} may not be removed\n"),
                 );
             }
-            Some(found) if !same(found, container) => {
+            Some(found) if !same_container(found, container) => {
                 errors.forbidden(
                     &path,
                     format!("existing ephemeral containers {name:?} may not be changed\n"),

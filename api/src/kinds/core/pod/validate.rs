@@ -12,6 +12,8 @@ mod security;
 mod system;
 mod volume;
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 pub(crate) use resources::quantity as validate_quantity;
@@ -19,6 +21,7 @@ pub(crate) use resources::resource_name as validate_resource_name;
 pub(crate) use resources::resources as validate_resources;
 pub(crate) use scheduling::taint_effect as validate_taint_effect;
 pub(crate) use scheduling::tolerations as validate_tolerations;
+pub(super) use security::devices_of_pod as validate_devices_of_pod;
 pub(super) use volume::of_pod as validate_volumes_of_pod;
 
 use crate::field::{Errors, Path};
@@ -89,10 +92,27 @@ pub fn validate_spec(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     system::system(spec, path, errors);
 }
 
-/// Checks the ephemeral containers of a pod, when only they change.
-pub(super) fn ephemeral_containers(spec: &Value, errors: &mut Errors) {
-    let volumes = volume::Volumes::of(spec.list("volumes"));
-    container::ephemeral(spec, &volumes, &Path::new("spec"), errors);
+/// Checks all of a pod's spec if any of it has changed. What is wrong with `old` too may stay: an earlier release has accepted it.
+pub(super) fn changed_spec(new: &Value, old: &Value, errors: &mut Errors) {
+    if new == old {
+        return;
+    }
+    let level = errors.level();
+    let errors_of = |spec| {
+        let mut found = Errors::at(level);
+        validate_spec(spec, &Path::new("spec"), &mut found);
+        found.finish()
+    };
+    let found = errors_of(new);
+    if found.is_empty() {
+        return;
+    }
+    let stored = BTreeSet::from_iter(errors_of(old).iter().map(ToString::to_string));
+    for error in found {
+        if !stored.contains(&error.to_string()) {
+            errors.push(error);
+        }
+    }
 }
 
 fn active_deadline(spec: &Value, path: &Path<'_>, errors: &mut Errors) {

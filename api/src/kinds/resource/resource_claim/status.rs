@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use corten_json::{Value, json};
 
 use crate::field::{Errors, Path};
-use crate::json::{Get, object_at, remove, same};
+use crate::json::{Get, object_at, remove};
 use crate::kinds::conditions::validate_conditions;
 use crate::kinds::resource::checks::{
     CONDITIONS_MAX, OPAQUE_BYTES_MAX, binding_conditions, bounded, configuration, label, pool_name,
@@ -17,6 +17,7 @@ use crate::kinds::resource::taints::validate_tolerations;
 use crate::kinds::selectors::validate_node_selector;
 use crate::kinds::storage::validate_driver_name;
 use crate::rules::devices::CONSUMERS_MAX;
+use crate::schema::same_field;
 use crate::validation::declarative::unique_by;
 
 const ID_KEYS: [&str; 4] = ["driver", "pool", "device", "shareID"];
@@ -73,7 +74,13 @@ pub(super) fn validate_status(new: &Value, old: &Value, errors: &mut Errors) {
     }
     let at = path.child("allocation");
     match (status.opt("allocation"), before.opt("allocation")) {
-        (Some(after), Some(before)) if !same(after, before) => {
+        (Some(after), Some(before))
+            if !same_field(
+                ("resource.v1.ResourceClaimStatus", "allocation"),
+                after,
+                before,
+            ) =>
+        {
             errors.invalid(&at, &Value::Null, "field cannot be modified once set")
         }
         (Some(allocation), None) => {

@@ -25,6 +25,8 @@ const NOT_EPHEMERAL: &[&str] = &[
     "startupProbe",
     "lifecycle",
     "resizePolicy",
+    "restartPolicy",
+    "restartPolicyRules",
 ];
 
 /// Checks all containers of a pod, and what they share: names and host ports.
@@ -113,7 +115,7 @@ fn init(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Error
 }
 
 /// Checks the ephemeral containers of a pod.
-pub(super) fn ephemeral(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Errors) {
+fn ephemeral(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Errors) {
     let containers = spec.list("ephemeralContainers");
     let at = path.child("ephemeralContainers");
     for (i, container) in containers.iter().enumerate() {
@@ -139,11 +141,25 @@ pub(super) fn ephemeral(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, er
             errors.forbidden(&at.child(key), "cannot be set for an Ephemeral Container");
         }
         let resources = container.at("resources");
-        if !resources.is_empty_at("limits") || !resources.is_empty_at("requests") {
+        if ["limits", "requests", "claims"]
+            .iter()
+            .any(|key| !resources.is_empty_at(key))
+        {
             errors.forbidden(
                 &at.child("resources"),
                 "cannot be set for an Ephemeral Container",
             );
+        }
+        let list = at.child("volumeMounts");
+        for (j, mount) in container.list("volumeMounts").iter().enumerate() {
+            for key in ["subPath", "subPathExpr"] {
+                if !mount.text(key).is_empty() {
+                    errors.forbidden(
+                        &list.index(j).child(key),
+                        "cannot be set for an Ephemeral Container",
+                    );
+                }
+            }
         }
     }
 }

@@ -57,6 +57,24 @@ pub(super) fn pod(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
+/// Block devices cannot be mapped into a user namespace. Templates are exempt, so that stored workloads stay updatable.
+pub(crate) fn devices_of_pod(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    if spec.at("hostUsers").as_bool() != Some(false) {
+        return;
+    }
+    for key in ["initContainers", "containers"] {
+        let list = path.child(key);
+        for (i, container) in spec.list(key).iter().enumerate() {
+            if !container.is_empty_at("volumeDevices") {
+                errors.forbidden(
+                    &list.index(i).child("volumeDevices"),
+                    "when `hostUsers` is false",
+                );
+            }
+        }
+    }
+}
+
 /// Checks the security context of one container.
 pub(super) fn container(context: &Value, spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     if context.is_null() {

@@ -1,0 +1,112 @@
+//! Whether two values of a built-in type mean the same, as the comparison of two decoded Go structs would say.
+//!
+//! Invariant: presence counts for pointers and for the keys of maps (`emptyDir: {}`, `label: ""`), and nowhere else. A comparison
+//! without the type cannot tell these from `resources: {}`, so it must not guard an immutable struct or map.
+
+use corten_json::{Map, Value};
+
+use super::{Shape, Type, by_name};
+use crate::json::{Get, same};
+
+/// A field of a type below `io.k8s.api`, such as `("core.v1.Pod", "spec")`.
+pub(crate) type FieldName<'a> = (&'static str, &'a str);
+
+/// Compares two values of a field. Null stands for an absent one.
+pub(crate) fn same_field((ty, name): FieldName<'_>, a: &Value, b: &Value) -> bool {
+    let ty = by_name(&format!("io.k8s.api.{ty}")).expect("the generated table has the type");
+    debug_assert!(ty.field(name).is_some(), "{} has no {name}", ty.name);
+    ty.same_field(name, a, b)
+}
+
+impl Type {
+    /// Compares two values of the field `name`. Null stands for an absent one.
+    pub(crate) fn same_field(&self, name: &str, a: &Value, b: &Value) -> bool {
+        match self.field(name) {
+            _ if a == b => true,
+            Some(field) if field.pointer && a.is_null() != b.is_null() => false,
+            Some(field) => field.shape.same(a, b),
+            None => same(a, b),
+        }
+    }
+
+    /// Compares two objects of this type, apart from the fields in `except`.
+    pub(crate) fn same(&self, a: &Value, b: &Value, except: &[&str]) -> bool {
+        let added = keys(b).filter(|key| a.get(*key).is_none());
+        let mut names = keys(a).chain(added).filter(|key| !except.contains(key));
+        names.all(|name| self.same_field(name, a.at(name), b.at(name)))
+    }
+}
+
+impl Shape {
+    fn same(&self, a: &Value, b: &Value) -> bool {
+        match self {
+            Shape::Object(id) => id.get().same(a, b, &[]),
+            Shape::List(item) => {
+                let [a, b] = [a, b].map(|it| it.as_array().map_or(&[][..], Vec::as_slice));
+                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a == b || item.same(a, b))
+            }
+            Shape::Map(item) => {
+                let has_same = |key| b.get(key).is_some_and(|it| item.same(a.at(key), it));
+                keys(a).count() == keys(b).count() && keys(a).all(has_same)
+            }
+            Shape::Bool | Shape::Int32 | Shape::Int64 | Shape::String | Shape::Bytes => {
+                a == b || (is_zero(a) && is_zero(b))
+            }
+            _ => same(a, b),
+        }
+    }
+}
+
+fn keys(object: &Value) -> impl Iterator<Item = &str> {
+    let entries = object.as_object().into_iter().flat_map(Map::iter);
+    entries.map(|(key, _)| key.as_str())
+}
+
+fn is_zero(value: &Value) -> bool {
+    value.is_null() || *value == false || *value == "" || value.as_i64() == Some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+
+    #[test]
+    fn presence_counts_only_for_pointers_and_map_keys() {
+        let container = |fields: Value| json!({"containers": [fields]});
+        for (a, b, expected) in [
+            (
+                container(json!({"resources": {}, "workingDir": "", "tty": false})),
+                container(json!({})),
+                true,
+            ),
+            (
+                json!({"tolerations": [], "nodeSelector": {}}),
+                json!({}),
+                true,
+            ),
+            (
+                json!({"volumes": [{"emptyDir": {}}]}),
+                json!({"volumes": [{}]}),
+                false,
+            ),
+            (json!({"nodeSelector": {"a": ""}}), json!({}), false),
+            (
+                json!({"nodeSelector": {"a": ""}}),
+                json!({"nodeSelector": {"b": ""}}),
+                false,
+            ),
+            (json!({"runtimeClassName": ""}), json!({}), false),
+            (json!({"hostUsers": false}), json!({}), false),
+        ] {
+            for (a, b) in [(&a, &b), (&b, &a)] {
+                assert_eq!(
+                    same_field(("core.v1.Pod", "spec"), a, b),
+                    expected,
+                    "{a} {b}"
+                );
+            }
+        }
+    }
+}
