@@ -329,7 +329,8 @@ fn page(message: &pb::ListRequest) -> WorkEstimate {
 
 impl Call {
     fn write(&mut self, field_manager: &str, dry_run: bool) {
-        field_manager.clone_into(&mut self.context.field_manager);
+        field_manager[..field_manager.floor_char_boundary(crate::registry::MANAGER_MAX)]
+            .clone_into(&mut self.context.field_manager);
         self.context.dry_run = dry_run;
     }
 

@@ -207,7 +207,9 @@ async fn forward(
         *response.headers_mut() = head.headers;
         return Ok(response);
     }
-    if !upgrade && !reply.status().is_success() {
+    if upgrade {
+        require_failure(reply.status())?;
+    } else if !reply.status().is_success() {
         return Err(refusal(reply).await);
     }
     let (mut head, body) = reply.into_parts();
@@ -218,6 +220,16 @@ async fn forward(
         head,
         body.map_err(Into::into).boxed_unsync(),
     ))
+}
+
+/// Checks the response to an upgrade that has not happened. A client would follow a redirect with its own credentials.
+fn require_failure(status: StatusCode) -> Result<(), Status> {
+    match status.as_u16() {
+        400.. => Ok(()),
+        code => Err(Status::internal(format!(
+            "invalid upgrade response: status code {code}"
+        ))),
+    }
 }
 
 /// Converts the agent's plain-text error into a Status.

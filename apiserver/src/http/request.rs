@@ -109,6 +109,11 @@ impl RequestInfo {
         )
     }
 
+    /// Whether the verb is the method's own. The path's prefix `watch`, or a selector for the name, makes it another one.
+    pub(crate) fn has_verb_of(&self, method: &Method) -> bool {
+        self.verb == verb_of(method)
+    }
+
     /// The path after the subresource: `a/b` for `pods/x/proxy/a/b`.
     pub fn rest(&self) -> String {
         self.parts.get(3..).unwrap_or_default().join("/")

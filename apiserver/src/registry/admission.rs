@@ -104,12 +104,14 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Runs the mutating plugins, which may also reject the object.
+    /// Runs the mutating plugins, which may also reject the object. They must be idempotent, as they run again after a
+    /// webhook or policy has changed the object.
     pub async fn admit(
         &self,
         registry: &Registry,
         review: &Review<'_>,
         object: &mut Value,
+        old: Option<&Value>,
     ) -> Result<(), Status> {
         // First, because everything else would complain about the consequences of a missing namespace.
         if review.operation == Operation::Create {
@@ -128,7 +130,10 @@ impl Admission {
             priority::admit_group(registry, review, object)?;
             meta::add_finalizer(object, FINALIZER_POD_GROUP);
         }
-        if review.is_resize() {
+        if let Some(old) = old.filter(|_| review.is("", "pods")) {
+            priority::carry_over(object, old);
+        }
+        if review.is_resize() && !limits::is_exempt(old) {
             limits::admit(registry, review, object);
         }
         // On updates too, so that a client that replaces the tolerations need not repeat the defaults.
@@ -165,7 +170,8 @@ impl Admission {
         node_restriction(review, object, old)?;
         certificates::validate(registry, review, object, old)?;
         pod_security::validate(registry, review, object, old)?;
-        limits::validate(registry, review, object)?;
+        limits::validate(registry, review, object, old)?;
+        priority::validate_class(registry, review, object, old)?;
         resize::validate(registry, review, object, old)?;
         storage::validate_expansion(registry, review, object, old)
     }

@@ -32,6 +32,10 @@ impl Registry {
         {
             meta::set_namespace(&mut object, target.namespace.clone());
         }
+        // Webhooks judge the object, and the path says which pod is bound or evicted.
+        if !target.subresource.is_empty() {
+            super::identity::check_namespace(target, &object)?;
+        }
         let attributes = Attributes::new(context, target, Operation::Create);
         if let Some(virtual_resource) = self.virtual_resource(target) {
             virtual_resource.default(&mut object);

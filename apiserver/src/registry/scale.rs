@@ -105,12 +105,21 @@ impl Registry {
             let applied =
                 managed::apply(ty, &live, &config, managers, &writer, context.force, &now)
                     .map_err(|conflicts| managed::conflicts_status(&conflicts))?;
-            let mut new = applied.object;
+            let (mut merged, path) = (applied.object, replicas_path(target));
             // A manager that stops applying `replicas` resets it to a Scale's default of 0.
-            if field_at(&new, replicas_path(target)).is_none() {
-                set_field_at(&mut new, replicas_path(target), 0.into());
+            let replicas = field_at(&merged, path).cloned().unwrap_or_else(|| 0.into());
+            set_field_at(&mut merged, path, replicas.clone());
+            let mut new = old.clone();
+            set_field_at(&mut new, path, replicas);
+            for precondition in ["uid", "resourceVersion"] {
+                if let Some(given) = config["metadata"].get(precondition) {
+                    new["metadata"][precondition] = given.clone();
+                }
             }
-            managed_fields::set(&mut new, applied.managers.to_json());
+            // The merge replaces an atomic parent of the replicas, which this writer must neither change nor come to own.
+            if merged["spec"] == new["spec"] {
+                managed_fields::set(&mut new, applied.managers.to_json());
+            }
             Ok(new)
         };
         let reply = self

@@ -114,7 +114,7 @@ impl Write<'_> {
 
         // Mutating admission precedes the strategy, which resets the fields that this path may not write.
         admission
-            .admit(registry, &self.review(), &mut object)
+            .admit(registry, &self.review(), &mut object, old)
             .await?;
         let owners = managers.as_ref().or(given.as_ref());
         if let Some(mutated) = registry

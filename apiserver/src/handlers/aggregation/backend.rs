@@ -111,6 +111,10 @@ impl Backend {
         caller: &Caller,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
+        // The path's prefix `watch` gives that verb to any method.
+        if caller.info.verb == "watch" && request.method() != http::Method::GET {
+            return Err(Status::method_not_supported());
+        }
         let client = self
             .client
             .as_ref()

@@ -16,11 +16,10 @@ use rand::Rng;
 use crate::access::user::Caller;
 use crate::http::request::{parse_flag, query_pairs};
 use crate::registry::{
-    Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, RevisionMatch, WatchOptions,
+    Context, DeleteOptions, FieldValidation, ListOptions, MANAGER_MAX, PatchKind, RevisionMatch,
+    WatchOptions,
 };
 
-/// Maximum length of a field manager's name.
-const MANAGER_MAX: usize = 128;
 /// Watches without a timeout end after this long, or up to twice that, so that clients spread over the servers.
 const WATCH_MIN: Duration = Duration::from_secs(1800);
 

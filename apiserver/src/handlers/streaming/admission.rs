@@ -23,10 +23,15 @@ pub(crate) async fn admit(
     request: &mut Request<Body>,
 ) -> Result<(), Status> {
     let info = &caller.info;
-    let target = Target {
-        subresource: info.subresource.clone(),
-        ..Target::of("", &info.resource, &info.namespace, &info.name)?
-    };
+    let (namespace, name) = (&info.namespace, &info.name);
+    let target = Target::resolve(
+        "",
+        &info.api_version,
+        &info.resource,
+        namespace,
+        name,
+        &info.subresource,
+    )?;
     let subresource = target.sub().ok_or_else(Status::no_such_path)?;
     let options = options(subresource.kind, info, request.uri())?;
     let context = Context::new(Arc::clone(&caller.user));

@@ -43,6 +43,10 @@ impl Streaming {
         request: Request<Body>,
     ) -> Result<Response<Body>, Status> {
         let info = &caller.info;
+        // The backend sees the method, so that is what must have been authorized.
+        if !info.has_verb_of(request.method()) {
+            return Err(Status::no_such_path());
+        }
         let raw = request.uri().path();
         let path_suffix = path_suffix(raw, info);
         if path_suffix.is_empty() && matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -227,6 +231,9 @@ async fn pass_on(
         spawn("stream", TaskKind::Connection, pipe(client_side, far_side));
         let (head, _) = reply.into_parts();
         return Ok(Response::from_parts(head, empty()));
+    }
+    if upgrade {
+        super::require_failure(reply.status())?;
     }
     back(reply, prefix, &connection.host).await
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: defaults are applied before limits are checked and quota is charged.
 
+use corten_api::json::Get;
 use corten_api::rules::limit_range;
 use corten_api::status::Status;
 use corten_json::Value;
@@ -17,6 +18,11 @@ fn ranges(registry: &Registry, review: &Review<'_>) -> Vec<Value> {
         .collect()
 }
 
+/// A terminating object is exempt, or one that violates a later LimitRange could never lose its finalizers.
+pub(super) fn is_exempt(old: Option<&Value>) -> bool {
+    old.is_some_and(|old| old.at("metadata").has("deletionTimestamp"))
+}
+
 /// Applies default requests and limits to a new or resized pod.
 pub(super) fn admit(registry: &Registry, review: &Review<'_>, pod: &mut Value) {
     for range in ranges(registry, review) {
@@ -29,6 +35,7 @@ pub(super) fn validate(
     registry: &Registry,
     review: &Review<'_>,
     new: Option<&Value>,
+    old: Option<&Value>,
 ) -> Result<(), Status> {
     let (Some(new), resource) = (new, review.target.descriptor.resource()) else {
         return Ok(());
@@ -38,7 +45,7 @@ pub(super) fn validate(
         Operation::Update => review.is_resize() || review.is("", "persistentvolumeclaims"),
         Operation::Delete | Operation::Connect => false,
     };
-    if !looked_at {
+    if !looked_at || is_exempt(old) {
         return Ok(());
     }
     for range in ranges(registry, review) {
@@ -56,6 +63,7 @@ pub(super) fn validate(
 mod tests {
     use corten_json::json;
 
+    use super::{Operation, Review, validate};
     use crate::registry::{Context, Target};
     use crate::testing::{TestApi, pod};
 
@@ -99,5 +107,29 @@ mod tests {
             refused.message,
             "pods \"silent\" is forbidden: maximum cpu usage per Container is 1, but limit is 3"
         );
+    }
+
+    #[tokio::test]
+    async fn a_terminating_claim_is_exempt_from_limit_ranges() {
+        let api = TestApi::start().await;
+        let range = json!({
+            "apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "r"},
+            "spec": {"limits": [{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]},
+        });
+        api.create("", "limitranges", "default", range).await;
+        api.registry.caches().wait_fresh().await.unwrap();
+        let (context, target) = (
+            Context::internal(),
+            Target::of("", "persistentvolumeclaims", "default", "c").unwrap(),
+        );
+        let review = Review {
+            context: &context,
+            target: &target,
+            operation: Operation::Update,
+        };
+        let mut claim = json!({"metadata": {"name": "c"}, "spec": {"resources": {"requests": {"storage": "2Gi"}}}});
+        assert!(validate(&api.registry, &review, Some(&claim), Some(&claim)).is_err());
+        claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        validate(&api.registry, &review, Some(&claim), Some(&claim)).unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! Resolves the PriorityClass of new pods and PodGroups.
+//! Resolves the PriorityClass of new pods and PodGroups, and allows only one default class.
 //!
 //! Invariant: an admitted object has a numeric priority; an unknown class is rejected.
 
@@ -34,6 +34,40 @@ pub(super) fn admit_pod(
     Ok(())
 }
 
+/// Keeps what admission set at creation, so that a client can replace a pod with its original manifest.
+pub(super) fn carry_over(pod: &mut Value, old: &Value) {
+    for key in ["priority", "preemptionPolicy"] {
+        if let Some(value) = old.at("spec").opt(key)
+            && pod.at("spec").is_object()
+            && !pod.at("spec").has(key)
+        {
+            pod["spec"][key] = value.clone();
+        }
+    }
+}
+
+/// Refuses a second default class. One that is a default already may stay so, because release 0.1 has stored several.
+pub(super) fn validate_class(
+    registry: &Registry,
+    review: &Review<'_>,
+    new: Option<&Value>,
+    old: Option<&Value>,
+) -> Result<(), Status> {
+    let is_default = |class: Option<&Value>| class.is_some_and(|it| it.flag("globalDefault"));
+    if !review.is("scheduling.k8s.io", "priorityclasses") || !is_default(new) || is_default(old) {
+        return Ok(());
+    }
+    let class = default_class(registry);
+    match class.at("metadata").opt_text("name") {
+        Some(name) if old.is_none() || name != review.target.name => {
+            Err(review.target.forbidden(&format!(
+                "PriorityClass {name} is already marked as default. Only one default can exist"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn admit_group(
     registry: &Registry,
     review: &Review<'_>,
@@ -60,16 +94,7 @@ fn resolve(
         .builtin("scheduling.k8s.io", "priorityclasses");
     let classes = cache.snapshot();
     let class = match object.at("spec").text("priorityClassName") {
-        "" => {
-            // Should there be several defaults, the lowest does the least harm.
-            let defaults = classes
-                .iter()
-                .map(|item| item.value())
-                .filter(|class| class.flag("globalDefault"));
-            defaults
-                .min_by_key(|class| class.int("value").unwrap_or(0))
-                .unwrap_or_default()
-        }
+        "" => default_class(registry),
         named => classes
             .get("", named)
             .map(|item| item.value())
@@ -92,4 +117,67 @@ fn resolve(
     }
     object["spec"]["priority"] = priority.into();
     Ok(class)
+}
+
+/// Null if there is none. Should there be several defaults, the lowest does the least harm.
+fn default_class(registry: &Registry) -> Value {
+    let cache = registry
+        .caches()
+        .builtin("scheduling.k8s.io", "priorityclasses");
+    let classes = cache.snapshot();
+    classes
+        .iter()
+        .map(|item| item.value())
+        .filter(|class| class.flag("globalDefault"))
+        .min_by_key(|class| class.int("value").unwrap_or(0))
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use crate::registry::{Context, Target};
+    use crate::testing::{TestApi, pod};
+
+    #[tokio::test]
+    async fn an_update_that_omits_the_priority_keeps_it() {
+        let api = TestApi::start().await;
+        let mut made = api.create("", "pods", "default", pod("p")).await;
+        let before = made["spec"].clone();
+        for key in ["priority", "preemptionPolicy"] {
+            made["spec"].as_object_mut().unwrap().remove(key);
+        }
+        let target = Target::of("", "pods", "default", "p").unwrap();
+        api.registry
+            .update(&Context::internal(), &target, made)
+            .await
+            .unwrap();
+        assert_eq!(api.get("", "pods", "default", "p").await["spec"], before);
+    }
+
+    #[tokio::test]
+    async fn only_one_class_is_the_default() {
+        let api = TestApi::start().await;
+        let class = |name: &str| {
+            json!({
+                "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name},
+                "value": 1, "globalDefault": true,
+            })
+        };
+        api.create("scheduling.k8s.io", "priorityclasses", "", class("a"))
+            .await;
+        api.registry.caches().wait_fresh().await.unwrap();
+        let target = Target::of("scheduling.k8s.io", "priorityclasses", "", "").unwrap();
+        let refused = api
+            .registry
+            .create(&Context::internal(), &target, class("b"))
+            .await
+            .unwrap_err();
+        assert!(
+            refused
+                .message
+                .contains("PriorityClass a is already marked as default")
+        );
+    }
 }

@@ -33,12 +33,7 @@ pub(super) async fn admit(
     review: &Review<'_>,
     pod: &mut Value,
 ) -> Result<(), Status> {
-    if pod
-        .at("metadata")
-        .at("annotations")
-        .get(MIRROR_POD)
-        .is_some()
-    {
+    if is_mirror(pod) {
         return Ok(());
     }
     if !pod.at("spec").is_object() {
@@ -88,6 +83,13 @@ pub(super) async fn validate(
         Operation::Create => review.is("", "pods"),
         _ => review.target.subresource == "ephemeralcontainers",
     };
+    if applies && is_mirror(pod) {
+        return refusal_of_mirror(pod.at("spec")).map_or(Ok(()), |what| {
+            Err(review
+                .target
+                .forbidden(&format!("a mirror pod may not {what}")))
+        });
+    }
     let Some(name) = pod
         .at("spec")
         .opt_text("serviceAccountName")
@@ -122,6 +124,33 @@ pub(super) async fn validate(
         }
     }
     Ok(())
+}
+
+fn is_mirror(pod: &Value) -> bool {
+    pod.at("metadata")
+        .at("annotations")
+        .get(MIRROR_POD)
+        .is_some()
+}
+
+/// A mirror pod has no account, so nothing would limit its credentials.
+fn refusal_of_mirror(spec: &Value) -> Option<&'static str> {
+    let mut sources = spec
+        .list("volumes")
+        .iter()
+        .flat_map(|it| it.at("projected").list("sources"));
+    if !spec.text("serviceAccountName").is_empty() {
+        Some("reference service accounts")
+    } else if references_of(spec)
+        .into_iter()
+        .any(|(referent, _)| referent == Referent::Secret)
+    {
+        Some("reference secrets")
+    } else if sources.any(|it| it.has("serviceAccountToken")) {
+        Some("use ServiceAccountToken volume projections")
+    } else {
+        None
+    }
 }
 
 async fn account(registry: &Registry, review: &Review<'_>, name: &str) -> Result<Value, Status> {
@@ -225,4 +254,35 @@ fn suffix() -> String {
     let mut random = rand::rng();
     let letter = |_| char::from(ALPHABET[random.random_range(0..ALPHABET.len())]);
     (0..5).map(letter).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_pod_has_no_account_secret_or_token() {
+        let token = json!({"sources": [{"serviceAccountToken": {"path": "t"}}]});
+        for (spec, expected) in [
+            (json!({"volumes": [{"name": "v", "emptyDir": {}}]}), None),
+            (
+                json!({"serviceAccountName": "a"}),
+                Some("reference service accounts"),
+            ),
+            (
+                json!({"imagePullSecrets": [{"name": "s"}]}),
+                Some("reference secrets"),
+            ),
+            (
+                json!({"volumes": [{"name": "v", "secret": {"secretName": "s"}}]}),
+                Some("reference secrets"),
+            ),
+            (
+                json!({"volumes": [{"name": "v", "projected": token}]}),
+                Some("use ServiceAccountToken volume projections"),
+            ),
+        ] {
+            assert_eq!(refusal_of_mirror(&spec), expected, "{spec}");
+        }
+    }
 }

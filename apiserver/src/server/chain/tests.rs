@@ -152,6 +152,17 @@ async fn administrators_can_read_non_resource_paths() {
 }
 
 #[tokio::test]
+async fn the_verb_watch_does_not_reach_a_proxy() {
+    let mut client = Client::new(User::apiserver()).await;
+    for (prefix, is_looked_up) in [("", true), ("/watch", false)] {
+        let path = format!("/api/v1{prefix}/namespaces/a/services/gone/proxy/x");
+        let (code, _, body) = client.send(Request::post(path)).await;
+        let body = String::from_utf8_lossy(&body);
+        assert_eq!((code, body.contains("gone")), (404, is_looked_up), "{body}");
+    }
+}
+
+#[tokio::test]
 async fn impersonation_changes_the_caller() {
     let mut root = Client::new(User::apiserver()).await;
     let as_jane = |path: &str| Request::get(path).header("Impersonate-User", "jane");

@@ -117,7 +117,7 @@ async fn send_bookmarks(caches: &Caches) -> Infallible {
         let spacing = BOOKMARK_SPACING.min(PASS_MAX / count(caches.budget.watchers()).max(1));
         let mut pause = Duration::ZERO;
         for cache in caches.all() {
-            cache.expire();
+            cache.expire(Instant::now());
             let mut left = usize::MAX;
             while left > 0 {
                 pause += spacing * count(cache.progress(caches.observed(), &mut left));

@@ -22,12 +22,14 @@ use super::selection::{Scope, scopes_of};
 use super::{Error, Event, Item, Selection, Snapshot};
 use crate::storage::Revision;
 
-/// Events retained regardless of age.
-const EVENTS_MIN: usize = 1024;
 /// Maximum number of retained events.
 const EVENTS_MAX: usize = 100_000;
-/// A watch that reconnects within this time can resume, as upstream.
-const RETENTION: Duration = Duration::from_secs(75);
+/// Events older than each duration are retained only among that many newest ones. A watch that reconnects within 75 s can resume, and
+/// 100 events stay at any age, both as upstream. Without the last step, quiet resources would take hours to reach their size.
+const RETENTION: [(Duration, usize); 2] = [
+    (Duration::from_secs(75), 1024),
+    (Duration::from_secs(600), 100),
+];
 /// Minimum number of watchers in a scope before closed ones are pruned.
 const PRUNE_MIN: usize = 64;
 /// One step of sending bookmarks ends with the scope in which it reaches this many watchers.
@@ -379,11 +381,14 @@ impl ResourceCache {
     }
 
     /// Frees what is otherwise freed by the next change.
-    pub(super) fn expire(&self) {
-        self.hub.lock().release_delivered();
+    pub(super) fn expire(&self, now: Instant) {
+        let mut hub = self.hub.lock();
+        hub.release_delivered();
+        while hub.exceeds_retention(now) && hub.forget_oldest() {}
+        drop(hub);
         let churn = self.churn.load(Ordering::Relaxed);
         let mut history = self.history.lock();
-        history.expire(Instant::now());
+        history.expire(now);
         history.shrink(churn, self.budget.limits.pages);
     }
 }
@@ -420,11 +425,12 @@ impl Hub {
     /// Whether the ring holds more events, or older ones, than it has to.
     fn exceeds_retention(&self, now: Instant) -> bool {
         let count = self.ring.len();
-        let stale = self
+        let age = self
             .ring
             .front()
-            .is_some_and(|first| now.duration_since(first.seen) > RETENTION);
-        count > EVENTS_MAX || (count > EVENTS_MIN && stale)
+            .map(|first| now.duration_since(first.seen));
+        let exceeds = |&(limit, newest): &(Duration, usize)| age > Some(limit) && count > newest;
+        count > EVENTS_MAX || RETENTION.iter().any(exceeds)
     }
 
     /// Drops the oldest event; false if the ring is empty.

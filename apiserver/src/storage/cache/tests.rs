@@ -83,6 +83,19 @@ fn the_oldest_history_is_dropped_first() {
 }
 
 #[test]
+fn a_quiet_resource_keeps_few_old_events() {
+    let budget = Arc::new(Budget::new(Limits::default()));
+    let cache = cache("configmaps", &budget);
+    for revision in 1..=1100 {
+        write(&cache, "a", 1, revision);
+    }
+    for (seconds, kept) in [(0, 1100), (76, 1024), (601, 100), (86_400, 100)] {
+        cache.expire(Instant::now() + std::time::Duration::from_secs(seconds));
+        assert_eq!(cache.events(), kept, "after {seconds} s");
+    }
+}
+
+#[test]
 fn encodings_count_as_history() {
     let budget = Arc::new(Budget::new(limits()));
     let cache = cache("configmaps", &budget);

@@ -99,6 +99,30 @@ async fn status_and_scale_each_write_only_their_part() {
 }
 
 #[tokio::test]
+async fn an_applied_scale_leaves_the_rest_of_an_atomic_spec() {
+    let api = Api::start(|_| {}).await;
+    let mut kind = definition("widgets", "Widget");
+    let schema = &mut kind["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    schema["properties"]["spec"]["x-kubernetes-map-type"] = json!("atomic");
+    call(&api, "POST", DEFINITIONS, kind, 201).await;
+    call(
+        &api,
+        "POST",
+        WIDGETS,
+        widget("a", json!({"color": "red"})),
+        201,
+    )
+    .await;
+    let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"}, "spec": {"replicas": 3}});
+    let path = format!("{WIDGET}/scale?fieldManager=m&force=true");
+    call(&api, "apply", &path, scale, 200).await;
+    assert_eq!(
+        get(&api, WIDGET).await["spec"],
+        json!({"color": "red", "size": 3})
+    );
+}
+
+#[tokio::test]
 async fn columns_and_selectors_read_the_declared_fields() {
     let api = with_widget().await;
     call(&api, "POST", WIDGETS, widget("b", json!({})), 201).await;

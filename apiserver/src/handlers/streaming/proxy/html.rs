@@ -36,10 +36,6 @@ pub(super) fn rewrite(page: &[u8], prefix: &str, host: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(page.len() + page.len() / 8);
     let mut rest = page;
     while let Some(at) = rest.iter().position(|byte| *byte == b'<') {
-        // The client chooses the prefix, and the pod the number of links.
-        if out.len() > 2 * super::PAGE_BYTES_MAX {
-            return page.to_vec();
-        }
         out.extend_from_slice(&rest[..at]);
         rest = &rest[at..];
         let end = if rest.starts_with(b"<!--") {
@@ -53,8 +49,8 @@ pub(super) fn rewrite(page: &[u8], prefix: &str, host: &str) -> Vec<u8> {
         let (tag, behind) = rest.split_at(end);
         if tag.starts_with(b"<!--") {
             out.extend_from_slice(tag);
-        } else {
-            rewrite_tag(tag, prefix, host, &mut out);
+        } else if !rewrite_tag(tag, prefix, host, &mut out) {
+            return page.to_vec();
         }
         rest = behind;
         if tag.len() >= 7 && tag[..7].eq_ignore_ascii_case(b"<script") {
@@ -85,10 +81,14 @@ fn end_of_tag(tag: &[u8]) -> Option<usize> {
     None
 }
 
-fn rewrite_tag(tag: &[u8], prefix: &str, host: &str, out: &mut Vec<u8>) {
+/// Returns false if the page grows too much: the client chooses the prefix, and the pod the number of links.
+fn rewrite_tag(tag: &[u8], prefix: &str, host: &str, out: &mut Vec<u8>) -> bool {
     let mut rest = tag;
     // Iterate over the `name="value"` pairs.
     while let Some(at) = rest.iter().position(|byte| *byte == b'=') {
+        if out.len() > 2 * super::PAGE_BYTES_MAX {
+            return false;
+        }
         let name_from = rest[..at]
             .iter()
             .rposition(|byte| byte.is_ascii_whitespace())
@@ -113,6 +113,7 @@ fn rewrite_tag(tag: &[u8], prefix: &str, host: &str, out: &mut Vec<u8>) {
         rest = &rest[end + 2..];
     }
     out.extend_from_slice(rest);
+    true
 }
 
 #[cfg(test)]

@@ -72,6 +72,12 @@ async fn answer(
         *response.status_mut() = http::StatusCode::BAD_REQUEST;
         return Ok(response);
     }
+    if request.uri().to_string().contains("command=moved") {
+        let moved = Response::builder()
+            .status(302)
+            .header("location", "/version");
+        return Ok(moved.body(Full::default()).expect("a response"));
+    }
     if !request.headers().contains_key(UPGRADE) {
         return Ok(Response::new(Full::from(format!(
             "{client} asks {}",
@@ -196,6 +202,21 @@ async fn an_agent_with_the_certificate_of_another_node_gets_no_request() {
     .await;
     assert!(
         code >= 500 && text.contains("that of the node n2"),
+        "{code} {text}"
+    );
+}
+
+#[tokio::test]
+async fn an_agent_cannot_redirect_an_upgrade() {
+    let (dir, shutdown) = (tempfile::tempdir().expect("a directory"), Shutdown::new());
+    let mut sender = start(dir.path(), "n1", &shutdown).await;
+    let exec = Request::get("/api/v1/namespaces/ns/pods/p/exec?command=moved&stdout=1");
+    let exec = exec
+        .header(UPGRADE, "websocket")
+        .header(CONNECTION, "Upgrade");
+    let (code, text) = get(&mut sender, exec).await;
+    assert!(
+        code == 500 && text.contains("status code 302"),
         "{code} {text}"
     );
 }

@@ -26,7 +26,7 @@ pub(super) async fn run(
     candidates: &Candidates<'_>,
     original: &Value,
 ) -> Result<Option<Value>, Status> {
-    let (registry, review) = (request.registry, request.review);
+    let (registry, review, old) = (request.registry, request.review, request.attributes.old);
     let is_object = review.target.subresource.is_empty() && !review.is("", "bindings");
     if is_object && review.operation == Operation::Create {
         // Upstream assigns these later, and webhooks tell a new object by their absence.
@@ -46,7 +46,7 @@ pub(super) async fn run(
         let mut object = Value::clone(&rounds.request.object);
         registry
             .admission
-            .admit(registry, &review, &mut object)
+            .admit(registry, &review, &mut object, old)
             .await?;
         rounds.request.replace(object);
     }

@@ -21,7 +21,7 @@ use crate::registry::{Registry, Target, scale};
 pub(super) struct Request<'a> {
     pub(super) registry: &'a Registry,
     pub(super) review: Review<'a>,
-    attributes: Attributes<'a>,
+    pub(super) attributes: Attributes<'a>,
     versions: &'a [Descriptor],
     /// In the request's version; null for a delete.
     pub(super) object: Cow<'a, Value>,

@@ -91,12 +91,12 @@ fn found(checks: &[(&'static str, Check)], pod: &Pod) -> BTreeMap<&'static str, 
 }
 
 fn app_armor(pod: &Pod) -> Option<Violation> {
-    let by = pod.setters(|it| {
+    let by = forbidden_profiles(pod, |it| {
         it.app_armor_profile
             .as_ref()
-            .is_some_and(|it| it.type_ == "Unconfined")
+            .map(|profile| profile.type_.as_str())
     });
-    let by = by.map(|by| format!("{by} must not set AppArmor profile type to \"Unconfined\""));
+    let by = by.map(|(by, kinds)| format!("{by} must not set AppArmor profile type to {kinds}"));
     let mut details = Vec::from_iter(by);
     for (key, value) in &pod.annotations {
         let allowed =
@@ -237,9 +237,23 @@ fn selinux(pod: &Pod) -> Option<Violation> {
 }
 
 fn seccomp(pod: &Pod) -> Option<Violation> {
-    let by = pod.setters(|it| seccomp_type(it) == Some("Unconfined"))?;
-    let detail = format!("{by} must not set securityContext.seccompProfile.type to \"Unconfined\"");
+    let (by, kinds) = forbidden_profiles(pod, seccomp_type)?;
+    let detail = format!("{by} must not set securityContext.seccompProfile.type to {kinds}");
     Some(Violation::new("seccompProfile", detail))
+}
+
+/// Who sets a profile type that is not known to confine, and those types.
+fn forbidden_profiles(
+    pod: &Pod,
+    type_of: fn(&SecurityContext) -> Option<&str>,
+) -> Option<(String, String)> {
+    let is_forbidden = |kind: &str| !matches!(kind, "RuntimeDefault" | "Localhost");
+    let by = pod.setters(|it| type_of(it).is_some_and(is_forbidden))?;
+    let kinds = pod
+        .contexts()
+        .filter_map(type_of)
+        .filter(|kind| is_forbidden(kind));
+    Some((by, quoted(&distinct(kinds))))
 }
 
 fn sysctls(pod: &Pod, api_level: ApiLevel) -> Option<Violation> {

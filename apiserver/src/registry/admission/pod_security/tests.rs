@@ -219,3 +219,16 @@ async fn pod_security_labels_are_enforced() {
     let refused = api.registry.create(&context, &target, nonsense).await;
     assert_eq!(refused.unwrap_err().code(), 422);
 }
+
+#[test]
+fn baseline_allows_only_the_listed_profile_types() {
+    for field in ["seccompProfile", "appArmorProfile"] {
+        let pointer = format!("/spec/securityContext/{field}");
+        assert_eq!(
+            says(Level::Baseline, &pointer, json!({"type": "Localhost"})),
+            ""
+        );
+        let found = says(Level::Baseline, &pointer, json!({"type": "Other"}));
+        assert!(found.ends_with("type to \"Other\")"), "{found}");
+    }
+}
