@@ -28,7 +28,7 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use parking_lot::Mutex;
 
-use crate::pods::{self, BY_CONTROLLER};
+use crate::ownership::controlled_by;
 use crate::starter::Starter;
 use window::ScheduleWindow;
 
@@ -41,7 +41,7 @@ const BY_NAME_PREFIX: &str = "name-prefix";
 pub struct CronJobs {
     /// All CronJobs.
     pub cron_jobs: Cache<CronJob>,
-    /// All Jobs, indexed by [`BY_CONTROLLER`].
+    /// All Jobs.
     pub jobs: Cache<Job>,
     /// When the schedule last changed, by uid. Earlier times of the new schedule do not count as missed.
     pub rescheduled: Mutex<HashMap<String, Timestamp>>,
@@ -50,7 +50,7 @@ pub struct CronJobs {
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = CronJobs {
         cron_jobs: caches.of(),
-        jobs: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        jobs: caches.of(),
         rescheduled: Mutex::default(),
     };
     let runner = starter
@@ -142,7 +142,7 @@ impl Controller for CronJobs {
             owner.is_none_or(|owner| owner.uid != uid)
         });
         View {
-            jobs: self.jobs.by_index(BY_CONTROLLER, uid),
+            jobs: controlled_by(&self.jobs, &cron_job.metadata),
             taken: others.filter_map(|job| job.metadata.name.clone()).collect(),
             rescheduled: self.rescheduled.lock().get(uid).copied(),
             cron_job: Some(cron_job),

@@ -41,18 +41,18 @@ use self::placement::{Placement, Verdict};
 use crate::history::{self, History, Revisions, Versioned};
 use crate::node::taints;
 use crate::ownership;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods;
 use crate::starter::{Starter, WORKLOAD_PERIOD};
 
 /// The controller and the caches that it reads.
 pub struct DaemonSets {
     /// All DaemonSets.
     pub sets: Cache<DaemonSet>,
-    /// All pods, indexed by [`BY_CONTROLLER`].
+    /// All pods.
     pub pods: Cache<Pod>,
     /// All nodes.
     pub nodes: Cache<Node>,
-    /// All ControllerRevisions, indexed by [`BY_CONTROLLER`].
+    /// All ControllerRevisions.
     pub revisions: Cache<ControllerRevision>,
     /// Back-off for replacing failed pods.
     pub failures: FailedPods,
@@ -63,9 +63,9 @@ pub struct DaemonSets {
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = DaemonSets {
         sets: caches.of(),
-        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        pods: caches.of(),
         nodes: caches.of(),
-        revisions: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        revisions: caches.of(),
         failures: FailedPods::default(),
         coverage: Coverage::default(),
     };

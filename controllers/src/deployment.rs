@@ -29,7 +29,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::ownership;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods;
 use crate::starter::{Starter, WORKLOAD_PERIOD};
 use sets::Sets;
 
@@ -37,17 +37,17 @@ use sets::Sets;
 pub struct Deployments {
     /// All Deployments.
     pub deployments: Cache<Deployment>,
-    /// All ReplicaSets, indexed by [`BY_CONTROLLER`].
+    /// All ReplicaSets.
     pub replica_sets: Cache<ReplicaSet>,
-    /// All pods, indexed by [`BY_CONTROLLER`].
+    /// All pods.
     pub pods: Cache<Pod>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Deployments {
         deployments: caches.of(),
-        replica_sets: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
-        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        replica_sets: caches.of(),
+        pods: caches.of(),
     };
     let runner = starter
         .runner(controller)
@@ -121,21 +121,19 @@ impl Controller for Deployments {
         let Some(deployment) = self.deployments.get_named(key) else {
             return View::default();
         };
-        let uid = deployment.metadata.uid();
-        let owned = self.replica_sets.by_index(BY_CONTROLLER, uid);
+        let owned = ownership::controlled_by(&self.replica_sets, &deployment.metadata);
         let orphans = ownership::free(&self.replica_sets, &key.namespace, |set| {
             matches(&deployment, set)
         });
-        let has_pods = |uid: &String| {
-            self.pods
-                .by_index(BY_CONTROLLER, uid)
+        let has_pods = |set: &ReplicaSet| {
+            ownership::controlled_by(&self.pods, &set.metadata)
                 .iter()
                 .any(|pod| !rules::pod::is_terminal(pod))
         };
         let with_pods = owned
             .iter()
+            .filter(|set| has_pods(set))
             .filter_map(|set| set.metadata.uid.clone())
-            .filter(has_pods)
             .collect();
         View {
             deployment: Some(deployment),

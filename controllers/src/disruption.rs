@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::autoscaler::targets::Reader;
-use crate::pods::{BY_CONTROLLER, controller_uid};
+use crate::ownership::controlled_by;
 use crate::selection::{may_select, selected};
 use crate::starter::{SUMMARY_PERIOD, Starter};
 pub use expected::Scale;
@@ -158,20 +158,11 @@ impl Budgets {
             return Vec::new();
         }
         // A Deployment controls its pods through ReplicaSets.
-        let sets = self
-            .caches
-            .replica_sets
-            .indexed(BY_CONTROLLER, controller_uid);
-        let sets = sets.by_index(BY_CONTROLLER, meta.uid());
-        let owners = sets
-            .iter()
-            .map(|set| set.metadata.uid())
-            .chain([meta.uid()]);
-        let pods = self.caches.pods.indexed(BY_CONTROLLER, controller_uid);
+        let sets = controlled_by(&self.caches.replica_sets, meta);
+        let owners = sets.iter().map(|set| &set.metadata).chain([meta]);
         let mut pods: Vec<_> = owners
-            .flat_map(|uid| pods.by_index(BY_CONTROLLER, uid))
+            .flat_map(|owner| controlled_by(&self.caches.pods, owner))
             .collect();
-        pods.retain(|pod| pod.metadata.namespace == meta.namespace);
         pods.dedup_by(|a, b| a.metadata.labels == b.metadata.labels);
         self.caches.covering(pods.iter())
     }

@@ -25,7 +25,7 @@ use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use serde_json::json;
 
 use crate::ownership;
-use crate::pods::{BY_CONTROLLER, short_name};
+use crate::pods::short_name;
 use crate::selection::Selecting;
 
 /// Letters of the hash in a revision's name.
@@ -71,7 +71,7 @@ impl Revisions {
         let meta = owner.metadata();
         let namespace = meta.namespace();
         Self {
-            owned: cache.by_index(BY_CONTROLLER, meta.uid()),
+            owned: ownership::controlled_by(cache, meta),
             orphans: ownership::free(cache, namespace, |revision| fits(owner, revision)),
         }
     }

@@ -45,7 +45,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 pub use self::backoff::Failures;
 pub(crate) use self::conditions::finished;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::ownership::controlled_by;
+use crate::pods;
 use crate::selection::may_select;
 use crate::starter::Starter;
 
@@ -64,7 +65,7 @@ pub const RETRY: RetryPolicy = RetryPolicy {
 pub struct Jobs {
     /// All Jobs.
     pub jobs: Cache<Job>,
-    /// All pods, indexed by [`BY_CONTROLLER`].
+    /// All pods.
     pub pods: Cache<Pod>,
     /// When pods of Jobs failed, for the back-off.
     pub failures: Failures,
@@ -73,7 +74,7 @@ pub struct Jobs {
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Jobs {
         jobs: caches.of(),
-        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        pods: caches.of(),
         failures: Failures::default(),
     };
     let runner = starter
@@ -108,9 +109,8 @@ impl Jobs {
         let job = change.object();
         let mut keys = vec![Key::Job(ObjectName::of(&**job))];
         if change.is_removed() || finished(job).is_some() {
-            let uid = job.metadata.uid();
-            self.failures.forget(uid);
-            let left = self.pods.by_index(BY_CONTROLLER, uid);
+            self.failures.forget(job.metadata.uid());
+            let left = controlled_by(&self.pods, &job.metadata);
             keys.extend(
                 left.iter()
                     .filter(|pod| has_finalizer(pod))

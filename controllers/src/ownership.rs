@@ -8,9 +8,38 @@ use corten_client::ObjectName;
 use corten_client::cache::{Cache, Change};
 use corten_client::object::{Object, controller_of, controller_reference};
 use corten_client::runner::{Action, Plan};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::pods::{adopt_patch, release_patch};
 use crate::selection::{Selecting, may_select};
+
+/// The objects whose controller is `owner`, in order of name.
+pub(crate) fn controlled_by<T: Object>(cache: &Cache<T>, owner: &ObjectMeta) -> Vec<Arc<T>> {
+    by_controller(cache, owner.namespace(), owner.uid())
+}
+
+/// The objects that have the same controller as `object`, itself included; none if it has no controller.
+pub(crate) fn siblings<T: Object>(cache: &Cache<T>, object: &ObjectMeta) -> Vec<Arc<T>> {
+    controller_of(object)
+        .map(|owner| by_controller(cache, object.namespace(), &owner.uid))
+        .unwrap_or_default()
+}
+
+/// An object can name any UID as its owner, so the namespace is part of the key.
+fn by_controller<T: Object>(cache: &Cache<T>, namespace: &str, uid: &str) -> Vec<Arc<T>> {
+    const BY_CONTROLLER: &str = "controller";
+    let cache = cache.indexed(BY_CONTROLLER, |object| {
+        let meta = object.metadata();
+        Vec::from_iter(
+            controller_of(meta).map(|owner| controller_key(meta.namespace(), &owner.uid)),
+        )
+    });
+    cache.by_index(BY_CONTROLLER, &controller_key(namespace, uid))
+}
+
+fn controller_key(namespace: &str, uid: &str) -> String {
+    [namespace, "/", uid].concat()
+}
 
 /// The matching orphans of a namespace that are not terminating.
 pub(crate) fn free<T: Object>(

@@ -12,7 +12,7 @@ use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
-use corten_client::object::{controller_of, controller_reference};
+use corten_client::object::controller_reference;
 use corten_client::runner::{Action, Controller, Failed, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::ReplicaSet;
@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 
 pub use self::replicated::Replicated;
 use crate::ownership;
-use crate::pods::{self, BY_CONTROLLER};
+use crate::pods;
 use crate::starter::{Starter, WORKLOAD_PERIOD};
 
 /// Maximum pod creates, and deletes, per reconcile. Same as upstream.
@@ -30,7 +30,7 @@ const BURST: usize = 500;
 pub struct ReplicaSets<K: Replicated> {
     /// All ReplicaSets, or all ReplicationControllers.
     pub sets: Cache<K>,
-    /// All pods, indexed by [`BY_CONTROLLER`].
+    /// All pods.
     pub pods: Cache<Pod>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 fn start_for<K: Replicated>(caches: &Caches, starter: &mut Starter) {
     let controller = ReplicaSets {
         sets: caches.of::<K>(),
-        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        pods: caches.of(),
     };
     let runner = starter
         .runner(controller)
@@ -77,20 +77,11 @@ impl<K: Replicated> ReplicaSets<K> {
 
     fn related(&self, set: &K) -> Vec<Arc<Pod>> {
         let meta = set.metadata();
-        let Some(owner) = controller_of(meta) else {
-            return Vec::new();
-        };
-        let all = self
-            .sets
-            .indexed(BY_CONTROLLER, pods::controller_uid)
-            .by_index(BY_CONTROLLER, &owner.uid);
-        all.iter()
+        ownership::siblings(&self.sets, meta)
+            .iter()
             .map(|other| other.metadata())
-            .filter(|other| other.uid != meta.uid && other.namespace == meta.namespace)
-            .flat_map(|other| {
-                self.pods
-                    .by_index(BY_CONTROLLER, other.uid.as_deref().unwrap_or_default())
-            })
+            .filter(|other| other.uid != meta.uid)
+            .flat_map(|other| ownership::controlled_by(&self.pods, other))
             .collect()
     }
 }
@@ -116,7 +107,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
                 related: Vec::new(),
             };
         };
-        let owned = self.pods.by_index(BY_CONTROLLER, set.metadata().uid());
+        let owned = ownership::controlled_by(&self.pods, set.metadata());
         let orphans = ownership::free(&self.pods, &key.namespace, |pod| {
             rules::pod::is_active(pod) && matches(&*set, pod)
         });

@@ -20,6 +20,8 @@ const BY_LABEL: &str = "label";
 /// A trie of the required labels in their order: the keys `namespace,a=1`, `namespace,a=1,b=2` and `namespace,a=1,b=2;`.
 /// An index by any one label would fail where all selectors share it, as those of a Helm release do.
 const BY_SELECTOR: &str = "selector";
+/// The depth of that trie, whose size is quadratic in it. Further labels of a selector are checked on the candidates.
+const INDEXED_LABELS_MAX: usize = 8;
 
 /// A kind that selects objects of its namespace.
 pub trait Selecting: Object {
@@ -59,7 +61,8 @@ pub(crate) fn selected<T: Object>(
 pub(crate) fn may_select<K: Selecting>(cache: &Cache<K>, object: &ObjectMeta) -> Vec<Arc<K>> {
     let cache = cache.indexed(BY_SELECTOR, |it| {
         let (mut path, mut keys) = (it.metadata().namespace().to_owned(), Vec::new());
-        for label in it.required_labels().into_iter().flatten() {
+        let required = it.required_labels().into_iter().flatten();
+        for label in required.take(INDEXED_LABELS_MAX) {
             path = extended(&path, label);
             keys.push(path.clone());
         }
@@ -79,6 +82,12 @@ pub(crate) fn may_select<K: Selecting>(cache: &Cache<K>, object: &ObjectMeta) ->
         .into_iter()
         .flat_map(|path| cache.by_index(BY_SELECTOR, &(path + ";")))
         .collect();
+    found.retain(|it| {
+        let required = it.required_labels().into_iter().flatten();
+        required
+            .skip(INDEXED_LABELS_MAX)
+            .all(|(key, value)| object.label(key) == Some(value.as_str()))
+    });
     found.sort_by(|a, b| a.metadata().name.cmp(&b.metadata().name));
     found
 }
@@ -139,5 +148,21 @@ mod tests {
             assert_eq!(selected(&cache, namespace, &selector(&one)), below);
             assert_eq!(may_select(&cache, &one.metadata), above);
         }
+    }
+
+    #[test]
+    fn a_long_selector_is_indexed_in_part_and_matched_in_full() {
+        let labels: LabelMap = ('a'..='l')
+            .map(|key| (key.to_string(), "1".to_owned()))
+            .collect();
+        let metadata = serde_json::json!({"namespace": "n", "name": "s", "labels": labels});
+        let service = serde_json::json!({"metadata": metadata, "spec": {"selector": labels}});
+        let service: Service = serde_json::from_value(service).expect("a Service");
+        let mut object = service.metadata.clone();
+        let cache = Cache::fixed([service], CacheOptions::all());
+        assert_eq!(may_select(&cache, &object).len(), 1);
+        assert_eq!(cache.index_keys(BY_SELECTOR).len(), INDEXED_LABELS_MAX + 1);
+        object.labels.get_or_insert_default().remove("l");
+        assert!(may_select(&cache, &object).is_empty());
     }
 }

@@ -34,7 +34,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use self::rollout::{PodRevision, Rollout};
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
-use crate::pods::{self, BY_CONTROLLER};
 use crate::starter::Starter;
 
 /// Index of sets by the namespace and name of their claims, without the ordinal.
@@ -47,20 +46,20 @@ type Claims = BTreeMap<String, Arc<PersistentVolumeClaim>>;
 pub struct StatefulSets {
     /// All StatefulSets.
     pub sets: Cache<StatefulSet>,
-    /// All pods, indexed by [`BY_CONTROLLER`].
+    /// All pods.
     pub pods: Cache<Pod>,
     /// All PersistentVolumeClaims.
     pub claims: Cache<PersistentVolumeClaim>,
-    /// All ControllerRevisions, indexed by [`BY_CONTROLLER`].
+    /// All ControllerRevisions.
     pub revisions: Cache<ControllerRevision>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = StatefulSets {
         sets: caches.of(),
-        pods: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        pods: caches.of(),
         claims: caches.of(),
-        revisions: caches.of().with_index(BY_CONTROLLER, pods::controller_uid),
+        revisions: caches.of(),
     };
     let runner = starter
         .runner(controller)
@@ -196,8 +195,7 @@ impl Controller for StatefulSets {
         let Some(set) = self.sets.get_named(key) else {
             return View::default();
         };
-        let uid = set.metadata.uid();
-        let owned = self.pods.by_index(BY_CONTROLLER, uid);
+        let owned = ownership::controlled_by(&self.pods, &set.metadata);
         let orphans = ownership::free(&self.pods, &key.namespace, |pod| matches(&set, pod));
         View {
             claims: self.claims_of(&set, &[&owned, &orphans]),

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::request::PodCall;
-use crate::text::quote;
+use crate::text::{is_name, quote};
 
 /// Starts each call of kubectl. The report puts the user's `--context` and the like in place of the NUL, which no quoted
 /// word contains.
@@ -137,7 +137,8 @@ impl ObjectRef {
     pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<Self> {
         let owner = corten_client::object::controller_of(meta)?;
         let group = owner.api_version.split_once('/').unwrap_or_default().0;
-        Some(Self::new(group, &owner.kind, meta.namespace(), &owner.name))
+        // The API accepts any kind here, and a suggested command must not take it for a flag.
+        is_name(&owner.kind).then(|| Self::new(group, &owner.kind, meta.namespace(), &owner.name))
     }
 
     pub(crate) fn is<K: Object>(&self) -> bool {

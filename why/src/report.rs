@@ -298,21 +298,48 @@ fn redacted(snapshot: &Snapshot, output: &Output) -> Vec<String> {
         }
     }
     values.retain(|it| it.len() >= SECRET_BYTES_MIN);
-    values.sort_by_key(|it| std::cmp::Reverse(it.len()));
+    values.sort();
+    values.dedup();
     let tail = log.filter(|it| it.is_success()).map_or("", |it| &it.body);
     let message = if tail.contains(output.message.trim()) {
         ""
     } else {
         &output.message
     };
-    let hide = |line: &str| {
-        values.iter().fold(line.to_owned(), |line, value| {
-            line.replace(value, "[secret]")
-        })
-    };
     let lines = message
         .lines()
         .chain(tail.lines())
         .filter(|it| !it.trim().is_empty());
-    lines.map(|line| format!("| {}", hide(line))).collect()
+    lines
+        .map(|line| format!("| {}", hide(line, &values)))
+        .collect()
+}
+
+/// Searches only the original line: a value may also occur in the marker.
+fn hide(line: &str, values: &[String]) -> String {
+    let mut is_secret = vec![false; line.len()];
+    for (at, found) in values.iter().flat_map(|it| line.match_indices(it.as_str())) {
+        is_secret[at..at + found.len()].fill(true);
+    }
+    let mut shown = String::new();
+    for (at, character) in line.char_indices() {
+        if !is_secret[at] {
+            shown.push(character);
+        } else if at == 0 || !is_secret[at - 1] {
+            shown.push_str("[secret]");
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_marker_is_not_searched_for_secrets() {
+        let values = ["hunter2", "secret", "ter22"].map(str::to_owned);
+        assert_eq!(
+            super::hide("é hunter22 secret", &values),
+            "é [secret] [secret]"
+        );
+    }
 }

@@ -3,11 +3,15 @@
 use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::object::reference;
+use jiff::SignedDuration;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{Run, job};
 use crate::job::finished;
+
+/// How far a scheduled time may be in the future. The clock of the previous leader may have been ahead.
+const AHEAD_MAX: SignedDuration = SignedDuration::from_secs(60);
 
 impl Run<'_> {
     pub(super) fn follow_jobs(&mut self) {
@@ -69,10 +73,17 @@ impl Run<'_> {
         *last = last.take().max(completed);
     }
 
+    /// Anybody who may create Jobs can write the annotation, so only a time that could have been due counts.
     fn record_schedule(&mut self, job: &Job) {
-        let time = job::scheduled(self.cron_job, job).map(Time);
-        let last = &mut self.status.last_schedule_time;
-        *last = last.take().max(time);
+        let created = self.cron_job.metadata.creation_timestamp.as_ref();
+        let earliest = self.status.last_schedule_time.as_ref().or(created);
+        let time = job::scheduled(self.cron_job, job).filter(|time| {
+            earliest.is_none_or(|earliest| earliest.0 <= *time)
+                && time.duration_since(self.now) <= AHEAD_MAX
+        });
+        if let Some(time) = time {
+            self.status.last_schedule_time = Some(Time(time));
+        }
     }
 
     /// Removes deleted Jobs from `status.active`.

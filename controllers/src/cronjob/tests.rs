@@ -56,10 +56,9 @@ fn active(hours: &[i64]) -> Value {
 }
 
 fn plan_at(now: &str, cron_job: CronJob, jobs: Vec<Job>) -> Plan {
-    let by_controller = CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid);
     let controller = CronJobs {
         cron_jobs: Cache::fixed([cron_job], CacheOptions::all()),
-        jobs: Cache::fixed(jobs, by_controller),
+        jobs: Cache::fixed(jobs, CacheOptions::all()),
         rescheduled: Mutex::default(),
     };
     let view = controller.view(&ObjectName::new("d", "c"));
@@ -347,10 +346,7 @@ async fn a_new_schedule_misses_no_times_before_it() {
     let old = cron_job(json!({"schedule": "0 0 * * *"}), json!({}));
     let controller = CronJobs {
         cron_jobs: Cache::fixed([old], CacheOptions::all()),
-        jobs: Cache::fixed(
-            [],
-            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
-        ),
+        jobs: Cache::fixed([], CacheOptions::all()),
         rescheduled: Mutex::default(),
     };
     let before = controller.cron_jobs.list().remove(0);
@@ -367,4 +363,17 @@ async fn a_new_schedule_misses_no_times_before_it() {
     let plan = controller.plan(&view, Timestamp::now());
     assert!(plan.actions.is_empty(), "{plan:?}");
     assert!(plan.requeue_after.is_some());
+}
+
+#[test]
+fn only_a_time_that_could_have_been_due_is_recorded() {
+    for (now, hour, expected) in [
+        (NOW, 9, Value::Null),
+        (NOW, 11, Value::Null),
+        ("2026-01-01T10:59:30Z", 11, json!("2026-01-01T11:00:00Z")),
+    ] {
+        let suspended = cron_job(json!({"suspend": true}), json!({}));
+        let plan = plan_at(now, suspended, vec![job(hour, "", json!({}))]);
+        assert_eq!(status(&plan)["lastScheduleTime"], expected, "{hour}");
+    }
 }

@@ -12,13 +12,14 @@ use corten_client::object::controller_of;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
 
 use super::placement::{Placement, Verdict};
 use super::{DaemonSets, View, matches, min_ready_seconds, pod, rolling};
-use crate::pods::BY_CONTROLLER;
+use crate::ownership::controlled_by;
 
-/// Index of the pods of DaemonSets by `uid/node`.
+/// Index of the pods of DaemonSets by `namespace/uid/node`.
 const BY_TARGET: &str = "daemon-target";
 
 /// What is known of each set. In memory only: the first reconcile of a generation reads all nodes.
@@ -63,7 +64,7 @@ impl Coverage {
         if known.of != of {
             let (nodes, pods) = (
                 caches.nodes.list(),
-                caches.pods.by_index(BY_CONTROLLER, uid),
+                controlled_by(&caches.pods, &set.metadata),
             );
             let names = nodes
                 .iter()
@@ -124,13 +125,16 @@ impl Nodes {
         let pods = caches.pods.indexed(BY_TARGET, |pod| {
             let owner = controller_of(&pod.metadata).filter(|it| it.kind == "DaemonSet");
             owner
-                .map(|it| format!("{}/{}", it.uid, target(pod)))
+                .map(|it| target_key(&pod.metadata, &it.uid, target(pod)))
                 .into_iter()
                 .collect()
         });
         let (node, pods) = (
             caches.nodes.get("", name),
-            pods.by_index(BY_TARGET, &format!("{}/{name}", set.metadata.uid())),
+            pods.by_index(
+                BY_TARGET,
+                &target_key(&set.metadata, set.metadata.uid(), name),
+            ),
         );
         let should_run = node
             .as_ref()
@@ -155,9 +159,13 @@ impl Nodes {
     }
 }
 
+/// The key of [`BY_TARGET`] in the namespace of `object`.
+fn target_key(object: &ObjectMeta, set_uid: &str, node: &str) -> String {
+    [object.namespace(), set_uid, node].join("/")
+}
+
 fn serves(set: &DaemonSet, pod: &Pod) -> bool {
-    pod.metadata.namespace == set.metadata.namespace
-        && matches(set, pod)
+    matches(set, pod)
         && pod.metadata.deletion_timestamp.is_none()
         && !rules::pod::is_terminal(pod)
         && rules::pod::is_available(pod, min_ready_seconds(set), Timestamp::now())

@@ -51,14 +51,10 @@ fn set(
 }
 
 fn plan_with(deployment: Deployment, sets: Vec<ReplicaSet>, pods: Vec<Pod>) -> Plan {
-    let by_controller = || CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid);
     let controller = Deployments {
         deployments: Cache::fixed([deployment], CacheOptions::all()),
-        replica_sets: Cache::fixed(
-            sets,
-            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
-        ),
-        pods: Cache::fixed(pods, by_controller()),
+        replica_sets: Cache::fixed(sets, CacheOptions::all()),
+        pods: Cache::fixed(pods, CacheOptions::all()),
     };
     controller.plan(
         &controller.view(&ObjectName::new("d", "web")),
@@ -478,14 +474,8 @@ fn a_failed_replica_set_create_is_reported_on_the_deployment() {
     web.status = Some(serde_json::from_value(json!({"conditions": []})).expect("status"));
     let controller = Deployments {
         deployments: Cache::fixed([web], CacheOptions::all()),
-        replica_sets: Cache::fixed(
-            vec![set("old", 1, 2, 1, (2, 3))],
-            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
-        ),
-        pods: Cache::fixed(
-            vec![],
-            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
-        ),
+        replica_sets: Cache::fixed(vec![set("old", 1, 2, 1, (2, 3))], CacheOptions::all()),
+        pods: Cache::fixed(vec![], CacheOptions::all()),
     };
     let view = controller.view(&ObjectName::new("d", "web"));
     let now: Timestamp = NOW.parse().expect("time");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::kinds;
+use corten_api::rules::MetaExt;
 use corten_api::strategy::ResourceDescriptor;
 use corten_client::cache::{Caches, Change, MetaCache};
 use corten_client::{ObjectName, PartialObject, Revision, Target};
@@ -109,12 +110,15 @@ impl Graph {
             .named(&node.name.name)
     }
 
-    /// All objects that name this one as an owner.
+    /// The objects that name this one as an owner. Those outside its namespace must not be able to block its deletion.
     pub(super) fn dependents(&self, owner: &PartialObject) -> Vec<(Node, Arc<PartialObject>)> {
         let Some(uid) = owner.metadata.uid.as_deref() else {
             return Vec::new();
         };
-        self.indexed(BY_OWNER, uid)
+        let namespace = owner.metadata.namespace();
+        let mut found = self.indexed(BY_OWNER, uid);
+        found.retain(|(node, _)| namespace.is_empty() || node.name.namespace == namespace);
+        found
     }
 
     /// The objects whose owners may be of a kind that has just become known.

@@ -174,3 +174,11 @@ fn every_stored_kind_is_collected() {
     }
     assert!(!names.contains(&"events"));
 }
+
+#[test]
+fn an_object_of_another_namespace_is_not_a_dependent() {
+    let mut foreign = pod("a");
+    foreign["metadata"]["namespace"] = json!("other");
+    let graph = graph(vec![set(true)], vec![pod("a"), foreign]);
+    assert_eq!(graph.dependents(&object(set(true))).len(), 1);
+}

@@ -6,7 +6,6 @@ use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods;
 
 fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": image}]}})
@@ -41,8 +40,7 @@ fn revision(name: &str, number: i64, image: &str, owner: &str) -> ControllerRevi
 }
 
 fn cache(all: Vec<ControllerRevision>) -> Cache<ControllerRevision> {
-    let options = CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid);
-    Cache::fixed(all, options)
+    Cache::fixed(all, CacheOptions::all())
 }
 
 fn history(image: &str, all: Vec<ControllerRevision>) -> (History, Plan) {

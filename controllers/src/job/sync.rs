@@ -18,7 +18,6 @@ use super::failure_policy::{self, Verdict};
 use super::indexes::Indexes;
 use super::{Jobs, conditions, has_finalizer, manage, matches, outcome, pod, track};
 use crate::ownership;
-use crate::pods::BY_CONTROLLER;
 
 /// What a run depends on.
 pub(super) struct Inputs {
@@ -34,7 +33,7 @@ impl Inputs {
     pub(super) fn of(controller: &Jobs, job: Arc<Job>) -> Self {
         let meta = &job.metadata;
         let uid = meta.uid();
-        let owned = controller.pods.by_index(BY_CONTROLLER, uid);
+        let owned = ownership::controlled_by(&controller.pods, meta);
         let orphans = ownership::free(&controller.pods, meta.namespace(), |pod| matches(&job, pod));
         // A pod that the controller deleted lost its finalizer first, and does not count as failed.
         let failed = owned.iter().filter(|pod| match has_finalizer(pod) {

@@ -57,10 +57,9 @@ fn going() -> Value {
 }
 
 fn controller(jobs: Vec<Job>, pods: Vec<Pod>) -> Jobs {
-    let by_controller = CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid);
     Jobs {
         jobs: Cache::fixed(jobs, CacheOptions::all()),
-        pods: Cache::fixed(pods, by_controller),
+        pods: Cache::fixed(pods, CacheOptions::all()),
         failures: Failures::default(),
     }
 }

@@ -28,6 +28,8 @@ pub(super) struct Request {
     pub(super) name: ObjectName,
     pub(super) spec: ServiceSpec,
     pub(super) ports: BTreeSet<Port>,
+    /// The ports in its status.
+    granted: BTreeSet<Port>,
     /// The primary one first.
     pub(super) families: Vec<Family>,
     /// The addresses in its status.
@@ -40,11 +42,17 @@ impl Request {
     pub(super) fn new(service: &Arc<Service>, local: Option<BTreeSet<String>>) -> Self {
         let ports = crate::services::ports(service)
             .map(|port| (port.port, port.protocol.clone().unwrap_or_default()));
+        let granted = ingress(service)
+            .iter()
+            .take(1)
+            .flat_map(|entry| entry.ports.iter().flatten())
+            .map(|it| (it.port, it.protocol.clone()));
         Self {
             service: Arc::clone(service),
             name: ObjectName::of(&**service),
             spec: service.spec.clone().unwrap_or_default(),
             ports: ports.collect(),
+            granted: granted.collect(),
             families: cluster_ips(service).into_iter().map(Family::of).collect(),
             current: addresses(service).collect(),
             local,
@@ -65,11 +73,7 @@ impl Request {
 
     /// Whether an earlier plan granted it this port on its current addresses.
     pub(super) fn has(&self, port: &Port) -> bool {
-        let mut granted = ingress(&self.service)
-            .iter()
-            .take(1)
-            .flat_map(|entry| entry.ports.iter().flatten());
-        granted.any(|granted| granted.port == port.0 && granted.protocol == port.1)
+        self.granted.contains(port)
     }
 
     /// One node holds an address, so both must be content with the same nodes.

@@ -29,10 +29,7 @@ fn pod(name: &str, owned: bool, labels: Value, ready: bool) -> Pod {
 fn plan<K: Replicated>(set: K, pods: Vec<Pod>) -> Plan {
     let controller = ReplicaSets {
         sets: Cache::fixed([set], CacheOptions::all()),
-        pods: Cache::fixed(
-            pods,
-            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
-        ),
+        pods: Cache::fixed(pods, CacheOptions::all()),
     };
     let view = controller.view(&ObjectName::new("d", "web"));
     controller.plan(&view, "2026-01-01T01:00:00Z".parse().expect("time"))
@@ -180,10 +177,7 @@ fn an_old_set_first_leaves_the_nodes_of_its_successor() {
     pods[2].metadata.owner_references = Some(vec![controller_reference(&new)]);
     let controller = ReplicaSets {
         sets: Cache::fixed([old, new], CacheOptions::all()),
-        pods: Cache::fixed(
-            pods,
-            CacheOptions::all().index(BY_CONTROLLER, pods::controller_uid),
-        ),
+        pods: Cache::fixed(pods, CacheOptions::all()),
     };
     let view = controller.view(&ObjectName::new("d", "web"));
     let plan = controller.plan(&view, "2026-01-01T01:00:00Z".parse().expect("time"));
@@ -202,4 +196,14 @@ fn a_large_template_is_copied_fewer_times_in_one_plan() {
             .count()
     };
     assert_eq!((creates(set(500)), creates(large)), (500, 127));
+}
+
+#[test]
+fn a_pod_of_another_namespace_is_not_a_replica() {
+    let mut foreign = pod("a", true, web(), true);
+    foreign.metadata.namespace = Some("other".to_owned());
+    assert_eq!(
+        summarize(&plan(set(1), vec![foreign]))[0],
+        "create pods \"rs1\""
+    );
 }

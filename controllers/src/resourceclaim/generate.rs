@@ -16,6 +16,7 @@ use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use serde_json::json;
 
 use super::{BY_POD, Objects, is_bound, uid};
+use crate::pods::{PLAN_BYTES_MAX, json_bytes};
 
 /// With a dash and the generated suffix, the name still fits a label value.
 const PREFIX_BYTES_MAX: usize = 56;
@@ -88,11 +89,23 @@ impl Controller for Generate {
     }
 
     fn plan(&self, view: &Option<View>, _now: Timestamp) -> Plan {
-        Plan::of(view.iter().flat_map(|view| {
-            view.entries
-                .iter()
-                .flat_map(|entry| entry.actions(&view.pod))
-        }))
+        let mut plan = Plan::nothing();
+        let Some(View { pod, entries }) = view else {
+            return plan;
+        };
+        let mut bytes = 0;
+        for entry in entries {
+            let actions = entry.actions(pod);
+            if !actions.is_empty() {
+                // Any number of entries may copy the same template or claim.
+                bytes += json_bytes(&(entry.claim.as_deref(), entry.template.as_deref()));
+            }
+            plan.actions.extend(actions);
+            if bytes >= PLAN_BYTES_MAX {
+                break; // These writes cause the next plan.
+            }
+        }
+        plan
     }
 
     fn after_failure(&self, view: &Option<View>, failed: &[Failed], _now: Timestamp) -> Plan {

@@ -84,3 +84,26 @@ fn a_claim_is_released_only_when_its_pod_has_ended_or_is_confirmed_gone() {
     );
     assert_eq!(verbs(Release, "c", &pod("Pending"), &claim(json!({}))), "");
 }
+
+#[test]
+fn the_claims_of_one_plan_are_bounded_in_size() {
+    let mut pod = pod("Pending");
+    let entry =
+        |number: usize| json!({"name": format!("e{number}"), "resourceClaimTemplateName": "t"});
+    pod["spec"]["resourceClaims"] = (0..10).map(entry).collect();
+    let annotations = json!({"a": "x".repeat(crate::pods::PLAN_BYTES_MAX / 8)});
+    let template = json!({"metadata": {"namespace": "n", "name": "t", "annotations": annotations}, "spec": {"spec": {}}});
+    let controller = Generate(Objects::new(
+        cache(&pod),
+        cache(&Value::Null),
+        cache(&template),
+    ));
+    let view = controller.view(&ObjectName::new("n", "p"));
+    assert_eq!(
+        controller
+            .plan(&view, jiff::Timestamp::UNIX_EPOCH)
+            .actions
+            .len(),
+        8
+    );
+}

@@ -90,7 +90,10 @@ pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Chang
             .before
             .iter()
             .flat_map(|it| it.at("metadata").list("ownerReferences"));
-        let is_dependent = owners.into_iter().any(|it| uids.contains(it.text("uid")));
+        // An owner in a namespace has no dependents outside it, whatever they claim.
+        let namespace = &root.metadata.namespace;
+        let is_dependent = (namespace.is_empty() || change.metadata.namespace == *namespace)
+            && owners.into_iter().any(|it| uids.contains(it.text("uid")));
         if (is_dependent || (contains(change) && change.revision() < end))
             && uids.insert(&change.object.uid)
         {

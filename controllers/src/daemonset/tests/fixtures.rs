@@ -4,7 +4,6 @@ use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
 
 use super::super::*;
-use crate::pods::controller_uid;
 
 pub(super) const NOW: &str = "2026-01-01T01:00:00Z";
 
@@ -100,14 +99,8 @@ pub(super) fn controller(
         coverage: crate::daemonset::Coverage::default(),
         sets: Cache::fixed([set], CacheOptions::all()),
         nodes: Cache::fixed(nodes, CacheOptions::all()),
-        pods: Cache::fixed(
-            pods,
-            CacheOptions::all().index(BY_CONTROLLER, controller_uid),
-        ),
-        revisions: Cache::fixed(
-            revisions,
-            CacheOptions::all().index(BY_CONTROLLER, controller_uid),
-        ),
+        pods: Cache::fixed(pods, CacheOptions::all()),
+        revisions: Cache::fixed(revisions, CacheOptions::all()),
         failures: FailedPods::default(),
     }
 }

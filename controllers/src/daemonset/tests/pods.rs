@@ -247,3 +247,11 @@ fn failures_are_reported() {
     assert_eq!(reported(""), ["Error creating: forbidden: no"]);
     assert_eq!(reported("NamespaceTerminating"), [""; 0]);
 }
+
+#[test]
+fn a_pod_of_another_namespace_serves_no_node() {
+    let mut foreign = pod("p", "n", "h2", "up");
+    foreign.metadata.namespace = Some("other".to_owned());
+    let planned = |pods| summarize(&plan(set(json!({})), nodes(&["n"]), pods));
+    assert_eq!(planned(vec![foreign]), planned(vec![]));
+}
