@@ -10,6 +10,7 @@ pub mod eviction;
 pub mod kubelet;
 pub(crate) mod preemption;
 pub mod shutdown;
+mod validation;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
@@ -21,6 +22,7 @@ use corten_base::admin::AdminServer;
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{self, TaskKind};
 use corten_client::cache::{Cache, Change};
+use corten_client::events::EventKind;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::RwLock;
@@ -155,7 +157,8 @@ async fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
         match worker::read_record(&dir) {
             Some(pod) => {
                 let uid = PodRef::of(&pod).uid;
-                let recorded = Arc::new(pod);
+                // An agent of release 0.1 has recorded whatever it was sent.
+                let (recorded, _) = validation::sanitize(Arc::new(pod), None);
                 let allocated = worker::read_allocation(&dir).unwrap_or_default();
                 let pod = allocated.onto(&recorded);
                 allocator.hold(&recorded, Allocation::of(&pod));
@@ -279,6 +282,13 @@ async fn update(
         returned.insert(reference.uid, pod);
         return;
     }
+    let (pod, invalid) = validation::sanitize(pod, allocator.pod(&reference.uid));
+    if let Some(cause) = invalid.as_ref().filter(|_| known.is_some()) {
+        let message = format!("Changes to the pod's spec are ignored: {cause}");
+        gate.context
+            .api
+            .event(&pod, None, EventKind::Warning, validation::REASON, &message);
+    }
     // A worker must receive its allocation before the pod spec that requests it.
     allocator.record(&pod);
     allocator.settle().await;
@@ -293,6 +303,8 @@ async fn update(
         .retain(|_, worker| !worker.is_over() || worker.is_removing());
     let refusal = if !is_active(&pod) {
         None
+    } else if let Some(cause) = &invalid {
+        Some(Rejection::new(validation::REASON, cause))
     } else {
         match gate.admit(allocator, &pod).await {
             Ok(shortfalls) if shortfalls.is_empty() => None,

@@ -26,6 +26,7 @@ use serde_json::{Value, json};
 use self::objects::{Key, Objects};
 use self::versions::Versions;
 use crate::container::spec::{self, env};
+use crate::message::shortened;
 use crate::traits::{ApiFailure, ObjectSource, PodApi, PodRef, Policies, SourceError};
 
 /// The API over the cluster client.
@@ -252,7 +253,8 @@ impl PodApi for ClusterApi {
             let list = field_of(pod, name);
             regarding.field_path = Some(format!("spec.{list}{{{name}}}"));
         }
-        self.recorder.record(regarding, kind, reason, message);
+        self.recorder
+            .record(regarding, kind, reason, shortened(message));
     }
 
     fn services(&self, namespace: &str) -> Option<Vec<Arc<Service>>> {

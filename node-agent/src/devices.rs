@@ -14,7 +14,7 @@ mod pod_health;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::devices::extended::{self, is_device_resource};
@@ -77,6 +77,12 @@ pub struct Device {
     /// The requests that it serves; empty means all.
     requests: Vec<String>,
     pub cdi_ids: Vec<String>,
+}
+
+/// The prepared devices of one pod. Its file is read at most once, and not at all for a pod without devices.
+pub struct PreparedDevices<'a> {
+    pod_dir: &'a Path,
+    by_entry: OnceLock<Option<BTreeMap<String, Vec<Device>>>>,
 }
 
 /// A driver's work, such as its CDI files, does not survive a reboot.
@@ -170,7 +176,8 @@ impl Devices {
         image_env: &[String],
         config: &mut oci_spec::runtime::Spec,
     ) -> Result<(), SetupError> {
-        let mut ids: Vec<_> = claimed(pod_dir, container)?
+        let mut ids: Vec<_> = PreparedDevices::of(pod_dir)
+            .claimed(container)?
             .into_iter()
             .flat_map(|it| it.cdi_ids)
             .collect();
@@ -340,40 +347,56 @@ impl<T> ThisBoot<T> {
     }
 }
 
-/// The prepared devices that a container names in `resources.claims`, or asks for as extended resources.
-pub fn claimed(pod_dir: &Path, container: &Container) -> Result<Vec<Device>, SetupError> {
-    Ok(claimed_by_name(pod_dir, container)?
-        .into_iter()
-        .flat_map(|(_, devices)| devices)
-        .collect())
-}
+impl<'a> PreparedDevices<'a> {
+    pub fn of(pod_dir: &'a Path) -> Self {
+        Self {
+            pod_dir,
+            by_entry: OnceLock::new(),
+        }
+    }
 
-/// By the names that they have in the container's status.
-fn claimed_by_name(
-    pod_dir: &Path,
-    container: &Container,
-) -> Result<Vec<(String, Vec<Device>)>, SetupError> {
-    let mut all = Vec::new();
-    let Some(resources) = &container.resources else {
-        return Ok(all);
-    };
-    for wanted in resources.claims.iter().flatten() {
-        let mut prepared = prepared_for(pod_dir).ok_or_else(|| {
-            SetupError::Pending("the pod's resource claims are not prepared".to_owned())
-        })?;
-        let request = wanted.request.as_deref().unwrap_or_default();
-        let mut devices = prepared.remove(&wanted.name).unwrap_or_default();
-        devices.retain(|it| it.serves(request));
-        let name = format!("claim:{}/{request}", wanted.name);
-        all.push((name.trim_end_matches('/').to_owned(), devices));
+    /// Those that a container names in `resources.claims`, or asks for as extended resources.
+    pub fn claimed(&self, container: &Container) -> Result<Vec<Device>, SetupError> {
+        Ok(self
+            .claimed_by_name(container)?
+            .into_iter()
+            .flat_map(|(_, devices)| devices)
+            .collect())
     }
-    let names = resources.requests.iter().flat_map(BTreeMap::keys);
-    for name in names.filter(|it| is_device_resource(it)) {
-        let key = format!("{}/{name}", container.name);
-        let devices = prepared_for(pod_dir).and_then(|mut it| it.remove(&key));
-        all.extend(devices.map(|it| (name.clone(), it)));
+
+    /// By the names that they have in the container's status.
+    fn claimed_by_name(
+        &self,
+        container: &Container,
+    ) -> Result<Vec<(String, Vec<Device>)>, SetupError> {
+        let mut all = Vec::new();
+        let Some(resources) = &container.resources else {
+            return Ok(all);
+        };
+        for wanted in resources.claims.iter().flatten() {
+            let prepared = self.by_entry().ok_or_else(|| {
+                SetupError::Pending("the pod's resource claims are not prepared".to_owned())
+            })?;
+            let request = wanted.request.as_deref().unwrap_or_default();
+            let devices = prepared.get(&wanted.name).into_iter().flatten();
+            let devices = devices.filter(|it| it.serves(request)).cloned().collect();
+            let name = format!("claim:{}/{request}", wanted.name);
+            all.push((name.trim_end_matches('/').to_owned(), devices));
+        }
+        let names = resources.requests.iter().flat_map(BTreeMap::keys);
+        for name in names.filter(|it| is_device_resource(it)) {
+            let key = format!("{}/{name}", container.name);
+            let devices = self.by_entry().and_then(|it| it.get(&key));
+            all.extend(devices.map(|it| (name.clone(), it.clone())));
+        }
+        Ok(all)
     }
-    Ok(all)
+
+    fn by_entry(&self) -> Option<&BTreeMap<String, Vec<Device>>> {
+        self.by_entry
+            .get_or_init(|| prepared_for(self.pod_dir))
+            .as_ref()
+    }
 }
 
 /// Writes a checkpoint so that it survives a power loss.
@@ -391,4 +414,27 @@ fn prepared_for(pod_dir: &Path) -> Option<BTreeMap<String, Vec<Device>>> {
     read_json(&pod_dir.join(POD_FILE))
         .ok()
         .and_then(ThisBoot::valid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_prepared_devices_of_a_pod_are_read_once() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join(POD_FILE);
+        let by_entry = BTreeMap::from([("gpu", vec![Device::default()])]);
+        write_json(&path, &ThisBoot::new(by_entry)).expect("written");
+        let container: Container = serde_json::from_value(serde_json::json!({
+            "name": "c",
+            "resources": {"claims": [{"name": "gpu", "request": "a"}, {"name": "gpu", "request": "b"}]},
+        }))
+        .expect("a container");
+        let prepared = PreparedDevices::of(dir.path());
+        assert_eq!(prepared.claimed(&container).expect("devices").len(), 2);
+        std::fs::remove_file(&path).expect("removed");
+        assert_eq!(prepared.claimed(&container).expect("devices").len(), 2);
+        assert!(PreparedDevices::of(dir.path()).claimed(&container).is_err());
+    }
 }

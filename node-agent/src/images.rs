@@ -36,6 +36,7 @@ use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::message::shortened;
 use crate::traits::{
     EnsuredImage, ImageError, ImageRecord, ImageRequest, ImageService, PullOutcome, PullPolicy,
     PullProgress,
@@ -290,7 +291,7 @@ impl Images {
             .await
             .map_err(|error| {
                 keyring.problems.insert(0, error.to_string());
-                let cause = keyring.problems.join("; ");
+                let cause = shortened(&keyring.problems.join("; "));
                 match error.is_unavailable() {
                     true => ImageError::RegistryUnavailable { image, cause },
                     false => ImageError::Pull { image, cause },

@@ -19,6 +19,7 @@
 //! config            settings
 //! paths             where a pod's files and cgroups are
 //! traits, tree      what the layers ask of each other; walks of directory trees
+//! message           the length limit of error messages
 //! ```
 
 pub mod agent;
@@ -29,6 +30,7 @@ pub mod devices;
 pub mod fence;
 pub mod host;
 pub mod images;
+mod message;
 pub mod network;
 pub mod node;
 pub mod paths;

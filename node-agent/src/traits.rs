@@ -205,7 +205,8 @@ pub struct ImageRecord {
     pub size_bytes: u64,
     /// Unpacked layers, lowest first, each usable as an overlayfs lowerdir.
     pub layers: Vec<PathBuf>,
-    pub config: ImageConfig,
+    /// Shared, because each container holds a record.
+    pub config: Arc<ImageConfig>,
 }
 
 /// The result of `ensure_present`.

@@ -27,8 +27,9 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 
-use crate::container::spec::containers;
+use crate::container::spec::container_refs;
 use crate::host::mounts::is_file_system;
 use crate::paths::{subpaths_dir, volume_dir};
 use crate::supervisor::record::boot_id;
@@ -65,6 +66,15 @@ pub struct Volumes {
     /// The bytes of each API-backed volume, by pod uid and name. One that cannot be refreshed keeps its files, so it
     /// still counts.
     sizes: Mutex<HashMap<String, HashMap<String, usize>>>,
+    /// By pod uid, from setup until teardown.
+    refreshes: Mutex<HashMap<String, Arc<Refresh>>>,
+}
+
+/// Keeps the refreshes of one pod's files from overlapping each other and the teardown.
+#[derive(Default)]
+struct Refresh {
+    running: tokio::sync::Mutex<()>,
+    torn_down: CancellationToken,
 }
 
 impl Volumes {
@@ -76,6 +86,7 @@ impl Volumes {
             storage: None,
             certificates: None,
             sizes: Mutex::default(),
+            refreshes: Mutex::default(),
         }
     }
 
@@ -208,6 +219,10 @@ impl VolumeService for Volumes {
         if let Some(certificates) = &self.certificates {
             certificates.add_pod(request);
         }
+        self.refreshes
+            .lock()
+            .entry(request.pod_ref.uid.clone())
+            .or_default();
         let mut prepared = BTreeMap::new();
         let deadline = was_ready(&request.pod_dir).then(|| Instant::now() + API_WAIT);
         for volume in volumes(&request.pod) {
@@ -229,20 +244,31 @@ impl VolumeService for Volumes {
     }
 
     async fn refresh(&self, request: &VolumeRequest) -> Result<(), VolumeError> {
+        let Some(refresh) = self.refreshes.lock().get(&request.pod_ref.uid).cloned() else {
+            return Ok(());
+        };
+        let Ok(running) = refresh.running.try_lock() else {
+            return Ok(());
+        };
         // One failing volume must not block the others, such as expiring tokens.
         let mut failed: Vec<(&str, SetupError)> = Vec::new();
         for volume in volumes(&request.pod) {
-            let refreshed = async {
-                match self.content(request, volume, true).await? {
-                    Some(payload) => self.write(request, volume, payload).await,
-                    None => Ok(()),
-                }
+            let content = tokio::select! {
+                biased;
+                // Reading is cancel-safe. Writing is not, so the teardown waits for it.
+                () = refresh.torn_down.cancelled() => return Ok(()),
+                content = self.content(request, volume, true) => content,
             };
-            if let Err(cause) = refreshed.await {
+            let written = match content {
+                Ok(Some(payload)) => self.write(request, volume, payload).await,
+                other => other.map(drop),
+            };
+            if let Err(cause) = written {
                 failed.push((&volume.name, cause));
             }
         }
-        // Last, because a driver may hang.
+        drop(running);
+        // Last, because a driver may hang. Each such volume has its own lock, so that it does not delay the next tokens.
         for volume in volumes(&request.pod) {
             if let Some(storage) = &self.storage
                 && let Err(cause) = Box::pin(storage.refresh(request, volume)).await
@@ -273,6 +299,12 @@ impl VolumeService for Volumes {
     }
 
     async fn teardown(&self, pod: &PodRef, pod_dir: &Path) -> Result<(), VolumeError> {
+        let refresh = self.refreshes.lock().remove(&pod.uid);
+        if let Some(refresh) = refresh {
+            // A later write would mount a tmpfs again, which nothing would remove.
+            refresh.torn_down.cancel();
+            drop(refresh.running.lock().await);
+        }
         self.tokens.forget(&pod.uid);
         self.sizes.lock().remove(&pod.uid);
         if let Some(certificates) = &self.certificates {
@@ -342,7 +374,7 @@ pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
 fn fs_user(pod: &Pod) -> Option<u32> {
     let context = pod.spec.as_ref()?.security_context.as_ref();
     let of_pod = context.and_then(|context| context.run_as_user);
-    let mut users = containers(pod).into_iter().map(|(_, container)| {
+    let mut users = container_refs(pod).map(|container| {
         let own = container.security_context.and_then(|c| c.run_as_user);
         own.or(of_pod)
     });

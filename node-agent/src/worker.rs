@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use corten_api::rules::pod::is_active;
 use corten_base::tasks::{self, TaskKind};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -34,7 +35,8 @@ use crate::traits::{PodRef, PodView, PreparedVolume};
 use context::NodeContext;
 
 pub use layout::{
-    Run, images_in_use, read_allocation, read_record, runs, stored_pods, write_allocation,
+    Run, images_in_use, read_allocation, read_record, remove_ended_layers, runs, stored_pods,
+    write_allocation,
 };
 
 /// Events waiting for a worker. Senders wait when it is full: nothing is lost.
@@ -102,6 +104,11 @@ impl WorkerHandle {
             None if self.is_over() => None,
             None => Some(self.first.clone()),
         }
+    }
+
+    /// The pod, if it is admitted and neither terminal nor terminating. It holds volumes even while no container runs.
+    pub fn active(&self) -> Option<Arc<Pod>> {
+        self.counted().filter(|pod| is_active(pod))
     }
 
     pub fn is_over(&self) -> bool {
@@ -397,5 +404,28 @@ mod tests {
         assert!(handle.counted().is_some(), "it has only just come");
         events.close();
         assert!(handle.counted().is_none());
+    }
+
+    #[test]
+    fn an_admitted_pod_is_active_even_without_a_running_container() {
+        for (phase, rejected, expected) in [
+            ("Pending", false, true),
+            ("Pending", true, false),
+            ("Failed", false, false),
+        ] {
+            let pod: Pod =
+                serde_json::from_value(serde_json::json!({"status": {"phase": phase}})).unwrap();
+            let (sender, _events) = mpsc::channel(1);
+            let handle = WorkerHandle {
+                pod_ref: PodRef::of(&pod),
+                first: Arc::new(pod),
+                rejected,
+                progress: Arc::default(),
+                removed: Arc::default(),
+                sender,
+                view: watch::channel(None).1,
+            };
+            assert_eq!(handle.active().is_some(), expected, "{phase} {rejected}");
+        }
     }
 }

@@ -70,6 +70,11 @@ impl Allocator {
         self.admitted.insert(PodRef::of(pod).uid, admitted);
     }
 
+    /// The last recorded version of an admitted pod.
+    pub(super) fn pod(&self, uid: &str) -> Option<&Pod> {
+        self.admitted.get(uid).map(|admitted| &*admitted.pod)
+    }
+
     pub(super) fn forget(&mut self, uid: &str) {
         self.admitted.remove(uid);
     }

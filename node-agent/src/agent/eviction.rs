@@ -6,7 +6,6 @@ mod limits;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use corten_api::rules::pod::is_active;
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
 use corten_base::shutdown::Shutdown;
@@ -21,11 +20,13 @@ use crate::images::Collector;
 use crate::pod::Event;
 use crate::stats::disk::PodDisk;
 use crate::traits::PodRef;
-use crate::worker::WorkerHandle;
 use crate::worker::context::NodeContext;
+use crate::worker::{WorkerHandle, remove_ended_layers};
 
 /// The monitoring interval, same as upstream.
 const ROUND: Duration = Duration::from_secs(10);
+/// How long the next eviction waits for the volumes of a stopped pod to be removed, same as upstream.
+const CLEANUP_WAIT: Duration = Duration::from_secs(30);
 /// Measuring pod disk usage takes at most 1/N of the time.
 const DISK_SHARE: u32 = 20;
 
@@ -40,7 +41,7 @@ pub(crate) struct Evictor {
     pub(crate) images: Option<Arc<Collector>>,
 }
 
-/// A running pod and its usage of the scarce resource.
+/// An active pod and its usage of the scarce resource.
 struct Candidate {
     worker: WorkerHandle,
     pod: Arc<Pod>,
@@ -69,7 +70,7 @@ impl Evictor {
 
     async fn monitor_pressure(&self) {
         let mut gauge = Gauge::default();
-        let mut leaving: Option<WorkerHandle> = None;
+        let mut leaving: Option<(WorkerHandle, Instant)> = None;
         let mut enforced = None;
         loop {
             self.enforce_allocatable(&mut enforced);
@@ -82,14 +83,17 @@ impl Evictor {
                 *known = shown;
                 changed
             });
-            // Evict one pod at a time: wait until the previous one has stopped.
-            if leaving.as_ref().is_some_and(is_quiet) {
-                leaving = None;
-            }
+            // Evict one pod at a time: wait until the previous one has stopped and its emptyDirs are gone.
+            leaving.take_if(|(worker, since)| {
+                is_quiet(worker) && (worker.is_down() || since.elapsed() >= CLEANUP_WAIT)
+            });
             if leaving.is_none()
                 && let Some(resource) = observed.first_short(&self.limits)
             {
-                leaving = self.reclaim(resource).await;
+                leaving = self
+                    .reclaim(resource)
+                    .await
+                    .map(|worker| (worker, Instant::now()));
             }
             tokio::time::sleep(ROUND).await;
         }
@@ -110,7 +114,7 @@ impl Evictor {
     fn enforce_allocatable(&self, enforced: &mut Option<(Option<i64>, i64)>) {
         let (paths, cgroups) = (&self.context.paths, &self.context.cgroups);
         let burstable = self
-            .running()
+            .active()
             .into_iter()
             .filter(|(_, pod)| QosClass::of(pod) == QosClass::Burstable);
         let requested = burstable.fold(0_i64, |sum, (_, pod)| {
@@ -171,7 +175,7 @@ impl Evictor {
     /// Evicts every pod that exceeds its storage limits; returns how long measuring took.
     async fn enforce_storage_limits(&self) -> Duration {
         let begun = Instant::now();
-        for (worker, pod) in self.running() {
+        for (worker, pod) in self.active() {
             if !limits::has_any(&pod) || is_critical(&pod) {
                 continue;
             }
@@ -191,11 +195,14 @@ impl Evictor {
 
     /// Reclaims a resource at node level if that suffices, else by evicting a pod.
     async fn reclaim(&self, resource: Resource) -> Option<WorkerHandle> {
-        if matches!(resource, Resource::Disk | Resource::Inodes)
-            && let Some(images) = self.images.clone()
-        {
-            let freed = tokio::task::spawn_blocking(move || images.free_all()).await;
-            tracing::info!(?freed, "disk pressure: removed unused images");
+        if matches!(resource, Resource::Disk | Resource::Inodes) {
+            let (context, images) = (self.context.clone(), self.images.clone());
+            let free = move || {
+                remove_ended_layers(&context.paths.data_dir);
+                images.map(|images| images.free_all())
+            };
+            let freed = tokio::task::spawn_blocking(free).await;
+            tracing::info!(?freed, "disk pressure: removed unused layers and images");
             if self.observe().first_short(&self.limits) != Some(resource) {
                 return None;
             }
@@ -230,21 +237,18 @@ impl Evictor {
         Some(chosen.worker.clone())
     }
 
-    /// Pods that have a running container and are not terminating.
-    fn running(&self) -> Vec<(WorkerHandle, Arc<Pod>)> {
+    /// The admitted pods that are neither terminal nor terminating.
+    fn active(&self) -> Vec<(WorkerHandle, Arc<Pod>)> {
         let workers: Vec<WorkerHandle> = self.workers.read().values().cloned().collect();
-        let found = workers.into_iter().filter_map(|worker| {
-            let view = worker.view()?;
-            let runs = view.containers.iter().any(|container| container.running);
-            let over = !is_active(&view.pod);
-            (runs && !over).then(|| (worker, view.pod.clone()))
-        });
+        let found = workers
+            .into_iter()
+            .filter_map(|worker| worker.active().map(|pod| (worker, pod)));
         found.collect()
     }
 
     async fn candidates(&self, resource: Resource) -> Vec<Candidate> {
         let mut found = Vec::new();
-        for (worker, pod) in self.running() {
+        for (worker, pod) in self.active() {
             let group = self.context.paths.pod_cgroup(&pod);
             let stats = || self.context.cgroups.stats(&group);
             let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);

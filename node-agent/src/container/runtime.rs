@@ -234,11 +234,25 @@ impl OciRuntime {
             start_error: None,
             lost: true,
         };
-        container
-            .dir
-            .write_exit(&exit)
-            .map_err(RuntimeError::io("writing the exit record"))?;
+        if container.dir.write_exit(&exit).is_err() {
+            // The container may have filled the disk, and its pod must be able to stop even without the record.
+            let dir = container.dir.clone();
+            let _ = corten_base::tasks::blocking(move || remove_writable_layer(&dir)).await;
+            if let Err(error) = container.dir.write_exit(&exit) {
+                tracing::warn!(container = container.id, %error, "cannot write the exit record");
+            }
+        }
         Ok(exit)
+    }
+}
+
+/// Removes the writable layer of an ended run, and its copies of the image's `VOLUME`s. Its records, termination message
+/// and logs stay. Blocking.
+pub(crate) fn remove_writable_layer(dir: &ContainerDir) {
+    for path in ["upper", "work", "volumes"].map(|name| dir.path(name)) {
+        if let Err(error) = crate::host::mounts::ignore_absent(crate::tree::remove(&path)) {
+            tracing::warn!(dir = %path.display(), %error, "not removed");
+        }
     }
 }
 

@@ -15,7 +15,10 @@ pub mod seccomp;
 pub mod sysctls;
 
 use corten_api::rules::pod::is_sidecar;
-use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
+use k8s_openapi::api::core::v1::{
+    Container, EphemeralContainer, Pod, ResourceRequirements, SecurityContext, VolumeDevice,
+    VolumeMount,
+};
 
 /// Which list of the pod a container stands in.
 #[derive(
@@ -27,6 +30,16 @@ pub enum ContainerKind {
     Sidecar,
     App,
     Ephemeral,
+}
+
+/// Fields that containers of all kinds have, borrowed from the pod.
+#[derive(Clone, Copy)]
+pub struct ContainerRef<'a> {
+    pub name: &'a str,
+    pub resources: Option<&'a ResourceRequirements>,
+    pub security_context: Option<&'a SecurityContext>,
+    pub volume_mounts: &'a [VolumeMount],
+    pub volume_devices: &'a [VolumeDevice],
 }
 
 /// An ephemeral container seen as an ordinary one; the two types differ in the target only.
@@ -81,6 +94,33 @@ pub fn containers(pod: &Pod) -> Vec<(ContainerKind, Container)> {
     init.chain(app).chain(ephemeral).collect()
 }
 
+/// As [`containers`], but without copying them: for work that is repeated for each variable or volume of a pod.
+pub fn container_refs(pod: &Pod) -> impl Iterator<Item = ContainerRef<'_>> {
+    let init = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.init_containers.iter().flatten());
+    let app = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let ephemeral = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+    let ordinary = init.chain(app).map(|it| ContainerRef {
+        name: &it.name,
+        resources: it.resources.as_ref(),
+        security_context: it.security_context.as_ref(),
+        volume_mounts: it.volume_mounts.as_deref().unwrap_or_default(),
+        volume_devices: it.volume_devices.as_deref().unwrap_or_default(),
+    });
+    ordinary.chain(ephemeral.map(|it| ContainerRef {
+        name: &it.name,
+        resources: it.resources.as_ref(),
+        security_context: it.security_context.as_ref(),
+        volume_mounts: it.volume_mounts.as_deref().unwrap_or_default(),
+        volume_devices: it.volume_devices.as_deref().unwrap_or_default(),
+    }))
+}
+
 /// A part of the OCI configuration with nothing set. The library's `Default` is an example container instead, with a host
 /// name, mounts and inheritable capabilities.
 pub(crate) fn blank<T: serde::de::DeserializeOwned>() -> T {
@@ -105,5 +145,20 @@ impl SpecError {
             Self::Config(_) => "CreateContainerConfigError",
             Self::Create(_) => "CreateContainerError",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_of_all_kinds_are_borrowed_in_starting_order() {
+        let spec = serde_json::json!({
+            "initContainers": [{"name": "i"}], "containers": [{"name": "c"}], "ephemeralContainers": [{"name": "e"}],
+        });
+        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
+        let names: Vec<&str> = container_refs(&pod).map(|it| it.name).collect();
+        assert_eq!(names, ["i", "c", "e"]);
     }
 }

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceHealth, Reso
 use tokio::sync::watch;
 
 use super::health::Reports;
-use super::{Device, Devices, Resources, claimed_by_name};
+use super::{Device, Devices, PreparedDevices, Resources};
 
 /// Follows the health of the node's devices for one pod.
 pub struct PodHealth {
@@ -59,8 +59,9 @@ impl PodHealth {
     /// Completes a status that was just rendered.
     pub fn add_to(&mut self, status: &mut PodStatus, pod: &Pod) {
         if !status.phase.as_deref().is_some_and(is_terminal_phase) {
+            let prepared = PreparedDevices::of(&self.pod_dir);
             for container in pod.spec.iter().flat_map(|it| &it.containers) {
-                let current = self.of(pod.metadata.uid(), container);
+                let current = self.of(pod.metadata.uid(), container, &prepared);
                 if !current.is_empty() {
                     self.shown.insert(container.name.clone(), current);
                 }
@@ -71,7 +72,12 @@ impl PodHealth {
         }
     }
 
-    fn of(&self, pod_uid: &str, container: &Container) -> Vec<ResourceStatus> {
+    fn of(
+        &self,
+        pod_uid: &str,
+        container: &Container,
+        prepared: &PreparedDevices<'_>,
+    ) -> Vec<ResourceStatus> {
         let mut all: BTreeMap<String, Vec<ResourceHealth>> = BTreeMap::new();
         for allocation in self.devices.allocations.of(pod_uid, &container.name) {
             let each = allocation
@@ -80,7 +86,7 @@ impl PodHealth {
                 .map(|id| self.by_plugin(&allocation.resource, id));
             all.insert(allocation.resource.clone(), each.collect());
         }
-        for (name, devices) in claimed_by_name(&self.pod_dir, container).unwrap_or_default() {
+        for (name, devices) in prepared.claimed_by_name(container).unwrap_or_default() {
             all.insert(name, devices.iter().map(|it| self.by_driver(it)).collect());
         }
         let statuses = all.into_iter().filter_map(|(name, mut resources)| {

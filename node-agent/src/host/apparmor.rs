@@ -28,6 +28,15 @@ pub fn is_enabled() -> bool {
         .is_ok_and(|it| it.starts_with('Y'))
 }
 
+/// Whether a profile of exactly this name is loaded. The kernel also takes names that mean no profile at all.
+pub fn is_loaded(name: &str) -> bool {
+    let profiles = std::fs::read_to_string("/sys/kernel/security/apparmor/profiles");
+    profiles.is_ok_and(|it| {
+        it.lines()
+            .any(|line| line.rsplit_once(" (").is_some_and(|(it, _)| it == name))
+    })
+}
+
 /// Loads or replaces the profile, and says whether containers can have it.
 pub async fn load_default() -> bool {
     let profile =

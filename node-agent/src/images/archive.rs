@@ -78,6 +78,8 @@ pub(super) fn import(store: &Arc<Store>, path: &Path) -> Result<Vec<ImageRecord>
         &NameBudget::default(),
     )
     .map_err(content)?;
+    // Its decoder may have the only large zstd window, which a layer may need too.
+    drop(stream);
     let root = [scratch.to_path_buf()];
     let archive = Archive(RootFs(&root));
     // Current Docker writes both, and only the index has digests.

@@ -3,7 +3,7 @@
 
 pub(super) mod providers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use base64::Engine;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -40,7 +40,7 @@ pub(super) struct Credential {
     pub(super) hash: String,
 }
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Secret {
     /// Without a user name, the password is an OAuth 2 refresh token.
     Password { username: String, password: String },
@@ -53,6 +53,8 @@ pub(super) struct Keyring {
     /// With its registry, as in `docker.io/library/busybox`.
     repository: String,
     pub(super) logins: Vec<Login>,
+    /// The secrets of `logins`, of which one file can have tens of thousands.
+    seen: HashSet<Secret>,
     /// Sources that were unusable. They matter only if the pull fails.
     pub(super) problems: Vec<String>,
 }
@@ -75,6 +77,7 @@ impl Keyring {
         Self {
             repository,
             logins: Vec::new(),
+            seen: HashSet::new(),
             problems: Vec::new(),
         }
     }
@@ -119,7 +122,7 @@ impl Keyring {
         matching.sort_by_key(|(pattern, _)| std::cmp::Reverse(split(pattern)));
         for (pattern, entry) in matching {
             match entry.secret() {
-                Some(secret) if self.logins.iter().any(|it| it.secret == secret) => {}
+                Some(secret) if !self.seen.insert(secret.clone()) => {}
                 Some(secret) => self.logins.push(Login {
                     origin: origin.to_owned(),
                     secret,
@@ -244,5 +247,14 @@ mod tests {
             });
             assert_eq!(found.collect::<Vec<_>>(), users, "{repository}");
         }
+    }
+
+    #[test]
+    fn a_repeated_login_is_tried_once() {
+        let mut keyring = Keyring::new("reg.example/app".to_owned());
+        let file = br#"{"reg.example": {"auth": "dTpw"}, "*.example": {"auth": "dTpw"}}"#;
+        keyring.add_file("one", file);
+        keyring.add_file("two", file);
+        assert_eq!(keyring.logins.len(), 1);
     }
 }

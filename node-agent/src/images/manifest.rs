@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +18,11 @@ pub(super) const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
 pub(super) const NESTING_MAX: usize = 8;
 /// overlayfs takes no more lower directories.
 const LAYERS_MAX: usize = 500;
+/// The memory for an image's command, environment and the like, which each container's record has. Real images have a few
+/// KiB. History and labels do not count.
+const RUN_BYTES_MAX: usize = 512 << 10;
+/// A parsed key or value takes hundreds of times the bytes of a short one's text. An entry of the history has about ten.
+const JSON_ITEMS_MAX: usize = 200_000;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ManifestError {
@@ -34,6 +40,8 @@ pub(super) enum ManifestError {
     LayerCount(usize, usize),
     #[error("it has more than {LAYERS_MAX} layers, or {NESTING_MAX} nested indexes")]
     TooDeep,
+    #[error("the Env, Cmd, Entrypoint and other run settings of its configuration are larger than {} KiB together", RUN_BYTES_MAX >> 10)]
+    RunTooLarge,
 }
 
 /// What a tag or a digest refers to.
@@ -76,7 +84,7 @@ struct Platform {
 /// What is needed of an image's configuration.
 pub(super) struct Configuration {
     pub(super) diff_ids: Vec<Digest>,
-    pub(super) run: ImageConfig,
+    pub(super) run: Arc<ImageConfig>,
 }
 
 impl Document {
@@ -212,9 +220,12 @@ impl Configuration {
             volumes: config.volumes.into_keys().collect(),
             foreign_platform: is_foreign.then(|| platform.to_string()),
         };
+        if bytes_of(&run) > RUN_BYTES_MAX {
+            return Err(ManifestError::RunTooLarge);
+        }
         Ok(Self {
             diff_ids: rootfs.diff_ids,
-            run,
+            run: Arc::new(run),
         })
     }
 
@@ -226,6 +237,33 @@ impl Configuration {
             _ => Ok(()),
         }
     }
+}
+
+/// The memory that a run configuration takes. An empty string takes some, too.
+fn bytes_of(run: &ImageConfig) -> usize {
+    let lists = [&run.entrypoint, &run.cmd, &run.env, &run.volumes];
+    let texts = lists
+        .into_iter()
+        .flatten()
+        .chain([&run.working_dir, &run.user, &run.stop_signal])
+        .chain(&run.foreign_platform);
+    texts.map(|text| size_of::<String>() + text.len()).sum()
+}
+
+/// About how many keys and values a JSON text has, by the punctuation before each.
+fn count_items(text: &[u8]) -> usize {
+    let (mut count, mut in_string, mut bytes) = (0, false, text.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => {
+                bytes.next();
+            }
+            b'[' | b'{' | b',' | b':' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
 }
 
 /// Reads JSON as Go does: the case of a field's name does not matter, and `null` is absence. `T` has lower-case names.
@@ -245,5 +283,30 @@ pub(super) fn from_json<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<
             other => other,
         }
     }
+    if count_items(text) > JSON_ITEMS_MAX {
+        let cause = format!("it has more than {JSON_ITEMS_MAX} keys and values");
+        return Err(serde::de::Error::custom(cause));
+    }
     T::deserialize(fold(serde_json::from_str(&String::from_utf8_lossy(text))?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_run_configuration_has_a_size_limit_that_the_history_does_not_count_against() {
+        let long = "x".repeat(RUN_BYTES_MAX);
+        let parse = |value: Value| Configuration::parse(value.to_string().as_bytes());
+        assert!(parse(serde_json::json!({"history": [{"created_by": long}]})).is_ok());
+        let refused = parse(serde_json::json!({"config": {"Env": [long]}}));
+        assert!(matches!(refused, Err(ManifestError::RunTooLarge)));
+    }
+
+    #[test]
+    fn a_document_has_a_limited_number_of_values() {
+        assert_eq!(count_items(br#"{"a": ["\",[", 2]}"#), 4);
+        let text = format!("[{}0]", "0,".repeat(JSON_ITEMS_MAX));
+        assert!(from_json::<Value>(text.as_bytes()).is_err());
+    }
 }

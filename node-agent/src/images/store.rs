@@ -3,7 +3,7 @@
 //! The agent owns it, and `corten image import` adds to it from another process. Invariant: every read and write uses
 //! the records currently on disk.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -20,6 +20,9 @@ use crate::traits::{ImageError, ImageRecord};
 
 /// The coarsest mtime granularity: two changes within it may have the same timestamp.
 const TIME_STEP: Duration = Duration::from_secs(2);
+/// The names that one image keeps. A further name is pulled each time it is used, so that no pod can displace the names
+/// that others depend on.
+const REFERENCES_MAX: usize = 256;
 
 pub(super) struct Store {
     root: PathBuf,
@@ -135,8 +138,18 @@ impl Store {
         let changed = self.changed();
         let is_past = |time: &SystemTime| time.elapsed().is_ok_and(|age| age > TIME_STEP);
         let records = self.records()?.into_iter().filter_map(|(_, record)| record);
+        let images = records.map(|mut entry| {
+            // Containers go on sharing one copy of the configuration.
+            if let Some(old) = known.images.get(&entry.record.id)
+                && old.record.config == entry.record.config
+            {
+                entry.record.config = Arc::clone(&old.record.config);
+            }
+            (entry.record.id.clone(), entry)
+        });
+        let images = images.collect();
         *known = RecordCache {
-            images: records.map(|it| (it.record.id.clone(), it)).collect(),
+            images,
             changed: changed.filter(is_past),
         };
         Ok(())
@@ -328,17 +341,21 @@ impl Store {
         }
         let known = images.get(&record.id);
         let mut access = Access::default();
+        let asked = std::mem::take(&mut record.references);
+        let mut kept: BTreeSet<String> = BTreeSet::new();
         if let Some(known) = known {
-            record
-                .references
-                .extend(known.record.references.iter().cloned());
+            kept.extend(known.record.references.iter().cloned());
             // Containers run on these, and an older version may have named them differently.
             record.layers.clone_from(&known.record.layers);
             access.clone_from(&known.access);
         }
         access.merge(new);
-        record.references.sort();
-        record.references.dedup();
+        for name in &asked {
+            if kept.len() < REFERENCES_MAX {
+                kept.insert(name.clone());
+            }
+        }
+        record.references = kept.iter().cloned().collect();
         let entry = Entry {
             record: record.clone(),
             access,
@@ -349,7 +366,7 @@ impl Store {
         for other in images.values_mut().filter(|it| it.record.id != record.id) {
             let names = &mut other.record.references;
             let before = names.len();
-            names.retain(|name| !record.references.contains(name));
+            names.retain(|name| !kept.contains(name) && !asked.contains(name));
             if names.len() != before {
                 self.write(other)?;
             }
@@ -542,5 +559,45 @@ mod tests {
         store.commit_layers(&[(&late, &id)]).expect("as good");
         drop(late);
         assert!(!left.exists() && kept.metadata().expect("layer").ino() == inode);
+    }
+
+    #[test]
+    fn an_image_keeps_a_limited_number_of_names_and_none_is_displaced() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let store = Store::open(dir.path()).expect("store");
+        let put = |id: &str, references: Vec<String>| {
+            let record = ImageRecord {
+                id: id.to_owned(),
+                references,
+                ..ImageRecord::default()
+            };
+            store
+                .put(record, Access::default())
+                .expect("kept")
+                .references
+        };
+        put("old", vec!["a:1".to_owned()]);
+        let full = put(
+            "new",
+            (0..REFERENCES_MAX).map(|it| format!("b:{it}")).collect(),
+        );
+        assert_eq!(put("new", vec!["a:1".to_owned()]), full);
+        assert!(
+            store.find("a:1").is_none(),
+            "the tag has left the old image"
+        );
+    }
+
+    #[test]
+    fn the_records_of_an_image_share_its_configuration() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let store = Store::open(dir.path()).expect("store");
+        let record = ImageRecord {
+            id: "a".to_owned(),
+            ..ImageRecord::default()
+        };
+        let first = store.put(record, Access::default()).expect("kept");
+        let second = store.find("a").expect("found");
+        assert!(Arc::ptr_eq(&first.config, &second.config));
     }
 }

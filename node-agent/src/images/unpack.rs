@@ -6,9 +6,10 @@
 mod budget;
 mod entries;
 mod tree;
+mod window;
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -21,8 +22,6 @@ use tree::Tree;
 const UNPACKED_BYTES_MAX: u64 = 256 << 30;
 /// Large enough for few system calls, and small enough to stay in the CPU's cache.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The decoder of containerd accepts windows of 512 MiB, and libzstd by default only 128.
-const ZSTD_WINDOW_LOG_MAX: u32 = 29;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UnpackError {
@@ -105,16 +104,16 @@ pub(super) fn extract(
 
 /// Removes gzip or zstd. The content decides, because media types are known to be wrong.
 pub(super) fn decompressed<'a>(mut blob: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut magic = Vec::new();
-    blob.by_ref().take(4).read_to_end(&mut magic)?;
-    let mut whole = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic).chain(blob));
-    Ok(match whole.fill_buf()? {
+    let mut header = Vec::new();
+    blob.by_ref()
+        .take(window::HEADER_BYTES_MAX)
+        .read_to_end(&mut header)?;
+    let whole = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(header.clone()).chain(blob));
+    Ok(match header.as_slice() {
         [0x1f, 0x8b, 8, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(whole)),
         // The second is a skippable frame, with which pzstd begins.
-        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(whole)?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-            Box::new(decoder)
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            Box::new(window::Decoder::new(&header, whole)?)
         }
         _ => Box::new(whole),
     })

@@ -108,6 +108,8 @@ pub(super) fn wire(wiring: &Wiring) -> io::Result<()> {
 pub(super) fn attach(veth: &str, bridge: &str) -> io::Result<()> {
     // A sandbox without its interface is detected as broken and rebuilt.
     if link::exists(veth)? {
+        // A bridge hands some frames to the host on the port itself, where the bridge's own setting does not apply.
+        sysctl::ignore_router_advertisements(veth);
         link::attach(veth, bridge)?;
         link::set_up(veth, None)?;
     }

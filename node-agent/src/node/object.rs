@@ -24,6 +24,8 @@ use crate::traits::ImageRecord;
 
 /// Images shown at most.
 const IMAGES_MAX: usize = 50;
+/// Names shown of each image, same as upstream.
+const IMAGE_NAMES_MAX: usize = 5;
 /// Sorted, as the API requires. A cluster at API level 35 drops them; the periodic report brings them back later.
 const FEATURES: [&str; 4] = [
     node_features::WEBSOCKETS,
@@ -198,6 +200,7 @@ fn image(record: &ImageRecord) -> ContainerImage {
     if !names.contains(&record.image_id) {
         names.insert(0, record.image_id.clone());
     }
+    names.truncate(IMAGE_NAMES_MAX);
     ContainerImage {
         names: Some(names),
         size_bytes: i64::try_from(record.size_bytes).ok(),
@@ -434,5 +437,14 @@ mod tests {
             .into();
         let texts: Vec<_> = quantities(&capacity).into_values().map(|q| q.0).collect();
         assert_eq!(texts, ["1500m", "2Ki", "110"]);
+    }
+
+    #[test]
+    fn the_status_shows_five_names_of_an_image() {
+        let record = ImageRecord {
+            references: (0..9).map(|it| format!("a:{it}")).collect(),
+            ..ImageRecord::default()
+        };
+        assert_eq!(image(&record).names.unwrap().len(), 5);
     }
 }

@@ -12,6 +12,7 @@ use super::backoff::Backoff;
 use super::probing::ProbeMachine;
 use super::types::{Exit, Now};
 use crate::container::spec::ContainerKind;
+use crate::message::shortened;
 use crate::probes::ProbeKind;
 use crate::traits::ImageRecord;
 
@@ -333,7 +334,7 @@ impl ContainerMachine {
     ) {
         self.state = State::Waiting {
             reason: reason.to_owned(),
-            message: Some(message),
+            message: Some(shortened(&message)),
             since: now.mono,
             retry_at: now.mono + retry_in,
             pull_failed: pull,

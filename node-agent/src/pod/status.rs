@@ -1,6 +1,8 @@
 //! Renders a pod's status from its state machine. Pure. Conditions of other owners (readiness gates, disruption) are
 //! left out.
 
+use std::net::IpAddr;
+
 use corten_api::rules::conditions;
 use corten_api::rules::pod::{is_terminal_phase, may_restart_all};
 use corten_api::rules::qos::QosClass;
@@ -71,16 +73,13 @@ pub fn render(machine: &PodMachine, now: Now) -> PodStatus {
         message,
         host_ip: machine.host_ips.first().map(ToString::to_string),
         host_ips: Some(
-            machine
-                .host_ips
-                .iter()
+            one_per_family(&machine.host_ips)
                 .map(|ip| HostIP { ip: ip.to_string() })
                 .collect(),
         ),
         pod_ip: pod_ips.first().map(ToString::to_string),
         pod_ips: (!pod_ips.is_empty()).then(|| {
-            pod_ips
-                .iter()
+            one_per_family(pod_ips)
                 .map(|ip| PodIP { ip: ip.to_string() })
                 .collect()
         }),
@@ -92,6 +91,12 @@ pub fn render(machine: &PodMachine, now: Now) -> PodStatus {
         observed_generation: machine.pod.metadata.generation,
         ..PodStatus::default()
     }
+}
+
+/// The first address of each family. A node may be configured with more, but the API refuses them in a pod's status.
+fn one_per_family(ips: &[IpAddr]) -> impl Iterator<Item = &IpAddr> {
+    let other = ips.iter().find(|ip| ip.is_ipv4() != ips[0].is_ipv4());
+    ips.first().into_iter().chain(other)
 }
 
 fn host_network(machine: &PodMachine) -> bool {

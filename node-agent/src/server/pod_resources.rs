@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use super::access::PodAccess;
 use crate::container::spec::{ContainerKind, containers};
-use crate::devices::{Devices, Resources, claimed};
+use crate::devices::{Devices, PreparedDevices, Resources};
 use crate::paths::Paths;
 use crate::traits::{PodRef, PodView};
 
@@ -45,22 +45,29 @@ impl Lister {
         let all = containers(&view.pod).into_iter();
         let lasting =
             all.filter(|(kind, _)| matches!(kind, ContainerKind::Sidecar | ContainerKind::App));
+        let pod_dir = self.paths.pod_dir(&view.pod_ref.uid);
+        let prepared = PreparedDevices::of(&pod_dir);
         PodResources {
             name: view.pod_ref.name.clone(),
             namespace: view.pod_ref.namespace.clone(),
             containers: lasting
-                .map(|(_, it)| self.container(&view.pod_ref, &it))
+                .map(|(_, it)| self.container(&view.pod_ref, &it, &prepared))
                 .collect(),
         }
     }
 
-    fn container(&self, pod: &PodRef, container: &Container) -> ContainerResources {
+    fn container(
+        &self,
+        pod: &PodRef,
+        container: &Container,
+        prepared: &PreparedDevices<'_>,
+    ) -> ContainerResources {
         let resources = self.devices.plugins.subscribe().borrow().clone();
         let allocations = self.devices.allocations.of(&pod.uid, &container.name);
         let devices = allocations
             .iter()
             .flat_map(|it| it.ids.iter().map(|id| entry(&resources, &it.resource, id)));
-        let claimed = claimed(&self.paths.pod_dir(&pod.uid), container).unwrap_or_default();
+        let claimed = prepared.claimed(container).unwrap_or_default();
         let claims = claimed
             .chunk_by(|a, b| a.claim == b.claim)
             .map(|devices| DynamicResource {

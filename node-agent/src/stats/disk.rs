@@ -42,7 +42,7 @@ impl std::iter::Sum for DiskUsage {
 /// The disk usage of one container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContainerDisk {
-    /// The writable layer of its latest run.
+    /// The writable layer of its latest run. Those of earlier runs are removed before any eviction for disk pressure.
     pub root: DiskUsage,
     /// The logs of all its runs that are kept.
     pub logs: DiskUsage,

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use corten_api::quote::quote;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, ConfigMapProjection, Container, DownwardAPIVolumeFile, KeyToPath, Secret,
-    SecretProjection, Volume, VolumeProjection,
+    ConfigMapProjection, Container, DownwardAPIVolumeFile, KeyToPath, SecretProjection, Volume,
+    VolumeProjection,
 };
 
 use super::atomic::File;
@@ -170,7 +171,10 @@ impl Reader<'_> {
         };
         let what = || format!("configmap {:?}", map.name);
         select(
-            &data_of_map(&found),
+            Data {
+                text: found.data.as_ref(),
+                binary: found.binary_data.as_ref(),
+            },
             map.items.as_deref(),
             map.optional,
             mode,
@@ -197,7 +201,10 @@ impl Reader<'_> {
         };
         let what = || format!("secret {:?}", secret.name);
         select(
-            &data_of_secret(&found),
+            Data {
+                text: None,
+                binary: found.data.as_ref(),
+            },
             secret.items.as_deref(),
             secret.optional,
             mode,
@@ -248,31 +255,32 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     quoted.collect::<Vec<_>>().join("\n")
 }
 
-fn data_of_map(map: &ConfigMap) -> BTreeMap<String, Vec<u8>> {
-    let text = map
-        .data
-        .iter()
-        .flatten()
-        .map(|(key, value)| (key.clone(), value.clone().into_bytes()));
-    let binary = map
-        .binary_data
-        .iter()
-        .flatten()
-        .map(|(key, value)| (key.clone(), value.0.clone()));
-    text.chain(binary).collect()
+/// The keys of a ConfigMap or a Secret. They are borrowed, because a pod may list one object many times.
+#[derive(Clone, Copy)]
+struct Data<'a> {
+    text: Option<&'a BTreeMap<String, String>>,
+    binary: Option<&'a BTreeMap<String, ByteString>>,
 }
 
-fn data_of_secret(secret: &Secret) -> BTreeMap<String, Vec<u8>> {
-    secret
-        .data
-        .iter()
-        .flatten()
-        .map(|(key, value)| (key.clone(), value.0.clone()))
-        .collect()
+impl<'a> Data<'a> {
+    fn get(self, key: &str) -> Option<&'a [u8]> {
+        let binary = self.binary.and_then(|map| map.get(key));
+        let text = self.text.and_then(|map| map.get(key));
+        binary
+            .map(|it| it.0.as_slice())
+            .or(text.map(String::as_bytes))
+    }
+
+    fn entries(self) -> impl Iterator<Item = (&'a String, &'a [u8])> {
+        let text = self.text.into_iter().flatten();
+        let binary = self.binary.into_iter().flatten();
+        text.map(|(key, it)| (key, it.as_bytes()))
+            .chain(binary.map(|(key, it)| (key, it.0.as_slice())))
+    }
 }
 
 fn select(
-    data: &BTreeMap<String, Vec<u8>>,
+    data: Data<'_>,
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: Option<i32>,
@@ -281,12 +289,12 @@ fn select(
 ) -> Result<(), SetupError> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return data
-            .iter()
-            .try_for_each(|(key, content)| insert(payload, key, content.clone(), mode));
+            .entries()
+            .try_for_each(|(key, content)| insert(payload, key, content.to_vec(), mode));
     };
     for item in items {
         match data.get(&item.key) {
-            Some(content) => insert(payload, &item.path, content.clone(), item.mode.or(mode))?,
+            Some(content) => insert(payload, &item.path, content.to_vec(), item.mode.or(mode))?,
             None if optional == Some(true) => {}
             None => {
                 return Err(SetupError::Invalid(format!(

@@ -440,3 +440,36 @@ async fn the_volumes_of_a_pod_share_one_size_limit() {
         "w"
     );
 }
+
+#[tokio::test]
+async fn a_refresh_writes_nothing_during_another_or_after_the_teardown() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let objects = Arc::new(Objects::default());
+    let set = |value: &str| {
+        objects
+            .maps
+            .lock()
+            .insert("m".to_owned(), map(json!({"a": value})))
+    };
+    set("1");
+    let volumes = Volumes::new(Arc::clone(&objects) as Arc<dyn ObjectSource>);
+    let request = request(
+        dir.path(),
+        json!([{"name": "v", "configMap": {"name": "m"}}]),
+    );
+    let file = volumes.setup(&request).await.expect("setup")["v"]
+        .host_path
+        .join("a");
+    set("2");
+    let refresh = Arc::clone(&volumes.refreshes.lock()["u"]);
+    let running = refresh.running.lock().await;
+    volumes.refresh(&request).await.expect("skipped");
+    assert_eq!(std::fs::read_to_string(&file).expect("file"), "1");
+    drop(running);
+    volumes
+        .teardown(&request.pod_ref, dir.path())
+        .await
+        .expect("teardown");
+    volumes.refresh(&request).await.expect("skipped");
+    assert!(!file.exists());
+}

@@ -3,6 +3,7 @@
 //! Invariant: reads are limited in size, however much the container wrote.
 
 use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use k8s_openapi::api::core::v1::Container as ContainerSpec;
 
 use super::Shared;
 use crate::container::runtime::Container;
+use crate::message::shortened;
 use crate::pod::Event;
 use crate::pod::types::Exit;
 use crate::supervisor::record::ExitRecord;
@@ -80,7 +82,7 @@ pub(super) fn exit_of(
         memory_peak: record.memory_peak,
         started_at: record.started_at,
         finished_at: record.finished_at,
-        start_error: record.start_error,
+        start_error: record.start_error.as_deref().map(shortened),
         lost: record.lost,
         message: (!message.is_empty()).then_some(message),
     }
@@ -89,7 +91,10 @@ pub(super) fn exit_of(
 /// At most `limit` bytes of a file from a position on; a container may have made it as large as the disk, or larger.
 fn read_slice(path: &Path, from: SeekFrom, limit: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|mut file| {
+    let mut options = std::fs::File::options();
+    // Opening must not wait, whatever the file is and whoever else has it open.
+    options.read(true).custom_flags(nix::libc::O_NONBLOCK);
+    let read = options.open(path).and_then(|mut file| {
         file.seek(from)?;
         file.take(limit).read_to_end(&mut bytes)
     });
@@ -129,6 +134,14 @@ fn log_tail(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn opening_a_termination_log_never_waits() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("termination-log");
+        nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
+        assert!(read_slice(&path, SeekFrom::Start(0), MESSAGE_MAX).is_empty());
+    }
 
     #[test]
     fn an_endless_termination_log_is_not_read_whole() {

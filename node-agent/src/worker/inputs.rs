@@ -16,6 +16,7 @@ use super::{Shared, subpath};
 use crate::container::rootfs::RootFs;
 use crate::container::runtime::Container;
 use crate::container::sandbox::{hostname, users};
+use crate::container::spec::apparmor::{self, Profile};
 use crate::container::spec::env::{self, EnvSources};
 use crate::container::spec::expand::expand_strictly;
 use crate::container::spec::generate::{self, ContainerInputs, PidNamespace};
@@ -73,6 +74,7 @@ pub(super) async fn configuration(
         .then(|| users::first_id(&context.paths.data_dir, &shared.pod_ref.uid))
         .transpose()
         .map_err(|error| SpecError::Create(format!("finding user ids for the pod: {error}")))?;
+    require_apparmor_profile(request)?;
     generate::oci_config(&ContainerInputs {
         pod: &request.pod,
         container: &request.spec,
@@ -128,6 +130,15 @@ fn namespace_of_target(
     Ok(PidNamespace::Path(
         format!("/proc/{}/ns/pid", running.pid).into(),
     ))
+}
+
+fn require_apparmor_profile(request: &Request) -> Result<(), SpecError> {
+    match apparmor::profile(&request.pod, &request.spec) {
+        Some(Profile::Localhost(name)) if !host::apparmor::is_loaded(&name) => Err(
+            SpecError::Create(format!("apparmor profile not found {name}")),
+        ),
+        _ => Ok(()),
+    }
 }
 
 fn localhost_seccomp(
@@ -269,6 +280,10 @@ async fn bind_mounts(
 ) -> Result<Vec<BindMount>, SpecError> {
     let volumes = shared.volumes.lock().clone();
     let vars: BTreeMap<&str, &str> = env.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
+    let of_images: BTreeSet<&str> = crate::volumes::volumes(&request.pod)
+        .filter(|it| it.image.is_some())
+        .map(|it| it.name.as_str())
+        .collect();
     let mut mounts = Vec::new();
     for (index, wanted) in request.spec.volume_mounts.iter().flatten().enumerate() {
         let volume = volumes.get(&wanted.name).ok_or_else(|| {
@@ -319,8 +334,7 @@ async fn bind_mounts(
             read_only: wanted.read_only == Some(true) || volume.read_only,
             read_only_below: read_only_below(wanted, shared.context.host.recursive_read_only)?,
             propagation,
-            is_from_image: crate::volumes::volumes(&request.pod)
-                .any(|it| it.image.is_some() && it.name == wanted.name),
+            is_from_image: of_images.contains(wanted.name.as_str()),
         });
     }
     Ok(mounts)

@@ -27,14 +27,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Shared;
 use crate::container::log_links;
-use crate::container::runtime::{Container, container_of};
+use crate::container::runtime::{Container, container_of, remove_writable_layer};
 use crate::container::sandbox::Sandbox;
 use crate::pod::PodMachine;
 use crate::pod::container::State;
 use crate::pod::machine::{FirstAttempts, SetupState};
 use crate::pod::resize::Allocation;
 use crate::pod::status::initial_waiting_reason;
-use crate::supervisor::record::{read_json, write_json, write_json_durably};
+use crate::supervisor::record::{ContainerDir, read_json, write_json, write_json_durably};
 use crate::traits::{ContainerView, ImageRecord, PodRef, PodView};
 
 /// The sandbox as it was last set up.
@@ -213,6 +213,19 @@ pub fn images_in_use(data_dir: &Path) -> io::Result<HashSet<String>> {
     Ok(found)
 }
 
+/// Removes the writable layers of all ended runs on this host, which no container uses again. Blocking.
+pub fn remove_ended_layers(data_dir: &Path) {
+    for pod in stored_pods(data_dir) {
+        let containers = pod.join("containers");
+        for (name, attempt) in attempts(&containers) {
+            let dir = ContainerDir(containers.join(name).join(attempt.to_string()));
+            if dir.exit().is_some() {
+                remove_writable_layer(&dir);
+            }
+        }
+    }
+}
+
 /// The runs of a pod's containers whose ID begins with `id`. Blocking.
 pub fn runs(pod_dir: &Path, uid: &str, id: &str) -> Vec<Run> {
     let read = |(name, attempt): (String, u32)| {
@@ -386,5 +399,34 @@ pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodSta
         },
         containers: containers.collect(),
         pod: Arc::new(pod),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ended_runs_lose_their_writable_layers_and_they_keep_their_records() {
+        let data = tempfile::tempdir().unwrap();
+        let runs = data.path().join("pods/u/containers/c");
+        let [ended, running] = ["0", "1"].map(|it| ContainerDir(runs.join(it)));
+        let names = ["upper/tmp", "volumes/0", "termination-log"];
+        for name in names {
+            std::fs::create_dir_all(ended.path(name)).unwrap();
+            std::fs::create_dir_all(running.path(name)).unwrap();
+        }
+        let exit =
+            r#"{"exit_code": 0, "oom_killed": false, "finished_at": "2030-01-01T00:00:00Z"}"#;
+        ended
+            .write_exit(&serde_json::from_str(exit).unwrap())
+            .unwrap();
+        remove_ended_layers(data.path());
+        assert_eq!(
+            names.map(|it| ended.path(it).exists()),
+            [false, false, true]
+        );
+        assert_eq!(names.map(|it| running.path(it).exists()), [true; 3]);
+        assert!(ended.exit().is_some());
     }
 }

@@ -72,6 +72,10 @@ fn create_with_pipes(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
 fn create_with_terminal(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
     let _ = std::fs::remove_file("console");
     let listener = UnixListener::bind("console")?;
+    // The terminal replaces these streams in the container. Unlike a pipe, a file needs no reader for as long as a
+    // helper of the runtime keeps it open.
+    let discarded = File::create("runtime.out")?;
+    std::fs::remove_file("runtime.out")?;
     let mut command = runtime_command(spec);
     command
         .args([
@@ -84,8 +88,8 @@ fn create_with_terminal(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
             "console",
         ])
         .arg(&spec.id)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
+        .stdout(discarded.try_clone()?)
+        .stderr(discarded);
     let status = command.status()?;
     if !status.success() {
         return Err(runtime_error("create", None));
@@ -181,14 +185,16 @@ fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
     io::Error::other(format!("OCI runtime {verb} failed: {cause}"))
 }
 
-/// A runtime call with our working directory and a log file for its errors.
+/// A runtime call with our working directory and a log file for its errors. Its stdin is a pipe that `status` and
+/// `output` close before they wait. No stream may be the host's `/dev/null`, because crun before 1.24 changes the owner
+/// of the streams it is given.
 fn runtime_command(spec: &SuperviseSpec) -> Command {
     let mut command = Command::new(&spec.runtime);
     command
         .arg("--root")
         .arg(&spec.runtime_root)
         .args(["--log", "runtime.log", "--log-format", "json"])
-        .stdin(Stdio::null());
+        .stdin(Stdio::piped());
     command
 }
 

@@ -70,6 +70,8 @@ fn hold(run: &Path) -> io::Result<()> {
             setuid(Uid::from_raw(0))?;
             setuid(Uid::from_raw(USER))?;
             nix::sys::prctl::set_no_new_privs()?;
+            // A container may have the same user, and must not trace this process whatever `fs.suid_dumpable` says.
+            nix::sys::prctl::set_dumpable(false)?;
             let mut signals = SigSet::empty();
             signals.add(Signal::SIGCHLD);
             signals.thread_block()?;

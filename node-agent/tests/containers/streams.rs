@@ -269,3 +269,32 @@ async fn an_attached_session_ends_with_its_input() {
     node.delete(&worker, &pod, 1).await;
     node.clean_up();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unused_streams_are_pipes_and_stdin_ends_at_once() {
+    let node = Node::new("unused");
+    let container = shell("c", "cat; touch /tmp/read; sleep 1000");
+    let pod = pod(
+        "unused",
+        json!({"terminationGracePeriodSeconds": 1, "containers": [container]}),
+    );
+    let worker = node.start(&pod);
+    node.wait(&pod, "running", is_running).await;
+    let dir = node.context.paths.pod_dir("uid-unused");
+    let target = container_of(&dir, "uid-unused", "c", 0);
+    let runtime = &node.context.runtime;
+    // The output is more than a pipe holds.
+    let line = "set -e; cat; until test -e /tmp/read; do sleep 0.05; done; test -p /proc/1/fd/0; \
+                for n in 0 1 2; do test -p /proc/$$/fd/$n; done; seq 30000; seq 30000 >&2";
+    let command = words(&["sh", "-c", line]);
+    let limit = std::time::Duration::from_secs(30);
+
+    let probe = runtime.exec_sync(&target, &command, Some(limit)).await;
+    assert_eq!(probe.expect("exec").map(|it| it.code), Some(0));
+    let request = StreamRequest::default();
+    let session = runtime.exec_stream(&target, &command, &request).await;
+    let exit = tokio::time::timeout(limit, session.expect("exec").exit).await;
+    assert_eq!(exit.expect("an end"), Ok(StreamExit::Code(0)));
+    node.delete(&worker, &pod, 1).await;
+    node.clean_up();
+}

@@ -115,6 +115,7 @@ pub(super) async fn sync(
         .stderr(Stdio::piped())
         .spawn()
         .map_err(RuntimeError::io("starting exec"))?;
+    drop(child.stdin.take());
     let (mut out, mut err) = (child.stdout.take(), child.stderr.take());
     let limit = timeout.unwrap_or(Duration::from_secs(24 * 3600));
     let collect = async {
@@ -207,24 +208,15 @@ pub(super) async fn stream(
             exit,
         });
     }
-    if request.stdin {
-        call.stdin(Stdio::piped());
-    }
-    call.stdout(if request.stdout {
-        Stdio::piped()
-    } else {
-        Stdio::null()
-    });
-    call.stderr(if request.stderr {
-        Stdio::piped()
-    } else {
-        Stdio::null()
-    });
+    call.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = call.spawn().map_err(RuntimeError::io("starting exec"))?;
+    let stdin = child.stdin.take().filter(|_| request.stdin);
+    let stdout = keep_or_drain(child.stdout.take(), request.stdout);
+    let stderr = keep_or_drain(child.stderr.take(), request.stderr);
     let session = StreamSession {
-        stdin: child.stdin.take().map(|pipe| Box::new(pipe) as _),
-        stdout: child.stdout.take().map(|pipe| Box::new(pipe) as _),
-        stderr: child.stderr.take().map(|pipe| Box::new(pipe) as _),
+        stdin: stdin.map(|pipe| Box::new(pipe) as _),
+        stdout: stdout.map(|pipe| Box::new(pipe) as _),
+        stderr: stderr.map(|pipe| Box::new(pipe) as _),
         resize: None,
         exit,
     };
@@ -234,6 +226,22 @@ pub(super) async fn stream(
         finish(child, files, exit_sender),
     );
     Ok(session)
+}
+
+/// Output that the client did not ask for is read until its last writer closes it, so that a background child of the
+/// command neither blocks nor gets SIGPIPE.
+fn keep_or_drain<R>(pipe: Option<R>, is_wanted: bool) -> Option<R>
+where
+    R: tokio::io::AsyncRead + Unpin + Send + 'static,
+{
+    if is_wanted {
+        return pipe;
+    }
+    let mut pipe = pipe?;
+    tasks::spawn("exec-drain", TaskKind::Connection, async move {
+        let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await;
+    });
+    None
 }
 
 fn follow_sizes(

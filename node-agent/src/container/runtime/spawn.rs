@@ -71,13 +71,14 @@ pub(super) fn hide(command: &mut Command, cover: Option<PathBuf>, has_users: boo
 }
 
 impl OciRuntime {
-    /// A command of the runtime that owns a container.
+    /// A command of the runtime that owns a container. Its stdin is a pipe, which the caller closes if it has no input.
+    /// No stream may be the host's `/dev/null`, because crun before 1.24 changes the owner of the streams it is given.
     pub(super) fn command(&self, spec: &SuperviseSpec) -> Command {
         let mut command = Command::new(&spec.runtime);
         command
             .arg("--root")
             .arg(&spec.runtime_root)
-            .stdin(Stdio::null());
+            .stdin(Stdio::piped());
         hide(&mut command, spec.cover.clone(), spec.users.is_some());
         command
     }

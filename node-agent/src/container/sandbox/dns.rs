@@ -1,5 +1,6 @@
 //! The resolver configuration of a pod, by its DNS policy.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -111,19 +112,24 @@ fn resolver(pod: &Pod, settings: &DnsSettings, host: &str) -> Resolver {
         resolver
             .searches
             .extend(extra.searches.into_iter().flatten());
-        for option in extra.options.into_iter().flatten() {
+        // The last option of each name wins.
+        let (mut names, mut own) = (BTreeSet::new(), Vec::new());
+        for option in extra.options.into_iter().flatten().rev() {
             let Some(name) = option.name else { continue };
-            resolver
-                .options
-                .retain(|known| known.split(':').next() != Some(name.as_str()));
-            resolver.options.push(match option.value {
-                Some(value) => format!("{name}:{value}"),
-                None => name,
-            });
+            if names.insert(name.clone()) {
+                own.push(match option.value {
+                    Some(value) => format!("{name}:{value}"),
+                    None => name,
+                });
+            }
         }
+        resolver
+            .options
+            .retain(|known| !names.contains(known.split(':').next().unwrap_or_default()));
+        resolver.options.extend(own.into_iter().rev());
     }
     for list in [&mut resolver.servers, &mut resolver.searches] {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         list.retain(|item| seen.insert(item.clone()));
     }
     resolver
@@ -168,5 +174,14 @@ mod tests {
             ),
             "search x\nnameserver 1.1.1.1\noptions ndots:2 rotate\n"
         );
+    }
+
+    #[test]
+    fn the_last_option_of_a_name_wins() {
+        let options = json!([{"name": "ndots", "value": "2"}, {"name": "rotate"}, {"name": "ndots", "value": "3"}]);
+        let spec = json!({"containers": [], "dnsConfig": {"options": options}});
+        let pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("pod");
+        let found = resolver(&pod, &DnsSettings::default(), "options ndots:1 edns0");
+        assert_eq!(found.options, ["edns0", "rotate", "ndots:3"]);
     }
 }

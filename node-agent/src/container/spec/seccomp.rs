@@ -52,11 +52,11 @@ sync sync_file_range syncfs sysinfo tee tgkill time timer_create timer_delete ti
 timer_gettime64 timer_settime timer_settime64 timerfd_create timerfd_gettime timerfd_gettime64 timerfd_settime
 timerfd_settime64 times tkill truncate truncate64 ugetrlimit umask uname unlink unlinkat uretprobe utime
 utimensat utimensat_time64 utimes vfork vmsplice wait4 waitid waitpid write writev arch_prctl modify_ldt
-ptrace process_vm_readv process_vm_writev kcmp process_madvise pidfd_getfd sync_file_range2 breakpoint cacheflush set_tls
+ptrace process_vm_readv process_vm_writev sync_file_range2 breakpoint cacheflush set_tls
 ";
 
 /// Calls that only make sense with a capability, and so are allowed with it.
-const BY_CAPABILITY: [(&str, &str); 11] = [
+const BY_CAPABILITY: [(&str, &str); 12] = [
     ("DAC_READ_SEARCH", "open_by_handle_at"),
     (
         "SYS_ADMIN",
@@ -67,6 +67,7 @@ const BY_CAPABILITY: [(&str, &str); 11] = [
     ("SYS_CHROOT", "chroot"),
     ("SYS_MODULE", "delete_module init_module finit_module"),
     ("SYS_PACCT", "acct"),
+    ("SYS_PTRACE", "kcmp pidfd_getfd process_madvise"),
     ("SYS_RAWIO", "iopl ioperm"),
     (
         "SYS_TIME",
@@ -173,5 +174,14 @@ mod tests {
             json!(profile)["syscalls"],
             rule(json!({"index": 0, "value": 0, "op": "SCMP_CMP_EQ"}))
         );
+    }
+
+    #[test]
+    fn taking_the_descriptors_of_another_process_needs_a_capability() {
+        let allows = |mask: u64| {
+            let profile = super::runtime_default(super::CapabilityMask(mask));
+            json!(profile).to_string().contains("pidfd_getfd")
+        };
+        assert!(!allows(0) && allows(u64::MAX));
     }
 }

@@ -9,6 +9,8 @@ use super::SpecError;
 const ID_MAX: u32 = u32::MAX - 1;
 /// With `runAsNonRoot`, IDs must be in the range that the API accepts, as with the kubelet.
 const NON_ROOT_ID_MAX: u32 = i32::MAX.cast_unsigned();
+/// The kernel's `NGROUPS_MAX`. The groups are also shown in the pod's status.
+const GROUPS_MAX: usize = 65_536;
 
 /// Numbers for the runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -133,6 +135,11 @@ pub fn resolve(
     }
     additional_gids.sort_unstable();
     additional_gids.dedup();
+    if additional_gids.len() > GROUPS_MAX {
+        return Err(SpecError::Config(format!(
+            "the user has more than {GROUPS_MAX} supplementary groups"
+        )));
+    }
     let id_max = match non_root {
         Some(true) => NON_ROOT_ID_MAX,
         _ => ID_MAX,
@@ -275,5 +282,14 @@ mod tests {
                 ),
             }
         }
+    }
+
+    #[test]
+    fn a_user_has_no_more_groups_than_the_kernel_takes() {
+        let with = |count: usize| {
+            let groups: Vec<usize> = (0..count).collect();
+            check(json!({"supplementalGroups": groups}), json!({}), "").is_ok()
+        };
+        assert!(with(GROUPS_MAX) && !with(GROUPS_MAX + 1));
     }
 }

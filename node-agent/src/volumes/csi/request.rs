@@ -211,25 +211,13 @@ pub(super) fn is_read_only(wanted: &Volume) -> bool {
 
 /// Checks that containers mount file systems and map block devices. The error is upstream's text.
 pub(super) fn check_mode(pod: &Pod, name: &str, block: bool) -> Result<(), SetupError> {
-    for (_, container) in crate::container::spec::containers(pod) {
-        if block
-            && container
-                .volume_mounts
-                .iter()
-                .flatten()
-                .any(|it| it.name == name)
-        {
+    for container in crate::container::spec::container_refs(pod) {
+        if block && container.volume_mounts.iter().any(|it| it.name == name) {
             return Err(SetupError::Invalid(format!(
                 "volume {name} has volumeMode Block, but is specified in volumeMounts"
             )));
         }
-        if !block
-            && container
-                .volume_devices
-                .iter()
-                .flatten()
-                .any(|it| it.name == name)
-        {
+        if !block && container.volume_devices.iter().any(|it| it.name == name) {
             return Err(SetupError::Invalid(format!(
                 "volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
             )));

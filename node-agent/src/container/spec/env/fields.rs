@@ -8,7 +8,7 @@ use corten_api::rules::quantity;
 use k8s_openapi::api::core::v1::{Container, ObjectFieldSelector, Pod, ResourceFieldSelector};
 
 use super::PodFacts;
-use crate::container::spec::{SpecError, containers};
+use crate::container::spec::{SpecError, container_refs};
 
 /// The value of a downward API field.
 pub fn field_value(
@@ -64,15 +64,13 @@ pub fn resource_value(
     field: &ResourceFieldSelector,
     facts: &PodFacts,
 ) -> Result<String, SpecError> {
-    let named = match field.container_name.as_deref() {
-        Some(name) if name != container.name => containers(pod)
-            .into_iter()
-            .map(|(_, container)| container)
+    let resources = match field.container_name.as_deref() {
+        Some(name) if name != container.name => container_refs(pod)
             .find(|other| other.name == name)
+            .map(|other| other.resources)
             .ok_or_else(|| SpecError::Config(format!("container {name:?} not found")))?,
-        _ => container.clone(),
+        _ => container.resources.as_ref(),
     };
-    let resources = named.resources.unwrap_or_default();
     let unknown = || {
         SpecError::Config(format!(
             "unsupported container resource: {}",
@@ -80,10 +78,10 @@ pub fn resource_value(
         ))
     };
     let (list, name) = field.resource.split_once('.').ok_or_else(unknown)?;
-    let limit = || quantity::of(resources.limits.as_ref(), name);
+    let limit = || quantity::of(resources.and_then(|it| it.limits.as_ref()), name);
     let base = match list {
         "limits" => limit().unwrap_or_else(|| facts.allocatable.get(name).copied().unwrap_or(0)),
-        "requests" => quantity::of(resources.requests.as_ref(), name)
+        "requests" => quantity::of(resources.and_then(|it| it.requests.as_ref()), name)
             .or_else(limit)
             .unwrap_or(0),
         _ => return Err(unknown()),

@@ -1,0 +1,29 @@
+//! Limits messages that quote a registry, an image or a runtime, because they are copied into states, statuses and events.
+
+/// Enough for an error with its causes, in bytes.
+const BYTES_MAX: usize = 2048;
+const GAP: &str = " [...] ";
+
+/// Leaves out the middle of a long message: its beginning says what was tried, and its end why that failed.
+pub(crate) fn shortened(message: &str) -> String {
+    if message.len() <= BYTES_MAX {
+        return message.to_owned();
+    }
+    let half = (BYTES_MAX - GAP.len()) / 2;
+    let head = &message[..message.floor_char_boundary(half)];
+    let tail = &message[message.ceil_char_boundary(message.len() - half)..];
+    format!("{head}{GAP}{tail}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_message_is_limited_and_keeps_both_ends() {
+        assert_eq!(shortened("not found"), "not found");
+        let short = shortened(&format!("pulling {} denied", "€".repeat(BYTES_MAX)));
+        assert!(short.len() <= BYTES_MAX);
+        assert!(short.starts_with("pulling ") && short.ends_with(" denied"));
+    }
+}
