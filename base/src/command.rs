@@ -25,10 +25,12 @@ pub enum CommandError {
         source: std::io::Error,
     },
     /// It took too long and was killed.
-    #[error("{program} did not end within {} s", TIMEOUT.as_secs())]
+    #[error("{program} did not end within {} s", timeout.as_secs())]
     Timeout {
         /// The program.
         program: String,
+        /// How long it had.
+        timeout: Duration,
     },
     /// It exited with a non-zero status.
     #[error("{program} failed: {message}")]
@@ -52,9 +54,15 @@ pub fn run<'a>(
 }
 
 /// Like [`run`], for a command with an environment or a directory of its own.
-pub fn run_command(
+pub fn run_command(command: Command, input: &str) -> BoxFuture<'_, Result<String, CommandError>> {
+    run_within(command, input, TIMEOUT)
+}
+
+/// Like [`run_command`], for one whose work has no small bound.
+pub fn run_within(
     mut command: Command,
     input: &str,
+    timeout: Duration,
 ) -> BoxFuture<'_, Result<String, CommandError>> {
     Box::pin(async move {
         let program = &command
@@ -81,10 +89,11 @@ pub fn run_command(
             }
             child.wait_with_output().await
         };
-        let output = tokio::time::timeout(TIMEOUT, work)
+        let output = tokio::time::timeout(timeout, work)
             .await
             .map_err(|_| CommandError::Timeout {
                 program: program.to_owned(),
+                timeout,
             })?
             .map_err(failed)?;
         if output.status.success() {

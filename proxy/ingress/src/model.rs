@@ -2,6 +2,7 @@
 //!
 //! Both ends run the same executable, so these types can change freely.
 
+mod budget;
 mod route;
 mod settings;
 
@@ -13,6 +14,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::budget::Budget;
 pub use self::route::{
     Access, Action, AuthBackend, BasicAuth, Canary, ExternalAuth, Filters, Forward, Limits, Match,
     Mirror, Pattern, RateLimit, Route, Source, Target, Text,

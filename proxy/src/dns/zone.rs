@@ -182,7 +182,7 @@ impl Zone {
             },
             _ => return Answer::NxDomain,
         };
-        let is_wanted = |found: &Port| match port {
+        let is_wanted = |found: &Port<'_>| match port {
             Some((name, protocol)) => {
                 found.name.eq_ignore_ascii_case(name)
                     && found.protocol.eq_ignore_ascii_case(protocol)
@@ -202,6 +202,7 @@ impl Zone {
                     .filter_map(Port::of_service)
                     .filter(is_wanted)
                     .take(PORTS_MAX)
+                    .map(|it| it.number)
                     .collect(),
             };
             ips.into_iter().map(target).collect()
@@ -215,7 +216,7 @@ impl Zone {
         service: &Service,
         of: &ObjectName,
         host: Option<&str>,
-        is_wanted: impl Fn(&Port) -> bool,
+        is_wanted: impl Fn(&Port<'_>) -> bool,
     ) -> Vec<Target> {
         let spec = service.spec.as_ref();
         let all = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
@@ -224,7 +225,7 @@ impl Zone {
         let (mut targets, mut ports_left) = (Vec::new(), PORTS_MAX);
         for slice in self.slices.by_index(BY_SERVICE, &key) {
             let ports = slice.ports.iter().flatten().filter_map(Port::of_slice);
-            let ports: Vec<Port> = ports.filter(&is_wanted).collect();
+            let ports = Vec::from_iter(ports.filter(&is_wanted).map(|it| it.number));
             let usable =
                 |e: &&Endpoint| all || e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true);
             for endpoint in slice.endpoints.iter().flatten().filter(usable) {
@@ -234,7 +235,7 @@ impl Zone {
                 if host.is_none_or(|host| label.eq_ignore_ascii_case(host))
                     && let Ok(name) = base.prepend_label(label.as_bytes())
                 {
-                    let ports = Vec::from_iter(ports.iter().take(ports_left.max(1)).cloned());
+                    let ports = Vec::from_iter(ports.iter().take(ports_left.max(1)).copied());
                     ports_left = ports_left.saturating_sub(ports.len());
                     targets.push(Target { ip, name, ports });
                 }
@@ -312,30 +313,30 @@ struct Target {
     ip: IpAddr,
     /// Its own name, which SRV records give.
     name: Name,
-    ports: Vec<Port>,
+    ports: Vec<u16>,
 }
 
-#[derive(Clone, PartialEq)]
-struct Port {
-    name: String,
-    protocol: String,
+/// It borrows, because a query looks at every port and wants few of them.
+struct Port<'a> {
+    name: &'a str,
+    protocol: &'a str,
     number: u16,
 }
 
-impl Port {
-    fn new(name: Option<&String>, protocol: Option<&String>, number: i32) -> Option<Self> {
+impl<'a> Port<'a> {
+    fn new(name: Option<&'a String>, protocol: Option<&'a String>, number: i32) -> Option<Self> {
         Some(Self {
-            name: name.cloned().unwrap_or_default(),
-            protocol: protocol.map_or("TCP", String::as_str).to_owned(),
+            name: name.map_or("", String::as_str),
+            protocol: protocol.map_or("TCP", String::as_str),
             number: u16::try_from(number).ok()?,
         })
     }
 
-    fn of_service(port: &ServicePort) -> Option<Self> {
+    fn of_service(port: &'a ServicePort) -> Option<Self> {
         Self::new(port.name.as_ref(), port.protocol.as_ref(), port.port)
     }
 
-    fn of_slice(port: &EndpointPort) -> Option<Self> {
+    fn of_slice(port: &'a EndpointPort) -> Option<Self> {
         Self::new(port.name.as_ref(), port.protocol.as_ref(), port.port?)
     }
 }
@@ -387,7 +388,7 @@ fn records(name: &Name, targets: &[Target], kind: RecordType) -> Vec<Record> {
         let mut seen = BTreeSet::new();
         let ports = targets
             .iter()
-            .flat_map(|target| target.ports.iter().map(|port| (&target.name, port.number)));
+            .flat_map(|target| target.ports.iter().map(|port| (&target.name, *port)));
         let ports: Vec<_> = ports.filter(|port| seen.insert(*port)).collect();
         let weight = u16::try_from(100 / ports.len().max(1)).map_or(1, |weight| weight.max(1));
         found.extend(

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::rule::{self, Direction};
 
-/// Rules, ports and the terms of peers' selectors, which are matched against each pod that changes. 1,000 policies with a peer
-/// each have about 5,000.
+/// Rules, ports, CIDRs and the terms of peers' selectors, which are matched against each pod that changes and each endpoint of
+/// the ingress. 1,000 policies with a peer each have about 5,000.
 const ITEMS_MAX: usize = 20_000;
 /// A step is about one comparison of a label, so these take a second or two. 1,000 policies with a peer each need 60,000.
 const STEPS_MAX: usize = 50_000_000;
@@ -55,33 +55,47 @@ impl Budget {
 
 /// Takes all rules out of a namespace's policies if they are too many, so that they allow nothing. Returns whether it did.
 pub(super) fn empty_if_too_large(policies: &mut [Arc<NetworkPolicy>]) -> bool {
-    let terms = |selector: &LabelSelector| {
-        let expressions = selector.match_expressions.iter().flatten();
-        let values = expressions.map(|it| 1 + it.values.as_ref().map_or(0, Vec::len) / 16);
-        1 + selector.match_labels.as_ref().map_or(0, |it| it.len()) + values.sum::<usize>()
-    };
+    if !is_too_large(policies) {
+        return false;
+    }
+    for spec in policies
+        .iter_mut()
+        .filter_map(|it| Arc::make_mut(it).spec.as_mut())
+    {
+        (spec.ingress, spec.egress) = (None, None);
+    }
+    true
+}
+
+/// Whether a namespace's policies have more than [`ITEMS_MAX`] items.
+pub(super) fn is_too_large(policies: &[Arc<NetworkPolicy>]) -> bool {
     let mut items = 0;
     for (policy, direction) in policies
         .iter()
         .flat_map(|it| Direction::ALL.map(|to| (it, to)))
     {
         for rule in rule::rules(policy, direction) {
-            let selectors = rule
-                .peers
-                .iter()
-                .flat_map(|it| [&it.pod_selector, &it.namespace_selector]);
-            items += 1 + rule.ports.len() + selectors.flatten().map(terms).sum::<usize>();
+            items += 1 + rule.ports.len() + rule.peers.iter().map(peer_items).sum::<usize>();
+            if items > ITEMS_MAX {
+                return true;
+            }
         }
     }
-    if items > ITEMS_MAX {
-        for spec in policies
-            .iter_mut()
-            .filter_map(|it| Arc::make_mut(it).spec.as_mut())
-        {
-            (spec.ingress, spec.egress) = (None, None);
-        }
-    }
-    items > ITEMS_MAX
+    false
+}
+
+fn peer_items(peer: &NetworkPolicyPeer) -> usize {
+    let terms = |selector: &LabelSelector| {
+        let expressions = selector.match_expressions.iter().flatten();
+        let values = expressions.map(|it| 1 + it.values.as_ref().map_or(0, Vec::len) / 16);
+        1 + selector.match_labels.as_ref().map_or(0, |it| it.len()) + values.sum::<usize>()
+    };
+    let selectors = peer.pod_selector.iter().chain(&peer.namespace_selector);
+    let cidrs = peer
+        .ip_block
+        .as_ref()
+        .map_or(0, |it| 1 + it.except.as_ref().map_or(0, Vec::len));
+    (cidrs + selectors.map(terms).sum::<usize>()).max(1)
 }
 
 #[cfg(test)]
@@ -89,6 +103,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn each_cidr_of_a_peer_counts_as_an_item() {
+        let peer = json!({"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.1/32"]}});
+        for (count, expected) in [(ITEMS_MAX / 2 - 1, false), (ITEMS_MAX / 2, true)] {
+            let spec = json!({"podSelector": {}, "ingress": [{"from": vec![&peer; count]}]});
+            let policy: NetworkPolicy = serde_json::from_value(json!({"spec": spec})).unwrap();
+            assert_eq!(is_too_large(&[Arc::new(policy)]), expected);
+        }
+    }
 
     #[test]
     fn too_many_rules_allow_nothing_and_still_isolate() {

@@ -104,14 +104,16 @@ impl<'a> Connection<'a> {
                         && (ports.first..=ports.last).contains(&self.port)
                 })
         };
-        if rule.peers.is_empty() {
-            return port_matches(self.to.pod);
+        if !port_matches(self.to.pod) {
+            return false;
         }
-        rule.peers.iter().any(|peer| {
-            // A destination that is given by address has no named ports.
-            let by_address = direction == Direction::Egress && peer.ip_block.is_some();
-            other.is(peer, namespace) && port_matches(self.to.pod.filter(|_| !by_address))
-        })
+        // A destination that is given by address has no named ports.
+        let blocks_apply = direction == Direction::Ingress || port_matches(None);
+        rule.peers.is_empty()
+            || rule
+                .peers
+                .iter()
+                .any(|peer| (blocks_apply || peer.ip_block.is_none()) && other.is(peer, namespace))
     }
 }
 

@@ -136,7 +136,10 @@ impl Relevant {
             let (key, values) = required_label(peer).unwrap_or_default();
             for namespace in names.unwrap_or_else(|| vec![String::new()]) {
                 let required = all.entry((namespace, key.clone())).or_default();
-                required.extend(values.iter().cloned());
+                // One value too many already widens the selection, so more need not be copied for each namespace.
+                if required.len() <= VALUES_MAX {
+                    required.extend(values.iter().take(VALUES_MAX + 1).cloned());
+                }
             }
         }
         let selection =
@@ -152,7 +155,7 @@ impl Relevant {
 }
 
 /// A label that a peer's pods must have, with its possible values.
-fn required_label(peer: &NetworkPolicyPeer) -> Option<(String, Vec<String>)> {
+fn required_label(peer: &NetworkPolicyPeer) -> Option<(String, BTreeSet<String>)> {
     // The server would refuse a watch with an invalid one for ever.
     let is_valid =
         |it: &&Requirement| Requirement::new(&it.key, it.operator, it.values.clone()).is_ok();
@@ -161,7 +164,7 @@ fn required_label(peer: &NetworkPolicyPeer) -> Option<(String, Vec<String>)> {
     let first = all
         .filter(|it| it.operator == Operator::In)
         .find(is_valid)?;
-    Some((first.key.clone(), first.values.clone()))
+    Some((first.key.clone(), first.values.iter().cloned().collect()))
 }
 
 /// The names of the selected namespaces. `None` if no value of a label is required, which commonly selects most of them.

@@ -18,8 +18,9 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use tokio::sync::Notify;
 
-use super::budget::empty_if_too_large;
+use super::budget::is_too_large;
 use super::relevant::Relevant;
+use super::rule::isolates;
 use super::{Connection, Direction, Party, PodInfo, Snapshot, evaluate};
 
 /// Index of pods by address.
@@ -98,8 +99,13 @@ impl Sources {
                 protocol: "tcp",
                 port: to.port(),
             };
-            let mut policies = self.policies.list_namespace(pod.namespace());
-            empty_if_too_large(&mut policies);
+            let policies = self.policies.list_namespace(pod.namespace());
+            // Such policies isolate and allow nothing. Taking their rules out would copy them for each endpoint.
+            if is_too_large(&policies) {
+                return !policies
+                    .iter()
+                    .any(|it| isolates(it, pod, Direction::Ingress));
+            }
             evaluate(&policies, &connection, Direction::Ingress).allows()
         })
     }

@@ -10,6 +10,12 @@ use corten_client::ObjectName;
 
 use super::model::{Model, PortName, ServicePort};
 
+/// Affinity takes one set for each port and endpoint, and nft loads sets in quadratic time: 4,000 in 4 s, 8,000 in 17 s. No
+/// Service changes during a full rebuild.
+const AFFINITY_SETS_MAX: usize = 5_000;
+/// Keeps one tenant from taking them all.
+const NAMESPACE_AFFINITY_SETS_MAX: usize = 2_500;
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     Address(IpAddr),
@@ -20,6 +26,8 @@ enum Claim {
 pub(super) struct IndexedModel {
     ports: Model,
     claims: BTreeMap<Claim, BTreeSet<PortName>>,
+    /// The sum of [`affinity_sets`] over `ports`, for each namespace that has any.
+    affinity_sets: BTreeMap<String, usize>,
 }
 
 /// The changed ports, and all that they may affect.
@@ -48,6 +56,9 @@ impl IndexedModel {
             );
         }
         for (name, port) in &before {
+            if let Some(sets) = self.affinity_sets.get_mut(name.namespace.as_str()) {
+                *sets -= affinity_sets(port);
+            }
             for claim in claims_of(port) {
                 if self
                     .claims
@@ -58,6 +69,7 @@ impl IndexedModel {
                 }
             }
         }
+        self.limit_affinity(&mut after);
         let others = self.connected(
             before
                 .values()
@@ -74,6 +86,40 @@ impl IndexedModel {
         before.extend(others.clone());
         after.extend(others);
         Part { before, after }
+    }
+
+    /// Counts the affinity sets of these new ports. A Service whose sets do not fit has no affinity until it changes again.
+    fn limit_affinity(&mut self, ports: &mut Model) {
+        self.affinity_sets.retain(|_, sets| *sets > 0);
+        let mut ports = Vec::from_iter(
+            ports
+                .iter_mut()
+                .filter(|it| it.1.affinity_seconds.is_some()),
+        );
+        for of_service in ports
+            .chunk_by_mut(|(a, _), (b, _)| a.namespace == b.namespace && a.service == b.service)
+        {
+            let sets: usize = of_service.iter().map(|(_, port)| affinity_sets(port)).sum();
+            let first = of_service[0].0;
+            let (namespace, name) = (first.namespace.as_str(), first.service.as_str());
+            let left = AFFINITY_SETS_MAX - self.affinity_sets.values().sum::<usize>();
+            let used = self.affinity_sets.entry(namespace.to_owned()).or_default();
+            let allowed = left.min(NAMESPACE_AFFINITY_SETS_MAX - *used);
+            if sets <= allowed {
+                *used += sets;
+                continue;
+            }
+            tracing::warn!(
+                namespace,
+                name,
+                sets,
+                allowed,
+                "the Service needs too many affinity sets, and is served without session affinity"
+            );
+            for (_, port) in of_service {
+                port.affinity_seconds = None;
+            }
+        }
     }
 
     fn connected(&self, mut pending: Vec<Claim>) -> Model {
@@ -94,6 +140,11 @@ impl IndexedModel {
         }
         found
     }
+}
+
+/// The most sets that the port's rules can have.
+fn affinity_sets(port: &ServicePort) -> usize {
+    port.affinity_seconds.map_or(0, |_| port.endpoints.len())
 }
 
 fn claims_of(port: &ServicePort) -> impl Iterator<Item = Claim> {

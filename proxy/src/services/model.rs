@@ -210,9 +210,9 @@ pub fn service_ports(
         balancer_ips(service, family),
         source_ranges(service, family),
     );
-    let addresses =
-        external_ips.len() + balancer_ips.len() + source_ranges.as_ref().map_or(0, Vec::len);
-    if is_too_large(service, addresses, slices, family) {
+    let addresses = external_ips.len() + balancer_ips.len();
+    let ranges = source_ranges.as_ref().map_or(0, Vec::len);
+    if is_too_large(service, addresses, ranges, slices, family) {
         return Vec::new();
     }
     let make = |port: &ApiPort| {
@@ -248,13 +248,22 @@ pub fn service_ports(
     spec.ports.iter().flatten().filter_map(make).collect()
 }
 
-/// Each port has its own copy of the addresses and endpoints, and all Services share one process and one nft transaction. This
-/// allows 100 ports with 5,000 endpoints.
+/// What one Service may cost, in map elements, of which an address takes one. Each port has its own copy of the addresses,
+/// source ranges and endpoints. All Services share one nft transaction, which one of this size delays by seconds.
 const ENTRIES_MAX: usize = 512_000;
+/// A source range is a rule. That allows 20,000 of them, which take 0.9 s and 66 MB.
+const RANGE_ENTRIES: usize = 25;
+/// An endpoint is a chain with two rules. Large Services are legitimate, so this still allows 12 ports with 5,000 endpoints.
+const ENDPOINT_ENTRIES: usize = 8;
+/// A port has up to four chains. That allows a range of 10,000 ports with one endpoint, as media servers have.
+const PORT_ENTRIES: usize = 32;
+/// With several endpoints it also has up to three anonymous maps, and sets load in quadratic time. That allows 1,000 ports.
+const BALANCED_PORT_ENTRIES: usize = 400;
 
 fn is_too_large(
     service: &Service,
     addresses: usize,
+    ranges: usize,
     slices: &[&EndpointSlice],
     family: Family,
 ) -> bool {
@@ -268,7 +277,7 @@ fn is_too_large(
         .filter(|it| it.address_type == family.as_str())
         .map(|it| it.endpoints.iter().flatten().count())
         .sum();
-    let is_too_large = ports.saturating_mul(1 + addresses + endpoints) > ENTRIES_MAX;
+    let is_too_large = entries(ports, addresses, ranges, endpoints) > ENTRIES_MAX;
     if is_too_large {
         let (namespace, name) = (service.metadata.namespace(), service.metadata.name());
         tracing::warn!(
@@ -276,11 +285,21 @@ fn is_too_large(
             name,
             ports,
             addresses,
+            ranges,
             endpoints,
             "the Service is too large, and gets no rules"
         );
     }
     is_too_large
+}
+
+fn entries(ports: usize, addresses: usize, ranges: usize, endpoints: usize) -> usize {
+    let own = if endpoints > 1 {
+        BALANCED_PORT_ENTRIES
+    } else {
+        PORT_ENTRIES
+    };
+    ports.saturating_mul(own + addresses + ranges * RANGE_ENTRIES + endpoints * ENDPOINT_ENTRIES)
 }
 
 /// Upstream's default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
@@ -403,20 +422,29 @@ mod tests {
 
     #[test]
     fn ports_times_addresses_of_a_service_have_a_limit() {
-        assert!(!is_too_large(&service(), ENTRIES_MAX - 1, &[], Family::V4));
+        let most = ENTRIES_MAX - PORT_ENTRIES;
+        assert!(!is_too_large(&service(), most, 0, &[], Family::V4));
+        assert!(is_too_large(&service(), most, 1, &[], Family::V4));
         let one = slice(json!([{"addresses": ["10.244.1.2"]}]));
-        assert!(is_too_large(
-            &service(),
-            ENTRIES_MAX - 1,
-            &[&one],
-            Family::V4
-        ));
-        assert!(!is_too_large(
-            &service(),
-            ENTRIES_MAX - 1,
-            &[&one],
-            Family::V6
-        ));
+        assert!(is_too_large(&service(), most, 0, &[&one], Family::V4));
+        assert!(!is_too_large(&service(), most, 0, &[&one], Family::V6));
+    }
+
+    #[test]
+    fn what_becomes_a_rule_or_chain_costs_more_than_an_address() {
+        for (ports, ranges, endpoints, fits) in [
+            (10, 2_000, 3, true),
+            (10, 2_100, 3, false),
+            (12, 0, 5_000, true),
+            (13, 0, 5_000, false),
+            (10_000, 0, 1, true),
+            (13_000, 0, 1, false),
+            (1_000, 0, 5, true),
+            (1_300, 0, 2, false),
+        ] {
+            let cost = entries(ports, 1, ranges, endpoints);
+            assert_eq!(cost <= ENTRIES_MAX, fits, "{ports} {ranges} {endpoints}");
+        }
     }
 
     #[test]

@@ -4,13 +4,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_api::rules::gateway::objects::{CorsFilter, HeaderFilter, UrlFilter};
-use corten_api::rules::ingress::regex;
+use corten_api::rules::ingress::sized_regex;
 use ipnet::IpNet;
 use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
+use super::Budget;
 use crate::htpasswd::Users;
 use crate::template::Template;
+
+/// The first match compiles an expression, so each is charged for this many more bytes of input.
+const COMPILE_BYTES: usize = 32;
+/// Finding groups copies their offsets at each state. So many of them cost as much as the state itself.
+const GROUPS_PER_STATE: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Route {
@@ -54,8 +60,9 @@ pub enum Text {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pattern {
     text: String,
+    /// With the size of its automaton.
     #[serde(skip)]
-    compiled: OnceLock<Option<Regex>>,
+    compiled: OnceLock<Option<(Regex, usize)>>,
 }
 
 /// Who may use a route.
@@ -236,10 +243,10 @@ impl Default for Limits {
 }
 
 impl Text {
-    pub(crate) fn matches(&self, value: &[u8]) -> bool {
+    pub(crate) fn matches(&self, value: &[u8], budget: &mut Budget) -> bool {
         match self {
             Self::Exact(text) => text.as_bytes() == value,
-            Self::Regex(pattern) => pattern.matches(value),
+            Self::Regex(pattern) => pattern.matches(value, budget),
         }
     }
 }
@@ -253,13 +260,21 @@ impl Pattern {
     }
 
     pub(crate) fn compiled(&self) -> Option<&Regex> {
-        self.compiled
-            .get_or_init(|| regex(&self.text).ok())
-            .as_ref()
+        self.sized().map(|(regex, _)| regex)
     }
 
-    pub(crate) fn matches(&self, value: &[u8]) -> bool {
-        self.compiled().is_some_and(|it| it.is_match(value))
+    /// False also if the budget does not allow the attempt.
+    pub(crate) fn matches(&self, value: &[u8], budget: &mut Budget) -> bool {
+        self.sized().is_some_and(|(regex, bytes)| {
+            let steps = bytes * regex.captures_len().div_ceil(GROUPS_PER_STATE);
+            budget.charge(value.len() + COMPILE_BYTES, steps) && regex.is_match(value)
+        })
+    }
+
+    fn sized(&self) -> Option<&(Regex, usize)> {
+        self.compiled
+            .get_or_init(|| sized_regex(&self.text))
+            .as_ref()
     }
 }
 

@@ -92,12 +92,12 @@ pub(super) async fn check(
                     .unwrap_or(reply)
             })?;
         }
-        // The backend believes these, and some servers do not tell `_` from `-`.
+        // The backend believes these.
         let is_listed = |name: &str| {
             external
                 .response_headers
                 .iter()
-                .any(|it| it.replace('_', "-") == name.replace('_', "-"))
+                .any(|it| is_same_name(it, name))
         };
         for name in Vec::from_iter(
             head.headers
@@ -154,6 +154,12 @@ impl Passwords {
     }
 }
 
+/// Compares header names in lower case. Some servers do not tell `_` from `-`.
+fn is_same_name(a: &str, b: &str) -> bool {
+    let dashed = |byte: u8| if byte == b'_' { b'-' } else { byte };
+    a.len() == b.len() && a.bytes().map(dashed).eq(b.bytes().map(dashed))
+}
+
 fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let value = headers
         .get(AUTHORIZATION)
@@ -169,4 +175,16 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
         str::from_utf8(fields.next()?).ok()?.to_owned(),
         fields.next()?.to_vec(),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_underscore_in_a_header_name_counts_as_a_dash() {
+        assert!(is_same_name("x-auth_user", "x_auth-user"));
+        assert!(!is_same_name("x-user", "x.user"));
+        assert!(!is_same_name("x-user", "x-users"));
+    }
 }

@@ -13,7 +13,7 @@ use super::body::RequestBody;
 use super::exchange::request_for;
 use super::forward::{MISCONFIGURED, Reply, pick, rewrite};
 use super::origin::Origin;
-use crate::model::{Action, AuthBackend, ExternalAuth, Limits};
+use crate::model::{Action, AuthBackend, Budget, ExternalAuth, Limits};
 use crate::path;
 
 /// Returns the headers for the backend, and adds the service's cookies to `response`.
@@ -102,13 +102,16 @@ fn subrequest(
                 origin.host,
                 &path::decode(head.uri.path()),
                 &head,
-            )?;
+            );
+            let route = route.ok().flatten()?;
             // Without the service's own route, the request would reach an application that may say 200 to anything.
             let is_catch_all = route
                 .matches
                 .regex
                 .as_ref()
-                .map_or(route.matches.path.is_empty(), |it| it.matches(b"/"));
+                .map_or(route.matches.path.is_empty(), |it| {
+                    it.matches(b"/", &mut Budget::full())
+                });
             let is_open = route
                 .access
                 .as_ref()

@@ -5,7 +5,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 
 use super::origin::Origin;
-use crate::model::{Canary, Match};
+use crate::model::{Budget, Canary, Match};
 use crate::path;
 
 /// The new path with the old query. `None` if the filter leaves the path alone.
@@ -109,10 +109,10 @@ pub(super) fn is_for_canary(canary: &Canary, headers: &HeaderMap) -> bool {
     };
     let by_header = || {
         let value = headers.get(canary.header.as_ref()?)?.as_bytes();
-        canary
-            .header_value
-            .as_ref()
-            .map_or_else(|| choice(value), |it| it.matches(value).then_some(true))
+        canary.header_value.as_ref().map_or_else(
+            || choice(value),
+            |it| it.matches(value, &mut Budget::full()).then_some(true),
+        )
     };
     let by_cookie = || {
         let name = canary.cookie.as_ref()?.as_bytes();

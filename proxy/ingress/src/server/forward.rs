@@ -135,7 +135,7 @@ fn route(
     let route = table.route(client.frontend, origin.host, &path, head);
     if let Some(entry) = &mut in_flight.entry {
         (entry.client, entry.host) = (origin.address, Some(origin.host.to_owned()));
-        entry.route = route.and_then(|it| it.source.clone());
+        entry.route = route.ok().flatten().and_then(|it| it.source.clone());
     }
     if !path.starts_with(b"/")
         || path::has_dot_segment(&path)
@@ -150,7 +150,7 @@ fn route(
     {
         return Err(StatusCode::MISDIRECTED_REQUEST.into());
     }
-    let route = route.ok_or_else(|| without_route(origin.host, &path))?;
+    let route = route?.ok_or_else(|| without_route(origin.host, &path))?;
     if let Some(access) = &route.access {
         access::by_address(access, origin)?;
     }

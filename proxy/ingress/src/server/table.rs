@@ -2,13 +2,19 @@
 
 use std::sync::Arc;
 
+use http::StatusCode;
 use http::request::Parts;
 use imbl::HashMap;
 
 use super::backend::Backend;
 use super::tls::KeyPair;
-use crate::model::{Action, Frontend, Host, Match, Route, Settings, Text, Update};
+use crate::model::{Action, Budget, Frontend, Host, Match, Route, Settings, Update};
 use crate::path::parameter;
+
+/// The default limit of nginx for the request line. Here the query does not count.
+const PATH_BYTES_MAX: usize = 8 << 10;
+/// The cost of each byte of a query in which a parameter is looked up, in the steps of a [`Budget`].
+const QUERY_STEPS: usize = 128;
 
 #[derive(Clone, Default)]
 pub(super) struct Table {
@@ -85,9 +91,21 @@ impl Table {
         host: &str,
         path: &[u8],
         request: &Parts,
-    ) -> Option<&Arc<Route>> {
-        self.routes(frontend, host)
-            .find(|it| !is_tunnel(it) && holds(&it.matches, path, request))
+    ) -> Result<Option<&Arc<Route>>, StatusCode> {
+        if request.uri.path().len() > PATH_BYTES_MAX {
+            return Err(StatusCode::URI_TOO_LONG);
+        }
+        let mut budget = Budget::full();
+        for route in self.routes(frontend, host).filter(|it| !is_tunnel(it)) {
+            if holds(&route.matches, path, request, &mut budget) {
+                return Ok(Some(route));
+            }
+            // A later route may lead to the same backend without the restrictions of this one.
+            if budget.is_spent() {
+                return Err(StatusCode::SERVICE_UNAVAILABLE);
+            }
+        }
+        Ok(None)
     }
 
     /// The route for a connection with this SNI, unless it is for HTTP.
@@ -187,18 +205,9 @@ fn is_tunnel(route: &Route) -> bool {
     matches!(route.action, Action::Tunnel { .. })
 }
 
-fn holds(matches: &Match, path: &[u8], request: &Parts) -> bool {
-    let has_header = |(name, text): &(String, Text)| {
-        request
-            .headers
-            .get(name)
-            .is_some_and(|it| text.matches(it.as_bytes()))
-    };
-    let has_query = |(name, text): &(String, Text)| {
-        parameter(request.uri.query().unwrap_or_default(), name).is_some_and(|it| text.matches(&it))
-    };
+fn holds(matches: &Match, path: &[u8], request: &Parts, budget: &mut Budget) -> bool {
     let has_path = match &matches.regex {
-        Some(regex) => regex.matches(path),
+        Some(regex) => regex.matches(path, budget),
         None => path
             .strip_prefix(matches.path.as_bytes())
             .is_some_and(|rest| rest.is_empty() || (!matches.is_exact && rest[0] == b'/')),
@@ -208,8 +217,15 @@ fn holds(matches: &Match, path: &[u8], request: &Parts) -> bool {
             .method
             .as_ref()
             .is_none_or(|method| method == request.method.as_str())
-        && matches.headers.iter().all(has_header)
-        && matches.query.iter().all(has_query)
+        && matches.headers.iter().all(|(name, text)| {
+            let value = request.headers.get(name);
+            value.is_some_and(|it| text.matches(it.as_bytes(), budget))
+        })
+        && matches.query.iter().all(|(name, text)| {
+            let query = request.uri.query().unwrap_or_default();
+            budget.charge(query.len(), QUERY_STEPS)
+                && parameter(query, name).is_some_and(|it| text.matches(&it, budget))
+        })
 }
 
 fn set<V: Clone>(map: &mut HashMap<String, V>, key: String, value: Option<V>) {

@@ -1,5 +1,6 @@
 //! The annotations of ingress-nginx that decide who may send a request.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corten_api::rules::gateway::route::is_framing;
@@ -16,6 +17,8 @@ use crate::ingress::settings::range;
 
 /// The default of ingress-nginx.
 const BURST_MULTIPLIER: u32 = 5;
+/// Each name is compared with each header of a request. Authentik, which has the longest list, needs about a dozen.
+const RESPONSE_HEADERS_MAX: usize = 64;
 /// What Authentik and Authelia ask for.
 const SNIPPETS: [&str; 2] = [
     "proxy_set_header X-Forwarded-Host $http_host;",
@@ -79,9 +82,12 @@ impl AccessAnnotations {
                         .ok()
                         .filter(|name| !is_framing(it) && name != "host")
                 };
-                self.response_headers = items(value)
+                // A repeated name would copy the service's header once more.
+                let names = items(value)
                     .map(|it| Some(header(it)?.to_string()))
-                    .collect::<Option<_>>()?;
+                    .collect::<Option<BTreeSet<_>>>()
+                    .filter(|names| names.len() <= RESPONSE_HEADERS_MAX)?;
+                self.response_headers = Vec::from_iter(names);
             }
             // These ask for what is always done.
             "auth-always-set-cookie"
@@ -206,4 +212,29 @@ impl AuthUrl {
 /// The items of a list with commas.
 pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn auth_response_headers_are_distinct_and_limited() {
+        let mut parsed = AccessAnnotations::default();
+        assert_eq!(
+            parsed.set("auth-response-headers", "X-A, x-a, X-B"),
+            Some(true)
+        );
+        assert_eq!(parsed.response_headers, ["x-a", "x-b"]);
+        for (count, expected) in [
+            (RESPONSE_HEADERS_MAX, Some(true)),
+            (RESPONSE_HEADERS_MAX + 1, None),
+        ] {
+            let names = Vec::from_iter((0..count).map(|it| format!("x-{it}")));
+            assert_eq!(
+                parsed.set("auth-response-headers", &names.join(",")),
+                expected
+            );
+        }
+    }
 }

@@ -23,6 +23,8 @@ const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 const IGNORE: &str = "ingress.corten.dev/ignore-annotations";
 /// Each route has a copy of its annotations and users, on every node.
 const COPIED_BYTES_MAX: usize = 16 << 20;
+/// The memory for an item of a list beside its text: a `String` and its smallest allocation.
+const ITEM_BYTES: usize = 56;
 /// The defaults of ingress-nginx.
 const DEFAULTS: [(&str, &str); 5] = [
     ("cors-allow-origin", "*"),
@@ -80,7 +82,7 @@ impl Annotations {
                 continue;
             }
             match name.map_or(Some(false), |name| parsed.set(name, value, meta)) {
-                Some(true) => bytes += value.len(),
+                Some(true) => bytes += parsed_bytes(key, value),
                 Some(false) if is_guard(key, value) => parsed.close(key, "is not supported"),
                 Some(false) => parsed
                     .errors
@@ -221,6 +223,15 @@ pub(super) fn protocol(name: &str) -> Option<Protocol> {
         _ => return None,
     };
     Some(Protocol { http2, tls })
+}
+
+/// The memory for one copy of a known annotation's value.
+fn parsed_bytes(key: &str, value: &str) -> usize {
+    if key.contains("/cors-") || key.ends_with("/auth-response-headers") {
+        value.len() + items(value).count() * ITEM_BYTES
+    } else {
+        value.len()
+    }
 }
 
 /// A size as in `8m`; 0 is unlimited.

@@ -435,3 +435,32 @@ async fn annotations_that_are_too_large_for_its_paths_close_an_ingress() {
             .await;
     }
 }
+
+#[tokio::test]
+async fn the_items_of_a_list_count_towards_the_size_of_annotations() {
+    let paths = Vec::from_iter((0..200).map(|it| format!("x /{it} Prefix a")));
+    let rules = Vec::from_iter(paths.iter().map(String::as_str));
+    for (count, expected) in [(100, "a /1"), (1000, "503")] {
+        let list = "h,".repeat(count);
+        Fixture::new([ingress("i", &rules, &[("cors-allow-headers", &list)])])
+            .check(&format!("GET x /1 -> {expected}"))
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_path_over_8_kib_gets_414() {
+    let path = format!("/{}", "p".repeat((8 << 10) - 1));
+    Fixture::new([ingress("i", &["x /a Prefix a"], &[])])
+        .check(&format!("GET x {path}?q -> 404\nGET x {path}p -> 414"))
+        .await;
+}
+
+#[tokio::test]
+async fn a_request_that_is_too_costly_to_match_takes_no_later_route() {
+    let rules = ["x /0{5000} ImplementationSpecific b", "x / Prefix a"];
+    let long = "p".repeat(4 << 10);
+    Fixture::new([ingress("i", &rules, &[("use-regex", "true")])])
+        .check(&format!("GET x /p -> a /p\nGET x /{long} -> 503"))
+        .await;
+}

@@ -144,6 +144,16 @@ fn many_peers_and_values_neither_repeat_a_pod_nor_make_a_selector_too_long() {
     }
 }
 
+#[test]
+fn a_peer_with_too_many_values_selects_the_whole_namespace() {
+    for (count, pods) in [(VALUES_MAX, 0), (VALUES_MAX + 2, 6)] {
+        let values = Vec::from_iter((0..count).map(|it| format!("v{it}")));
+        let values = Vec::from_iter(values.iter().map(String::as_str));
+        let peers = json!([{"podSelector": expression("app", "In", &values)}]);
+        assert_eq!(assert_same_rules(2, &peers, &json!(80))[..2], [1, pods]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_watch_that_is_never_listed_holds_up_only_the_first_rules_and_loses_no_earlier_peer() {
     let relevant = |app: &str| {

@@ -1,0 +1,53 @@
+//! What finding the route of one request may cost. Matching never yields, and all namespaces share the threads.
+//!
+//! A step is one byte of an automaton times one byte of input, which is the worst case and takes about 0.3 ns. The budget
+//! is per request because a limit per host would have to assume the longest path, and allow only a few dozen expressions.
+//! Invariant: work is charged before it is done, and by counts instead of time, so all nodes respond alike.
+
+/// This allows 1,000 ordinary expressions of 2 KiB with a path of 480 bytes, or 100 with one of 5 KiB.
+const STEPS_MAX: usize = 1 << 30;
+/// One match gets only a part, because a rewrite repeats it to find the groups.
+const MATCH_STEPS_MAX: usize = STEPS_MAX / 4;
+
+/// The steps that are left; `None` once a charge has been refused.
+pub(crate) struct Budget(Option<usize>);
+
+impl Budget {
+    pub(crate) fn full() -> Self {
+        Self(Some(STEPS_MAX))
+    }
+
+    /// Whether `bytes` of input may be read at `steps` for each.
+    pub(crate) fn charge(&mut self, bytes: usize, steps: usize) -> bool {
+        let cost = bytes.saturating_mul(steps);
+        self.0 = self
+            .0
+            .filter(|_| cost <= MATCH_STEPS_MAX)
+            .and_then(|left| left.checked_sub(cost));
+        self.0.is_some()
+    }
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Pattern;
+
+    #[test]
+    fn matches_are_charged_by_automaton_size_times_input_length() {
+        let allowed = |text: &str, length: usize| {
+            let (pattern, value) = (Pattern::new(text.to_owned()), vec![b'/'; length]);
+            let mut budget = Budget::full();
+            (0..1000)
+                .take_while(|_| !pattern.matches(&value, &mut budget) && !budget.is_spent())
+                .count()
+        };
+        assert_eq!(allowed("(?i)^/api/v1/users(/|$)(.*)", 200), 1000);
+        assert!((1..1000).contains(&allowed("^/a{1000}", 200)));
+        assert_eq!(allowed("^/a{1000}", 16 << 10), 0);
+    }
+}
