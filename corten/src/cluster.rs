@@ -6,6 +6,7 @@ pub mod certificates;
 pub(crate) mod encryption;
 pub(crate) mod https;
 pub(crate) mod identities;
+pub(crate) mod lock;
 pub mod membership;
 mod networks;
 pub mod pki;

@@ -161,9 +161,7 @@ fn parse_taint(text: &str) -> Result<String> {
 /// Excludes other runs of `init`, `join` and `reset` on this host until the file is dropped.
 fn lock(layout: &Layout) -> Result<File> {
     host::require_root()?;
-    let dir = layout.config_dir();
-    std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    let file = File::open(dir)?;
+    let file = crate::cluster::lock::open(&layout.config_dir(), ".lock")?;
     // A child of a run that was just killed holds the lock until its `execve`.
     for _ in 0..20 {
         if file.try_lock().is_ok() {

@@ -146,8 +146,7 @@ impl Pki {
     /// Issues each certificate that is missing, due for renewal, or has other names or another CA than wanted.
     pub(crate) fn issue(&self, wanted: impl IntoIterator<Item = Identity>) -> Result<()> {
         // After an upgrade, the daemon and the starting API server both come here.
-        let lock = std::fs::File::open(&self.dir)?;
-        lock.lock()?;
+        let _lock = super::lock::acquire(&self.dir, ".lock")?;
         if !self.authority(FRONT_PROXY_CA).0.exists() {
             Authority::create(&format!("corten-{FRONT_PROXY_CA}"))?
                 .write(&self.dir, FRONT_PROXY_CA)?;

@@ -3,6 +3,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -32,6 +33,8 @@ pub fn spawn(mut command: Command, log: &Path) -> Result<i32> {
     let out = OpenOptions::new()
         .create(true)
         .append(true)
+        // The agent's log quotes the commands and the output of hooks.
+        .mode(0o600)
         .open(log)
         .with_context(|| format!("cannot open {}", log.display()))?;
     let err = out.try_clone()?;

@@ -21,7 +21,7 @@ use super::{Progress, STEP_TIMEOUT, encryption, retry};
 use crate::cluster::backup::parse_period;
 use crate::cluster::identities::CA;
 use crate::cluster::membership;
-use crate::host::config::{Installation, is_dns_name};
+use crate::host::config::Installation;
 use crate::host::is_node_up;
 use crate::host::seed::{self, NAMESPACE, ROTATION_CONFIG_MAP};
 use crate::rotation::Journal;
@@ -93,7 +93,10 @@ impl<'a> Driver<'a> {
         );
         let servers = Vec::from_iter(members.iter().map(|it| it.name.clone()));
         for name in &options.revoke {
-            ensure!(is_dns_name(name), "--revoke needs the name of a node");
+            ensure!(
+                corten_api::names::dns1123_subdomain(name).is_empty(),
+                "--revoke needs the name of a node"
+            );
             ensure!(
                 !servers.contains(name),
                 "{name} is a server; run `corten reset` on it, or stop it and run `corten member remove {name}`"

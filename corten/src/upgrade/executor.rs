@@ -6,7 +6,6 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
@@ -232,14 +231,5 @@ fn reap(lock: &File) -> std::io::Result<()> {
 }
 
 fn lock_file(layout: &Layout) -> Result<File> {
-    std::fs::create_dir_all(layout.run_dir())?;
-    let path = layout.run_dir().join("upgrade-step.lock");
-    let file = File::options()
-        .create(true)
-        .read(true)
-        .append(true)
-        // Whoever can open the file can lock it, and so block upgrades.
-        .mode(0o600)
-        .open(&path);
-    file.with_context(|| format!("cannot open {}", path.display()))
+    crate::cluster::lock::open(&layout.run_dir(), "upgrade-step.lock")
 }

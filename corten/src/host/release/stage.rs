@@ -57,9 +57,7 @@ pub fn stage(layout: &Layout, file: &Path, checks: &Checks) -> Result<(Version, 
 /// Excludes others that add a release until the file is dropped.
 pub(super) fn lock(layout: &Layout) -> Result<File> {
     fs::create_dir_all(layout.releases_dir())?;
-    let releases = File::open(layout.releases_dir())?;
-    releases.lock()?;
-    Ok(releases)
+    crate::cluster::lock::acquire(&layout.run_dir(), "stage.lock")
 }
 
 /// Returns the release's version, and its directory at or below `scratch`.

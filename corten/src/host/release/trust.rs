@@ -47,7 +47,8 @@ pub(crate) fn admit(layout: &Layout, version: Version) -> Result<()> {
     let in_use = in_use(layout);
     // A full disk must not keep a unit from going back.
     let warn = |error| tracing::warn!("cannot record the files of a release: {error:#}");
-    for &running in &in_use {
+    // Hashing delays the step, so a release is recorded only when a unit may leave it.
+    for &running in in_use.iter().filter(|it| **it != version) {
         if !layout.accepted_file(&running.to_string()).exists() {
             accept(layout, running).unwrap_or_else(warn);
         }

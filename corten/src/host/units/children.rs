@@ -132,10 +132,8 @@ impl Children {
 
     /// Serializes starts of one unit across processes.
     fn lock(&self, unit: Unit) -> Result<File> {
-        fs::create_dir_all(self.layout.run_dir().join("units"))?;
-        let file = File::create(self.file(unit, "lock"))?;
-        file.lock()?;
-        Ok(file)
+        let dir = self.layout.run_dir().join("units");
+        crate::cluster::lock::acquire(&dir, &format!("{}.lock", unit.name()))
     }
 
     fn file(&self, unit: Unit, extension: &str) -> PathBuf {
