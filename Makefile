@@ -23,14 +23,9 @@ lab: build ## Start a cluster of 3 store members and 3 nodes on this machine
 
 # The signing key is made at first use, outside the checkout and the cache.
 package: KEY ?= $(or $(XDG_CONFIG_HOME),$(HOME)/.config)/corten/release-key
-package: setup-build ## Write signed packages and an SBOM into dist/; KEY=file or none, NEXT_KEY=file.pub
+package: setup-build ## Write signed packages and an SBOM into dist/; ARCH="amd64 arm64", KEY=file or none, NEXT_KEY=file.pub
 	@xtask/setup/release-key.sh "$(KEY)"
-	@$(ENV); optimize_rocksdb; step "building (dist)"; CORTEN_GIT_COMMIT="$$(git rev-parse --short=12 HEAD)" cargo build --profile dist --locked --workspace --bin corten \
-	  $(addprefix --bin corten-,store apiserver scheduler controllers node-agent proxy)
-	@$(ENV); xtask/setup/tools.sh kubectl; cp "$$CORTEN_CACHE/bin/kubectl" "$$CARGO_TARGET_DIR/dist/"
-	@$(ENV); step "packaging"; cargo run -q --locked -p corten-package -- --binaries "$$CARGO_TARGET_DIR/dist" \
-	  $(if $(filter none,$(KEY)),--unsigned,--key "$(KEY)") $(if $(NEXT_KEY),--next-key "$(NEXT_KEY)") \
-	  --mtime "$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)}"; times
+	@xtask/package.sh $(if $(filter none,$(KEY)),--unsigned,--key "$(KEY)") $(if $(NEXT_KEY),--next-key "$(NEXT_KEY)")
 
 check: setup-build ## Format, lints, rustdoc, layers and dependencies; never writes
 	@xtask/setup/packages.sh check; xtask/setup/tools.sh cargo-deny cargo-machete

@@ -14,6 +14,11 @@ use crate::wait::until;
 /// For a boot, and for anything else in the machine.
 pub const TIMEOUT: Duration = Duration::from_secs(600);
 
+/// That of the machines: `amd64`, unless the variable `ARCH` says `arm64`.
+pub fn architecture() -> String {
+    std::env::var("ARCH").unwrap_or_else(|_| "amd64".to_owned())
+}
+
 /// One machine, which is killed on drop.
 pub struct Vm {
     name: String,
@@ -34,7 +39,7 @@ impl Vm {
         let base = PathBuf::from(
             std::env::var_os("CORTEN_CACHE").context("run this with `make e2e SUITE=vm`")?,
         )
-        .join("vm");
+        .join(format!("vm-{}", architecture()));
         let ports = [free_port(), free_port()];
         let new = |name: &str, cable| {
             let dir = dir.join(name);
@@ -68,18 +73,22 @@ impl Vm {
             cable: [own, other],
             ..
         } = &*self;
+        let (program, machine, cpu, console) = match architecture().as_str() {
+            "arm64" => ("qemu-system-aarch64", "virt", "neoverse-n1", "ttyAMA0"),
+            _ => ("qemu-system-x86_64", "q35", "Nehalem", "ttyS0"),
+        };
         let arguments = format!(
-            "-machine q35 -accel tcg -cpu Nehalem -smp 2 -m 3G -display none -nodefaults -no-reboot -serial file:console.log \
+            "-machine {machine} -accel tcg -cpu {cpu} -smp 2 -m 3G -display none -nodefaults -no-reboot -serial file:console.log \
              -drive file=disk,if=virtio -drive file=swap,format=raw,if=virtio -device virtio-rng-pci \
              -netdev user,id=a,restrict=on,hostfwd=tcp:127.0.0.1:{ssh_port}-:22,hostfwd=tcp:127.0.0.1:{api_port}-:6443 \
              -netdev socket,id=b,udp=127.0.0.1:{other},localaddr=127.0.0.1:{own} \
-             -device virtio-net-pci,netdev=a -device virtio-net-pci,netdev=b,mac=02:00:00:00:00:0{}",
+             -device virtio-net-pci,romfile=,netdev=a -device virtio-net-pci,romfile=,netdev=b,mac=02:00:00:00:00:0{}",
             &name[2..]
         );
         let kernel = format!(
-            "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off printk.devkmsg=on systemd.hostname={name}"
+            "root=/dev/vda rw console={console} net.ifnames=0 mitigations=off printk.devkmsg=on systemd.hostname={name}"
         );
-        let mut qemu = Command::new("qemu-system-x86_64");
+        let mut qemu = Command::new(program);
         qemu.args(arguments.split(' '))
             .args(["-append", &kernel])
             .arg("-kernel")

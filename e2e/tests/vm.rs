@@ -1,12 +1,12 @@
 //! The package on real hosts: Debian 13 with its own kernel, systemd, cgroup v2, AppArmor, swap and resolved.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use corten_e2e::cluster::{binary, dist, step};
-use corten_e2e::vm::{TIMEOUT, Vm, output};
+use corten_e2e::vm::{TIMEOUT, Vm, architecture, output};
 use corten_e2e::wait::{has, until};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -35,9 +35,7 @@ fn the_package_works_on_real_hosts() {
         dir,
     };
     let stages: [Stage; 10] = [
-        ("boot and install", |it| {
-            install(&mut it.server, ".deb", &it.dir)
-        }),
+        ("boot and install", |it| install(&mut it.server, ".deb")),
         ("init and pods", Hosts::init),
         ("confinement", Hosts::confinement),
         ("unit restarts", Hosts::restarts),
@@ -48,7 +46,11 @@ fn the_package_works_on_real_hosts() {
         ("power cut", Hosts::power_cut),
         ("reset and purge", Hosts::reset),
     ];
-    let skipped = std::env::var("CORTEN_VM_SKIP").unwrap_or_default();
+    let mut skipped = std::env::var("CORTEN_VM_SKIP").unwrap_or_default();
+    if architecture() == "arm64" {
+        // Its disk has neither Docker nor firewalls, which take long to install in an emulator.
+        skipped.push_str("; nftables, Docker and ufw; a second machine; firewalld");
+    }
     for (name, stage) in stages.into_iter().filter(|it| !skipped.contains(it.0)) {
         let begin = Instant::now();
         if let Err(error) = stage(&mut hosts) {
@@ -63,15 +65,14 @@ fn the_package_works_on_real_hosts() {
 }
 
 /// Installs the package whose name ends with `suffix`.
-fn install(vm: &mut Vm, suffix: &str, dir: &Path) -> Result<()> {
+fn install(vm: &mut Vm, suffix: &str) -> Result<()> {
     let dist = dist();
     let sums = std::fs::read_to_string(dist.join("SHA256SUMS"))?;
     let (_, package) = sums
         .lines()
-        .find(|it| it.ends_with(suffix))
+        .find(|it| it.ends_with(suffix) && it.contains(&architecture()))
         .and_then(|it| it.split_once("  "))
         .context("no such package")?;
-    output(Command::new(format!("{ROOT}/examples/demo/image.sh")).arg(dir.join("demo.tar")))?;
     vm.boot()?;
     for name in [
         package,
@@ -82,9 +83,9 @@ fn install(vm: &mut Vm, suffix: &str, dir: &Path) -> Result<()> {
     ] {
         vm.upload(&dist.join(name), name)?;
     }
-    vm.upload(&dir.join("demo.tar"), "demo.tar")?;
     let kind = if suffix == ".deb" { "" } else { "--archive" };
-    vm.run(&format!("sh install.sh --key release-keys {kind} . check; corten image import - < demo.tar; kubectl version --client"))
+    vm.run(&format!("sh install.sh --key release-keys {kind} . check; bash /opt/corten/[0-9]*/share/examples/demo/image.sh demo.tar
+        corten image import - < demo.tar; kubectl version --client"))
         .map(drop)
 }
 
@@ -202,7 +203,7 @@ impl Hosts {
     }
 
     fn join(&mut self) -> Result<()> {
-        install(&mut self.worker, ".tar.zst", &self.dir)?;
+        install(&mut self.worker, ".tar.zst")?;
         let token = self.server.run("corten token create node")?;
         self.worker.run(&format!(
             "echo {} | corten join --token-file -",

@@ -73,7 +73,7 @@ main() {
     verify_sums
     if [ -z "$archive" ] && command -v apt-get > /dev/null; then package="$(listed "_$architecture.deb")"; fi
     package="${package:-$(listed "-$architecture-glibc[0-9.]*tar.zst")}"
-    [ -n "$package" ] || fail "$source has no package for $architecture: run 'make package' on such a machine"
+    [ -n "$package" ] || fail "$source has no package for $architecture: build it with 'make package ARCH=$architecture'"
     fetch "$package"
     (cd "$work" && grep -F "  $package" SHA256SUMS | sha256sum --status -c) || fail "$package is damaged: its checksum differs"
     case "$package" in

@@ -17,7 +17,7 @@ rocksdb_recipe=3
 # usage: use_rocksdb LEVEL; chooses the library by its optimization level. 0 compiles in a quarter of the time of 3.
 use_rocksdb() {
     export CORTEN_ROCKSDB_OPT_LEVEL="$1"
-    export ROCKSDB_LIB_DIR="$CORTEN_CACHE/rocksdb-$rocksdb_sys_version-$rocksdb_recipe-O$1"
+    export ROCKSDB_LIB_DIR="$CORTEN_CACHE/rocksdb-$rocksdb_sys_version-$rocksdb_recipe-O$1${CORTEN_TARGET:+-$CORTEN_TARGET}"
     export ROCKSDB_INCLUDE_DIR="$ROCKSDB_LIB_DIR/include"
     export ROCKSDB_STATIC=1
 }
@@ -26,6 +26,21 @@ use_rocksdb "${CORTEN_ROCKSDB_OPT_LEVEL:-0}"
 optimize_rocksdb() {
     use_rocksdb 3
     "$CORTEN_ROOT/xtask/setup/rocksdb.sh"
+}
+# usage: use_architecture amd64|arm64; sets CORTEN_TARGET to Rust's target and installs a cross compiler, unless it is this machine's.
+use_architecture() {
+    local cpu
+    case "$1" in
+        amd64) cpu=x86_64 ;;
+        arm64) cpu=aarch64 ;;
+        *) echo "there are no packages for the architecture $1: choose amd64 or arm64" >&2; exit 2 ;;
+    esac
+    export CORTEN_TARGET=""
+    [ "$cpu" != "$(uname -m)" ] || return 0
+    CORTEN_TARGET="$cpu-unknown-linux-gnu"
+    export "CARGO_TARGET_${cpu^^}_UNKNOWN_LINUX_GNU_LINKER=$cpu-linux-gnu-gcc"
+    "$CORTEN_ROOT/xtask/setup/packages.sh" "cross-$1"
+    (cd "$CORTEN_ROOT" && rustup -q target add "$CORTEN_TARGET")
 }
 # usage: install_backports ARGUMENT...; Debian 12's backports are used for this once, and not added to the host's sources.
 install_backports() {

@@ -28,16 +28,18 @@ flags=(-std=c++20 -fPIC -w -ffunction-sections -fdata-sections -include cstdint
     -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
 # A Rust program exits without waiting for its threads, so RocksDB's global objects must outlive `main`.
 flags+=(-fno-c++-static-destructors)
+target="${CORTEN_TARGET:-$(uname -m)}"
+[ -z "${CORTEN_TARGET:-}" ] || flags+=("--target=${target/-unknown/}")
 
 # Neighbours in the list stay together, with the same number of bytes in each unit. The checksums are compiled apart.
-grep -vxF -e util/build_version.cc -e util/crc32c.cc -e '' "$sys/rocksdb_lib_sources.txt" | while read -r file; do
+grep -vxF -e util/build_version.cc -e util/crc32c.cc -e util/crc32c_arm64.cc -e '' "$sys/rocksdb_lib_sources.txt" | while read -r file; do
     echo "$(stat -c %s "$sys/rocksdb/$file") $file"
 done > sources
 awk -v units="$units" '{ size[NR] = $1; file[NR] = $2; all += $1 }
     END { for (i = 1; i <= NR; i++) { print "#include \"" file[i] "\"" > ("unit" unit + 0 ".cc"); done += size[i]; if (done > all * (unit + 1) / units) unit++ } }' sources
 cp "$sys/build_version.cc" .
 
-if [ "$(uname -m)" = x86_64 ]; then
+if [[ "$target" = x86_64* ]]; then
     # RocksDB chooses its CRC-32C when it is compiled. We build both and select by CPU at run time. Headers come before the pragma: functions
     # that other units have too must run on every CPU.
     cat > crc32c_sse42.cc <<'CC'
@@ -75,14 +77,16 @@ uint32_t Extend(uint32_t crc, const char* data, size_t size) {
 }  // namespace ROCKSDB_NAMESPACE
 CC
 else
-    echo '#include "util/crc32c.cc"' > crc32c.cc
+    printf '#include "util/%s.cc"\n' crc32c crc32c_arm64 > crc32c.cc
 fi
 
 compile() {
-    local level="$CORTEN_ROCKSDB_OPT_LEVEL"
+    local level="$CORTEN_ROCKSDB_OPT_LEVEL" cpu=()
     # Every byte passes through the checksums, and they compile in seconds.
     [[ "$1" != crc32c* ]] || level=3
-    clang++ "${flags[@]}" "-O$level" -c "$1" -o "${1%.cc}.o.new"
+    # On arm64 RocksDB asks the CPU at run time, but only if it is compiled with these instructions.
+    [[ "$1 $target" != "crc32c.cc aarch64"* ]] || cpu=(-march=armv8-a+crc+crypto)
+    clang++ "${flags[@]}" "${cpu[@]}" "-O$level" -c "$1" -o "${1%.cc}.o.new"
     mv "${1%.cc}.o.new" "${1%.cc}.o"
     echo "    RocksDB: $(find . -name '*.o' | wc -l) of $(find . -name '*.cc' | wc -l) parts compiled, $((SECONDS - began)) s" >&2
 }

@@ -111,6 +111,7 @@ for name in "$@"; do
         kube-controller-manager) go_tool kube-apiserver ./controller-manager ;;
         kube-proxy) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
         kube-scheduler) go_tool ../conformance k8s.io/kubernetes/cmd/kube-scheduler ;;
+        kubectl-amd64 | kubectl-arm64) GOARCH="${name#*-}" go_tool kubectl . ;;
         kubectl-1.*) go_tool kubectl . "go-${name#*-}.mod" ;;
         kubelet) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
         kubernetes-server) once 1.34.3 conda_build 1.34.3 "$name" . ;;

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Builds the disk, kernel and SSH key of the tests' virtual machines in the cache's `vm`: Debian 13 as people install it.
+# Builds the disk, kernel and SSH key of the tests' virtual machines in the cache's `vm-ARCH`: Debian 13 as people install it.
 . "$(dirname "$0")/env.sh"
-"$CORTEN_ROOT/xtask/setup/packages.sh" vm
-vm="$CORTEN_CACHE/vm"
+arch="${ARCH:-amd64}"
+"$CORTEN_ROOT/xtask/setup/packages.sh" "vm-$arch"
+vm="$CORTEN_CACHE/vm-$arch"
 stamp="$(sha256sum < "$0")"
 [ "$(cat "$vm/stamp" 2>/dev/null)" = "$stamp" ] && exit
 step "building the virtual machines' disk"
@@ -21,13 +22,28 @@ for n in 1 2; do
     printf '%s\n' '[Match]' Name=eth1 "KernelCommandLine=systemd.hostname=vm$n" '[Network]' "Address=192.168.9.$n/24" \
         Gateway=192.168.9.254 DNS=192.168.9.254 IPv6AcceptRA=no | write "etc/systemd/network/vm$n.network"
 done
-packages=(linux-image-amd64 initramfs-tools zstd systemd-sysv systemd-resolved dbus udev apparmor openssh-server curl procps
-    ufw firewalld docker.io crun nftables conntrack iproute2 e2fsprogs ca-certificates)
-mmdebstrap --quiet --variant=minbase --include="${packages[*]}" --setup-hook='sync-in files /' trixie root
+packages=(initramfs-tools zstd systemd-sysv systemd-resolved dbus udev apparmor openssh-server curl procps
+    busybox-static crun nftables conntrack iproute2 e2fsprogs ca-certificates)
+disabled=(apt-daily.timer apt-daily-upgrade.timer)
+if [ "$arch" = amd64 ]; then
+    packages+=(linux-image-amd64 ufw firewalld docker.io)
+    disabled+=(firewalld docker docker.socket containerd)
+else
+    # Pages of 16 KiB show where a program takes 4 KiB for granted.
+    packages+=(linux-image-arm64-16k)
+fi
+# The packages' scripts run in an emulator. Without systemd, nothing has told the kernel about it.
+if ! arch-test "$arch" >/dev/null; then
+    mountpoint -q /proc/sys/fs/binfmt_misc || mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+    cpu="${arch/arm64/aarch64}"
+    cat "/usr/lib/binfmt.d/qemu-${cpu/amd64/x86_64}.conf" > /proc/sys/fs/binfmt_misc/register
+    trap 'echo -1 > "/proc/sys/fs/binfmt_misc/qemu-${cpu/amd64/x86_64}"' EXIT
+fi
+mmdebstrap --quiet --variant=minbase --architectures="$arch" --include="${packages[*]}" --setup-hook='sync-in files /' trixie root
 rm -f root/etc/hostname
 ln -sf ../run/systemd/resolve/stub-resolv.conf root/etc/resolv.conf
 chroot root systemctl --quiet enable systemd-networkd
-chroot root systemctl --quiet disable firewalld docker docker.socket containerd apt-daily.timer apt-daily-upgrade.timer
+chroot root systemctl --quiet disable "${disabled[@]}"
 cp root/boot/vmlinuz-* kernel
 cp root/boot/initrd.img-* initrd
 mkfs.ext4 -q -d root disk 12G

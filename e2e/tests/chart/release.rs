@@ -17,13 +17,13 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 static IMAGE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let release = corten_package::Release {
-        binaries: binary().expect("the launcher").with_file_name(""),
+        binaries: vec![binary().expect("the launcher").with_file_name("")],
         source: "..".into(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         mtime: 1,
         fast: true,
     };
-    release.image().expect("the image")
+    release.image(&release.binaries[0]).expect("the image")
 });
 
 /// The release `a` in the namespace `team`.

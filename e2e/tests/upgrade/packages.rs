@@ -64,7 +64,7 @@ fn package(dir: &Path) -> Result<()> {
     );
     sh(dir, &script)?;
     let release = Release {
-        binaries: dir.to_owned(),
+        binaries: vec![dir.to_owned()],
         source: ROOT.into(),
         version: "0.9.0".to_owned(),
         mtime: 1_700_000_000,

@@ -65,9 +65,12 @@ impl Release {
     fn unpack(packages: &Path, dir: &Path) -> Result<Self> {
         let sums = fs::read_to_string(packages.join("SHA256SUMS"))
             .with_context(|| format!("{} has no packages", packages.display()))?;
+        let architecture = std::env::consts::ARCH
+            .replace("x86_64", "amd64")
+            .replace("aarch64", "arm64");
         let name = sums
             .split_whitespace()
-            .find(|it| it.ends_with(".tar.zst"))
+            .find(|it| it.ends_with(".tar.zst") && it.contains(&architecture))
             .context("no archive")?;
         let version = name.split('-').nth(1).context("no version")?.to_owned();
         let archive = packages.join(name).canonicalize()?;

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::host::{architecture, output, read};
+use crate::host::{output, read};
 use crate::release::Release;
 use crate::tree::Tree;
 
@@ -18,10 +18,15 @@ const SCRIPTS: [(&str, &str); 2] = [
 ];
 
 /// Packages the tar archive `files`.
-pub(crate) fn build(release: &Release, files: &[u8], glibc_minor: u32) -> Result<Vec<u8>> {
+pub(crate) fn build(
+    release: &Release,
+    files: &[u8],
+    arch: &str,
+    glibc_minor: u32,
+) -> Result<Vec<u8>> {
     let version = &release.version;
     let mut debian = Tree::default();
-    let (arch, kibibytes) = (architecture()?, files.len() / 1024);
+    let kibibytes = files.len() / 1024;
     let control = format!(
         "Package: corten-{version}\n\
          Version: {version}\n\

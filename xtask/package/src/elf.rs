@@ -1,17 +1,51 @@
-//! What packaging needs to know about executables, from binutils and `ldd`.
+//! What packaging needs to know about executables, from binutils. It runs none, so they may be for another architecture.
 
+use std::collections::BTreeSet;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 
 use crate::host::{output, read};
+
+/// Where `e_machine` stands in an ELF header.
+const MACHINE_OFFSET: usize = 18;
+
+/// An architecture that there are packages for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Architecture {
+    /// Debian and OCI use the same name.
+    pub(crate) name: &'static str,
+    /// Its name in GNU's and Rust's target triples.
+    pub(crate) cpu: &'static str,
+}
+
+impl Architecture {
+    pub(crate) fn of(binary: &Path) -> Result<Self> {
+        let mut header = [0; MACHINE_OFFSET + 2];
+        std::fs::File::open(binary)
+            .and_then(|mut file| file.read_exact(&mut header))
+            .with_context(|| format!("cannot read {}", binary.display()))?;
+        let (name, cpu) = match header {
+            [0x7f, b'E', b'L', b'F', .., 62, 0] => ("amd64", "x86_64"),
+            [0x7f, b'E', b'L', b'F', .., 183, 0] => ("arm64", "aarch64"),
+            _ => bail!("{} is no program for amd64 or arm64", binary.display()),
+        };
+        Ok(Self { name, cpu })
+    }
+
+    fn binutils(self, program: &str) -> Command {
+        Command::new(format!("{}-linux-gnu-{program}", self.cpu))
+    }
+}
 
 /// The executable without debug information. Its symbols stay: they name the functions in backtraces and CPU profiles.
 pub(crate) fn stripped(binary: &Path) -> Result<Vec<u8>> {
     let copy = tempfile::NamedTempFile::new()?;
     output(
-        Command::new("strip")
+        Architecture::of(binary)?
+            .binutils("strip")
             // These symbols name unwind tables, not functions.
             .args(["--wildcard", "--strip-symbol=GCC_except_table*"])
             .args(["--strip-debug", "-o"])
@@ -26,7 +60,8 @@ pub(crate) fn section(binary: &Path, name: &str) -> Result<Vec<u8>> {
     let scratch = tempfile::tempdir()?;
     let dump = scratch.path().join("section");
     output(
-        Command::new("objcopy")
+        Architecture::of(binary)?
+            .binutils("objcopy")
             .arg(format!("--dump-section={name}={}", dump.display()))
             .arg(binary)
             .arg(scratch.path().join("copy")),
@@ -34,21 +69,30 @@ pub(crate) fn section(binary: &Path, name: &str) -> Result<Vec<u8>> {
     read(&dump).with_context(|| format!("{} has no section {name}", binary.display()))
 }
 
-/// Absolute paths of the dynamic loader and the shared libraries.
-pub(crate) fn libraries(binary: &Path) -> Result<Vec<String>> {
-    // Cargo's search path does not exist in the image.
-    let text = output(
-        Command::new("ldd")
-            .arg(binary)
-            .env_remove("LD_LIBRARY_PATH"),
-    )?;
-    ensure!(
-        !text.contains("not found"),
-        "{} lacks a library:\n{text}",
-        binary.display()
-    );
-    let paths = text.split_whitespace().filter(|word| word.starts_with('/'));
-    Ok(paths.map(str::to_owned).collect())
+/// The dynamic loader and the shared libraries, where Debian's packages for the binary's architecture put them.
+pub(crate) fn libraries(binary: &Path) -> Result<BTreeSet<String>> {
+    let headers = output(Command::new("readelf").arg("--program-headers").arg(binary))?;
+    let loader = bracketed(&headers, "[Requesting program interpreter: ").next();
+    let loader = loader.with_context(|| format!("{} has no loader", binary.display()))?;
+    let cpu = Architecture::of(binary)?.cpu;
+    let mut found = BTreeSet::from([loader.to_owned()]);
+    let mut pending = vec![binary.to_owned()];
+    while let Some(file) = pending.pop() {
+        let entries = output(Command::new("readelf").arg("--dynamic").arg(file))?;
+        for name in bracketed(&entries, "Shared library: [") {
+            let path = format!("/lib/{cpu}-linux-gnu/{name}");
+            if !loader.ends_with(name) && found.insert(path.clone()) {
+                pending.push(path.into());
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// What stands between each `prefix` and the next closing bracket.
+fn bracketed<'a>(text: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    let rests = text.split(prefix).skip(1);
+    rests.filter_map(|rest| rest.split(']').next())
 }
 
 /// N of the oldest glibc 2.N that runs all `binaries`.

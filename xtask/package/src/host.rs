@@ -1,19 +1,10 @@
-//! What packaging reads from this machine: its architecture, files and the output of programs.
+//! What packaging reads from this machine: files and the output of programs.
 
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
-
-/// Debian and OCI use the same names for these two.
-pub(crate) fn architecture() -> Result<&'static str> {
-    match std::env::consts::ARCH {
-        "x86_64" => Ok("amd64"),
-        "aarch64" => Ok("arm64"),
-        other => bail!("there are no packages for {other}"),
-    }
-}
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))

@@ -8,8 +8,8 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use crate::elf;
-use crate::host::{architecture, read, sha256};
+use crate::elf::{self, Architecture};
+use crate::host::{read, sha256};
 use crate::release::Release;
 use crate::tree::Tree;
 
@@ -18,10 +18,10 @@ const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 /// Not the bundle in /etc/ssl, which also holds the build machine's private CAs.
 const PUBLIC_ROOTS: &str = "/usr/share/ca-certificates/mozilla";
 
-pub(crate) fn build(release: &Release) -> Result<Vec<u8>> {
-    let layer = root_filesystem(release)?.tar(release.mtime)?;
+pub(crate) fn build(release: &Release, launcher: &Path) -> Result<Vec<u8>> {
+    let layer = root_filesystem(release, launcher)?.tar(release.mtime)?;
     let config = json!({
-        "architecture": architecture()?,
+        "architecture": Architecture::of(launcher)?.name,
         "config": {
             "Entrypoint": [LAUNCHER],
             "Env": ["PATH=/usr/bin"],
@@ -58,11 +58,10 @@ pub(crate) fn build(release: &Release) -> Result<Vec<u8>> {
     layout.tar(release.mtime)
 }
 
-fn root_filesystem(release: &Release) -> Result<Tree> {
+fn root_filesystem(release: &Release, launcher: &Path) -> Result<Tree> {
     let mut tree = Tree::default();
-    let launcher = release.binaries.join("corten");
-    tree.executable(LAUNCHER, elf::stripped(&launcher)?);
-    for library in elf::libraries(&launcher)? {
+    tree.executable(LAUNCHER, elf::stripped(launcher)?);
+    for library in elf::libraries(launcher)? {
         tree.executable(&library, read(Path::new(&library))?);
     }
     tree.file(

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! deb, image, sbom  the Debian package; the OCI image; the bill of materials
-//! elf, tree         the libraries of a binary; files in memory
+//! elf, tree         the architecture and libraries of a binary; files in memory
 //! release, signer   the inputs; signatures
 //! host              this machine's files and programs
 //! ```
@@ -21,12 +21,14 @@ mod sbom;
 mod signer;
 mod tree;
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
-use host::{architecture, sha256};
+use elf::Architecture;
+use host::sha256;
 pub use release::Release;
 pub use signer::Signer;
 use tree::Tree;
@@ -45,30 +47,19 @@ pub const BINARIES: [&str; 7] = [
 impl Release {
     /// Writes all packages and the signed `SHA256SUMS` into `out`. Returns file names with sizes in bytes.
     pub fn write_all(&self, signer: &Signer, out: &Path) -> Result<Vec<(String, usize)>> {
-        let (version, arch) = (&self.version, architecture()?);
-        let glibc = elf::glibc_minor(&BINARIES.map(|name| self.binaries.join(name)))?;
-        let sbom = sbom::build(self, &BINARIES)?;
-        let files = self.host_files(signer, &sbom)?.tar(self.mtime)?;
-        let packages = [
-            (
-                format!("corten-{version}_{version}_{arch}.deb"),
-                deb::build(self, &files, glibc)?,
-            ),
-            (
-                format!("corten-{version}-linux-{arch}-glibc2.{glibc}.tar.zst"),
-                self.zstd(&files)?,
-            ),
-            (
-                format!("corten-{version}-linux-{arch}.oci.tar"),
-                self.image()?,
-            ),
-            (format!("corten-{version}.tgz"), self.chart()?),
-            (format!("corten-{version}-linux-{arch}.cdx.json"), sbom),
+        let mut packages = BTreeMap::from([
+            (format!("corten-{}.tgz", self.version), self.chart()?),
             (
                 "install.sh".to_owned(),
                 include_bytes!("../install.sh").into(),
             ),
-        ];
+        ]);
+        for binaries in &self.binaries {
+            for (name, bytes) in self.packages(binaries, signer)? {
+                ensure!(!packages.contains_key(&name), "two builds would be {name}");
+                packages.insert(name, bytes);
+            }
+        }
         std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
         let mut sums = String::new();
         for (name, bytes) in &packages {
@@ -88,27 +79,59 @@ impl Release {
                 None => {}
             }
         }
-        Ok(packages.map(|(name, bytes)| (name, bytes.len())).into())
+        let sizes = packages
+            .into_iter()
+            .map(|(name, bytes)| (name, bytes.len()));
+        Ok(sizes.collect())
     }
 
-    /// The image as an OCI archive, tagged `corten:VERSION`. Of the binaries it needs only the launcher.
-    pub fn image(&self) -> Result<Vec<u8>> {
-        image::build(self)
+    /// The image as an OCI archive, tagged `corten:VERSION`. Of the directory `binaries` it needs only the launcher.
+    pub fn image(&self, binaries: &Path) -> Result<Vec<u8>> {
+        image::build(self, &binaries.join("corten"))
+    }
+
+    /// The files of one architecture, with their names.
+    fn packages(&self, binaries: &Path, signer: &Signer) -> Result<[(String, Vec<u8>); 4]> {
+        let programs = BINARIES.map(|name| binaries.join(name));
+        let (kubectl, architecture) = (binaries.join("kubectl"), Architecture::of(&programs[0])?);
+        let (version, arch) = (&self.version, architecture.name);
+        for program in programs.iter().chain([&kubectl]) {
+            let is_alike = Architecture::of(program)? == architecture;
+            ensure!(is_alike, "{} is not for {arch}", program.display());
+        }
+        let glibc = elf::glibc_minor(&programs)?;
+        let sbom = sbom::build(self, &BINARIES, &kubectl, architecture)?;
+        let files = self.host_files(binaries, signer, &sbom)?.tar(self.mtime)?;
+        Ok([
+            (
+                format!("corten-{version}_{version}_{arch}.deb"),
+                deb::build(self, &files, arch, glibc)?,
+            ),
+            (
+                format!("corten-{version}-linux-{arch}-glibc2.{glibc}.tar.zst"),
+                self.zstd(&files)?,
+            ),
+            (
+                format!("corten-{version}-linux-{arch}.oci.tar"),
+                self.image(binaries)?,
+            ),
+            (format!("corten-{version}-linux-{arch}.cdx.json"), sbom),
+        ])
     }
 
     /// What a host gets. Every path contains the version, so releases install side by side.
-    fn host_files(&self, signer: &Signer, sbom: &[u8]) -> Result<Tree> {
+    fn host_files(&self, binaries: &Path, signer: &Signer, sbom: &[u8]) -> Result<Tree> {
         let mut tree = Tree::default();
         let prefix = format!("opt/corten/{}", self.version);
         for name in BINARIES {
             tree.executable(
                 &format!("{prefix}/bin/{name}"),
-                elf::stripped(&self.binaries.join(name))?,
+                elf::stripped(&binaries.join(name))?,
             );
         }
         tree.executable(
             &format!("{prefix}/bin/kubectl"),
-            host::read(&self.binaries.join("kubectl"))?,
+            host::read(&binaries.join("kubectl"))?,
         );
         tree.file(&format!("{prefix}/share/LICENSE"), self.licence()?);
         for (to, from) in [

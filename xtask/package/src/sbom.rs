@@ -7,11 +7,13 @@ mod cargo;
 mod go;
 mod graph;
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::json;
 
+use crate::elf::Architecture;
 use crate::host::output;
 use crate::release::Release;
 use graph::Graph;
@@ -20,10 +22,15 @@ use graph::Graph;
 const IMAGE_PACKAGES: [&str; 4] = ["ca-certificates", "libc6", "libgcc-s1", "libstdc++6"];
 
 /// The document for a release whose programs come from the packages `roots`.
-pub(crate) fn build(release: &Release, roots: &[&str]) -> Result<Vec<u8>> {
+pub(crate) fn build(
+    release: &Release,
+    roots: &[&str],
+    kubectl: &Path,
+    architecture: Architecture,
+) -> Result<Vec<u8>> {
     let mut graph = Graph::default();
-    let mut direct = cargo::add(&mut graph, &release.source, roots)?;
-    direct.push(go::add(&mut graph, &release.binaries.join("kubectl"))?);
+    let mut direct = cargo::add(&mut graph, &release.source, roots, architecture.cpu)?;
+    direct.push(go::add(&mut graph, kubectl)?);
     let rustc = output(
         Command::new("rustc")
             .arg("--version")
@@ -33,9 +40,12 @@ pub(crate) fn build(release: &Release, roots: &[&str]) -> Result<Vec<u8>> {
     let licence = graph::licensed("MIT OR Apache-2.0");
     direct.push(graph.add("generic", "rust-std", rust, licence));
     for name in IMAGE_PACKAGES {
-        let format = "--showformat=${Version}\n";
-        let versions = output(Command::new("dpkg-query").args(["--show", format, name]))?;
-        let version = versions.lines().next().unwrap_or_default();
+        let format = "--showformat=${Architecture} ${Version}\n";
+        let installed = output(Command::new("dpkg-query").args(["--show", format, name]))?;
+        let mut installed = installed.lines().filter_map(|line| line.split_once(' '));
+        let (_, version) = installed
+            .find(|(arch, _)| ["all", architecture.name].contains(arch))
+            .with_context(|| format!("install {name}:{}", architecture.name))?;
         let more = json!({"description": "Only in the OCI image."});
         direct.push(graph.add("deb/debian", name, version, more));
     }

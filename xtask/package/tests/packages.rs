@@ -39,7 +39,7 @@ fn binaries() -> TempDir {
 
 fn package(dir: &Path, version: &str) {
     let release = Release {
-        binaries: dir.to_owned(),
+        binaries: vec![dir.to_owned()],
         source: SOURCE.into(),
         version: version.to_owned(),
         mtime: 1_700_000_000,
@@ -189,6 +189,20 @@ fn skopeo_verifies_the_image_and_its_user_is_not_root() {
     let script = "skopeo copy -q --insecure-policy oci-archive:$(ls *.oci.tar) dir:copy; skopeo inspect --config dir:copy";
     let config: serde_json::Value = serde_json::from_str(&sh(dir.path(), script)).expect("JSON");
     assert_eq!(config["config"]["User"], "65532:65532");
+}
+
+#[test]
+fn a_package_has_programs_of_one_architecture() {
+    let dir = binaries();
+    let kubectl = dir.path().join("kubectl");
+    let mut program = std::fs::read(&kubectl).expect("kubectl");
+    // This turns `e_machine` of amd64 into that of arm64, and the reverse.
+    program[18] ^= 0x3e ^ 0xb7;
+    std::fs::write(kubectl, program).expect("kubectl");
+    let tool = env!("CARGO_BIN_EXE_corten-package");
+    let run = format!("! '{tool}' --binaries . --source '{SOURCE}' --mtime 1 --unsigned 2>&1");
+    let said = sh(dir.path(), &run);
+    assert!(said.contains("kubectl is not for"), "{said}");
 }
 
 #[test]

@@ -22,14 +22,20 @@ struct Crate<'a> {
     licence: &'a str,
 }
 
-/// Adds all that the packages `roots` link; returns their references.
-pub(super) fn add(graph: &mut Graph, source: &Path, roots: &[&str]) -> Result<Vec<String>> {
+/// Adds all that the packages `roots` link on `cpu`; returns their references.
+pub(super) fn add(
+    graph: &mut Graph,
+    source: &Path,
+    roots: &[&str],
+    cpu: &str,
+) -> Result<Vec<String>> {
     // The whole workspace, as in the build, which unifies features over it. `cargo metadata` also lists unused optional crates.
     let tree = output(
         Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
             .args(["tree", "--workspace", "--locked", "--color=never"])
             .args(["--edges=normal,no-proc-macro", "--prefix=depth"])
             .arg("--format=|{p}|{l}|")
+            .arg(format!("--target={cpu}-unknown-linux-gnu"))
             .current_dir(source),
     )?;
     let edges = edges(&tree)?;
