@@ -11,11 +11,11 @@
 //! The meaning of commands is in the core. Invariant: a write is synced to the logs of a quorum before it is
 //! acknowledged. The tables on disk may lag behind the log, but never behind its purge point.
 
+pub(crate) mod acks;
 pub(crate) mod applied;
 pub(crate) mod codec;
 pub(crate) mod forward;
 pub(crate) mod heartbeat;
-pub(crate) mod heartbeat_acks;
 pub(crate) mod identity;
 pub(crate) mod known_peers;
 pub(crate) mod log_store;

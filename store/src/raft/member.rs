@@ -29,9 +29,9 @@ use prost::Message;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::acks::Acks;
 use super::applied::AppliedIndex;
 use super::forward::{Answer, Attempt, Forwarder, Session};
-use super::heartbeat_acks::HeartbeatAcks;
 use super::identity::Identity;
 use super::quorum_pause::QuorumPause;
 use super::read::{ReadError, ReadGate};
@@ -77,7 +77,7 @@ pub(crate) struct Parts {
     pub(crate) quorum_timeout: Duration,
     /// Pauses replication while this leader has no quorum.
     pub(crate) quorum_pause: QuorumPause,
-    pub(crate) acks: HeartbeatAcks,
+    pub(crate) acks: Acks,
     pub(crate) metrics: Metrics,
 }
 

@@ -3,6 +3,7 @@
 //! Does not decide about retries or back-off: openraft does. Invariant: a call that did not get a response is an error,
 //! never a guess; pre-votes in particular are asked, not assumed.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corten_base::clock::{Clock as _, SystemClock};
@@ -19,10 +20,11 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
 
+use super::acks::Acks;
 use super::codec;
-use super::heartbeat_acks::HeartbeatAcks;
 use super::log_store::LogStore;
 use super::quorum_pause::QuorumPause;
 use super::snapshot::SnapshotDir;
@@ -38,7 +40,7 @@ pub(crate) struct NetworkFactory {
     peers: Arc<Peers>,
     metrics: Metrics,
     quorum_pause: QuorumPause,
-    acks: HeartbeatAcks,
+    acks: Acks,
     log: LogStore,
 }
 
@@ -47,7 +49,7 @@ impl NetworkFactory {
         peers: Arc<Peers>,
         metrics: Metrics,
         quorum_pause: QuorumPause,
-        acks: HeartbeatAcks,
+        acks: Acks,
         log: LogStore,
     ) -> Self {
         Self {
@@ -97,7 +99,7 @@ pub(crate) struct Link {
     peer_channel: PeerChannel,
     round_trips: Histogram,
     quorum_pause: QuorumPause,
-    acks: HeartbeatAcks,
+    acks: Acks,
     log: LogStore,
 }
 
@@ -154,11 +156,25 @@ impl NetStreamAppend<TypeConfig> for Link {
             let requests = futures::stream::once(std::future::ready(first)).chain(input);
             let requests =
                 requests.take_while(move |_| std::future::ready(!quorum_pause.is_active()));
-            let requests = requests.map(|request| codec::append_request_to_pb(&request));
+            // The follower responds to each request, in order. Appends have no deadline, so they confirm reads also on slow disks.
+            let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+            let (sent, acks) = (Arc::clone(&unanswered), self.acks.clone());
+            let requests = requests.map(move |request| {
+                sent.lock()
+                    .push_back((request.vote.leader_id.term, acks.stamp()));
+                codec::append_request_to_pb(&request)
+            });
             let response = call(&option, self.client.append(requests)).await?;
             let results = response.map(|message| match message {
                 Ok(message) => codec::append_result(&message).map_err(|error| network(&error)),
                 Err(status) => Err(failed(&status)),
+            });
+            let (acks, target) = (self.acks.clone(), self.target);
+            let results = results.inspect(move |result| {
+                let request = unanswered.lock().pop_front();
+                if let (Some((term, sent)), Ok(Ok(_))) = (request, result) {
+                    acks.record(target, term, sent);
+                }
             });
             let results: BoxStream<'s, _> = Box::pin(drop_after_first(results, probing));
             Ok(results)
@@ -194,7 +210,7 @@ struct Heartbeat<S> {
     option: RPCOption,
     round_trips: Histogram,
     target: MemberId,
-    acks: HeartbeatAcks,
+    acks: Acks,
 }
 
 fn heartbeats<S>(beat: Heartbeat<S>) -> BoxStream<'static, Rpc<StreamAppendResult<TypeConfig>>>

@@ -23,9 +23,9 @@ use super::listen::{self, BoundSocket, Protocol};
 use super::{Serving, StoreError};
 use crate::config::{ClusterState, Settings};
 use crate::metrics::Metrics;
+use crate::raft::acks::Acks;
 use crate::raft::applied::AppliedIndex;
 use crate::raft::heartbeat;
-use crate::raft::heartbeat_acks::HeartbeatAcks;
 use crate::raft::identity::{self, Identity};
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::Machine;
@@ -225,7 +225,7 @@ pub(crate) async fn agree(
             .validate()
             .map_err(|error| StoreError::Consensus(error.to_string()))?,
     );
-    let (quorum_pause, acks) = (QuorumPause::default(), HeartbeatAcks::default());
+    let (quorum_pause, acks) = (QuorumPause::default(), Acks::default());
     let network = NetworkFactory::new(
         Arc::clone(&peers),
         metrics.clone(),

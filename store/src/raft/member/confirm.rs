@@ -18,8 +18,8 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::time::timeout;
 
 use super::{Member, Parts, Raft, leader_may_change, leader_of};
+use crate::raft::acks::{Acks, Sent};
 use crate::raft::codec;
-use crate::raft::heartbeat_acks::{HeartbeatAcks, Sent};
 use crate::raft::read::{ReadError, ReadIndex};
 use crate::raft::transport::connect::{PeerChannel, Peers};
 use crate::raft::types::{LogId, MemberId, Vote};
@@ -91,7 +91,7 @@ impl Member {
     }
 }
 
-async fn confirm(raft: &Raft, acks: &HeartbeatAcks, me: MemberId) -> Result<LogId, ReadError> {
+async fn confirm(raft: &Raft, acks: &Acks, me: MemberId) -> Result<LogId, ReadError> {
     let arrival = Sent::After(acks.stamp());
     // This sends the heartbeats, and mostly returns because they were acknowledged.
     let id = match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
@@ -111,29 +111,31 @@ async fn confirm(raft: &Raft, acks: &HeartbeatAcks, me: MemberId) -> Result<LogI
     let deadline = Duration::from_millis(raft.config().heartbeat_interval);
     let id = timeout(deadline, acknowledged).await.ok().flatten();
     if id.is_none() {
-        tracing::info!("a read is not confirmed: no quorum has acknowledged its heartbeats");
+        tracing::info!("a read is not confirmed: no quorum has acknowledged a later request");
     }
     id.ok_or(ReadError::NoLeader)
 }
 
-/// Whether a quorum has acknowledged heartbeats of the leader that named `read_id`, which is always of its own term.
+/// Whether a quorum has acknowledged requests of the leader that named `read_id`, which is always of its own term.
 pub(super) fn is_acknowledged(
     raft: &Raft,
-    acks: &HeartbeatAcks,
+    acks: &Acks,
     me: MemberId,
     read_id: &LogId,
     sent: Sent,
 ) -> bool {
-    let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
-    let voters = membership.membership().get_joint_config();
-    acks.is_quorum(me, voters, read_id.committed_leader_id().term, sent)
+    let (metrics, term) = (raft.server_metrics(), read_id.committed_leader_id().term);
+    let metrics = metrics.borrow_watched();
+    let voters = metrics.membership_config.membership().get_joint_config();
+    // A later term may have other voters.
+    metrics.vote.leader_id.term == term && acks.is_quorum(me, voters, term, sent)
 }
 
 /// Finds read indexes, here or at the leader.
 pub(super) struct ReadSource {
     raft: Raft,
     peers: Arc<Peers>,
-    acks: HeartbeatAcks,
+    acks: Acks,
     me: MemberId,
 }
 

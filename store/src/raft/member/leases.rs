@@ -18,7 +18,7 @@ use pb::raft_request::Command;
 use tokio::time::timeout;
 
 use super::{Member, REQUEST_TIMEOUT};
-use crate::raft::heartbeat_acks::Sent;
+use crate::raft::acks::Sent;
 use crate::raft::transport::connect::PeerChannel;
 use crate::replica::{LeaseTtl, ProposeError};
 

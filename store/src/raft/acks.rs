@@ -1,6 +1,6 @@
-//! The latest heartbeat that each follower has acknowledged: the proof that this member still leads.
+//! The latest heartbeat or append that each follower has acknowledged: the proof that this member still leads.
 //!
-//! openraft also counts responses on the log's stream, and matches them to requests by log ID. A request that only carries the
+//! openraft keeps this too, but matches the responses on the log's stream to requests by log ID. A request that only carries the
 //! commit index has the ID of the one before it, so an old response can pass for a new one. A leader that wakes from a pause
 //! then confirms reads although another leads. Invariant: here a response counts only for the request that it answers.
 
@@ -21,7 +21,7 @@ pub(crate) struct Stamp {
     at: Instant,
 }
 
-/// Which heartbeats count.
+/// Which requests count.
 #[derive(Clone, Copy)]
 pub(crate) enum Sent {
     After(Stamp),
@@ -30,13 +30,13 @@ pub(crate) enum Sent {
 
 /// Shared by the links, which record, and the readers.
 #[derive(Clone, Default)]
-pub(crate) struct HeartbeatAcks {
+pub(crate) struct Acks {
     sequence: Arc<AtomicU64>,
-    /// The term of each heartbeat, and when it was sent.
+    /// The term of each request, and when it was sent.
     latest: watch::Sender<BTreeMap<MemberId, (u64, Stamp)>>,
 }
 
-impl HeartbeatAcks {
+impl Acks {
     pub(crate) fn stamp(&self) -> Stamp {
         Stamp {
             sequence: self.sequence.fetch_add(1, Ordering::SeqCst),
@@ -44,10 +44,14 @@ impl HeartbeatAcks {
         }
     }
 
-    /// `follower` has accepted this member as the leader of `term`, in response to a heartbeat that was sent after `sent`.
+    /// `follower` has accepted this member as the leader of `term`, in response to a request that was sent after `sent`.
     pub(crate) fn record(&self, follower: MemberId, term: u64, sent: Stamp) {
         self.latest.send_modify(|latest| {
-            latest.insert(follower, (term, sent));
+            let known = latest.entry(follower).or_insert((term, sent));
+            // Heartbeats and appends overtake each other.
+            if (term, sent.sequence) > (known.0, known.1.sequence) {
+                *known = (term, sent);
+            }
         });
     }
 
@@ -84,15 +88,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_heartbeat_of_the_same_term_that_was_sent_after_the_read_confirms_it() {
-        let acks = HeartbeatAcks::default();
+    fn only_a_request_of_the_same_term_that_was_sent_after_the_read_confirms_it() {
+        let acks = Acks::default();
         let [me, second, third, fourth] = [1, 2, 3, 4].map(MemberId);
         let voters = [
             BTreeSet::from([me, second, third]),
             BTreeSet::from([me, third, fourth]),
         ];
         let (before, read, after) = (acks.stamp(), Sent::After(acks.stamp()), acks.stamp());
-        for (term, sent, expected) in [(5, before, false), (6, after, false), (5, after, true)] {
+        for (term, sent, expected) in [
+            (4, after, false),
+            (5, before, false),
+            (5, after, true),
+            (5, before, true),
+        ] {
             acks.record(second, term, sent);
             assert_eq!(acks.is_quorum(me, &voters[..1], 5, read), expected);
         }
