@@ -104,18 +104,15 @@ impl Collector for Process {
     }
 }
 
-/// Linux's page size and clock tick on every architecture that Corten is built for.
-const PAGE_BYTES: f64 = 4096.0;
+/// Linux's clock tick on every architecture that Corten is built for.
 const TICKS_PER_SECOND: f64 = 100.0;
 
+/// `statm` counts pages, whose size depends on the kernel. `status` counts KiB.
 fn resident_bytes() -> Option<f64> {
-    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-    statm
-        .split_whitespace()
-        .nth(1)?
-        .parse::<f64>()
-        .ok()
-        .map(|pages| pages * PAGE_BYTES)
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let (_, rest) = status.split_once("\nVmRSS:")?;
+    let kib: f64 = rest.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024.0)
 }
 
 /// `N` fields of `/proc/self/stat`, starting `first` fields after the command name.

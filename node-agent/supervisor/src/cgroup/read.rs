@@ -4,13 +4,13 @@
 
 use std::path::Path;
 
+use nix::unistd::{SysconfVar, sysconf};
+
 use super::convert::cpu_shares_of_weight;
 use super::{Cgroups, GroupLimits, PERIOD_US, cpu_weight_of_shares};
 
 /// v1 shows "no limit" as the largest number of whole pages.
 const UNLIMITED: i64 = i64::MAX - 0xffff;
-/// The kernel counts memory in pages, and rounds limits down.
-const PAGE: i64 = 4096;
 
 impl Cgroups {
     /// Reads the limits of a cgroup. What cannot be read counts as not limited.
@@ -60,10 +60,16 @@ impl Cgroups {
                 .map(|shares| if v2 { weighed(shares) } else { shares }),
             cpu_quota_us: wanted.cpu_quota_us.filter(|quota| *quota > 0),
             cpu_period_us: PERIOD_US,
-            memory_bytes: wanted.memory_bytes.map(|bytes| bytes / PAGE * PAGE),
+            memory_bytes: wanted.memory_bytes.map(whole_pages),
             pids: None,
         }
     }
+}
+
+/// The kernel counts memory in pages, and rounds limits down. On arm64 a page has 4, 16 or 64 KiB.
+fn whole_pages(bytes: i64) -> i64 {
+    let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten();
+    page.map_or(bytes, |page| bytes / page * page)
 }
 
 fn read(file: &Path) -> Option<String> {
