@@ -174,8 +174,10 @@ impl AdminServer {
             }
         }
         if !excluded.is_empty() {
+            // The names are cut, so that a client cannot choose the size of a response that it then leaves unread.
+            let names = format!("{excluded:?}");
             body.push_str(&format!(
-                "warn: there are no checks to exclude by these names: {excluded:?}\n"
+                "warn: there are no checks to exclude by these names: {names:.200}\n"
             ));
         }
         if !failed && !verbose {
@@ -241,6 +243,14 @@ mod tests {
         assert_eq!(code("/healthz/ping", None), Some(200));
         assert_eq!(code("/healthz/pong", None), None);
         assert_eq!(admin.handle("/metrics", None).expect("known").status(), 200);
+    }
+
+    #[test]
+    fn a_health_response_does_not_grow_with_its_query() {
+        use hyper::body::Body as _;
+        let query = format!("verbose&exclude={}", "a".repeat(2_000));
+        let response = AdminServer::new("test").handle("/readyz", Some(&query));
+        assert!(response.expect("known").body().size_hint().lower() < 500);
     }
 
     #[tokio::test]

@@ -286,10 +286,11 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
         }
+        // What is there already may be another user's file or link.
+        let _ = std::fs::remove_file(&aside);
         let mut file = std::fs::OpenOptions::new()
             .write(true)
-            .create(true)
-            .truncate(true)
+            .create_new(true)
             .mode(mode)
             .open(&aside)?;
         file.write_all(text.as_bytes())?;

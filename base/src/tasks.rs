@@ -2,9 +2,12 @@
 //! panics takes the process down: half a component is worse than a restart.
 
 use std::future::Future;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle};
 use tracing::Instrument;
 
@@ -68,6 +71,42 @@ pub async fn blocking<T: Send + 'static>(
     }
 }
 
+/// Runs `work` in place. If it `is_costly`, the worker first hands its other tasks to another thread. That takes
+/// microseconds, which is more than ordinary work does.
+pub fn isolated<T>(is_costly: bool, work: impl FnOnce() -> T) -> T {
+    match is_costly && is_multi_threaded() {
+        true => tokio::task::block_in_place(work),
+        false => work(),
+    }
+}
+
+/// Awaits `work` on a thread and runtime of its own, which also run its timers and the connections that it opens. So no
+/// other task can delay it. It stops when the returned future is dropped.
+pub async fn on_own_thread(work: BoxFuture<'static, ()>) {
+    if !is_multi_threaded() {
+        return work.await;
+    }
+    let (_alive, dropped) = oneshot::channel::<()>();
+    let work = futures::future::select(dropped, work).in_current_span();
+    let thread = tokio::task::spawn_blocking(move || {
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .thread_keep_alive(Duration::from_secs(1))
+            .build()
+            .expect("a process that has just started has file descriptors left");
+        drop(runtime.block_on(work));
+        runtime.shutdown_background();
+    });
+    if let Err(Ok(panic)) = thread.await.map_err(JoinError::try_into_panic) {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+/// A simulation, and a test with a paused clock, must keep to their one thread.
+fn is_multi_threaded() -> bool {
+    Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
 /// `EX_SOFTWARE` of sysexits.h: an internal error.
 const EXIT_SOFTWARE: i32 = 70;
 
@@ -88,5 +127,22 @@ mod tests {
         let handle = spawn("test", TaskKind::Background, async { panic!("boom") });
         let error = handle.await.expect_err("it panicked");
         assert!(error.is_panic());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn work_on_its_own_thread_goes_on_while_all_workers_are_busy() {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        let (start, started) = oneshot::channel();
+        let busy = spawn("busy", TaskKind::Background, async move {
+            start.send(()).unwrap();
+            receiver.recv_timeout(Duration::from_secs(60))
+        });
+        on_own_thread(Box::pin(async move {
+            started.await.unwrap();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            sender.send(()).unwrap();
+        }))
+        .await;
+        assert_eq!(busy.await.unwrap(), Ok(()));
     }
 }

@@ -1,6 +1,7 @@
 //! mTLS configurations (rustls on aws-lc) that reload certificate and CA when the files change, so rotation needs no
 //! restart. Established connections are unaffected.
 
+mod chain;
 pub mod external;
 mod reload;
 mod server;
@@ -10,6 +11,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::CipherSuite;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
@@ -169,11 +172,19 @@ pub fn client_config(files: &TlsFiles) -> Result<Arc<rustls::ClientConfig>, TlsE
     let material = Arc::new(reload::Material::load(files, true)?);
     let config = rustls::ClientConfig::builder()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(reload::ServerVerifier {
-            material: Arc::clone(&material),
-        }))
+        .with_custom_certificate_verifier(Arc::new(reload::ServerVerifier::Reloaded(Arc::clone(
+            &material,
+        ))))
         .with_client_cert_resolver(material);
     Ok(Arc::new(config))
+}
+
+/// Verifies servers against `roots`. Use it in place of the default verifier of rustls, whose path building can take very long.
+pub fn server_verifier(roots: rustls::RootCertStore) -> Arc<dyn ServerCertVerifier> {
+    install_provider();
+    // This fails only without roots, and then no server is trusted.
+    let inner = WebPkiServerVerifier::builder(Arc::new(roots)).build().ok();
+    Arc::new(reload::ServerVerifier::Fixed(inner))
 }
 
 /// Who a certificate says its holder is, in Kubernetes' terms.

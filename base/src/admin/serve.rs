@@ -29,6 +29,10 @@ const REMOTE_CONNECTIONS_PER_CLIENT_MAX: usize = 64;
 const REMOTE_AGE_MAX: Duration = Duration::from_secs(600);
 /// The time for a last response after that.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each HTTP/2 stream can hold a response that the client does not read. A scraper or a probe needs one.
+const STREAMS_MAX: u32 = 2;
+/// Bounds the head of an HTTP/1 request, which may carry a scraper's token.
+const HEAD_BYTES_MAX: usize = 32 << 10;
 
 impl AdminServer {
     /// Binds `addr` and serves until `shutdown`. With `tls` the port speaks TLS. Returns the bound address.
@@ -90,7 +94,9 @@ impl AdminServer {
                     })
                 }
             });
-            let builder = auto::Builder::new(TokioExecutor::new());
+            let mut builder = auto::Builder::new(TokioExecutor::new());
+            builder.http1().max_buf_size(HEAD_BYTES_MAX);
+            builder.http2().max_concurrent_streams(STREAMS_MAX);
             let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
             tokio::select! {
                 biased;
@@ -185,6 +191,22 @@ mod tests {
                 "{client} {path}: {response}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn a_connection_has_few_streams() {
+        let (admin, any) = (AdminServer::new("test"), ([127, 0, 0, 1], 0).into());
+        let address = admin.serve(any, None, Shutdown::new()).await.unwrap();
+        let mut stream = connect_from(2, address).await;
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+        stream.write_all(preface).await.unwrap();
+        let mut header = [0_u8; 9];
+        stream.read_exact(&mut header).await.unwrap();
+        let mut settings = vec![0_u8; usize::from(header[2])];
+        stream.read_exact(&mut settings).await.unwrap();
+        // The server's first frame is SETTINGS, in which 3 is SETTINGS_MAX_CONCURRENT_STREAMS.
+        let limit = settings.chunks(6).find(|it| it[1] == 3).unwrap();
+        assert_eq!(limit[2..], STREAMS_MAX.to_be_bytes());
     }
 
     #[tokio::test]

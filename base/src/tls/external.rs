@@ -19,6 +19,7 @@ use x509_parser::extensions::{ExtendedKeyUsage, GeneralName};
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
+use super::chain::candidates;
 use super::{TlsFiles, certified_key};
 use extensions::{Originals, Unmasking};
 
@@ -204,12 +205,13 @@ impl ServerCertVerifier for Verifier {
             && parse_x509_certificate(leaf).is_ok_and(|(_, parsed)| is_for_servers(&parsed));
         let has_literal_name = self.names.iter().any(|it| has_name(leaf, it));
         let mut originals = Originals::default();
-        let leaf = originals.mask(leaf, true);
-        let leaf = ParsedCertificate::try_from(&leaf)?;
+        let masked = originals.mask(leaf, true);
+        let leaf = ParsedCertificate::try_from(&masked)?;
         if !pinned {
             let roots = self.roots();
             let chain = chain.iter().filter(|der| is_authority(der));
             let chain: Vec<_> = chain.map(|der| originals.mask(der, false)).collect();
+            let chain = candidates(&masked, &chain)?;
             let originals = &originals;
             let all = self.algorithms.all.iter();
             let all: Vec<_> = all

@@ -19,6 +19,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
 };
 
+use super::chain::candidates;
 use super::{Admitted, TlsError, TlsFiles, peer_identity};
 
 /// Longest delay until a changed file is loaded. Rotation happens minutes to days before expiry.
@@ -227,9 +228,12 @@ impl ClientCa {
 
     /// Whether `leaf` is a valid client certificate under this CA at this moment.
     pub fn signed(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> bool {
+        let Ok(chain) = candidates(leaf, intermediates) else {
+            return false;
+        };
         let verifier = self.0.current().clients.clone();
         let now = UnixTime::now();
-        verifier.is_some_and(|ca| ca.verify_client_cert(leaf, intermediates, now).is_ok())
+        verifier.is_some_and(|ca| ca.verify_client_cert(leaf, &chain, now).is_ok())
     }
 }
 
@@ -263,11 +267,10 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
+        let chain = candidates(end_entity, intermediates)?;
         let verified = match &self.second {
-            Some(ca) if ca.signed(end_entity, intermediates) => ClientCertVerified::assertion(),
-            _ => self
-                .inner()?
-                .verify_client_cert(end_entity, intermediates, now)?,
+            Some(ca) if ca.signed(end_entity, &chain) => ClientCertVerified::assertion(),
+            _ => self.inner()?.verify_client_cert(end_entity, &chain, now)?,
         };
         // An unparsable certificate has no names, so it matches no entry of the allow list.
         let identity = peer_identity(end_entity).unwrap_or_default();
@@ -304,13 +307,21 @@ impl ClientCertVerifier for ClientVerifier {
 }
 
 #[derive(Debug)]
-pub(super) struct ServerVerifier {
-    pub(super) material: Arc<Material>,
+pub(super) enum ServerVerifier {
+    Reloaded(Arc<Material>),
+    /// `None` trusts nobody.
+    Fixed(Option<Arc<WebPkiServerVerifier>>),
 }
 
 impl ServerVerifier {
     fn inner(&self) -> Result<Arc<WebPkiServerVerifier>, rustls::Error> {
-        self.material.current().servers.clone().ok_or(NO_CA)
+        let inner = match self {
+            Self::Reloaded(material) => material.current().servers.clone(),
+            Self::Fixed(inner) => inner.clone(),
+        };
+        inner.ok_or(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer,
+        ))
     }
 }
 
@@ -323,8 +334,9 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        let chain = candidates(end_entity, intermediates)?;
         self.inner()?
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+            .verify_server_cert(end_entity, &chain, server_name, ocsp_response, now)
     }
 
     fn verify_tls12_signature(
@@ -346,8 +358,7 @@ impl ServerCertVerifier for ServerVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner()
-            .map(|v| v.supported_verify_schemes())
-            .unwrap_or_default()
+        let algorithms = super::provider().signature_verification_algorithms;
+        algorithms.supported_schemes()
     }
 }

@@ -1,31 +1,33 @@
 //! Accepting TLS connections with bounded handshakes, for every server of ours.
 //!
-//! Invariant: accepting never waits for a handshake, so a client that stalls its own delays no other address.
+//! Invariant: accepting never waits for a handshake, and a client that stalls its own delays no other, not even one with the
+//! same address.
+
+mod pending;
 
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::limit::ClientLimit;
 use crate::net::{Accept, Io};
 use crate::shutdown::Shutdown;
 use crate::tasks::{TaskKind, spawn};
+use pending::Pending;
 
-/// Slow handshakes are aborted so that they cannot exhaust the slots. The wait for a slot counts.
+/// Slow handshakes are aborted, which frees their sockets and buffers.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent handshakes; each costs a signature.
-const HANDSHAKES: usize = 512;
-const HANDSHAKES_PER_CLIENT: usize = 64;
-/// Connections that are in their handshake or wait for it; more are closed. One address may be a load balancer's,
-/// through which many nodes reconnect at once.
+/// Connections that are in their handshake or wait for their server; beyond that the oldest are closed. One address may be
+/// a load balancer's, through which many nodes reconnect at once.
 const PENDING: usize = 8_192;
-const PENDING_PER_CLIENT: usize = 1_024;
+pub(super) const PENDING_PER_CLIENT: usize = 1_024;
 /// Finished connections waiting for their server to take them.
 const READY: usize = 64;
 
@@ -42,12 +44,35 @@ impl<S: Io + 'static> TlsListener<S> {
         config: Arc<rustls::ServerConfig>,
         shutdown: Shutdown,
     ) -> io::Result<Self> {
+        Self::start_with(listener, config, None, shutdown)
+    }
+
+    /// Like [`Self::start`], but other tasks run between any two steps of handshakes. It is for a thread whose tasks must be on time.
+    pub fn start_yielding(
+        listener: impl Accept<Stream = S>,
+        config: Arc<rustls::ServerConfig>,
+        shutdown: Shutdown,
+    ) -> io::Result<Self> {
+        Self::start_with(
+            listener,
+            config,
+            Some(Arc::new(Semaphore::new(1))),
+            shutdown,
+        )
+    }
+
+    fn start_with(
+        listener: impl Accept<Stream = S>,
+        config: Arc<rustls::ServerConfig>,
+        permits: Option<Arc<Semaphore>>,
+        shutdown: Shutdown,
+    ) -> io::Result<Self> {
         let local = listener.local_addr()?;
         let (sender, ready) = mpsc::channel(READY);
         spawn(
             "tls-listener",
             TaskKind::Critical,
-            accept_loop(listener, config, sender, shutdown),
+            accept_loop(listener, config, permits, sender, shutdown),
         );
         Ok(Self { ready, local })
     }
@@ -66,11 +91,11 @@ impl<S: Io + 'static> TlsListener<S> {
 async fn accept_loop<L: Accept>(
     mut listener: L,
     config: Arc<rustls::ServerConfig>,
+    permits: Option<Arc<Semaphore>>,
     sender: mpsc::Sender<(TlsStream<L::Stream>, SocketAddr)>,
     shutdown: Shutdown,
 ) {
-    let pending = ClientLimit::new(PENDING, PENDING_PER_CLIENT);
-    let slots = ClientLimit::new(HANDSHAKES, HANDSHAKES_PER_CLIENT);
+    let mut pending = Pending::new(PENDING, PENDING_PER_CLIENT);
     let acceptor = TlsAcceptor::from(config);
     loop {
         let accepted = tokio::select! {
@@ -87,23 +112,65 @@ async fn accept_loop<L: Accept>(
                 continue;
             }
         };
-        let Some(permit) = pending.try_acquire(peer.ip()) else {
-            tracing::debug!(%peer, "too many connections wait for their TLS handshake");
-            continue;
-        };
-        let (acceptor, sender, slots) = (acceptor.clone(), sender.clone(), slots.clone());
+        let entry = pending.insert(peer.ip());
+        let (acceptor, sender, permits) = (acceptor.clone(), sender.clone(), permits.clone());
         spawn("tls-handshake", TaskKind::Connection, async move {
             let handshake = async {
-                let slot = slots.acquire(peer.ip()).await;
-                Ok((acceptor.accept(stream).await?, slot))
+                let accepting = pin!(acceptor.accept(stream));
+                let accepting = throttled(permits.as_deref(), accepting);
+                let timely = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await;
+                match timely.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed))) {
+                    // A closed queue means that the server has stopped.
+                    Ok(stream) => drop(sender.send((stream, peer)).await),
+                    Err(error) => tracing::debug!(%peer, %error, "TLS handshake failed"),
+                }
             };
-            let timely = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await;
-            match timely.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed))) {
-                // A closed queue means that the server has stopped.
-                Ok((stream, _slot)) => drop(sender.send((stream, peer)).await),
-                Err(error) => tracing::debug!(%peer, %error, "TLS handshake failed"),
+            // Either arm closes the connection or has handed it on, so the other can be cancelled.
+            tokio::select! {
+                biased;
+                () = entry.evicted() => tracing::debug!(%peer, "too many connections are in their TLS handshake"),
+                () = handshake => {}
             }
-            drop(permit);
         });
+    }
+}
+
+/// Awaits `work`. With `permits`, each poll takes one and first yields to the runtime. None is held while `work` waits.
+async fn throttled<F: Future + Unpin>(permits: Option<&Semaphore>, mut work: F) -> F::Output {
+    let Some(permits) = permits else {
+        return work.await;
+    };
+    loop {
+        let permit = permits.acquire().await;
+        tokio::task::yield_now().await;
+        if let Poll::Ready(output) = futures::poll!(&mut work) {
+            return output;
+        }
+        drop(permit);
+        // The poll above has registered this task's waker.
+        futures::pending!();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn handshakes_yield_before_each_step_and_hold_no_permit_while_they_wait() {
+        let (permits, steps) = (Semaphore::new(1), Cell::new(0));
+        let mut handshakes = [(); 2].map(|()| {
+            let work = std::future::poll_fn(|_| {
+                steps.set(steps.get() + 1);
+                Poll::<()>::Pending
+            });
+            Box::pin(throttled(Some(&permits), work))
+        });
+        for (polled, expected) in [(0_usize, 0), (1, 0), (1, 0), (0, 1), (1, 1), (1, 2)] {
+            assert!(futures::poll!(&mut handshakes[polled]).is_pending());
+            assert_eq!(steps.get(), expected);
+        }
     }
 }

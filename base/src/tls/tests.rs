@@ -71,6 +71,36 @@ async fn mutual_tls_carries_the_identity() {
     shutdown.trigger();
 }
 
+#[tokio::test(start_paused = true)]
+async fn silent_connections_do_not_keep_out_another_from_the_same_address() {
+    use crate::net::{Listener, Stream};
+    use futures::FutureExt;
+
+    let dir = tempfile::tempdir().expect("temp dir");
+    let authority = Authority::create("corten-test-ca").expect("ca");
+    authority.write(dir.path(), "ca").expect("write");
+    let own = files(dir.path(), &authority, "server", &[]);
+    let address = std::net::SocketAddr::from(([192, 0, 2, 1], 1));
+    let (port, incoming) = tokio::sync::mpsc::channel(server::PENDING_PER_CLIENT + 1);
+    let connect = || {
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let far = Stream::Simulated(Box::new(far));
+        assert!(port.try_send((far, address)).is_ok());
+        near
+    };
+    let mut silent = Vec::from_iter((0..server::PENDING_PER_CLIENT).map(|_| connect()));
+    let config = server_config(&own, ClientAuth::Required).expect("server config");
+    let socket = Listener::Simulated(incoming, address);
+    let mut listener = TlsListener::start(socket, config, Shutdown::new()).expect("start");
+
+    let connector = tokio_rustls::TlsConnector::from(client_config(&own).expect("client config"));
+    let name = rustls::pki_types::ServerName::try_from("127.0.0.1").expect("name");
+    let _client = connector.connect(name, connect()).await.expect("handshake");
+    let _accepted = listener.next().await.expect("accepted");
+    silent[0].read_u8().await.expect_err("the oldest is closed");
+    assert!(silent[1].read_u8().now_or_never().is_none());
+}
+
 /// A client that prefers AES-256, as rustls does by itself.
 fn picky_client(ca: &std::path::Path) -> rustls::ClientConfig {
     use rustls::pki_types::pem::PemObject;

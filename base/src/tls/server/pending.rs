@@ -1,0 +1,133 @@
+//! The connections that a listener has accepted and not yet handed to its server.
+//!
+//! Invariant: a new connection is never refused. At a limit an old one is evicted, because an address does not tell honest
+//! clients from others: pods share their node's.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// A bounded set of connections.
+pub(super) struct Pending {
+    total_max: usize,
+    per_client_max: usize,
+    next_id: u64,
+    table: Arc<Mutex<Table>>,
+}
+
+/// Counts toward both limits until it is dropped or evicted.
+pub(super) struct Entry {
+    table: Arc<Mutex<Table>>,
+    address: IpAddr,
+    id: u64,
+    evicted: oneshot::Receiver<()>,
+}
+
+/// One client's connections, oldest first. Dropping a sender evicts its connection.
+type Connections = BTreeMap<u64, oneshot::Sender<()>>;
+
+#[derive(Default)]
+struct Table {
+    /// Only clients that have a connection.
+    clients: BTreeMap<IpAddr, Connections>,
+    /// The last has the most connections and, among equals, the oldest.
+    by_size: BTreeSet<(usize, Reverse<u64>, IpAddr)>,
+    total: usize,
+}
+
+impl Pending {
+    pub(super) fn new(total_max: usize, per_client_max: usize) -> Self {
+        Self {
+            total_max,
+            per_client_max,
+            next_id: 0,
+            table: Arc::default(),
+        }
+    }
+
+    /// At its limit the address loses its oldest connection. At the total limit the address with the most does.
+    pub(super) fn insert(&mut self, address: IpAddr) -> Entry {
+        let (id, (sender, evicted)) = (self.next_id, oneshot::channel());
+        self.next_id += 1;
+        let mut table = self.table.lock();
+        let count = table.update(address, |own| drop(own.insert(id, sender)));
+        if count > self.per_client_max {
+            table.evict_oldest(address);
+        } else if table.total > self.total_max
+            && let Some((_, _, largest)) = table.by_size.last().copied()
+        {
+            table.evict_oldest(largest);
+        }
+        Entry {
+            table: Arc::clone(&self.table),
+            address,
+            id,
+            evicted,
+        }
+    }
+}
+
+impl Entry {
+    /// Returns when the connection must be closed.
+    pub(super) async fn evicted(mut self) {
+        let _ = (&mut self.evicted).await;
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let mut table = self.table.lock();
+        table.update(self.address, |own| drop(own.remove(&self.id)));
+    }
+}
+
+impl Table {
+    /// Applies `edit` to a client's connections, and returns how many it then has.
+    fn update(&mut self, address: IpAddr, edit: impl FnOnce(&mut Connections)) -> usize {
+        let rank = |own: &Connections| Some((own.len(), Reverse(*own.keys().next()?), address));
+        let mut own = self.clients.remove(&address).unwrap_or_default();
+        if let Some(before) = rank(&own) {
+            self.by_size.remove(&before);
+        }
+        self.total -= own.len();
+        edit(&mut own);
+        let count = own.len();
+        self.total += count;
+        if let Some(after) = rank(&own) {
+            self.by_size.insert(after);
+            self.clients.insert(address, own);
+        }
+        count
+    }
+
+    fn evict_oldest(&mut self, address: IpAddr) {
+        self.update(address, |own| drop(own.pop_first()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn at_a_limit_the_oldest_connection_of_the_largest_holder_is_evicted() {
+        for (clients, expected) in [
+            ([1, 2, 2, 2], [false, true, false, false]),
+            ([1, 2, 2, 3], [false, true, false, false]),
+            ([2, 3, 1, 4], [true, false, false, false]),
+        ] {
+            let mut pending = Pending::new(3, 2);
+            let entries = clients.map(|it: u8| pending.insert(IpAddr::from([192, 0, 2, it])));
+            let evicted = entries.map(|it| it.evicted().now_or_never().is_some());
+            assert_eq!(evicted, expected, "{clients:?}");
+            let table = pending.table.lock();
+            assert!(table.clients.is_empty() && table.by_size.is_empty() && table.total == 0);
+        }
+    }
+}
