@@ -148,6 +148,10 @@ impl Fields {
     /// Finds the next matching minute, skipping a non-matching month, day or hour in one step. Hours and minutes
     /// advance in absolute time, so times that daylight saving skips never match and repeated times match twice.
     fn next_after(&self, time: &Zoned) -> Option<Timestamp> {
+        // The search would visit every minute or hour of all those years.
+        if self.minute.is_empty() || self.hour.is_empty() {
+            return None;
+        }
         let year_max = time.year() + YEARS_MAX;
         let mut at = forward(time, 60 - i64::from(time.second()))?;
         while at.year() <= year_max {

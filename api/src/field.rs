@@ -13,6 +13,9 @@ use crate::quote::{quote, quote_list};
 pub use errors::Errors;
 pub use path::Path;
 
+/// The most of a value or of a detail that a message shows. Clients match on what follows the value.
+const SHOWN_BYTES_MAX: usize = 16 << 10;
+
 /// The type of a validation error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
@@ -72,7 +75,7 @@ impl ErrorKind {
 }
 
 /// A validation error for one field.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct FieldError {
     /// The type of error.
     pub kind: ErrorKind,
@@ -177,13 +180,13 @@ impl FieldError {
         if let Some(value) = &self.value {
             text.push_str(": ");
             match value {
-                Value::String(value) => text.push_str(&quote(value)),
-                other => text.push_str(&other.to_string()),
+                Value::String(value) => push_shortened(&mut text, &quote(value)),
+                other => push_shortened(&mut text, &other.to_string()),
             }
         }
         if !self.detail.is_empty() {
             text.push_str(": ");
-            text.push_str(&self.detail);
+            push_shortened(&mut text, &self.detail);
         }
         text
     }
@@ -205,6 +208,13 @@ pub fn aggregate(errors: &[FieldError]) -> String {
     match messages.len() {
         1 => messages.remove(0),
         _ => format!("[{}]", messages.join(", ")),
+    }
+}
+
+fn push_shortened(text: &mut String, part: &str) {
+    text.push_str(&part[..part.floor_char_boundary(SHOWN_BYTES_MAX)]);
+    if part.len() > SHOWN_BYTES_MAX {
+        text.push_str("...");
     }
 }
 
@@ -299,6 +309,23 @@ mod tests {
         assert_eq!(
             aggregate(&[error, other]),
             "[a: Required value, b: Required value]"
+        );
+    }
+
+    #[test]
+    fn errors_beyond_the_budget_are_not_stored_but_refuse_the_object() {
+        let (mut errors, long) = (Errors::new(), "a".repeat(1 << 20));
+        for _ in 0..20 {
+            errors.invalid(&Path::new("a"), long.as_str(), "is long");
+        }
+        assert_eq!((errors.len(), errors.as_slice().len()), (20, 16));
+        let text = errors.as_slice()[0].to_string();
+        assert!(text.len() < 2 * SHOWN_BYTES_MAX && text.ends_with("a...: is long"));
+        errors.retain(|_| false);
+        errors.settle(|_| true);
+        assert_eq!(
+            aggregate(&errors.into_result().unwrap_err()),
+            "<nil>: Internal error: 4 more errors are left out"
         );
     }
 }

@@ -4,8 +4,10 @@
 //! code here must not panic on what slips through. A misspelt key reads as empty too, so `xtask tidy` checks literal keys against the
 //! schema.
 
+use std::collections::BTreeMap;
+
 use corten_json::Map;
-pub use corten_json::{Value, json};
+pub use corten_json::{Value, json, raw};
 
 /// What absent fields read as.
 pub(crate) static NULL: Value = Value::Null;
@@ -89,6 +91,15 @@ impl Get for Map {
     fn at(&self, key: &str) -> &Value {
         self.get(key).unwrap_or(&NULL)
     }
+}
+
+/// Indexes a list by `name`, for a loop that would otherwise search it for each item of another. The first of a name counts.
+pub(crate) fn by_name(items: &[Value]) -> BTreeMap<&str, &Value> {
+    let mut index = BTreeMap::new();
+    for item in items {
+        index.entry(item.text("name")).or_insert(item);
+    }
+    index
 }
 
 /// Sets `key` when it is absent, null, or an empty string.
@@ -208,6 +219,12 @@ mod tests {
         assert!(same(&json!({"a": 1}), &json!({"a": 1, "c": null, "d": {}})));
         assert!(!same(&json!({"a": 1}), &json!({"a": 1, "c": 0})));
         assert!(!same(&json!({"a": [1]}), &json!({"a": []})));
+    }
+
+    #[test]
+    fn an_index_has_the_first_item_of_each_name() {
+        let items = [json!({"name": "a", "n": 1}), json!({"name": "a", "n": 2})];
+        assert_eq!(by_name(&items), BTreeMap::from([("a", &items[0])]));
     }
 
     #[test]

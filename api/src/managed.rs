@@ -29,6 +29,7 @@ mod properties;
 mod set;
 #[cfg(test)]
 mod tests;
+mod validate;
 mod versions;
 mod walk;
 
@@ -37,6 +38,7 @@ pub use decode::{decode_applied, decode_applied_custom};
 pub use entries::{Managers, Operation, Writer};
 pub use mutation::merge_mutation;
 pub use set::{Element, Set};
+pub use validate::{MANAGER_MAX, manager_error, validate_given};
 use versions::VersionedChanges;
 
 /// The schema that decides how an object merges.

@@ -3,6 +3,7 @@
 //! type reads as absent, because `decode` has rejected wrong types before.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::fmt;
 
 use corten_json::{Map, Value};
@@ -257,15 +258,16 @@ pub fn drop_repeated_owners(object: &mut Value) -> Vec<String> {
     let Some(owners) = owners.and_then(Value::as_array_mut) else {
         return Vec::new();
     };
-    let (mut kept, mut repeated): (Vec<Value>, _) = (Vec::new(), Vec::new());
-    for owner in owners.drain(..) {
-        if kept.contains(&owner) {
-            repeated.push(owner.text("uid").to_owned());
-        } else {
-            kept.push(owner);
-        }
+    let (mut seen, mut repeated) = (HashSet::new(), Vec::new());
+    if owners.len() > 1 {
+        owners.retain(|owner| {
+            let is_first = seen.insert(owner.clone());
+            if !is_first {
+                repeated.push(owner.text("uid").to_owned());
+            }
+            is_first
+        });
     }
-    *owners = kept;
     repeated
 }
 

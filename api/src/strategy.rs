@@ -7,6 +7,7 @@ pub(crate) mod descriptor;
 pub(crate) mod disabled;
 pub mod duration;
 pub(crate) mod legacy_addresses;
+mod list_limits;
 pub mod object_meta;
 mod operation;
 

@@ -7,11 +7,13 @@
 //!
 //! ```text
 //! macros  `json!`
+//! raw     parts of a document as text
 //! value   the tree, its conversions and its serde traits
 //! ```
 #![warn(missing_docs)]
 
 mod macros;
+pub mod raw;
 #[cfg(test)]
 mod tests;
 mod value;

@@ -2,9 +2,8 @@
 
 use proptest::prelude::*;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
-use crate::{Document, Map, Value, json};
+use crate::{Document, Map, Value, json, raw};
 
 /// JSON text, with duplicate keys and with keys that a JSON Pointer must escape.
 fn documents() -> impl Strategy<Value = String> {
@@ -29,7 +28,11 @@ proptest! {
         prop_assert_eq!(ours.to_vec(), serde_json::to_vec(&theirs)?);
         prop_assert_eq!(format!("{ours:#}"), format!("{theirs:#}"));
         prop_assert_eq!(&serde_json::Value::deserialize(&ours)?, &theirs);
-        prop_assert_eq!(Box::<RawValue>::deserialize(&ours)?.to_string(), theirs.to_string());
+        let (printed, mut of_tree, mut of_text) = (ours.to_string(), Vec::new(), Vec::new());
+        raw::transcode(&ours, &mut of_tree)?;
+        raw::transcode(&mut serde_json::Deserializer::from_str(&printed), &mut of_text)?;
+        prop_assert_eq!(of_tree, ours.to_vec());
+        prop_assert_eq!(of_text, ours.to_vec());
         let part = theirs.pointer(&pointer).map(Value::from);
         prop_assert_eq!(ours.pointer(&pointer), part.as_ref());
         prop_assert_eq!(ours.pointer_mut(&pointer).cloned(), part);
@@ -80,6 +83,22 @@ proptest! {
             prop_assert_eq!(ours == before.0, theirs == before.1);
         }
     }
+}
+
+#[test]
+fn parts_are_found_as_text_only_at_their_path() {
+    let json = br#" { "x": {"a": "\"}"}, "n": 1, "a" : { "\u0062": [ 1 , {"c": [2]},"]"], "c": [ ] }, "cut": [1,"#;
+    let field = |path: &[&str]| raw::field(json, path).map(|it| str::from_utf8(it).unwrap());
+    assert_eq!(field(&["n"]), Some("1"));
+    assert_eq!(field(&["a", "c"]), Some("[ ]"));
+    for absent in [&["c"][..], &["a", "n"], &["n", "a"], &["cut"]] {
+        assert_eq!(field(absent), None, "{absent:?}");
+    }
+    let expected = ["1", r#"{"c": [2]}"#, r#""]""#].map(str::as_bytes);
+    assert_eq!(raw::items(json, &["a", "b"]), Some(expected.to_vec()));
+    assert_eq!(raw::items(json, &["a", "c"]), Some(Vec::new()));
+    assert_eq!(raw::items(json, &["a"]), None);
+    assert_eq!(raw::items(json, &["cut"]), None);
 }
 
 #[test]

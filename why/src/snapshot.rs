@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use corten_api::history::Change;
+use corten_api::json::raw;
 use corten_api::rules::selector::LabelMap;
 use corten_api::rules::{MetaExt, pod_group};
 use corten_api::selector::{FieldSelector, LabelSelector};
@@ -16,8 +17,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use crate::finding::{Finding, ObjectRef};
 use crate::request::{Call, PodCall, Query, Request, Resource, Response};
@@ -70,7 +71,7 @@ pub(crate) struct Untyped {
 
 struct Item {
     labels: LabelMap,
-    json: Box<RawValue>,
+    json: Box<[u8]>,
     typed: OnceLock<Option<Arc<dyn Any + Send + Sync>>>,
     untyped: OnceLock<Untyped>,
 }
@@ -132,7 +133,7 @@ impl Snapshot {
     fn add_objects(&mut self, query: &Query, body: &str) -> serde_json::Result<()> {
         #[derive(Deserialize)]
         struct List {
-            items: Option<Vec<Box<RawValue>>>,
+            items: Option<Vec<IgnoredAny>>,
         }
         #[derive(Deserialize)]
         struct Head {
@@ -147,21 +148,22 @@ impl Snapshot {
         let objects = match query.name.is_empty() {
             true => serde_json::from_str::<List>(body)?
                 .items
+                .and_then(|_| raw::items(body.as_bytes(), &["items"]))
                 .unwrap_or_default(),
-            false => vec![serde_json::from_str(body)?],
+            false => vec![body.as_bytes()],
         };
         let table = self
             .tables
             .entry((query.resource.clone(), query.metadata_only))
             .or_default();
         for json in objects {
-            let names = serde_json::from_str::<Head>(json.get())?.metadata;
+            let names = serde_json::from_slice::<Head>(json)?.metadata;
             let labels = names.labels.unwrap_or_default();
             // The first version stays, so that the rules come to rest while the cluster changes.
             let key = (names.namespace.unwrap_or_default(), names.name);
             table.entry(key).or_insert(Item {
                 labels,
-                json,
+                json: json.into(),
                 typed: OnceLock::new(),
                 untyped: OnceLock::new(),
             });
@@ -489,16 +491,14 @@ impl Query {
 
 impl Item {
     fn decode<K: Object>(&self) -> Option<Arc<K>> {
-        let decode = || {
-            Some(Arc::new(K::from_json(self.json.get().as_bytes()).ok()?)
-                as Arc<dyn Any + Send + Sync>)
-        };
+        let decode =
+            || Some(Arc::new(K::from_json(&self.json).ok()?) as Arc<dyn Any + Send + Sync>);
         self.typed.get_or_init(decode).clone()?.downcast().ok()
     }
 
     fn untyped(&self) -> &Untyped {
         self.untyped
-            .get_or_init(|| serde_json::from_str(self.json.get()).unwrap_or_default())
+            .get_or_init(|| serde_json::from_slice(&self.json).unwrap_or_default())
     }
 }
 

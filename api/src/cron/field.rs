@@ -57,6 +57,11 @@ impl Field {
         u32::try_from(number).is_ok_and(|number| self.bits >> number & 1 == 1)
     }
 
+    /// Upstream accepts a field that is only commas.
+    pub(super) fn is_empty(self) -> bool {
+        self.bits == 0
+    }
+
     pub(super) fn is_star(self) -> bool {
         self.star
     }

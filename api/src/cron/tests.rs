@@ -143,3 +143,10 @@ fn the_search_advances_where_clocks_fall_back_across_midnight() {
         assert_eq!(found, expected, "{schedule}");
     }
 }
+
+#[test]
+fn an_empty_field_is_accepted_and_never_matches() {
+    for schedule in [", * * * *", "* , * * *"] {
+        assert_eq!(next(schedule, "2024-01-01T00:00:00Z", "UTC"), "never");
+    }
+}

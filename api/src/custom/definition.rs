@@ -6,10 +6,9 @@ use std::cmp::Reverse;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use corten_json::Value;
+use corten_json::{Value, raw};
 use serde::Deserialize;
 use serde::de::Error as _;
-use serde_json::value::RawValue;
 
 use super::CustomKind;
 use super::columns::PrinterColumn;
@@ -98,23 +97,21 @@ struct SelectableField {
 }
 
 #[derive(Deserialize)]
-struct Stored<'a> {
+struct Stored {
     metadata: Value,
-    #[serde(borrow)]
-    spec: Spec<'a>,
+    spec: Spec,
     #[serde(default)]
     status: Value,
 }
 
 #[derive(Deserialize)]
-struct Spec<'a> {
+struct Spec {
     group: String,
     names: Names,
     scope: String,
     #[serde(default)]
     conversion: Value,
-    #[serde(borrow)]
-    versions: Vec<&'a RawValue>,
+    versions: Vec<Version>,
 }
 
 impl Definition {
@@ -125,10 +122,10 @@ impl Definition {
             spec,
             status,
         } = serde_json::from_slice(json)?;
-        let mut versions = Vec::with_capacity(spec.versions.len());
-        for raw in spec.versions {
-            let mut version: Version = serde_json::from_str(raw.get())?;
-            version.json = json.slice_ref(raw.get().as_bytes());
+        let texts = raw::items(json, &["spec", "versions"]).unwrap_or_default();
+        let mut versions = Vec::with_capacity(texts.len());
+        for (mut version, text) in spec.versions.into_iter().zip(texts) {
+            version.json = json.slice_ref(text);
             versions.push(version);
         }
         if versions.is_empty() {

@@ -184,7 +184,8 @@ impl Walk<'_> {
             let mut value = map.next_value_seed(walk)?;
             special::round_quantities(ty, field, &mut value);
             let earlier = out.get_mut(field.name).map(Value::take);
-            if earlier.is_some() || dropped.contains(&field.name) {
+            let was_dropped = dropped.contains(&field.name);
+            if earlier.is_some() || was_dropped {
                 self.context
                     .strict_error("duplicate", &self.path, field.name);
             }
@@ -197,7 +198,9 @@ impl Walk<'_> {
             let is_unset = value.is_null() || is_empty;
             if is_unset && self.context.drops_empty() {
                 out.remove(field.name);
-                dropped.push(field.name);
+                if !was_dropped {
+                    dropped.push(field.name);
+                }
             } else {
                 out.insert(field.name, value);
             }

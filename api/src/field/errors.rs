@@ -1,9 +1,15 @@
 //! Collects the errors and warnings of a validation.
+//!
+//! Invariant: an error beyond the budget is only counted, and refuses the object whatever is dropped later.
 
 use corten_json::Value;
 
 use crate::field::{ErrorKind, FieldError, Path};
 use crate::level::ApiLevel;
+
+/// What the errors of one validation may take. A limit of 1,000 errors would refuse stored objects that have more
+/// tolerated ones, such as Endpoints with addresses in a legacy form.
+const BUDGET_BYTES: usize = 16 << 20;
 
 /// The errors found so far, in order, and warnings that do not refuse the object.
 #[derive(Debug, Default)]
@@ -12,6 +18,10 @@ pub struct Errors {
     warnings: Vec<String>,
     /// Kept apart until [`Self::settle`], so that they never make a validation stop early.
     unless_stored: Vec<FieldError>,
+    /// The size of all errors that were stored.
+    bytes: usize,
+    /// The number of errors that came after the budget was spent.
+    omitted: usize,
     level: ApiLevel,
 }
 
@@ -34,8 +44,12 @@ impl Errors {
         self.level
     }
 
-    /// The errors found.
-    pub fn finish(self) -> Vec<FieldError> {
+    /// The errors found. One of the kind [`ErrorKind::Internal`] stands for those beyond the budget.
+    pub fn finish(mut self) -> Vec<FieldError> {
+        if self.omitted > 0 {
+            let detail = format!("{} more errors are left out", self.omitted);
+            self.errors.push(FieldError::internal(&Path::ROOT, detail));
+        }
         self.errors
     }
 
@@ -44,14 +58,14 @@ impl Errors {
     /// # Errors
     /// All errors found.
     pub fn into_result(self) -> Result<Vec<String>, Vec<FieldError>> {
-        if self.errors.is_empty() {
+        if self.is_empty() {
             Ok(self.warnings)
         } else {
-            Err(self.errors)
+            Err(self.finish())
         }
     }
 
-    /// The errors found so far.
+    /// The errors stored so far.
     pub(crate) fn as_slice(&self) -> &[FieldError] {
         &self.errors
     }
@@ -63,12 +77,12 @@ impl Errors {
 
     /// A value is invalid, unless the stored object has it in the same field.
     pub(crate) fn invalid_unless_stored(&mut self, path: &Path<'_>, value: &str, detail: &str) {
-        self.unless_stored
-            .push(FieldError::invalid(path, value, detail));
+        let error = self.charge(|| FieldError::invalid(path, value, detail));
+        self.unless_stored.extend(error);
     }
 
     /// Decides on the errors of [`Self::invalid_unless_stored`].
-    pub(crate) fn settle(&mut self, is_stored: impl Fn(&FieldError) -> bool) {
+    pub(crate) fn settle(&mut self, mut is_stored: impl FnMut(&FieldError) -> bool) {
         self.errors.extend(
             self.unless_stored
                 .drain(..)
@@ -83,33 +97,32 @@ impl Errors {
 
     /// How many were found.
     pub fn len(&self) -> usize {
-        self.errors.len()
+        self.errors.len() + self.omitted
     }
 
     /// Whether none was found.
     pub fn is_empty(&self) -> bool {
-        self.errors.is_empty()
+        self.errors.is_empty() && self.omitted == 0
     }
 
     /// Adds one found elsewhere.
     pub fn push(&mut self, error: FieldError) {
-        self.errors.push(error);
+        self.add(|| error);
     }
 
     /// A value is missing.
     pub fn required(&mut self, path: &Path<'_>, detail: &str) {
-        self.errors.push(FieldError::required(path, detail));
+        self.add(|| FieldError::required(path, detail));
     }
 
     /// A value is malformed.
     pub fn invalid(&mut self, path: &Path<'_>, value: impl IntoValue, detail: impl Into<String>) {
-        self.errors
-            .push(FieldError::invalid(path, value.into_value(), detail));
+        self.add(|| FieldError::invalid(path, value.into_value(), detail));
     }
 
     /// A value is invalid; the error omits it because it would not help.
     pub fn invalid_without_value(&mut self, path: &Path<'_>, detail: &str) {
-        self.errors.push(FieldError {
+        self.add(|| FieldError {
             kind: ErrorKind::Invalid,
             path: path.to_string(),
             value: None,
@@ -133,36 +146,32 @@ impl Errors {
 
     /// A value is not one of those listed.
     pub fn not_supported(&mut self, path: &Path<'_>, value: &str, supported: &[&str]) {
-        self.errors
-            .push(FieldError::not_supported(path, value, supported));
+        self.add(|| FieldError::not_supported(path, value, supported));
     }
 
     /// A value is duplicated.
     pub fn duplicate(&mut self, path: &Path<'_>, value: impl IntoValue) {
-        self.errors
-            .push(FieldError::duplicate(path, value.into_value()));
+        self.add(|| FieldError::duplicate(path, value.into_value()));
     }
 
     /// A value is not allowed here.
     pub fn forbidden(&mut self, path: &Path<'_>, detail: impl Into<String>) {
-        self.errors.push(FieldError::forbidden(path, detail));
+        self.add(|| FieldError::forbidden(path, detail));
     }
 
     /// What a value refers to does not exist.
     pub fn not_found(&mut self, path: &Path<'_>, value: impl IntoValue) {
-        self.errors
-            .push(FieldError::not_found(path, value.into_value()));
+        self.add(|| FieldError::not_found(path, value.into_value()));
     }
 
     /// A value has more bytes than allowed.
     pub fn too_long(&mut self, path: &Path<'_>, max_bytes: usize) {
-        self.errors.push(FieldError::too_long(path, max_bytes));
+        self.add(|| FieldError::too_long(path, max_bytes));
     }
 
     /// A list has more items than allowed.
     pub fn too_many(&mut self, path: &Path<'_>, actual: usize, max_items: usize) {
-        self.errors
-            .push(FieldError::too_many(path, actual, max_items));
+        self.add(|| FieldError::too_many(path, actual, max_items));
     }
 
     /// Rejects a string that is not one of those listed; an empty one is missing.
@@ -179,6 +188,23 @@ impl Errors {
         if let Some(value) = value.filter(|value| *value < 0) {
             self.invalid(path, value, NOT_NEGATIVE);
         }
+    }
+
+    fn add(&mut self, make: impl FnOnce() -> FieldError) {
+        let error = self.charge(make);
+        self.errors.extend(error);
+    }
+
+    /// Makes the error unless the budget is spent, as making one copies its path and value.
+    fn charge(&mut self, make: impl FnOnce() -> FieldError) -> Option<FieldError> {
+        if self.bytes > BUDGET_BYTES {
+            self.omitted += 1;
+            return None;
+        }
+        let error = make();
+        let value = error.value.as_ref().map_or(0, |it| it.to_vec().len());
+        self.bytes += size_of::<FieldError>() + error.path.len() + value + error.detail.len();
+        Some(error)
     }
 }
 

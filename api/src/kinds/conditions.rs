@@ -1,5 +1,7 @@
 //! Conditions as most kinds have them: type, status, reason, message and the time of the last change.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
@@ -12,10 +14,11 @@ const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
 /// Validates a list of conditions: each is complete and types are unique.
 pub(crate) fn validate_conditions(conditions: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let mut seen = BTreeSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.index(i);
         let kind = condition.text("type");
-        if conditions[..i].iter().any(|c| c.text("type") == kind) {
+        if !seen.insert(kind) {
             errors.duplicate(&at, kind);
         }
         validate_condition(condition, &at, errors);

@@ -4,6 +4,8 @@ pub mod flow_schema;
 pub mod mandatory;
 pub mod priority_level_configuration;
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
@@ -24,10 +26,11 @@ pub fn entropy_bits(deck: u32, hand: u32) -> u32 {
 fn validate_conditions(status: &Value, errors: &mut Errors) {
     let path = Path::new("status.conditions");
     let conditions = status.list("conditions");
+    let mut seen = BTreeSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.index(i);
         let kind = condition.text("type");
-        if conditions[..i].iter().any(|c| c.text("type") == kind) {
+        if !seen.insert(kind) {
             errors.duplicate(&at.child("type"), kind);
         }
         if kind.is_empty() {

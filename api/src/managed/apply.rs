@@ -18,6 +18,10 @@ use crate::status::{Cause, Status};
 const BEFORE: &str = "before-first-apply";
 /// The manager name of client-side `kubectl apply`, and its last-applied annotation.
 const CLIENT_SIDE: &str = "kubectl-client-side-apply";
+/// No further conflict is reported after this many.
+const CONFLICTS_MAX: usize = 1_000;
+/// The same in bytes. Each conflict repeats its manager and the keys above its field, and both can be long.
+const CONFLICTS_BYTES_MAX: usize = 256 << 10;
 
 /// The result of an apply.
 #[derive(Debug, Clone, PartialEq)]
@@ -72,14 +76,13 @@ pub fn apply<'a>(
     let last = managers.entry_of(writer).map(owned).unwrap_or_default();
     let first = last.is_empty();
     managers.replace(writer, &applied_fields, now);
-    let all = managers.entries().map(owned);
-    let all = all.fold(Set::default(), |all, set| all.union(&set));
+    let all = Set::union_of(managers.entries().map(owned).collect());
     let object = prune(view, &merged, &last, &all);
 
     let seen = VersionedChanges::new(ty, (live, &object), &managers, writer);
     let forgiven = forgiven(view, live, writer, first);
-    let mut conflicts = Vec::new();
-    for entry in managers.others(writer) {
+    let (mut conflicts, mut bytes) = (Vec::new(), 0);
+    for entry in managers.others(writer).filter(|_| !force) {
         let done = seen.by(&entry.writer.api_version);
         let theirs = entry.set().intersection(&done.changed);
         let theirs = match entry.writer.manager.as_str() {
@@ -87,12 +90,19 @@ pub fn apply<'a>(
             _ => theirs,
         };
         let manager = entry.writer.described();
-        conflicts.extend(theirs.paths().into_iter().map(|path| Conflict {
-            manager: manager.clone(),
-            path,
-        }));
+        let has_room = theirs.visit(&mut String::new(), &mut |path: &str| {
+            bytes += manager.len() + path.len();
+            conflicts.push(Conflict {
+                manager: manager.clone(),
+                path: path.to_owned(),
+            });
+            conflicts.len() < CONFLICTS_MAX && bytes < CONFLICTS_BYTES_MAX
+        });
+        if !has_room {
+            break;
+        }
     }
-    if !force && !conflicts.is_empty() {
+    if !conflicts.is_empty() {
         conflicts.sort();
         return Err(conflicts);
     }
@@ -172,7 +182,7 @@ fn prune(view: View, merged: &Value, last: &Set, owned: &Set) -> Value {
     without(view, merged, &without_foreign).unwrap_or_else(empty)
 }
 
-/// The 409 that names every field and its owner.
+/// The 409 that names the fields and their owners.
 pub fn conflicts_status(conflicts: &[Conflict]) -> Status {
     let message = match conflicts {
         [only] => format!(

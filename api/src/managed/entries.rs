@@ -223,26 +223,26 @@ impl Managers {
     /// Folds the oldest updaters into one when there are too many.
     pub(super) fn cap(&mut self) {
         let updaters = |entry: &&Entry| entry.writer.operation == Operation::Update;
-        while self.entries.iter().filter(updaters).count() > UPDATERS_MAX {
-            let mut ages: Vec<(Text, usize)> = self
-                .entries
-                .iter()
-                .enumerate()
-                .filter(|(_, entry)| entry.writer.operation == Operation::Update)
-                .map(|(at, entry)| (entry.time.clone(), at))
-                .collect();
-            ages.sort();
-            let oldest = self.entries.remove(ages[0].1);
-            let second = ages[1].1 - usize::from(ages[1].1 > ages[0].1);
-            let second = self.entries.remove(second);
-            let set = oldest.set().union(&second.set());
-            let writer = Writer {
-                manager: ANCIENT.to_owned(),
-                subresource: String::new(),
-                ..second.writer
-            };
-            self.push(&writer, &set, &second.time);
+        let count = self.entries.iter().filter(updaters).count();
+        if count <= UPDATERS_MAX {
+            return;
         }
+        // The updaters come last, and the oldest of them first.
+        self.entries
+            .sort_by_key(|entry| (entry.writer.operation, entry.time.clone()));
+        let (first, last) = (
+            self.entries.len() - count,
+            self.entries.len() - UPDATERS_MAX,
+        );
+        let writer = Writer {
+            manager: ANCIENT.to_owned(),
+            subresource: String::new(),
+            ..self.entries[last].writer.clone()
+        };
+        let time = self.entries[last].time.clone();
+        let folded = self.entries.drain(first..=last);
+        let set = Set::union_of(folded.map(|entry| entry.set()).collect());
+        self.push(&writer, &set, &time);
     }
 
     /// Whether both know the same managers with the same fields, whenever they wrote.

@@ -233,6 +233,15 @@ impl Set {
         SetBuilder(self.nodes).build()
     }
 
+    /// Paths of any. They are joined in halves, because adding many sets one by one takes quadratic time.
+    pub(super) fn union_of(mut sets: Vec<Self>) -> Self {
+        if sets.len() <= 1 {
+            return sets.pop().unwrap_or_default();
+        }
+        let later = sets.split_off(sets.len() / 2);
+        Self::union_of(sets).union(&Self::union_of(later))
+    }
+
     /// Paths of this one that the other has not.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
@@ -266,20 +275,24 @@ impl Set {
     /// All members, as people read them: `.spec.replicas`.
     pub fn paths(&self) -> Vec<String> {
         let mut out = Vec::new();
-        self.collect(&mut String::new(), &mut out);
+        self.visit(&mut String::new(), &mut |path: &str| {
+            out.push(path.to_owned());
+            true
+        });
         out
     }
 
-    fn collect(&self, path: &mut String, out: &mut Vec<String>) {
+    /// Calls `goes_on` with `path` followed by each of [`Self::paths`]. Stops and returns false once that does.
+    pub(super) fn visit(&self, path: &mut String, goes_on: &mut dyn FnMut(&str) -> bool) -> bool {
         for node in &self.nodes {
             let before = path.len();
             path.push_str(&node.element.to_string());
-            if node.member {
-                out.push(path.clone());
+            if (node.member && !goes_on(path.as_str())) || !node.below.visit(path, goes_on) {
+                return false;
             }
-            node.below.collect(path, out);
             path.truncate(before);
         }
+        true
     }
 
     /// The number of members.

@@ -399,6 +399,38 @@ fn too_many_updaters_are_folded() {
 }
 
 #[test]
+fn many_updaters_are_folded_at_once_and_keep_their_fields() {
+    let entry = |n: usize| {
+        let mut entry = json!({"manager": format!("m{n}"), "operation": "Update", "time": T1});
+        entry["fieldsV1"][format!("f:l{n}")] = json!({});
+        entry
+    };
+    let mut managers = Managers::read(&Value::Array((0..30).map(entry).collect())).expect("valid");
+    managers.cap();
+    assert_eq!(managers.entries().count(), 10);
+    assert_eq!(
+        owned(&stored(json!({}), &managers), "ancient-changes").len(),
+        21
+    );
+}
+
+#[test]
+fn reported_conflicts_are_limited_in_number_and_bytes() {
+    let labelled = |value: &str| {
+        let mut object = web(json!([]));
+        for n in 0..1_100 {
+            object["metadata"]["labels"][format!("l{n}")] = value.into();
+        }
+        object
+    };
+    for (name_bytes, reported) in [(1, 1_000), (100_000, 3)] {
+        let live = written(&labelled("a"), &"m".repeat(name_bytes));
+        let conflicts = applied(&live, &labelled("b"), "me", false).expect_err("another's");
+        assert_eq!(conflicts.len(), reported);
+    }
+}
+
+#[test]
 fn pruning_preserves_name_and_uid() {
     let mut live = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web", "namespace": "default", "uid": "u1"}});
     let mut config = live.clone();

@@ -3,6 +3,8 @@
 //! Directives are keys that start with `$`; they steer the merge and never reach the result. Invariant: recursion is as deep as
 //! the patch, whose depth the decoder has bounded.
 
+use std::collections::HashSet;
+
 use corten_json::{Map, Text, Value};
 
 use super::PatchError;
@@ -87,6 +89,7 @@ fn merge_maps(mut target: Map, mut patch: Map, known: MapSchema) -> Result<Map, 
         if let Some(name) = key.strip_prefix(DELETE_FROM_PRIMITIVES) {
             if let (Some(Value::Array(items)), Value::Array(gone)) = (target.get_mut(name), &value)
             {
+                let gone: HashSet<&Value> = gone.iter().collect();
                 items.retain(|item| !gone.contains(item));
             }
             continue;
@@ -160,19 +163,19 @@ fn unknown_directive(directive: &Value, patch: &Map) -> PatchError {
 /// Only the listed keys stay in the target, and the patch may set no others.
 fn retain_keys(target: &mut Map, patch: &Map, keys: &Value) -> Result<(), PatchError> {
     let wrong = || malformed("invalid patch format of retainKeys");
-    let keys: Vec<&str> = keys
+    let keys: HashSet<&str> = keys
         .as_array()
         .ok_or_else(wrong)?
         .iter()
         .filter_map(Value::as_str)
         .collect();
-    let foreign = |key: &Text| !key.starts_with('$') && !keys.contains(&key.as_str());
+    let foreign = |key: &Text| !key.starts_with('$') && !keys.contains(key.as_str());
     if patch
         .iter()
         .any(|(key, value)| !value.is_null() && foreign(key))
     {
         return Err(wrong());
     }
-    target.retain(|key, _| keys.contains(&key.as_str()));
+    target.retain(|key, _| keys.contains(key.as_str()));
     Ok(())
 }

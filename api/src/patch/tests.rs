@@ -40,6 +40,18 @@ fn cases_read_as_upstreams() {
 }
 
 #[test]
+fn a_deletion_takes_all_items_of_its_key_and_a_change_the_first() {
+    let pod = |containers: Value| json!({"spec": {"containers": containers}});
+    let old = json!([{"name": "a"}, {"name": "b"}, {"name": "a"}, {"name": "b"}]);
+    let changes = json!([{"name": "a", "$patch": "delete"}, {"name": "b", "image": "x"}]);
+    let gvk = GroupVersionKind::from_static("", "v1", "Pod");
+    assert_eq!(
+        strategic_merge_patch(&gvk, &pod(old), &pod(changes)).expect("it applies"),
+        pod(json!([{"name": "b", "image": "x"}, {"name": "b"}]))
+    );
+}
+
+#[test]
 fn json_patches_are_bounded() {
     let copies: Vec<Value> = ["/b", "/c", "/d"]
         .map(|path| json!({"op": "copy", "from": "/a", "path": path}))

@@ -19,7 +19,7 @@ pub fn message(object: &Value, ty: &'static Type) -> Vec<u8> {
     out
 }
 
-/// The same for an object in JSON. Any JSON in it that stays JSON is copied as it is, so it should be compact.
+/// The same for an object in JSON.
 pub fn message_of_json(json: &[u8], ty: &'static Type) -> Result<Vec<u8>, serde_json::Error> {
     // Protobuf is almost always smaller than the JSON.
     let mut out = Vec::with_capacity(json.len());

@@ -165,6 +165,20 @@ fn what_does_not_fit_is_left_out() {
     assert!(message_of_json(b"{\"metadata\":", pod).is_err());
 }
 
+#[test]
+fn embedded_json_is_left_out_only_if_it_is_null() {
+    let gvk = GroupVersionKind::from_static("apps", "v1", "ControllerRevision");
+    let ty = schema::lookup(&gvk).unwrap();
+    let encoded = |data: &str| {
+        let json = format!(r#"{{"data":{data}}}"#);
+        message_of_json(json.as_bytes(), ty).unwrap()
+    };
+    assert_eq!(encoded("null"), b"");
+    for data in [r#""null""#, "[null]", r#"{"a\"":{},"b":[1,-0.5]}"#] {
+        assert_eq!(encoded(data), field(2, &field(1, data.as_bytes())));
+    }
+}
+
 proptest::proptest! {
     #[test]
     fn no_bytes_make_it_panic(bytes in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..200), pick in 0_usize..1000) {

@@ -5,10 +5,9 @@
 use std::fmt;
 
 use base64::Engine;
-use corten_json::{Number, Text, Value};
+use corten_json::{Number, Text, Value, raw};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
 
 use super::object::{Fields, fields_of};
 use super::wire::{FIXED_64, bytes_field, key, nested, varint_field};
@@ -30,11 +29,13 @@ impl<'de> DeserializeSeed<'de> for Item<'_> {
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<(), D::Error> {
         match self.shape {
             Shape::Raw | Shape::FieldsV1 | Shape::Json => {
-                let text = Box::<RawValue>::deserialize(value)?;
-                if self.in_list || text.get() != "null" {
-                    nested(self.out, self.tag, |out| {
-                        bytes_field(out, 1, text.get().as_bytes());
-                    });
+                let start = self.out.len();
+                nested(self.out, self.tag, |out| {
+                    nested(out, 1, |out| raw::transcode(value, out))
+                })?;
+                // No other JSON value ends in these letters.
+                if !self.in_list && self.out.ends_with(b"null") {
+                    self.out.truncate(start);
                 }
             }
             Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrStrings => {

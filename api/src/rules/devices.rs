@@ -7,6 +7,8 @@ pub mod selector;
 pub mod status;
 pub mod taints;
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClaim, DeviceRequestAllocationResult, ResourceClaim,
@@ -45,21 +47,27 @@ impl PodClaim {
             .spec
             .iter()
             .flat_map(|spec| spec.resource_claims.iter().flatten());
-        entries
-            .filter_map(|entry| PodClaim::resolve(pod, entry))
-            .collect()
-    }
-
-    fn resolve(pod: &Pod, entry: &PodResourceClaim) -> Option<PodClaim> {
-        let mut statuses = pod
+        let statuses = pod
             .status
             .iter()
             .flat_map(|status| status.resource_claim_statuses.iter().flatten());
-        let claim = match (
-            &entry.resource_claim_name,
-            statuses.find(|status| status.name == entry.name),
-        ) {
-            (None, Some(status)) => Some(status.resource_claim_name.clone()?),
+        let mut generated = BTreeMap::new();
+        for status in statuses {
+            generated
+                .entry(status.name.as_str())
+                .or_insert(&status.resource_claim_name);
+        }
+        entries
+            .filter_map(|entry| {
+                PodClaim::resolve(entry, generated.get(entry.name.as_str()).copied())
+            })
+            .collect()
+    }
+
+    /// `generated` is the claim's name in the pod's status, if that lists the entry.
+    fn resolve(entry: &PodResourceClaim, generated: Option<&Option<String>>) -> Option<PodClaim> {
+        let claim = match (&entry.resource_claim_name, generated) {
+            (None, Some(name)) => Some(name.clone()?),
             (named, _) => named.clone(),
         };
         Some(PodClaim {

@@ -20,6 +20,7 @@ use super::load_balancer::POOL;
 use super::node::is_reserved_port;
 use super::selector::{LabelMap, selects};
 use crate::rules::MetaExt;
+use crate::validation::names::subdomain;
 
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
@@ -292,6 +293,11 @@ fn secret_of<'a>(
 ) -> Result<Option<(&'a str, &'a str)>, Rejection> {
     match listener.tls.certificate_refs.first() {
         _ if !listener.terminates_tls() => Ok(None),
+        // It becomes part of a field selector.
+        Some(secret) if !subdomain(&secret.name, false).is_empty() => reject(
+            "InvalidCertificateRef",
+            format!("{} is not a valid name", secret.name),
+        ),
         Some(secret) if secret.is("", "Secret") => {
             permit(("Gateway", &gateway.metadata), ("Secret", secret), grants).map(Some)
         }

@@ -19,3 +19,7 @@ pub const CLASS_L2: &str = "corten.dev/l2";
 pub const POOL: &str = "corten.dev/pool";
 /// The label of a Service that only holds a Gateway's address. The ingress gets its connections.
 pub const GATEWAY_LABEL: &str = "corten.dev/gateway";
+/// The condition of a Service that says why it is pending, or lists the addresses that the controller gave it.
+pub const CONDITION: &str = "corten.dev/LoadBalancerReady";
+/// Its reason if those are the nodes' own addresses.
+pub const NODE_ADDRESSES: &str = "NodeAddresses";

@@ -4,6 +4,11 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 
+use super::ip::{Family, is_routable};
+
+/// The addresses of one family that count for a node. It can report any number, and they are copied into many statuses.
+const ADDRESSES_MAX: usize = 8;
+
 /// The label of the nodes that run an API server, and the key of their taint. Its value is empty.
 pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
@@ -23,10 +28,18 @@ pub fn external_addresses(node: &Node) -> Vec<IpAddr> {
             .status
             .iter()
             .flat_map(|status| status.addresses.iter().flatten());
-        all.filter(|it| it.type_ == wanted)
-            .filter_map(|it| it.address.parse().ok())
-            .filter(|ip| super::ip::is_routable(*ip))
-            .collect()
+        let ips = all
+            .filter(|it| it.type_ == wanted)
+            .filter_map(|it| it.address.parse::<IpAddr>().ok())
+            .map(|ip| ip.to_canonical());
+        let mut kept: Vec<IpAddr> = Vec::new();
+        for ip in ips.filter(|ip| is_routable(*ip)) {
+            let of_family = kept.iter().filter(|it| Family::of(**it) == Family::of(ip));
+            if of_family.count() < ADDRESSES_MAX && !kept.contains(&ip) {
+                kept.push(ip);
+            }
+        }
+        kept
     };
     let external = of_type("ExternalIP");
     if external.is_empty() {
@@ -39,4 +52,27 @@ pub fn external_addresses(node: &Node) -> Vec<IpAddr> {
 /// Whether SSH or one of Corten's components uses this TCP port of a node. No API object may take it.
 pub fn is_reserved_port(port: u16) -> bool {
     matches!(port, 22 | 2379..=2381 | 6443 | 10248..=10264)
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+    use crate::rules::typed;
+
+    #[test]
+    fn a_node_has_a_few_canonical_addresses_of_each_family() {
+        let mut texts = vec!["::ffff:192.0.2.1".to_owned()];
+        texts.extend((1..20).map(|it| format!("192.0.2.{it}")));
+        texts.push("2001:db8::1".to_owned());
+        let addresses: Vec<_> = texts
+            .iter()
+            .map(|it| json!({"type": "ExternalIP", "address": it}))
+            .collect();
+        let node: Node = typed(&json!({"metadata": {}, "status": {"addresses": addresses}}));
+        let found = Vec::from_iter(external_addresses(&node).iter().map(IpAddr::to_string));
+        assert_eq!(found.len(), ADDRESSES_MAX + 1);
+        assert_eq!(found[..ADDRESSES_MAX], texts[1..=ADDRESSES_MAX]);
+    }
 }

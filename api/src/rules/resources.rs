@@ -62,9 +62,10 @@ pub fn in_use_with_defaults<'a>(
     // The node will never carry out an infeasible resize, so its desired resources do not count.
     let pending = condition(pod, RESIZE_PENDING);
     let infeasible = pending.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
+    let statuses = statuses_with_resources(pod);
     let total = |stage: Stage| {
         aggregate(spec, |container| {
-            let list = stage.of(pod, container, field);
+            let list = stage.of(&statuses, container, field);
             let lacks =
                 move |(name, _): &(&str, Quantity)| list.is_none_or(|it| !it.contains_key(*name));
             entries(list).chain(defaults.iter().copied().filter(lacks))
@@ -72,7 +73,7 @@ pub fn in_use_with_defaults<'a>(
     };
     let mut totals = total(Stage::Actual);
     for stage in [Stage::Allocated, Stage::Desired] {
-        let differs = |it| stage.of(pod, it, field) != Stage::Actual.of(pod, it, field);
+        let differs = |it| stage.of(&statuses, it, field) != Stage::Actual.of(&statuses, it, field);
         if !(infeasible && stage == Stage::Desired) && containers(spec).any(differs) {
             raise(&mut totals, total(stage));
         }
@@ -111,11 +112,11 @@ impl Stage {
     /// A container that reports nothing has its desired resources at every stage.
     fn of<'a>(
         self,
-        pod: &'a Pod,
+        statuses: &BTreeMap<&str, &'a ContainerStatus>,
         container: &'a Container,
         field: Field,
     ) -> Option<&'a ResourceList> {
-        match (self, status_with_resources(pod, &container.name)) {
+        match (self, statuses.get(container.name.as_str()).copied()) {
             (Self::Desired, _) | (_, None) => field.of(&container.resources),
             (Self::Allocated, Some(status)) if field == Field::Requests => {
                 status.allocated_resources.as_ref()
@@ -211,6 +212,21 @@ pub fn status_with_resources<'a>(pod: &'a Pod, name: &str) -> Option<&'a Contain
     lists
         .flatten()
         .find(|status| status.name == name && status.resources.is_some())
+}
+
+/// [`status_with_resources`] of all containers, by name.
+fn statuses_with_resources(pod: &Pod) -> BTreeMap<&str, &ContainerStatus> {
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
+    let mut by_name = BTreeMap::new();
+    for status in lists.flatten().flatten() {
+        if status.resources.is_some() {
+            by_name.entry(status.name.as_str()).or_insert(status);
+        }
+    }
+    by_name
 }
 
 fn add<'a>(totals: &mut Totals<'a>, more: impl IntoIterator<Item = (&'a str, Quantity)>) {

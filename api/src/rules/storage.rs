@@ -102,7 +102,7 @@ pub fn unique_name(driver: &str, handle: &str) -> String {
 }
 
 /// The class of a volume or a claim.
-pub(crate) fn class(object: &Value) -> &str {
+pub fn class(object: &Value) -> &str {
     let annotation = object.at("metadata").at("annotations");
     let annotation = annotation.opt_text(STORAGE_CLASS_BETA);
     annotation.unwrap_or_else(|| object.at("spec").text("storageClassName"))

@@ -1,14 +1,24 @@
 //! Values that a new object must not have. As with disabled fields, an object that already uses one keeps it.
 
+use std::collections::BTreeMap;
+
 use corten_json::Value;
 
-use crate::field::FieldError;
+use crate::field::{Errors, FieldError};
 use crate::json::Get;
 use crate::rules::json::restarting_init_policies;
 
-/// Whether an error rejects a kind of value that `old` already uses.
-pub(crate) fn rejects_value_in_use(error: &FieldError, old: &Value) -> bool {
-    rejects_comparison(error, old) || rejects_legacy_pod_value(error, old)
+/// Drops the errors that reject a kind of value that `old` already uses.
+pub(crate) fn allow_values_in_use(errors: &mut Errors, old: &Value) {
+    // The items of a list share one answer, so that `old` is not searched for each.
+    let mut is_in_use = BTreeMap::new();
+    errors.retain(|error| {
+        let field = error.path.replace(|c: char| c.is_ascii_digit(), "");
+        let key = (field, error.value.as_ref().is_some_and(is_comparison));
+        !*is_in_use.entry(key).or_insert_with(|| {
+            rejects_comparison(error, old) || rejects_legacy_pod_value(error, old)
+        })
+    });
 }
 
 /// The pod spec in `old` whose path precedes `list` in the error's path; null if there is none.
@@ -35,8 +45,11 @@ fn rejects_legacy_pod_value(error: &FieldError, old: &Value) -> bool {
             .is_some()
 }
 
+fn is_comparison(operator: &Value) -> bool {
+    operator == "Gt" || operator == "Lt"
+}
+
 fn rejects_comparison(error: &FieldError, old: &Value) -> bool {
-    let is_comparison = |operator: &Value| operator == "Gt" || operator == "Lt";
     let before = spec_before(error, ".tolerations[", old).list("tolerations");
     error.path.ends_with("].operator")
         && error.value.as_ref().is_some_and(is_comparison)

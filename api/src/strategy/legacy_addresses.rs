@@ -2,6 +2,7 @@
 //!
 //! Invariant: a value stays valid in the field where it is stored. Upstream grants that for fewer fields.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use corten_json::Value;
@@ -49,31 +50,57 @@ fn refuse(ambiguity: Option<&str>, text: &str, path: &Path<'_>, errors: &mut Err
     }
 }
 
-/// Whether `old` has the error's value at the error's path, with any list indexes.
-pub(super) fn is_stored(error: &FieldError, old: &Value) -> bool {
-    let text = error.value.as_ref().and_then(Value::as_str).unwrap_or("");
-    if let Some(key) = error.path.strip_prefix("metadata.annotations[") {
-        let list = old
-            .at("metadata")
-            .at("annotations")
-            .text(key.trim_end_matches(']'));
-        return list.split(',').any(|item| item.trim() == text);
-    }
-    let steps = error
-        .path
-        .split('.')
-        .filter_map(|step| step.split('[').next());
-    holds(old, &Vec::from_iter(steps), text)
+/// The values of a stored object. Those of a field are collected once, however many errors are about it.
+pub(super) struct Stored<'a> {
+    object: &'a Value,
+    by_field: BTreeMap<String, BTreeSet<&'a str>>,
 }
 
-fn holds(value: &Value, steps: &[&str], text: &str) -> bool {
+impl<'a> Stored<'a> {
+    pub(super) fn new(object: &'a Value) -> Self {
+        Self {
+            object,
+            by_field: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the object has the error's value at the error's path, with any list indexes.
+    pub(super) fn has(&mut self, error: &FieldError) -> bool {
+        let text = error.value.as_ref().and_then(Value::as_str).unwrap_or("");
+        let object = self.object;
+        if let Some(key) = error.path.strip_prefix("metadata.annotations[") {
+            let annotations = object.at("metadata").at("annotations");
+            let list = annotations.text(key.trim_end_matches(']'));
+            let values = self.by_field.entry(error.path.clone());
+            return values
+                .or_insert_with(|| list.split(',').map(str::trim).collect())
+                .contains(text);
+        }
+        let steps = error.path.split('.');
+        let steps = Vec::from_iter(steps.filter_map(|step| step.split('[').next()));
+        let values = self.by_field.entry(steps.join(".")).or_insert_with(|| {
+            let mut values = BTreeSet::new();
+            collect(object, &steps, &mut values);
+            values
+        });
+        values.contains(text)
+    }
+}
+
+fn collect<'a>(value: &'a Value, steps: &[&str], values: &mut BTreeSet<&'a str>) {
     match (value, steps) {
-        (Value::Array(items), _) => items.iter().any(|item| holds(item, steps, text)),
+        (Value::Array(items), _) => items.iter().for_each(|item| collect(item, steps, values)),
         // Upstream's paths are inexact: they have `LoadBalancerSourceRanges`, and `podIPs[0]` without `.ip`.
-        (Value::Object(fields), [step, rest @ ..]) => fields.iter().any(|(key, field)| {
-            key.as_str().eq_ignore_ascii_case(step) && holds(field, rest, text)
-        }),
-        (_, []) => value.as_str().unwrap_or(value.text("ip")).trim() == text,
-        _ => false,
+        (Value::Object(fields), [step, rest @ ..]) => {
+            for (key, field) in fields {
+                if key.as_str().eq_ignore_ascii_case(step) {
+                    collect(field, rest, values);
+                }
+            }
+        }
+        (_, []) => {
+            values.insert(value.as_str().unwrap_or(value.text("ip")).trim());
+        }
+        _ => {}
     }
 }

@@ -1,5 +1,7 @@
 //! Checks of `metadata`, the same for every kind.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use super::{KindProperties, MetadataRule, NameRule, immutable};
@@ -9,6 +11,9 @@ use crate::validation::names::{label_value, qualified_name};
 
 /// The maximum total size of an object's annotations, in bytes.
 pub(crate) const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
+
+/// For kinds whose names upstream does not limit. A name is copied into keys, indexes, records and logs.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: &[&str] = &["kubernetes", "orphan", "foregroundDeletion"];
@@ -67,6 +72,18 @@ pub(crate) fn validate(object: &Value, rules: &KindProperties, errors: &mut Erro
     validate_annotations(meta.at("annotations"), &path.child("annotations"), errors);
     validate_owners(meta, &path.child("ownerReferences"), errors);
     validate_finalizers(meta, &path.child("finalizers"), errors);
+}
+
+/// Limits the name of a new object. It is not part of [`validate`], which also checks what stored objects embed.
+pub(super) fn limit_name(object: &Value, rules: &KindProperties, errors: &mut Errors) {
+    if rules.name != NameRule::PathSegment {
+        return;
+    }
+    for key in ["generateName", "name"] {
+        if object.at("metadata").text(key).len() > NAME_BYTES_MAX {
+            errors.too_long(&Path::new("metadata").child(key), NAME_BYTES_MAX);
+        }
+    }
 }
 
 /// Checks the metadata of an update.
@@ -218,11 +235,11 @@ pub fn validate_finalizer(finalizer: &str, path: &Path<'_>, errors: &mut Errors)
 }
 
 fn validate_no_new_finalizers(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let before = old.list("finalizers");
+    let before = BTreeSet::from_iter(old.list("finalizers").iter().map(Value::as_str));
     let added: Vec<String> = new
         .list("finalizers")
         .iter()
-        .filter(|f| !before.contains(f))
+        .filter(|f| !before.contains(&f.as_str()))
         .map(|f| format!("{:?}", f.as_str().unwrap_or("")))
         .collect();
     if !added.is_empty() {
@@ -328,5 +345,23 @@ mod tests {
                 "metadata.uid: Invalid value: \"2\": field is immutable",
             ]
         );
+    }
+
+    #[test]
+    fn only_new_names_have_a_limit() {
+        use crate::field::errors::testing::{create, update};
+
+        let strategy = crate::kinds::rbac::cluster_role::DESCRIPTOR.strategy;
+        for key in ["name", "generateName"] {
+            let role = |bytes: usize| {
+                let mut role = json!({"metadata": {"name": "a"}});
+                role["metadata"][key] = "a".repeat(bytes).into();
+                role
+            };
+            assert!(create(strategy, role(1024)).is_empty());
+            let error = format!("metadata.{key}: Too long: may not be more than 1024 bytes");
+            assert_eq!(create(strategy, role(1025)), [error]);
+            assert!(update(strategy, role(1025), role(1025)).is_empty());
+        }
     }
 }

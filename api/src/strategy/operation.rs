@@ -2,10 +2,10 @@
 
 use corten_json::Value;
 
-use super::disabled::rejects_value_in_use;
+use super::disabled::allow_values_in_use;
 use super::{
     Generation, MetadataRule, Strategy, keep_but_metadata, keep_system_metadata, legacy_addresses,
-    object_meta,
+    list_limits, object_meta,
 };
 use crate::field::Errors;
 use crate::json::{Get, object_at, remove, same, set};
@@ -67,6 +67,12 @@ impl<'a> Operation<'a> {
     /// All errors of a prepared object, in upstream's order, and the warnings that validation gives.
     pub fn validate_at(self, level: ApiLevel, strategy: &dyn Strategy, new: &Value) -> Errors {
         let (properties, mut errors) = (strategy.properties(), Errors::at(level));
+        if properties.metadata == MetadataRule::BuiltIn {
+            list_limits::validate(new, self.old().unwrap_or(&Value::Null), &mut errors);
+            if !errors.is_empty() {
+                return errors;
+            }
+        }
         if matches!(self, Self::Create | Self::Update(_)) {
             strategy.validate_first(new, self.old(), &mut errors);
             if !errors.is_empty() {
@@ -76,6 +82,7 @@ impl<'a> Operation<'a> {
         object_meta::validate_write(new, self.old(), properties, &mut errors);
         match self {
             Self::Create => {
+                object_meta::limit_name(new, properties, &mut errors);
                 strategy.validate(new, &mut errors);
                 strategy.validate_new(new, &mut errors);
             }
@@ -83,7 +90,7 @@ impl<'a> Operation<'a> {
                 strategy.validate(new, &mut errors);
                 strategy.validate_change(new, old, &mut errors);
                 if properties.metadata == MetadataRule::BuiltIn {
-                    errors.retain(|error| !rejects_value_in_use(error, old));
+                    allow_values_in_use(&mut errors, old);
                 }
             }
             Self::Status(old) => strategy.validate_status(new, old, &mut errors),
@@ -91,10 +98,8 @@ impl<'a> Operation<'a> {
                 strategy.validate_subresource(name, new, old, &mut errors);
             }
         }
-        errors.settle(|error| {
-            self.old()
-                .is_some_and(|old| legacy_addresses::is_stored(error, old))
-        });
+        let mut stored = self.old().map(legacy_addresses::Stored::new);
+        errors.settle(|error| stored.as_mut().is_some_and(|stored| stored.has(error)));
         errors
     }
 

@@ -116,13 +116,12 @@ impl<'de> Deserializer<'de> for &'de Value {
         visitor.visit_unit()
     }
 
-    /// `RawValue` is such a struct, by a protocol that is private to `serde_json`.
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
-        name: &'static str,
+        _name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        serde_json::Value::from(self).deserialize_newtype_struct(name, visitor)
+        visitor.visit_newtype_struct(self)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

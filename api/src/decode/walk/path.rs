@@ -12,6 +12,8 @@ use crate::schema::{Field, Type};
 
 /// The maximum number of unknown and duplicate fields reported.
 const ERRORS_MAX: usize = 100;
+/// No more are looked at once their paths are this long together. A repeat is not reported, but its path is built.
+const PATH_BYTES_MAX: usize = 1 << 20;
 
 /// An unknown or duplicate field.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,6 +43,7 @@ pub(in crate::decode) struct Context {
 struct Findings {
     failure: Option<String>,
     errors: Vec<StrictError>,
+    path_bytes: usize,
 }
 
 impl Context {
@@ -79,17 +82,18 @@ impl Context {
     }
 
     pub(super) fn strict_error(&self, what: &'static str, path: &Path<'_>, key: &str) {
-        let errors = &mut self.found.borrow_mut().errors;
-        if errors.len() < ERRORS_MAX {
+        let mut found = self.found.borrow_mut();
+        if found.errors.len() < ERRORS_MAX && found.path_bytes < PATH_BYTES_MAX {
             let mut text = String::new();
             path.write_steps(&mut text);
             if !text.is_empty() {
                 text.push('.');
             }
             text.push_str(key);
+            found.path_bytes += text.len();
             let strict_error = StrictError { what, path: text };
-            if !errors.contains(&strict_error) {
-                errors.push(strict_error);
+            if !found.errors.contains(&strict_error) {
+                found.errors.push(strict_error);
             }
         }
     }
@@ -161,5 +165,20 @@ impl<'a> Path<'a> {
         names.push(owner.unwrap_or_default());
         names.reverse();
         names.join(".")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeats_of_an_error_build_a_bounded_amount_of_paths() {
+        let (context, key) = (Context::default(), "k".repeat(PATH_BYTES_MAX / 2));
+        for _ in 0..4 {
+            context.strict_error("duplicate", &Path::ROOT, &key);
+        }
+        assert_eq!(context.found.borrow().path_bytes, PATH_BYTES_MAX);
+        assert_eq!(context.finish().1.len(), 1);
     }
 }

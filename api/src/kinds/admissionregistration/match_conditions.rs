@@ -1,5 +1,7 @@
 //! Validation of match conditions.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use super::expressions::{Compiler, Purpose};
@@ -20,7 +22,7 @@ pub(super) fn validate_match_conditions(
     if conditions.len() > CONDITIONS_MAX {
         errors.too_many(path, conditions.len(), CONDITIONS_MAX);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.index(i);
         let source = condition.text("expression").trim();
@@ -40,9 +42,8 @@ pub(super) fn validate_match_conditions(
             continue;
         }
         errors.invalid_each(&at, name, names::qualified_name(name));
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             errors.duplicate(&at, name);
         }
-        seen.push(name);
     }
 }

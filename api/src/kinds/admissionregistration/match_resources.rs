@@ -1,5 +1,7 @@
 //! Defaults and validation of the resources that a policy or binding matches.
 
+use std::collections::BTreeSet;
+
 use corten_json::{Value, json};
 
 use super::MATCH_POLICIES;
@@ -59,14 +61,13 @@ pub(super) fn forbid_delete(spec: &Value, field: &str, errors: &mut Errors) {
 
 fn validate_named_rule(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
     let at = path.child("resourceNames");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (i, name) in rule.list("resourceNames").iter().enumerate() {
         let name = name.as_str().unwrap_or("");
         errors.invalid_each(&at.index(i), name, names::path_segment(name, false));
-        if seen.contains(&name) {
+        if !seen.insert(name) {
             errors.duplicate(&at.index(i), name);
         }
-        seen.push(name);
     }
     validate_rule(rule, path, errors);
 }

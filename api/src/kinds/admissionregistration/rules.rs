@@ -1,5 +1,7 @@
 //! Admission rules: which operations on which resources are intercepted.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
@@ -65,8 +67,8 @@ fn validate_resources(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
         errors.required(path, "");
     }
     // `x/*` and `*/x` that came before.
-    let mut every_subresource: Vec<&str> = Vec::new();
-    let mut of_every_resource: Vec<&str> = Vec::new();
+    let mut every_subresource: BTreeSet<&str> = BTreeSet::new();
+    let mut of_every_resource: BTreeSet<&str> = BTreeSet::new();
     let mut plain = false;
     for (i, text) in resources.iter().enumerate() {
         if text.is_empty() {
@@ -87,10 +89,10 @@ fn validate_resources(rule: &Value, path: &Path<'_>, errors: &mut Errors) {
             errors.invalid(&path.index(i), *text, detail);
         }
         if sub == "*" {
-            every_subresource.push(resource);
+            every_subresource.insert(resource);
         }
         if resource == "*" {
-            of_every_resource.push(sub);
+            of_every_resource.insert(sub);
         }
     }
     if resources.len() > 1 && resources.contains(&"*/*") {

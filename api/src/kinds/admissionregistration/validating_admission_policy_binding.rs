@@ -1,5 +1,7 @@
 //! ValidatingAdmissionPolicyBinding: puts a policy to use, with parameters, for some objects.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 use jiff::Timestamp;
 
@@ -113,12 +115,13 @@ fn validate_param(param: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 fn validate_actions(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let actions = spec.list("validationActions");
+    let mut seen = BTreeSet::new();
     for (i, action) in actions.iter().enumerate() {
         let text = action.as_str().unwrap_or("");
         if !ACTIONS.contains(&text) {
             errors.not_supported(&path.index(i), text, ACTIONS);
         }
-        if actions[..i].contains(action) {
+        if !seen.insert(text) {
             errors.duplicate(&path.index(i), text);
         }
     }

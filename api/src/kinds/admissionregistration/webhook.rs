@@ -1,5 +1,7 @@
 //! Defaults, validation and printing shared by mutating and validating webhook configurations.
 
+use std::collections::BTreeSet;
+
 use corten_json::{Value, json};
 use jiff::Timestamp;
 
@@ -122,7 +124,7 @@ impl Options {
                 .iter()
                 .all(|hook| HARMLESS.contains(&hook.text("sideEffects"))),
             known_version: old.iter().all(versions),
-            unique_names: (1..names.len()).all(|i| !names[..i].contains(&names[i])),
+            unique_names: BTreeSet::from_iter(&names).len() == names.len(),
             invalid_selectors: old.iter().any(|hook| {
                 let mut errors = Errors::new();
                 validate_selectors(hook, &Path::ROOT, &mut errors);
@@ -141,7 +143,7 @@ pub(super) fn validate_webhooks(new: &Value, old: Option<&Value>, errors: &mut E
     let hooks = new.list("webhooks");
     let options = Options::of(hooks, old.map(|old| old.list("webhooks")));
     let path = Path::new("webhooks");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (i, hook) in hooks.iter().enumerate() {
         let at = path.index(i);
         validate_webhook(hook, &options, &at, errors);
@@ -150,10 +152,9 @@ pub(super) fn validate_webhooks(new: &Value, old: Option<&Value>, errors: &mut E
         if name.is_empty() {
             continue;
         }
-        if options.unique_names && seen.contains(&name) {
+        if options.unique_names && !seen.insert(name) {
             errors.duplicate(&at.child("name"), name);
         }
-        seen.push(name);
     }
 }
 
@@ -241,9 +242,10 @@ fn validate_versions(hook: &Value, options: &Options, path: &Path<'_>, errors: &
         errors.required(&at, &format!("must specify one of {accepted}"));
         return;
     }
+    let mut seen = BTreeSet::new();
     for (i, version) in versions.iter().enumerate() {
         let at = at.index(i);
-        if versions[..i].contains(version) {
+        if !seen.insert(version.as_str()) {
             errors.invalid(&at, version, "duplicate version");
             continue;
         }

@@ -119,18 +119,18 @@ fn addresses(object: &Value) -> String {
     let mut shown = Vec::new();
     let mut count = 0;
     let mut add = |text: String| {
-        count += 1;
         if shown.len() < SHOWN_MAX {
             shown.push(text);
         }
     };
     for subset in object.list("subsets") {
-        let ports = subset.list("ports");
-        for address in subset.list("addresses").iter().filter(|_| ports.is_empty()) {
+        let (ports, addresses) = (subset.list("ports"), subset.list("addresses"));
+        count += ports.len().max(1) * addresses.len();
+        for address in addresses.iter().filter(|_| ports.is_empty()) {
             add(address.text("ip").to_owned());
         }
-        for port in ports {
-            for address in subset.list("addresses") {
+        for port in ports.iter().take(SHOWN_MAX) {
+            for address in addresses.iter().take(SHOWN_MAX) {
                 add(join_host_port(
                     address.text("ip"),
                     port.int("port").unwrap_or(0),

@@ -1,5 +1,7 @@
 //! Node: a host that runs pods.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 use jiff::Timestamp;
 
@@ -191,14 +193,25 @@ impl Strategy for Node {
         }
     }
 
-    fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
+    /// A create keeps the status. As upstream, only updates refuse duplicate addresses.
+    fn validate_new(&self, new: &Value, errors: &mut Errors) {
         for list in ["capacity", "allocatable"] {
             let path = Path::new("status");
             let path = path.child(list);
             for (name, quantity) in new.at("status").entries(list) {
-                validate_quantity(name, quantity, &path.child(name), errors);
+                // Unlike a container's, a node's amount of huge pages need not be a multiple of their size.
+                let resource = if name.starts_with("hugepages-") {
+                    "memory"
+                } else {
+                    name
+                };
+                validate_quantity(resource, quantity, &path.child(name), errors);
             }
         }
+    }
+
+    fn validate_status(&self, new: &Value, _old: &Value, errors: &mut Errors) {
+        self.validate_new(new, errors);
         let path = Path::new("status.addresses");
         let addresses = new.at("status").list("addresses");
         let mut seen = std::collections::HashSet::new();
@@ -288,6 +301,7 @@ fn address<'a>(status: &'a Value, kind: &str) -> &'a str {
 }
 
 fn validate_taints(taints: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let mut seen = BTreeSet::new();
     for (i, taint) in taints.iter().enumerate() {
         let at = path.index(i);
         let key = taint.text("key");
@@ -297,9 +311,7 @@ fn validate_taints(taints: &[Value], path: &Path<'_>, errors: &mut Errors) {
             errors.invalid_each(&at.child("value"), value, names::label_value(value));
         }
         validate_taint_effect(taint.text("effect"), false, &at.child("effect"), errors);
-        let same_pair =
-            |t: &&Value| t.text("key") == key && t.text("effect") == taint.text("effect");
-        if taints[..i].iter().any(|t| same_pair(&t)) {
+        if !seen.insert((key, taint.text("effect"))) {
             errors.duplicate(&at, taint);
         }
     }
@@ -392,5 +404,13 @@ mod tests {
                 "spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid"
             ]
         );
+    }
+
+    #[test]
+    fn registration_checks_quantities() {
+        let status = json!({"allocatable": {"cpu": "-1", "hugepages-2Mi": "3Mi"}});
+        let errors = create(&Node, with(node(), "/status", status));
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].starts_with("status.allocatable.cpu: Invalid"));
     }
 }

@@ -87,6 +87,15 @@ fn spec_needs_node_ports(spec: &Value) -> bool {
     }
 }
 
+/// No port is allocated for an ExternalName Service, yet release 0.1 would release those that it names when it is deleted.
+fn drop_unallocated_node_ports(spec: &mut Value) {
+    if spec.text("type") == "ExternalName" {
+        for port in items_at(spec, "ports") {
+            remove(port, "nodePort");
+        }
+    }
+}
+
 impl Strategy for Service {
     fn properties(&self) -> &KindProperties {
         &PROPERTIES
@@ -137,6 +146,7 @@ impl Strategy for Service {
         set(object, "status", json!({"loadBalancer": {}}));
         if let Some(spec) = object_at(object, "spec") {
             addresses::fill(spec, None);
+            drop_unallocated_node_ports(spec);
         }
     }
 
@@ -223,11 +233,12 @@ fn external_ip(object: &Value) -> String {
                     "" => ingress.text("hostname"),
                     ip => ip,
                 };
-                if !address.is_empty() && !all.contains(&address) {
+                if !address.is_empty() {
                     all.push(address);
                 }
             }
             all.sort_unstable();
+            all.dedup();
             all.extend(external);
             if all.is_empty() {
                 "<pending>".to_owned()

@@ -1,5 +1,7 @@
 //! EndpointSlice: part of the addresses behind a Service.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 use jiff::Timestamp;
 
@@ -255,13 +257,14 @@ fn validate_ports(ports: &[Value], errors: &mut Errors) {
         errors.too_many(&path, ports.len(), PORTS_MAX);
         return;
     }
+    let mut seen = BTreeSet::new();
     for (i, port) in ports.iter().enumerate() {
         let at = path.index(i);
         let name = port.text("name");
         if !name.is_empty() {
             errors.invalid_each(&at.child("name"), name, names::label(name, false));
         }
-        if ports[..i].iter().any(|p| p.text("name") == name) {
+        if !seen.insert(name) {
             errors.duplicate(&at.child("name"), name);
         }
         errors.one_of(

@@ -1,5 +1,7 @@
 //! RuntimeClass: a container runtime handler, with its overhead and scheduling constraints.
 
+use std::collections::BTreeSet;
+
 use corten_json::{Value, json};
 use jiff::Timestamp;
 
@@ -94,12 +96,9 @@ impl Strategy for RuntimeClass {
 fn tolerations(scheduling: &Value, path: &Path<'_>, errors: &mut Errors) {
     let tolerations = scheduling.list("tolerations");
     validate_tolerations(tolerations, path, errors);
-    let same = |a: &Value, b: &Value| {
-        let keys = ["key", "operator", "value", "effect"];
-        keys.iter().all(|key| a.text(key) == b.text(key))
-    };
+    let mut seen = BTreeSet::new();
     for (i, toleration) in tolerations.iter().enumerate() {
-        if tolerations[..i].iter().any(|t| same(t, toleration)) {
+        if !seen.insert(["key", "operator", "value", "effect"].map(|key| toleration.text(key))) {
             errors.duplicate(&path.index(i), toleration);
         }
     }

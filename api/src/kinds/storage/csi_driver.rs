@@ -1,5 +1,7 @@
 //! CSIDriver: how the cluster is to treat a driver of the container storage interface.
 
+use std::collections::BTreeSet;
+
 use corten_json::{Value, json};
 use jiff::Timestamp;
 
@@ -183,10 +185,11 @@ fn validate_spec(spec: &Value, errors: &mut Errors) {
 
 fn validate_token_requests(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     let requests = spec.list("tokenRequests");
+    let mut seen = BTreeSet::new();
     for (i, request) in requests.iter().enumerate() {
         let at = path.index(i);
         let audience = request.text("audience");
-        if requests[..i].iter().any(|r| r.text("audience") == audience) {
+        if !seen.insert(audience) {
             errors.duplicate(&at.child("audience"), audience);
             continue;
         }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::validate_driver_name;
 use crate::field::{Errors, Path};
-use crate::json::{Get, default_absent, items_at, remove, set};
+use crate::json::{Get, by_name, default_absent, items_at, remove, set};
 use crate::level::ApiLevel;
 use crate::strategy::descriptor::ALL_VERBS;
 use crate::strategy::{
@@ -78,9 +78,10 @@ impl Strategy for CsiNode {
     fn validate(&self, object: &Value, errors: &mut Errors) {
         let path = Path::new("spec.drivers");
         let drivers = object.at("spec").list("drivers");
+        let mut seen = BTreeSet::new();
         for (i, driver) in drivers.iter().enumerate() {
             let name = driver.text("name");
-            let twice = drivers[..i].iter().any(|d| d.text("name") == name);
+            let twice = !seen.insert(name);
             validate_driver(driver, twice, &path.index(i), errors);
         }
     }
@@ -93,10 +94,9 @@ impl Strategy for CsiNode {
             driver
         };
         let path = Path::new("spec.drivers");
-        for before in old.at("spec").list("drivers") {
-            let drivers = new.at("spec").list("drivers").iter();
-            let named = drivers.filter(|driver| driver.text("name") == before.text("name"));
-            for driver in named {
+        let stored = by_name(old.at("spec").list("drivers"));
+        for driver in new.at("spec").list("drivers") {
+            if let Some(before) = stored.get(driver.text("name")).copied() {
                 immutable(&fixed(driver), &fixed(before), &path, errors);
             }
         }

@@ -133,7 +133,7 @@ impl Strategy for StorageClass {
 /// Validates `allowedTopologies`; terms must be unique.
 fn validate_topologies(object: &Value, errors: &mut Errors) {
     let path = Path::new("allowedTopologies");
-    let mut seen: Vec<BTreeMap<&str, BTreeSet<&str>>> = Vec::new();
+    let mut seen: BTreeSet<BTreeMap<&str, BTreeSet<&str>>> = BTreeSet::new();
     for (i, term) in object.list("allowedTopologies").iter().enumerate() {
         let at = path.index(i);
         let at = at.child("matchLabelExpressions");
@@ -147,10 +147,9 @@ fn validate_topologies(object: &Value, errors: &mut Errors) {
             }
         }
         // Upstream takes an empty term for the repetition of another.
-        if keys.is_empty() || seen.contains(&keys) {
+        if keys.is_empty() || !seen.insert(keys) {
             errors.duplicate(&at, "");
         }
-        seen.push(keys);
     }
 }
 

@@ -3,7 +3,7 @@
 //! Patched items follow the patch's order; others stay before the patched items that they preceded. Invariant: only a
 //! directive removes an item.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use corten_json::{Map, Value};
 
@@ -135,25 +135,30 @@ fn merge_items(
     rule: Rule,
     keyed: Keyed,
 ) -> Result<Vec<Value>, PatchError> {
-    let mut merged: Vec<Value> = Vec::with_capacity(old.len() + changes.len());
-    let mut scalars = HashSet::new();
+    // A deleted item leaves a gap, so that the positions of the items with each key stay valid.
+    let mut merged: Vec<Option<Value>> = Vec::with_capacity(old.len() + changes.len());
+    let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
     for item in old {
-        keyed.key(item)?;
+        let same = positions.entry(keyed.key(item)?.to_string()).or_default();
         // Scalars are a set; items with equal keys may differ in the rest.
-        if matches!(keyed, Keyed::By(_)) || scalars.insert(item.to_string()) {
-            merged.push(item.clone());
+        if matches!(keyed, Keyed::By(_)) || same.is_empty() {
+            same.push(merged.len());
+            merged.push(Some(item.clone()));
         }
     }
     if replaces(&changes) {
         merged.clear();
+        positions.clear();
     }
     for change in changes {
         let directive = change.get(PATCH).and_then(Value::as_str).map(str::to_owned);
         match directive.as_deref() {
             Some("replace") => continue,
             Some("delete") => {
-                let key = keyed.key(&change)?;
-                merged.retain(|item| keyed.key(item).ok() != Some(key));
+                let key = keyed.key(&change)?.to_string();
+                for at in positions.remove(&key).unwrap_or_default() {
+                    merged[at] = None;
+                }
                 continue;
             }
             Some("merge") => {
@@ -167,23 +172,28 @@ fn merge_items(
             }
             None => {}
         }
-        let key = keyed.key(&change)?;
-        let found = merged
-            .iter()
-            .position(|item| keyed.key(item).ok() == Some(key));
+        let key = keyed.key(&change)?.to_string();
+        let found = positions.get(&key).and_then(|same| same.first()).copied();
         match (found, change) {
             (Some(at), Value::Object(change)) => {
                 let item = match merged[at].take() {
-                    Value::Object(item) => item,
+                    Some(Value::Object(item)) => item,
                     _ => Map::new(),
                 };
-                merged[at] = Value::Object(merge_maps(item, change, rule.known)?);
+                merged[at] = Some(Value::Object(merge_maps(item, change, rule.known)?));
             }
             (Some(_), _) => {}
-            (None, change) => merged.extend(without_directives(change)),
+            (None, change) => {
+                let item = without_directives(change);
+                // A key that was null is gone with the other nulls.
+                if item.as_ref().is_some_and(|item| keyed.key(item).is_ok()) {
+                    positions.insert(key, vec![merged.len()]);
+                }
+                merged.push(item);
+            }
         }
     }
-    Ok(merged)
+    Ok(merged.into_iter().flatten().collect())
 }
 
 /// The patch's items must be in the order the patch demands.

@@ -3,12 +3,14 @@
 //! Other fields are dropped, so these objects must be patched and never updated.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::Rejection;
 use crate::rules::custom_kind::custom_kind;
 
 custom_kind! { GatewayClass, GatewayClassSpec, "gateway.networking.k8s.io", "GatewayClass", "v1", "gatewayclasses", ClusterResourceScope }
@@ -118,7 +120,7 @@ pub struct Reference {
 }
 
 /// The rules of a route, and where they apply.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteSpec {
     /// Gateways.
@@ -127,6 +129,9 @@ pub struct RouteSpec {
     pub hostnames: Vec<String>,
     /// Of two equal matches, the first wins.
     pub rules: Vec<Rule>,
+    /// Whether the rules are supported. That takes compiling their regular expressions, so a cached object is checked once.
+    #[serde(skip)]
+    pub(super) checked: OnceLock<Result<(), Rejection>>,
 }
 
 /// Where some requests go.

@@ -11,6 +11,8 @@ use crate::rules::ingress::regex;
 
 /// The type of a match by regular expression.
 pub const REGEX: &str = "RegularExpression";
+/// Every node compiles them. This allows two for each of the 128 matches that a route may have.
+const EXPRESSIONS_MAX: usize = 256;
 const FILTERS: [&str; 6] = [
     "RequestHeaderModifier",
     "ResponseHeaderModifier",
@@ -111,7 +113,10 @@ impl Route {
     }
 
     pub(super) fn check(&self) -> Result<(), Rejection> {
-        self.spec().rules.iter().try_for_each(check_rule)
+        let spec = self.spec();
+        spec.checked
+            .get_or_init(|| check_rules(&spec.rules))
+            .clone()
     }
 }
 
@@ -144,6 +149,16 @@ fn expressions(rule: &Rule) -> impl Iterator<Item = &String> {
             .map(|it| &it.value)
             .chain(method)
     })
+}
+
+fn check_rules(rules: &[Rule]) -> Result<(), Rejection> {
+    if rules.iter().flat_map(expressions).count() > EXPRESSIONS_MAX {
+        return reject(
+            "UnsupportedValue",
+            format!("the route has more than {EXPRESSIONS_MAX} regular expressions; split it"),
+        );
+    }
+    rules.iter().try_for_each(check_rule)
 }
 
 fn check_rule(rule: &Rule) -> Result<(), Rejection> {
@@ -206,6 +221,18 @@ mod tests {
             json!({"backendRefs": [{"filters": [{"type": "ExtensionRef"}]}]}),
         ] {
             assert!(check(rule).is_err_and(|rejection| rejection.reason == "UnsupportedValue"));
+        }
+    }
+
+    #[test]
+    fn a_route_is_checked_once_and_its_regular_expressions_have_a_limit() {
+        let rule = json!({"matches": [{"path": {"type": REGEX, "value": "/a"}}]});
+        for (count, expected) in [(EXPRESSIONS_MAX, true), (EXPRESSIONS_MAX + 1, false)] {
+            let object = json!({"spec": {"rules": vec![&rule; count]}});
+            let object: HttpRoute = serde_json::from_value(object).expect("a route");
+            let route = Route::Http(Arc::new(object));
+            assert_eq!(route.check().is_ok(), expected);
+            assert!(route.spec().checked.get().is_some());
         }
     }
 }

@@ -94,14 +94,13 @@ pub fn awaits_copy(volume: &PersistentVolume) -> bool {
         && volume::phase(volume) != "Released"
 }
 
-/// Whether one of `all` still needs the volume's data for its copy.
-pub fn is_being_copied(
-    volume: &PersistentVolume,
+/// Tells whether one of `all` still needs a volume's data for its copy. `all` is read once, however often it is asked.
+pub fn being_copied(
     all: &[std::sync::Arc<PersistentVolume>],
-) -> bool {
-    let handle = volume::csi(volume).map(|it| it.volume_handle.as_str());
-    all.iter()
-        .any(|it| source_of(it) == handle && awaits_copy(it))
+) -> impl Fn(&PersistentVolume) -> bool {
+    let copies = all.iter().filter(|it| awaits_copy(it));
+    let sources = std::collections::BTreeSet::from_iter(copies.filter_map(|it| source_of(it)));
+    move |it| volume::csi(it).is_some_and(|csi| sources.contains(csi.volume_handle.as_str()))
 }
 
 /// Whether the volume holds a snapshot, and so belongs to no claim.

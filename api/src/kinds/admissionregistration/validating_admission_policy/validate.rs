@@ -1,5 +1,7 @@
 //! Validation of a policy's spec.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use super::super::expressions::{Compiler, Purpose};
@@ -70,7 +72,7 @@ fn validate_annotations(compiler: &Compiler, policy: &Value, path: &Path<'_>, er
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
         errors.invalid(path, policy.at("spec").at("auditAnnotations"), detail);
     }
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (i, annotation) in annotations.iter().enumerate() {
         let at = path.index(i);
         let key = annotation.text("key");
@@ -96,9 +98,8 @@ fn validate_annotations(compiler: &Compiler, policy: &Value, path: &Path<'_>, er
             );
         }
         require_expression(annotation, "valueExpression", &at, errors);
-        if seen.contains(&key) {
+        if !seen.insert(key) {
             errors.duplicate(&key_path, key);
         }
-        seen.push(key);
     }
 }

@@ -1,5 +1,7 @@
 //! Validates a CustomResourceDefinition: names, group, scope, stored versions, and what an update may change.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use super::status::is_true;
@@ -122,8 +124,9 @@ fn validate_stored_versions(definition: &Value, errors: &mut Errors) {
         errors.invalid(&path, &Value::Null, "must have at least one stored version");
     }
     let versions = definition.at("spec").list("versions");
+    let versions = BTreeSet::from_iter(versions.iter().map(|version| version.text("name")));
     for (index, name) in stored.iter().filter_map(Value::as_str).enumerate() {
-        if !versions.iter().any(|version| version.text("name") == name) {
+        if !versions.contains(name) {
             let detail = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions until a \
                  storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"

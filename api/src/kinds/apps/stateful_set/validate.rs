@@ -1,6 +1,7 @@
 //! Validation of StatefulSets on create and update.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use corten_json::{Value, json};
 
@@ -151,10 +152,10 @@ fn checked_template(spec: &Value) -> Cow<'_, Value> {
     if let Some(pod_spec) = object_at(&mut template, "spec") {
         remove(pod_spec, "hostname");
         remove(pod_spec, "subdomain");
-        let mut names: Vec<&str> = Vec::new();
+        let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
         for claim in claims {
             let name = claim.at("metadata").text("name");
-            if !names.contains(&name) {
+            if seen.insert(name) {
                 names.push(name);
             }
         }
@@ -165,7 +166,7 @@ fn checked_template(spec: &Value) -> Cow<'_, Value> {
         let others = pod_spec.list("volumes").iter();
         volumes.extend(
             others
-                .filter(|volume| !names.contains(&volume.text("name")))
+                .filter(|volume| !seen.contains(volume.text("name")))
                 .cloned(),
         );
         if !volumes.is_empty() {

@@ -1,5 +1,7 @@
 //! Validation of a Job's pod failure, pod replacement and success policies.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
@@ -131,12 +133,13 @@ fn exit_codes(rule: &Value, pod_spec: &Value, path: &Path<'_>, errors: &mut Erro
     } else if codes.len() > EXIT_CODES_MAX {
         errors.too_many(&path, codes.len(), EXIT_CODES_MAX);
     }
+    let mut seen = BTreeSet::new();
     for (i, code) in codes.iter().enumerate() {
         if rule.text("operator") == "In" && *code == 0 {
             let detail = "must not be 0 for the In operator";
             errors.invalid(&path.index(i), *code, detail);
         }
-        if codes[..i].contains(code) {
+        if !seen.insert(*code) {
             errors.duplicate(&path.index(i), *code);
         }
     }

@@ -4,6 +4,8 @@
 //! status is consistent. A check runs only when its fields change, so that an existing violation does not block all
 //! updates.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
@@ -49,7 +51,7 @@ fn is_finished(status: &Value) -> bool {
 
 /// Validates `uncountedTerminatedPods`: each uid appears once.
 fn uncounted(pods: &Value, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = BTreeSet::new();
     let path = STATUS.child("uncountedTerminatedPods");
     for key in ["succeeded", "failed"] {
         let at = path.child(key);
@@ -57,10 +59,8 @@ fn uncounted(pods: &Value, errors: &mut Errors) {
             let uid = uid.as_str().unwrap_or("");
             if uid.is_empty() {
                 errors.invalid(&at.index(i), uid, "must not be empty");
-            } else if seen.contains(&uid) {
+            } else if !seen.insert(uid) {
                 errors.duplicate(&at.index(i), uid);
-            } else {
-                seen.push(uid);
             }
         }
     }

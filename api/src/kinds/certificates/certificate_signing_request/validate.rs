@@ -1,5 +1,7 @@
 //! Validation of signing requests, including which subresource may change which part of the status.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use super::DECISIONS;
@@ -116,8 +118,9 @@ fn validate_usages(spec: &Value, old: Option<&Value>, path: &Path<'_>, errors: &
         }
     }
     if !has_duplicates(&before) {
+        let mut seen = BTreeSet::new();
         for (i, usage) in usages.iter().enumerate() {
-            if usages[..i].contains(usage) {
+            if !seen.insert(*usage) {
                 errors.duplicate(&path.index(i), *usage);
             }
         }
@@ -131,19 +134,19 @@ fn texts(list: &[Value]) -> Vec<&str> {
 }
 
 fn has_duplicates(texts: &[&str]) -> bool {
-    let repeated = |(i, text): (usize, &&str)| texts[..i].contains(text);
-    texts.iter().enumerate().any(repeated)
+    BTreeSet::from_iter(texts).len() < texts.len()
 }
 
 fn validate_conditions(status: &Value, old: Option<&Value>, errors: &mut Errors) {
     let path = Path::new("status.conditions");
     let before = old.map(types).unwrap_or_default();
     let both_before = DECISIONS.iter().all(|decision| before.contains(decision));
-    let mut seen: Vec<&str> = Vec::new();
+    let (empty_before, repeated_before) = (before.contains(&""), has_duplicates(&before));
+    let mut seen: BTreeSet<&str> = BTreeSet::new();
     for (i, condition) in status.list("conditions").iter().enumerate() {
         let at = path.index(i);
         let kind = condition.text("type");
-        if kind.is_empty() && !before.contains(&"") {
+        if kind.is_empty() && !empty_before {
             errors.required(&at.child("type"), "");
         }
         let allowed: &[&str] = match TRUE_ONLY.contains(&kind) {
@@ -159,10 +162,9 @@ fn validate_conditions(status: &Value, old: Option<&Value>, errors: &mut Errors)
             let detail = format!("must specify at most one of: `{approved}`, `{denied}`");
             errors.invalid(&path, format!("{{{approved}, {denied}}}"), detail);
         }
-        if seen.contains(&kind) && !has_duplicates(&before) {
+        if !seen.insert(kind) && !repeated_before {
             errors.duplicate(&at.child("type"), kind);
         }
-        seen.push(kind);
     }
 }
 

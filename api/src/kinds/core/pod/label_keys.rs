@@ -4,6 +4,7 @@
 use corten_json::{Value, json};
 
 use crate::json::{Get, items_at, set};
+use crate::names::LABEL_MAX;
 
 /// Adds the labels to the selectors of affinity and of spreading.
 pub(super) fn merge(pod: &mut Value) {
@@ -36,6 +37,8 @@ fn merge_term(term: &mut Value, labels: &Value) {
     let mut added = Vec::new();
     for (list, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         let keys = term.list(list).iter().filter_map(Value::as_str);
+        // A longer value makes the pod invalid anyway, and each copy of it would be validated.
+        let keys = keys.filter(|key| labels.text(key).len() <= LABEL_MAX);
         for (key, value) in keys.filter_map(|key| Some((key, labels.opt(key)?))) {
             added.push(json!({"key": key, "operator": operator, "values": [value]}));
         }

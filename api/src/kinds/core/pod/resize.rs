@@ -12,7 +12,7 @@ use crate::json::{Get, items_at, keep, object_at, same, set};
 use crate::rules::json::{is_sidecar, qos_class, restarting_init_policies, spec_resources};
 use crate::rules::keys::MIRROR_POD;
 use crate::rules::resources::has_pod_level;
-use crate::strategy::disabled::rejects_value_in_use;
+use crate::strategy::disabled::allow_values_in_use;
 
 /// The subresource.
 pub(super) const RESIZE: &str = "resize";
@@ -69,7 +69,7 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
     let (spec, before) = (new.at("spec"), old.at("spec"));
     let path = Path::new("spec");
     validate_spec(spec, &path, errors);
-    errors.retain(|error| !rejects_value_in_use(error, old));
+    allow_values_in_use(errors, old);
     if let Some(why) = never_resized(old) {
         *errors = Errors::at(errors.level());
         errors.forbidden(&POD, why);

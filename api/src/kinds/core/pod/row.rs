@@ -1,5 +1,7 @@
 //! The table row of a pod. Its Status column folds phase, conditions and container states into one word.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 use jiff::Timestamp;
 
@@ -104,9 +106,12 @@ fn wide(spec: &Value, status: &Value) -> [Value; 4] {
         .first()
         .map_or(status.text("podIP"), |ip| ip.text("ip"));
     let gates = spec.list("readinessGates");
+    let conditions = status.list("conditions").iter();
+    let true_ones = conditions.filter(|c| !gates.is_empty() && c.text("status") == "True");
+    let true_ones = BTreeSet::from_iter(true_ones.map(|c| c.text("type")));
     let passed = gates
         .iter()
-        .filter(|gate| condition(status, gate.text("conditionType")))
+        .filter(|gate| true_ones.contains(gate.text("conditionType")))
         .count();
     let gates = if gates.is_empty() {
         String::new()
@@ -142,6 +147,8 @@ fn condition(status: &Value, kind: &str) -> bool {
 
 fn init_containers(spec: &Value, status: &Value) -> Init {
     let specs = spec.list("initContainers");
+    let sidecars = specs.iter().filter(|c| is_sidecar(c));
+    let sidecars = BTreeSet::from_iter(sidecars.map(|c| c.text("name")));
     let mut init = Init {
         reason: None,
         restarts: Restarts::default(),
@@ -149,9 +156,7 @@ fn init_containers(spec: &Value, status: &Value) -> Init {
         ready: 0,
     };
     for (i, container) in status.list("initContainerStatuses").iter().enumerate() {
-        let sidecar = specs
-            .iter()
-            .any(|c| c.text("name") == container.text("name") && is_sidecar(c));
+        let sidecar = sidecars.contains(container.text("name"));
         init.restarts.add(container);
         if sidecar {
             init.sidecar_restarts.add(container);

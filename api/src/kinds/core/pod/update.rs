@@ -1,6 +1,7 @@
 //! Validation of pod updates. An update may change images and the active deadline, add tolerations, remove scheduling
 //! gates, and set a negative grace period to one second. The rest of the spec is immutable.
 
+use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 
 use corten_json::{Value, json};
@@ -8,7 +9,7 @@ use corten_json::{Value, json};
 use super::annotations;
 use super::validate::{INT32_MAX, changed_spec};
 use crate::field::{Errors, Path};
-use crate::json::{Get, differences, items_at, keep, same, set};
+use crate::json::{Get, by_name, differences, items_at, keep, set};
 use crate::rules::json::may_restart_all;
 use crate::rules::keys::MIRROR_POD;
 use crate::schema::same_field;
@@ -104,18 +105,15 @@ fn active_deadline(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Error
 }
 
 fn added_tolerations(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let timeless = |toleration: &Value| {
-        let mut toleration = toleration.clone();
-        crate::json::remove(&mut toleration, "tolerationSeconds");
-        toleration
-    };
-    let kept = |before: &Value| {
-        let before = timeless(before);
-        new.list("tolerations")
-            .iter()
-            .any(|t| same(&timeless(t), &before))
-    };
-    if !old.list("tolerations").iter().all(kept) {
+    fn timeless(toleration: &Value) -> [&str; 4] {
+        ["key", "operator", "value", "effect"].map(|key| toleration.text(key))
+    }
+    let (new, old) = (new.list("tolerations"), old.list("tolerations"));
+    if new == old {
+        return;
+    }
+    let kept = BTreeSet::from_iter(new.iter().map(timeless));
+    if !old.iter().all(|before| kept.contains(&timeless(before))) {
         errors.forbidden(
             path,
             "existing toleration can not be modified except its tolerationSeconds",
@@ -124,13 +122,10 @@ fn added_tolerations(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Err
 }
 
 fn removed_gates(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let before = by_name(old.list("schedulingGates"));
     for (i, gate) in new.list("schedulingGates").iter().enumerate() {
         let name = gate.text("name");
-        if !old
-            .list("schedulingGates")
-            .iter()
-            .any(|g| g.text("name") == name)
-        {
+        if !before.contains_key(name) {
             let detail =
                 format!("only deletion is allowed, but found new scheduling gate '{name}'");
             errors.forbidden(&path.index(i).child("name"), detail);
@@ -193,7 +188,10 @@ fn narrowed_terms(new: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors
         return;
     }
     for (i, (term, before)) in terms.iter().zip(before).enumerate() {
-        let kept = |key: &&str| before.list(key).iter().all(|r| term.list(key).contains(r));
+        let kept = |key: &&str| {
+            let now: HashSet<&Value> = term.list(key).iter().collect();
+            before.list(key).iter().all(|it| now.contains(it))
+        };
         if !["matchExpressions", "matchFields"].iter().all(kept) {
             let detail = "only additions are allowed (no mutations or deletions)";
             errors.invalid(&at.index(i), term, detail);
@@ -223,34 +221,31 @@ pub(super) fn validate_status(new: &Value, old: &Value, errors: &mut Errors) {
             "field is immutable",
         );
     }
+    stay_terminated(status, old, &path, errors);
+}
+
+/// A container that has ended for good may not be reported in another state.
+fn stay_terminated(status: &Value, old: &Value, path: &Path<'_>, errors: &mut Errors) {
     let policy = old.at("spec").text("restartPolicy");
+    if !matches!(policy, "Never" | "OnFailure") || may_restart_all(old.at("spec")) {
+        return;
+    }
     for (key, specs) in [
         ("containerStatuses", "containers"),
         ("initContainerStatuses", "initContainers"),
     ] {
         let at = path.child(key);
+        let specs = by_name(old.at("spec").list(specs));
+        let before = by_name(old.at("status").list(key));
         for (i, container) in status.list(key).iter().enumerate() {
             let name = container.text("name");
-            let spec = old
-                .at("spec")
-                .list(specs)
-                .iter()
-                .find(|c| c.text("name") == name);
-            let restarts = spec.is_some_and(|c| c.has("restartPolicy"));
-            let was = before.list(key).iter().find(|c| c.text("name") == name);
+            let was = before.get(name).copied();
             let Some(ended) = was.and_then(|c| c.at("state").opt("terminated")) else {
                 continue;
             };
-            let stays = match policy {
-                "Never" => true,
-                "OnFailure" => ended.int("exitCode").unwrap_or(0) == 0,
-                _ => false,
-            };
-            if stays
-                && !restarts
-                && !container.at("state").has("terminated")
-                && !may_restart_all(old.at("spec"))
-            {
+            let stays = policy == "Never" || ended.int("exitCode").unwrap_or(0) == 0;
+            let restarts = specs.get(name).is_some_and(|c| c.has("restartPolicy"));
+            if stays && !restarts && !container.at("state").has("terminated") {
                 let at = at.index(i);
                 errors.forbidden(
                     &at.child("state"),
@@ -310,10 +305,10 @@ fn status_lists(pod: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
     super::device_status::validate(pod, path, errors);
     let at = path.child("resourceClaimStatuses");
+    let claims = by_name(pod.at("spec").list("resourceClaims"));
     for (i, claim) in status.list("resourceClaimStatuses").iter().enumerate() {
         let name = claim.text("name");
-        let mut claims = pod.at("spec").list("resourceClaims").iter();
-        if !claims.any(|claim| claim.text("name") == name) {
+        if !claims.contains_key(name) {
             let detail = "must match the name of an entry in `spec.resourceClaims`";
             errors.invalid(&at.index(i).child("name"), name, detail);
         }
@@ -333,14 +328,14 @@ pub(super) fn validate_ephemeral(new: &Value, old: &Value, errors: &mut Errors) 
     changed_spec(new.at("spec"), old.at("spec"), errors);
     annotations::validate_change(new, old, errors);
     let path = Path::new("spec.ephemeralContainers");
-    let after = new.at("spec").list("ephemeralContainers");
+    let after = by_name(new.at("spec").list("ephemeralContainers"));
     let same_container = |a: &Value, b: &Value| {
         let [a, b] = [a, b].map(|it| Value::Array(vec![it.clone()]));
         same_field(("core.v1.PodSpec", "ephemeralContainers"), &a, &b)
     };
     for container in old.at("spec").list("ephemeralContainers") {
         let name = container.text("name");
-        match after.iter().find(|c| c.text("name") == name) {
+        match after.get(name).copied() {
             None => {
                 errors.forbidden(
                     &path,

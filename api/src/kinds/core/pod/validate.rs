@@ -12,7 +12,7 @@ mod security;
 mod system;
 mod volume;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use corten_json::Value;
 
@@ -24,7 +24,7 @@ pub(crate) use scheduling::tolerations as validate_tolerations;
 pub(super) use security::devices_of_pod as validate_devices_of_pod;
 pub(super) use volume::of_pod as validate_volumes_of_pod;
 
-use crate::field::{Errors, Path};
+use crate::field::{ErrorKind, Errors, FieldError, Path};
 use crate::json::Get;
 use crate::strategy::object_meta::validate_labels;
 use crate::validation::names;
@@ -107,9 +107,10 @@ pub(super) fn changed_spec(new: &Value, old: &Value, errors: &mut Errors) {
     if found.is_empty() {
         return;
     }
-    let stored = BTreeSet::from_iter(errors_of(old).iter().map(ToString::to_string));
+    let stored: HashSet<FieldError> = errors_of(old).into_iter().collect();
     for error in found {
-        if !stored.contains(&error.to_string()) {
+        // The errors that were left out are unknown, so an equal number of them proves nothing.
+        if error.kind == ErrorKind::Internal || !stored.contains(&error) {
             errors.push(error);
         }
     }

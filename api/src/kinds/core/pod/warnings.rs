@@ -3,6 +3,8 @@
 mod containers;
 mod volumes;
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use crate::field::Path;
@@ -29,20 +31,28 @@ const ANNOTATIONS: [(&str, &str); 3] = [
     ),
 ];
 
+/// Warnings about pairs stop at this many in all, as their number is quadratic. A response has room for fewer.
+const WARNINGS_MAX: usize = 256;
+
 /// Warnings that belong to fields.
 #[derive(Default)]
 struct Warnings(Vec<String>);
 
 impl Warnings {
+    fn is_full(&self) -> bool {
+        self.0.len() >= WARNINGS_MAX
+    }
+
     fn warn(&mut self, path: &Path<'_>, what: &str) {
         self.0.push(format!("{}: {what}", path));
     }
 
     /// Warns about list items with the same value of `key`.
     fn repeated(&mut self, items: &[Value], key: &str, path: &Path<'_>) {
+        let mut seen = BTreeSet::new();
         for (i, item) in items.iter().enumerate() {
             let name = item.text(key);
-            if items[..i].iter().any(|other| other.text(key) == name) {
+            if !seen.insert(name) {
                 let what = format!("duplicate {key} {}", quote(name));
                 self.warn(&path.index(i).child(key), &what);
             }

@@ -2,6 +2,8 @@
 //!
 //! What depends on the cluster's IP families is in [`super::families`].
 
+use std::collections::BTreeSet;
+
 use corten_json::{Value, json};
 
 use crate::field::{Errors, Path};
@@ -127,12 +129,13 @@ fn validate_fields(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
     let families = spec.list("ipFamilies");
     let families_at = path.child("ipFamilies");
+    let mut seen = BTreeSet::new();
     for (i, family) in families.iter().enumerate() {
         let text = family.as_str().unwrap_or("");
         if !FAMILIES.contains(&text) {
             errors.not_supported(&families_at.index(i), text, FAMILIES);
         }
-        if families[..i].contains(family) {
+        if !seen.insert(text) {
             errors.duplicate(&families_at.index(i), text);
         }
     }

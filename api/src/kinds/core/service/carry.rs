@@ -1,9 +1,11 @@
 //! Service updates: preserves allocated values that the client omitted, and drops fields that a new type does not use.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use corten_json::{Value, json};
 
 use super::validate::{is_externally_accessible, needs_health_check};
-use super::{addresses, spec_needs_node_ports};
+use super::{addresses, drop_unallocated_node_ports, spec_needs_node_ports};
 use crate::json::{Get, items_at, keep, object_at, remove, same, set};
 
 /// Prepares an update. Clients that apply a manifest do not know the allocated values.
@@ -23,6 +25,7 @@ pub(super) fn carry_over(service: &mut Value, old: &Value) {
     }
     addresses::fill(spec, Some(old));
     drop_unneeded(spec, old);
+    drop_unallocated_node_ports(spec);
     if spec.text("type") != "LoadBalancer"
         && let Some(status) = object_at(service, "status")
     {
@@ -44,11 +47,13 @@ fn node_ports(spec: &Value) -> impl Iterator<Item = i64> + '_ {
 
 /// Restores omitted node ports by port name, unless another port now uses the number.
 fn keep_node_ports(spec: &mut Value, old: &Value) {
-    let taken: Vec<i64> = node_ports(spec).collect();
+    let taken: BTreeSet<i64> = node_ports(spec).collect();
+    let mut by_name = BTreeMap::new();
+    for port in old.list("ports") {
+        by_name.insert(port.text("name"), number(port, "nodePort"));
+    }
     for port in items_at(spec, "ports").filter(|port| number(port, "nodePort") == 0) {
-        let mut before = old.list("ports").iter().rev();
-        let before = before.find(|before| before.text("name") == port.text("name"));
-        let before = before.map_or(0, |before| number(before, "nodePort"));
+        let before = by_name.get(port.text("name")).copied().unwrap_or(0);
         if before != 0 && !taken.contains(&before) {
             set(port, "nodePort", before);
         }
@@ -72,7 +77,7 @@ fn drop_unneeded(spec: &mut Value, old: &Value) {
     let exposed = |kind: &str| matches!(kind, "NodePort" | "LoadBalancer");
     if exposed(&was)
         && !exposed(&is)
-        && node_ports(spec).all(|port| node_ports(old).any(|p| p == port))
+        && BTreeSet::from_iter(node_ports(spec)).is_subset(&node_ports(old).collect())
     {
         for port in items_at(spec, "ports") {
             remove(port, "nodePort");

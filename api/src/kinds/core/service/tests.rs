@@ -253,6 +253,17 @@ fn node_ports_are_kept_while_the_type_needs_them() {
 }
 
 #[test]
+fn an_external_name_is_stored_without_node_ports() {
+    let spec = json!({"type": "ExternalName", "externalName": "example.org", "ports": [{"port": 80, "nodePort": 30080}]});
+    let given = with(service(), "/spec", spec);
+    for operation in [Operation::Create, Operation::Update(&given)] {
+        let mut new = given.clone();
+        operation.prepare(&Service, &mut new);
+        assert_eq!(new["spec"]["ports"], json!([{"port": 80}]));
+    }
+}
+
+#[test]
 fn rows() {
     let object = with(allocated(), "/spec/ports/0/nodePort", json!(30080));
     let row = Service.row(&object, Timestamp::UNIX_EPOCH);

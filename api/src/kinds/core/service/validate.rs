@@ -1,5 +1,7 @@
 //! Validation of Services on create and update.
 
+use std::collections::BTreeSet;
+
 use corten_json::{Value, json};
 
 use super::addresses;
@@ -125,29 +127,20 @@ pub(crate) fn validate_port_reference(port: &Value, path: &Path<'_>, errors: &mu
 }
 
 fn unique_ports(ports: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let (mut names, mut numbers, mut node_ports) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for (i, port) in ports.iter().enumerate() {
-        let before = &ports[..i];
         let at = path.index(i);
-        let name = port.text("name");
-        if !name.is_empty() && before.iter().any(|p| p.text("name") == name) {
+        let (name, protocol) = (port.text("name"), port.text("protocol"));
+        if !name.is_empty() && !names.insert(name) {
             errors.duplicate(&at.child("name"), name);
         }
-        let same_protocol = |p: &&Value| p.text("protocol") == port.text("protocol");
-        if before
-            .iter()
-            .filter(same_protocol)
-            .any(|p| p.int("port") == port.int("port"))
-        {
+        if !numbers.insert((protocol, port.int("port"))) {
             let value = json!({"protocol": port.text("protocol"), "port": port.at("port")});
             errors.duplicate(&at, &value);
         }
         let node_port = port.int("nodePort").unwrap_or(0);
-        if node_port != 0
-            && before
-                .iter()
-                .filter(same_protocol)
-                .any(|p| p.int("nodePort") == Some(node_port))
-        {
+        if node_port != 0 && !node_ports.insert((protocol, node_port)) {
             errors.duplicate(&at.child("nodePort"), node_port);
         }
     }

@@ -54,3 +54,20 @@ fn added_tolerations_are_validated() {
         ]
     );
 }
+
+#[test]
+fn a_long_name_or_label_is_reported_once() {
+    let mut new = pod();
+    new["metadata"]["name"] = "a".repeat(254).into();
+    new["metadata"]["labels"] = json!({"app": "a".repeat(64)});
+    let claim =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    new["spec"]["volumes"] =
+        json!([{"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}]);
+    let term = json!({"topologyKey": "zone", "labelSelector": {}, "matchLabelKeys": ["app"]});
+    new["spec"]["affinity"] =
+        json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let errors = create(&Pod, new);
+    let paths = Vec::from_iter(errors.iter().filter_map(|it| it.split(':').next()));
+    assert_eq!(paths, ["metadata.name", "metadata.labels"], "{errors:?}");
+}

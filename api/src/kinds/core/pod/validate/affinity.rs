@@ -1,5 +1,7 @@
 //! Affinity to nodes and to other pods.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use corten_json::Value;
 
 use crate::field::{Errors, Path};
@@ -105,20 +107,26 @@ pub(super) fn label_keys(term: &Value, path: &Path<'_>, errors: &mut Errors) {
         }
     }
     let keys = term.list("matchLabelKeys");
-    let selector = term.at("labelSelector");
-    let expressions = selector.list("matchExpressions");
-    for (i, expression) in expressions.iter().enumerate() {
+    if keys.is_empty() {
+        return;
+    }
+    let mut positions = BTreeMap::new();
+    for (i, key) in keys.iter().enumerate() {
+        positions.entry(key.as_str()).or_insert(i);
+    }
+    let (selector, mut seen) = (term.at("labelSelector"), BTreeSet::new());
+    for expression in selector.list("matchExpressions") {
         let key = expression.text("key");
-        let before = selector.at("matchLabels").has(key)
-            || expressions[..i].iter().any(|e| e.text("key") == key);
-        if let Some(index) = keys.iter().position(|k| k == key).filter(|_| before) {
+        let before = !seen.insert(key) || selector.at("matchLabels").has(key);
+        if let Some(index) = positions.get(&Some(key)).copied().filter(|_| before) {
             let detail = "exists in both matchLabelKeys and labelSelector";
             errors.invalid(&path.index(index), key, detail);
         }
     }
     let at = path.child("matchLabelKeys");
+    let mismatched = BTreeSet::from_iter(term.list("mismatchLabelKeys").iter().map(Value::as_str));
     for (i, key) in keys.iter().enumerate() {
-        if term.list("mismatchLabelKeys").contains(key) {
+        if mismatched.contains(&key.as_str()) {
             let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
             errors.invalid(&at.index(i), key, detail);
         }

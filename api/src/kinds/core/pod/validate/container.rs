@@ -1,12 +1,14 @@
 //! Validation of app, init (including sidecar) and ephemeral containers.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use corten_json::Value;
 
 use super::volume::{Volumes, mounts};
 use super::{env, probe, resources, security};
 use crate::features::Feature;
 use crate::field::{Errors, Path};
-use crate::json::Get;
+use crate::json::{Get, by_name};
 use crate::rules::json::{is_sidecar, restarting_init_policies};
 use crate::rules::pod::RESTART_ALL;
 use crate::validation::names;
@@ -29,6 +31,12 @@ const NOT_EPHEMERAL: &[&str] = &[
     "restartPolicyRules",
 ];
 
+/// What the containers of a pod refer to by name.
+struct Shared<'a> {
+    volumes: &'a Volumes<'a>,
+    claims: BTreeMap<&'a str, &'a Value>,
+}
+
 /// Checks all containers of a pod, and what they share: names and host ports.
 pub(super) fn containers(
     spec: &Value,
@@ -42,10 +50,15 @@ pub(super) fn containers(
     if containers.is_empty() {
         errors.required(&at, "");
     }
+    let shared = &Shared {
+        volumes,
+        claims: by_name(spec.list("resourceClaims")),
+    };
+    let mut taken = BTreeSet::new();
     for (i, container) in containers.iter().enumerate() {
         let at = at.index(i);
-        common(container, spec, volumes, &at, errors);
-        unique_name(container, &containers[..i], &at, errors);
+        common(container, spec, shared, &at, errors);
+        unique_name(container, &mut taken, &at, errors);
         probe::lifecycle(
             container.at("lifecycle"),
             grace,
@@ -59,19 +72,25 @@ pub(super) fn containers(
     if spec.flag("hostNetwork") {
         host_network_ports(containers, &at, errors);
     }
-    init(spec, volumes, path, errors);
-    ephemeral(spec, volumes, path, errors);
+    init(spec, shared, &mut taken, path, errors);
+    ephemeral(spec, shared, &taken, path, errors);
 }
 
-fn init(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Errors) {
+/// `taken` are the names of the containers so far.
+fn init<'a>(
+    spec: &'a Value,
+    shared: &Shared<'_>,
+    taken: &mut BTreeSet<&'a str>,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     let containers = spec.list("initContainers");
     let at = path.child("initContainers");
     let grace = spec.int("terminationGracePeriodSeconds").unwrap_or(0);
     for (i, container) in containers.iter().enumerate() {
         let at = at.index(i);
-        common(container, spec, volumes, &at, errors);
-        unique_name(container, spec.list("containers"), &at, errors);
-        unique_name(container, &containers[..i], &at, errors);
+        common(container, spec, shared, &at, errors);
+        unique_name(container, taken, &at, errors);
         restart_policy(container, &at, errors);
         if is_sidecar(container) {
             probe::lifecycle(
@@ -114,27 +133,26 @@ fn init(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Error
     }
 }
 
-/// Checks the ephemeral containers of a pod.
-fn ephemeral(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Errors) {
+/// Checks the ephemeral containers of a pod. `others` are the names of its other containers.
+fn ephemeral(
+    spec: &Value,
+    shared: &Shared<'_>,
+    others: &BTreeSet<&str>,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     let containers = spec.list("ephemeralContainers");
     let at = path.child("ephemeralContainers");
+    if containers.is_empty() {
+        return;
+    }
+    let mut taken = others.clone();
     for (i, container) in containers.iter().enumerate() {
         let at = at.index(i);
-        common(container, spec, volumes, &at, errors);
-        for others in [
-            spec.list("containers"),
-            spec.list("initContainers"),
-            &containers[..i],
-        ] {
-            unique_name(container, others, &at, errors);
-        }
+        common(container, spec, shared, &at, errors);
+        unique_name(container, &mut taken, &at, errors);
         let target = container.text("targetContainerName");
-        let known = ["containers", "initContainers"];
-        if !target.is_empty()
-            && !known
-                .iter()
-                .any(|k| spec.list(k).iter().any(|c| c.text("name") == target))
-        {
+        if !target.is_empty() && !others.contains(target) {
             errors.not_found(&at.child("targetContainerName"), target);
         }
         for key in NOT_EPHEMERAL.iter().filter(|key| container.has(key)) {
@@ -167,7 +185,7 @@ fn ephemeral(spec: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut 
 fn common(
     container: &Value,
     spec: &Value,
-    volumes: &Volumes<'_>,
+    shared: &Shared<'_>,
     path: &Path<'_>,
     errors: &mut Errors,
 ) {
@@ -188,14 +206,14 @@ fn common(
     ports(container.list("ports"), &path.child("ports"), errors);
     env::env(container.list("env"), &path.child("env"), errors);
     env::env_from(container.list("envFrom"), &path.child("envFrom"), errors);
-    mounts(container, volumes, path, errors);
+    mounts(container, shared.volumes, path, errors);
     errors.one_of(
         &path.child("imagePullPolicy"),
         container.text("imagePullPolicy"),
         PULL_POLICIES,
     );
     resources::resources(container.at("resources"), &path.child("resources"), errors);
-    resources::claims(container, spec, path, errors);
+    resources::claims(container, &shared.claims, path, errors);
     resources::resize_policy(
         container.list("resizePolicy"),
         spec.text("restartPolicy"),
@@ -223,9 +241,14 @@ fn image(container: &Value, path: &Path<'_>, errors: &mut Errors) {
     }
 }
 
-fn unique_name(container: &Value, others: &[Value], path: &Path<'_>, errors: &mut Errors) {
+fn unique_name<'a>(
+    container: &'a Value,
+    taken: &mut BTreeSet<&'a str>,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     let name = container.text("name");
-    if !name.is_empty() && others.iter().any(|c| c.text("name") == name) {
+    if !name.is_empty() && !taken.insert(name) {
         errors.duplicate(&path.child("name"), name);
     }
 }
@@ -293,6 +316,7 @@ fn host_network_ports(containers: &[Value], path: &Path<'_>, errors: &mut Errors
 }
 
 fn ports(ports: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let mut seen = BTreeSet::new();
     for (i, port) in ports.iter().enumerate() {
         let at = path.index(i);
         let name = port.text("name");
@@ -300,7 +324,7 @@ fn ports(ports: &[Value], path: &Path<'_>, errors: &mut Errors) {
             let details = names::port_name(name);
             let good = details.is_empty();
             errors.invalid_each(&at.child("name"), name, details);
-            if good && ports[..i].iter().any(|p| p.text("name") == name) {
+            if good && !seen.insert(name) {
                 errors.duplicate(&at.child("name"), name);
             }
         }
@@ -323,7 +347,7 @@ fn ports(ports: &[Value], path: &Path<'_>, errors: &mut Errors) {
 }
 
 fn host_port_conflicts(containers: &[Value], path: &Path<'_>, errors: &mut Errors) {
-    let mut seen: Vec<(&str, &str, i64)> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (i, container) in containers.iter().enumerate() {
         let at = path.index(i);
         let at = at.child("ports");
@@ -333,14 +357,12 @@ fn host_port_conflicts(containers: &[Value], path: &Path<'_>, errors: &mut Error
                 continue;
             }
             let key = (port.text("protocol"), port.text("hostIP"), number);
-            if seen.contains(&key) {
+            if !seen.insert(key) {
                 let at = at.index(j);
                 errors.duplicate(
                     &at.child("hostPort"),
                     format!("{}/{}/{}", key.0, key.1, key.2),
                 );
-            } else {
-                seen.push(key);
             }
         }
     }

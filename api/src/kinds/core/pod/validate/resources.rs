@@ -1,5 +1,7 @@
 //! Requests and limits.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use corten_json::Value;
 
 use crate::field::errors::NOT_NEGATIVE;
@@ -42,9 +44,10 @@ pub(super) fn resize_policy(
     path: &Path<'_>,
     errors: &mut Errors,
 ) {
+    let mut seen = BTreeSet::new();
     for (i, policy) in policies.iter().enumerate() {
         let (name, restart) = (policy.text("resourceName"), policy.text("restartPolicy"));
-        if policies[..i].iter().any(|p| p.text("resourceName") == name) {
+        if !seen.insert(name) {
             errors.duplicate(&path.index(i), name);
         }
         errors.one_of(path, name, &["cpu", "memory"]);
@@ -137,28 +140,29 @@ pub(crate) fn quantity(name: &str, raw: &Value, path: &Path<'_>, errors: &mut Er
 }
 
 /// Checks that the claims for devices which a container uses are the pod's.
-pub(super) fn claims(container: &Value, spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+pub(super) fn claims(
+    container: &Value,
+    of_pod: &BTreeMap<&str, &Value>,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     let claims = container.at("resources").list("claims");
     let at = path.child("resources");
     let at = at.child("claims");
+    let mut requests_of: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (i, claim) in claims.iter().enumerate() {
         let (name, request) = (claim.text("name"), claim.text("request"));
-        let same = |other: &Value| {
-            let all = request.is_empty() || other.is_empty_at("request");
-            other.text("name") == name && (all || other.text("request") == request)
-        };
         if name.is_empty() {
             errors.required(&at.index(i), "");
             continue;
         }
-        if claims[..i].iter().any(same) {
+        // No request means all of them.
+        let before = requests_of.entry(name).or_default();
+        let overlaps = before.contains("") || (request.is_empty() && !before.is_empty());
+        if !before.insert(request) || overlaps {
             errors.duplicate(&at.index(i), name);
         }
-        if !spec
-            .list("resourceClaims")
-            .iter()
-            .any(|existing| existing.text("name") == name)
-        {
+        if !of_pod.contains_key(name) {
             errors.not_found(&at.index(i), name);
         }
     }
@@ -166,12 +170,13 @@ pub(super) fn claims(container: &Value, spec: &Value, path: &Path<'_>, errors: &
 
 /// Checks the claims for devices that a pod has.
 pub(super) fn pod_claims(claims: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let mut seen = BTreeSet::new();
     for (i, claim) in claims.iter().enumerate() {
         let at = path.index(i);
         let name = claim.text("name");
         if name.is_empty() {
             errors.required(&at.child("name"), "");
-        } else if claims[..i].iter().any(|before| before.text("name") == name) {
+        } else if !seen.insert(name) {
             errors.duplicate(&at.child("name"), name);
         } else {
             errors.invalid_each(&at.child("name"), name, names::label(name, false));

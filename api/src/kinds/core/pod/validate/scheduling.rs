@@ -1,5 +1,7 @@
 //! What the scheduler reads besides affinity: tolerations, spreading, gates.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use corten_json::Value;
 
 use super::affinity::label_keys;
@@ -61,6 +63,10 @@ pub(crate) fn tolerations(tolerations: &[Value], path: &Path<'_>, errors: &mut E
 
 /// Checks topology spread constraints.
 pub(super) fn spread(constraints: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let mut last = BTreeMap::new();
+    for (i, it) in constraints.iter().enumerate() {
+        last.insert((it.text("topologyKey"), it.text("whenUnsatisfiable")), i);
+    }
     for (i, constraint) in constraints.iter().enumerate() {
         let at = path.index(i);
         let skew = constraint.int("maxSkew").unwrap_or(0);
@@ -76,9 +82,7 @@ pub(super) fn spread(constraints: &[Value], path: &Path<'_>, errors: &mut Errors
         if !actions.contains(&action) {
             errors.not_supported(&at.child("whenUnsatisfiable"), action, &actions);
         }
-        let twin =
-            |c: &&Value| c.text("topologyKey") == key && c.text("whenUnsatisfiable") == action;
-        if constraints[i + 1..].iter().any(|c| twin(&c)) {
+        if last.get(&(key, action)) != Some(&i) {
             errors.duplicate(
                 &at.child("{topologyKey, whenUnsatisfiable}"),
                 format!("{{{key}, {action}}}"),
@@ -115,11 +119,12 @@ fn min_domains(constraint: &Value, action: &str, path: &Path<'_>, errors: &mut E
 
 /// Checks scheduling gates.
 pub(super) fn gates(gates: &[Value], path: &Path<'_>, errors: &mut Errors) {
+    let mut seen = BTreeSet::new();
     for (i, gate) in gates.iter().enumerate() {
         let at = path.index(i);
         let name = gate.text("name");
         errors.invalid_each(&at, name, names::qualified_name(name));
-        if gates[..i].iter().any(|g| g.text("name") == name) {
+        if !seen.insert(name) {
             errors.duplicate(&at, name);
         }
     }

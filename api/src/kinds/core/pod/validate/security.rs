@@ -1,5 +1,7 @@
 //! Security contexts of pods and containers.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use super::id;
@@ -181,6 +183,7 @@ fn app_armor(profile: &Value, path: &Path<'_>, errors: &mut Errors) {
 const IPC: &[&str] = &["kernel.shm", "kernel.msg", "fs.mqueue."];
 
 fn sysctls(sysctls: &[Value], spec: &Value, path: &Path<'_>, errors: &mut Errors) {
+    let mut seen = BTreeSet::new();
     for (i, sysctl) in sysctls.iter().enumerate() {
         let at = path.index(i);
         let at = at.child("name");
@@ -191,7 +194,7 @@ fn sysctls(sysctls: &[Value], spec: &Value, path: &Path<'_>, errors: &mut Errors
             let detail = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*\
                           [a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
             errors.invalid(&at, name, detail);
-        } else if sysctls[..i].iter().any(|s| s.text("name") == name) {
+        } else if !seen.insert(name) {
             errors.duplicate(&at, name);
         }
         let host_network = spec.flag("hostNetwork") && name.starts_with("net.");

@@ -3,27 +3,29 @@
 mod certificates;
 mod source;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use corten_json::Value;
 
 use crate::features::Feature;
 use crate::field::{Errors, Path};
-use crate::json::Get;
+use crate::json::{Get, by_name};
 use crate::kinds::core::volume_source::validate_no_backsteps;
+use crate::names::DNS_SUBDOMAIN_MAX;
 use crate::quote::quote;
 use crate::validation::names;
 
 /// The volumes that containers may name.
-pub(super) struct Volumes<'a>(Vec<&'a Value>);
+pub(super) struct Volumes<'a>(BTreeMap<&'a str, &'a Value>);
 
 impl<'a> Volumes<'a> {
     /// Wraps all volumes of a list.
     pub(super) fn of(volumes: &'a [Value]) -> Self {
-        Self(volumes.iter().collect())
+        Self(by_name(volumes))
     }
 
     fn get(&self, name: &str) -> Option<&'a Value> {
-        let mut volumes = self.0.iter().copied();
-        volumes.find(|volume| volume.text("name") == name)
+        self.0.get(name).copied()
     }
 }
 
@@ -33,7 +35,7 @@ pub(super) fn volumes<'a>(
     path: &Path<'_>,
     errors: &mut Errors,
 ) -> Volumes<'a> {
-    let mut good = Volumes(Vec::new());
+    let mut good = Volumes(BTreeMap::new());
     for (i, volume) in volumes.iter().enumerate() {
         let before = errors.len();
         let at = path.index(i);
@@ -49,7 +51,7 @@ pub(super) fn volumes<'a>(
             errors.duplicate(&at, name);
         }
         if errors.len() == before {
-            good.0.push(volume);
+            good.0.insert(name, volume);
         }
         // The volume stays mountable, because an update of a template may keep this error.
         if volume
@@ -72,6 +74,7 @@ pub(super) fn mounts(
 ) {
     let mounts = container.list("volumeMounts");
     let list = path.child("volumeMounts");
+    let (mut seen, of_devices) = (BTreeSet::new(), Places::of(container, DEVICES));
     for (i, mount) in mounts.iter().enumerate() {
         let at = list.index(i);
         known_volume(mount, volumes, &at, errors);
@@ -79,10 +82,10 @@ pub(super) fn mounts(
         if place.is_empty() {
             errors.required(&at.child("mountPath"), "");
         }
-        if mounts[..i].iter().any(|m| m.text("mountPath") == place) {
+        if !seen.insert(place) {
             errors.invalid(&at.child("mountPath"), place, "must be unique");
         }
-        not_among(mount, "mountPath", container, DEVICES, &at, errors);
+        of_devices.exclude(mount, "mountPath", &at, errors);
         // Upstream's paths for these errors have no index.
         sub_paths(mount, &list, &at, errors);
         propagation(mount, container, &list, errors);
@@ -95,28 +98,34 @@ pub(super) fn mounts(
 const MOUNTS: (&str, &str) = ("volumeMounts", "mountPath");
 const DEVICES: (&str, &str) = ("volumeDevices", "devicePath");
 
-/// A volume or path cannot be used as both a mount and a device.
-fn not_among(
-    place: &Value,
-    field: &str,
-    container: &Value,
-    (others, other_field): (&str, &str),
-    path: &Path<'_>,
-    errors: &mut Errors,
-) {
-    let others_list = container.list(others);
-    let name = place.text("name");
-    if others_list.iter().any(|other| other.text("name") == name) {
-        let detail = format!("must not already exist in {others}");
-        errors.invalid(&path.child("name"), name, detail);
+/// The volumes and paths of a container's mounts, or of its devices.
+struct Places<'a> {
+    list: &'static str,
+    names: BTreeSet<&'a str>,
+    paths: BTreeSet<&'a str>,
+}
+
+impl<'a> Places<'a> {
+    fn of(container: &'a Value, (list, field): (&'static str, &str)) -> Self {
+        let places = container.list(list);
+        Self {
+            list,
+            names: places.iter().map(|place| place.text("name")).collect(),
+            paths: places.iter().map(|place| place.text(field)).collect(),
+        }
     }
-    let at = place.text(field);
-    if others_list
-        .iter()
-        .any(|other| other.text(other_field) == at)
-    {
-        let detail = format!("must not already exist as a path in {others}");
-        errors.invalid(&path.child(field), at, detail);
+
+    /// A volume or path cannot be used as both a mount and a device.
+    fn exclude(&self, place: &Value, field: &str, path: &Path<'_>, errors: &mut Errors) {
+        let (name, at) = (place.text("name"), place.text(field));
+        if self.names.contains(name) {
+            let detail = format!("must not already exist in {}", self.list);
+            errors.invalid(&path.child("name"), name, detail);
+        }
+        if self.paths.contains(at) {
+            let detail = format!("must not already exist as a path in {}", self.list);
+            errors.invalid(&path.child(field), at, detail);
+        }
     }
 }
 
@@ -182,11 +191,16 @@ fn recursive_read_only(mount: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 fn devices(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &mut Errors) {
     let devices = container.list(DEVICES.0);
+    if devices.is_empty() {
+        return;
+    }
+    let of_mounts = Places::of(container, MOUNTS);
+    let (mut seen_names, mut seen_paths) = (BTreeSet::new(), BTreeSet::new());
     for (i, device) in devices.iter().enumerate() {
         let at = path.index(i);
         known_volume(device, volumes, &at, errors);
         let name = device.text("name");
-        if !name.is_empty() && devices[..i].iter().any(|d| d.text("name") == name) {
+        if !name.is_empty() && !seen_names.insert(name) {
             errors.invalid(&at.child("name"), name, "must be unique");
         }
         let is_claim =
@@ -199,14 +213,14 @@ fn devices(container: &Value, volumes: &Volumes<'_>, path: &Path<'_>, errors: &m
         if place.is_empty() {
             errors.required(&at.child("devicePath"), "");
         }
-        if devices[..i].iter().any(|d| d.text("devicePath") == place) {
+        if !seen_paths.insert(place) {
             errors.invalid(&at.child("devicePath"), place, "must be unique");
         }
         if place.split('/').any(|part| part == "..") {
             let detail = "can not contain backsteps ('..')";
             errors.invalid(&at.child("devicePath"), place, detail);
         }
-        not_among(device, "devicePath", container, MOUNTS, &at, errors);
+        of_mounts.exclude(device, "devicePath", &at, errors);
     }
 }
 
@@ -244,6 +258,8 @@ pub(crate) fn of_pod(pod: &Value, errors: &mut Errors) {
     let (name, spec) = (pod.at("metadata").text("name"), pod.at("spec"));
     let path = Path::new("spec");
     let list = path.child("volumes");
+    // A longer name has an error of its own, and would be copied for each volume.
+    let has_name = (1..=DNS_SUBDOMAIN_MAX).contains(&name.len());
     for (i, volume) in spec.list("volumes").iter().enumerate() {
         let at = list.index(i);
         if volume
@@ -254,7 +270,7 @@ pub(crate) fn of_pod(pod: &Value, errors: &mut Errors) {
             errors.required(&at.child("image").child("reference"), "");
         }
         let volume_name = volume.text("name");
-        if volume.has("ephemeral") && !name.is_empty() && !volume_name.is_empty() {
+        if volume.has("ephemeral") && has_name && !volume_name.is_empty() {
             let claim = format!("{name}-{volume_name}");
             for error in names::subdomain(&claim, false) {
                 let detail = format!("PVC name {}: {error}", quote(&claim));

@@ -1,5 +1,7 @@
 //! Container warnings: duplicate variables and ports, fractional bytes, and annotations replaced by fields.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use corten_json::Value;
 
 use super::Warnings;
@@ -69,15 +71,17 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
             }
         }
     }
-    for (i, port) in ports.iter().enumerate() {
-        beside_others(port, &ports[..i], found);
+    let mut by_number: BTreeMap<_, Vec<&Port<'_>>> = BTreeMap::new();
+    for port in &ports {
+        let before = by_number.entry(port.number()).or_default();
+        beside_others(port, before, found);
+        before.push(port);
     }
-    for (i, port) in ports.iter().enumerate() {
+    let mut first_of = BTreeMap::new();
+    for port in &ports {
         let name = port.port.text("name");
-        let first = ports[..i]
-            .iter()
-            .find(|other| other.port.text("name") == name);
-        if let Some(Port { at: first, .. }) = first.filter(|_| !name.is_empty()) {
+        let first = *first_of.entry(name).or_insert(port.at.as_str());
+        if !name.is_empty() && first != port.at {
             found.0.push(format!(
                 "{}: duplicate port name {} with {first}, services and probes that select ports by name will use {first}",
                 port.at,
@@ -90,17 +94,17 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
 /// A variable may be defined twice if the second definition refers to the first.
 fn variables(container: &Value, path: &Path<'_>, found: &mut Warnings) {
     let (variables, at) = (container.list("env"), path.child("env"));
+    let mut seen = BTreeSet::new();
     for (i, variable) in variables.iter().enumerate() {
         let (name, value) = (variable.text("name"), variable.text("value"));
+        if seen.insert(name) {
+            continue;
+        }
         let reference = format!("$({name})");
         let hides = !variable.at("valueFrom").is_null()
             || value == reference
             || !value.contains(&reference);
-        if hides
-            && variables[..i]
-                .iter()
-                .any(|other| other.text("name") == name)
-        {
+        if hides {
             let what = format!(
                 "hides previous definition of {}, which may be dropped when using apply",
                 quote(name)
@@ -110,17 +114,18 @@ fn variables(container: &Value, path: &Path<'_>, found: &mut Warnings) {
     }
 }
 
-fn beside_others(port: &Port<'_>, before: &[Port<'_>], found: &mut Warnings) {
+/// `before` are the earlier ports with the same number and protocol.
+fn beside_others(port: &Port<'_>, before: &[&Port<'_>], found: &mut Warnings) {
     let (address, number) = port.host();
     if !address.is_empty() && number == 0 {
         found
             .0
             .push(format!("{}: hostIP set without hostPort", port.at));
     }
-    for other in before
-        .iter()
-        .filter(|other| other.number() == port.number())
-    {
+    for other in before {
+        if found.is_full() {
+            return;
+        }
         let (their_address, their_number) = other.host();
         let how = if port.host() == other.host() {
             "duplicate"

@@ -52,3 +52,16 @@ fn questionable_values_produce_warnings() {
         messages[0]
     );
 }
+
+#[test]
+fn warnings_about_pairs_are_bounded() {
+    let ports = vec![json!({"containerPort": 80}); 30];
+    let files = vec![json!({"path": "a"}); 30];
+    for spec in [
+        json!({"containers": [{"name": "c", "ports": ports}]}),
+        json!({"volumes": [{"name": "v", "secret": {"secretName": "s", "items": files}}]}),
+    ] {
+        let found = warnings(&json!({"spec": spec}), &Path::new("template"));
+        assert_eq!(found.len(), WARNINGS_MAX);
+    }
+}

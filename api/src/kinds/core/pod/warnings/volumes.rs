@@ -76,8 +76,11 @@ impl File {
 
     /// Whether the paths are equal or one is a parent directory of the other.
     fn is_over(&self, other: &Self) -> bool {
-        let (a, b) = (format!("{}/", self.path), format!("{}/", other.path));
-        !self.path.is_empty() && !other.path.is_empty() && (a.starts_with(&b) || b.starts_with(&a))
+        let is_within = |inner: &str, outer: &str| {
+            let rest = inner.strip_prefix(outer).filter(|_| !outer.is_empty());
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        is_within(&self.path, &other.path) || is_within(&other.path, &self.path)
     }
 }
 
@@ -114,6 +117,9 @@ fn overlaps(volume: &Value, found: &mut Warnings) {
     for (kind, files) in groups {
         for (i, file) in files.iter().enumerate() {
             for other in files[..i].iter().filter(|other| file.is_over(other)) {
+                if found.is_full() {
+                    return;
+                }
                 let (one, other) = (file.shown(), other.shown());
                 let what = format!("overlapping paths: {one} with {other}");
                 found.0.push(format!("volume {name} ({kind}): {what}"));

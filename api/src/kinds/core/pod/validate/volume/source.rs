@@ -1,6 +1,8 @@
 //! Validation of pod volume sources. Sources that the node agent does not support get only basic checks, such as
 //! required fields.
 
+use std::collections::BTreeSet;
+
 use corten_json::Value;
 
 use super::{certificates, file_path};
@@ -274,7 +276,7 @@ fn token(value: &Value, path: &Path<'_>, errors: &mut Errors) {
 
 /// Two sources may not write the same file.
 fn unique_files(value: &Value, path: &Path<'_>, errors: &mut Errors) {
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = BTreeSet::new();
     for source in value.list("sources") {
         let listed = ["secret", "configMap", "downwardAPI"]
             .into_iter()
@@ -284,10 +286,8 @@ fn unique_files(value: &Value, path: &Path<'_>, errors: &mut Errors) {
             .map(|item| item.text("path"))
             .chain(certificates::FILES.map(|key| source.at("podCertificate").text(key)));
         for file in files.filter(|file| !file.is_empty()) {
-            if seen.contains(&file) {
+            if !seen.insert(file) {
                 errors.invalid(path, file, "conflicting duplicate paths");
-            } else {
-                seen.push(file);
             }
         }
     }

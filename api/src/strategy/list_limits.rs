@@ -1,0 +1,164 @@
+//! Limits the objects in the lists of a built-in kind, which upstream limits only by the size of a request.
+//!
+//! Components read objects into structs, in which an item of three bytes can take a kilobyte, and nodes do work for each
+//! volume and container. Invariant: a write that does not raise a count passes, so that an object that is stored over a
+//! limit can still be updated and finalized.
+
+use corten_json::Value;
+
+use crate::field::{Errors, Path};
+use crate::json::Get;
+
+/// A count and its maximum.
+struct Limit {
+    what: &'static str,
+    max: usize,
+    count: fn(&Value) -> usize,
+}
+
+/// For each top-level field, so that a spec at its limit leaves room for the status. The largest items that validation
+/// accepts empty, which are statuses of containers and metrics, then take 35 MB as structs.
+const FIELD: Limit = Limit {
+    what: "objects in all its lists together",
+    max: 50_000,
+    count: |field| added(field, &Value::Null),
+};
+
+/// For the spec of a pod or of a pod template.
+const POD_SPEC: [Limit; 3] = [
+    Limit {
+        what: "volumes",
+        max: 1_000,
+        count: |spec| spec.list("volumes").len(),
+    },
+    Limit {
+        what: "containers, including init and ephemeral containers",
+        max: 1_000,
+        count: |spec| {
+            let lists = ["containers", "initContainers", "ephemeralContainers"];
+            lists.iter().map(|key| spec.list(key).len()).sum()
+        },
+    },
+    Limit {
+        max: 10_000,
+        ..FIELD
+    },
+];
+
+/// Checks a prepared object. `old` is null for a create.
+pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
+    let pod_spec = match new.text("kind") {
+        "Pod" => "spec",
+        "PodTemplate" => "template.spec",
+        "CronJob" => "spec.jobTemplate.spec.template.spec",
+        // Only workloads have this field.
+        _ => "spec.template.spec",
+    };
+    for (name, field) in new.as_object().into_iter().flatten() {
+        if added(field, old.at(name)) == 0 {
+            continue;
+        }
+        if pod_spec.starts_with(name.as_str()) {
+            for limit in &POD_SPEC {
+                limit.check(pod_spec, new, old, errors);
+            }
+        }
+        if errors.is_empty() {
+            FIELD.check(name, new, old, errors);
+        }
+    }
+}
+
+impl Limit {
+    fn check(&self, path: &str, new: &Value, old: &Value, errors: &mut Errors) {
+        let count_in =
+            |object: &Value| (self.count)(path.split('.').fold(object, |it, step| it.at(step)));
+        let count = count_in(new);
+        if count > self.max && count > count_in(old) {
+            let detail = format!("may have at most {} {}, not {count}", self.max, self.what);
+            errors.forbidden(&Path::new(path), detail);
+        }
+    }
+}
+
+/// The number of objects in lists, at any depth, where `old` has none. What both share is not parsed.
+fn added(new: &Value, old: &Value) -> usize {
+    match (new, old) {
+        (Value::Object(fields), Value::Object(before)) if fields.ptr_eq(before) => 0,
+        (Value::Object(fields), _) => fields.iter().map(|(key, it)| added(it, old.at(key))).sum(),
+        (Value::Array(items), _) => {
+            let of_item = |(at, item): (usize, &Value)| {
+                usize::from(item.is_object() && !old[at].is_object()) + added(item, &old[at])
+            };
+            items.iter().enumerate().map(of_item).sum()
+        }
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+
+    fn list(count: usize) -> Value {
+        Value::Array(vec![json!({}); count])
+    }
+
+    fn check(new: &Value, old: &Value) -> Vec<String> {
+        let mut errors = Errors::new();
+        validate(new, old, &mut errors);
+        errors.finish().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_pod_spec_has_the_same_limits_in_every_kind() {
+        for (kind, path) in [
+            ("Pod", "spec"),
+            ("PodTemplate", "template.spec"),
+            ("Deployment", "spec.template.spec"),
+            ("CronJob", "spec.jobTemplate.spec.template.spec"),
+        ] {
+            for over in [0, 1] {
+                let sources = json!({"projected": {"sources": list(9_999 + over)}});
+                for spec in [
+                    json!({"volumes": list(1_000 + over)}),
+                    json!({"containers": list(998), "initContainers": list(1), "ephemeralContainers": list(1 + over)}),
+                    json!({"volumes": [sources], "dnsConfig": {"searches": ["a", "b"]}}),
+                ] {
+                    let mut object = json!({"kind": kind});
+                    *path.split('.').fold(&mut object, |it, step| &mut it[step]) = spec;
+                    let errors = check(&object, &Value::Null);
+                    let start = format!("{path}: Forbidden: may have at most");
+                    assert_eq!(errors.len(), over, "{kind}: {errors:?}");
+                    assert!(errors.iter().all(|it| it.starts_with(&start)), "{errors:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn each_top_level_field_has_a_limit() {
+        let account = |count: usize| json!({"kind": "ServiceAccount", "secrets": list(count)});
+        assert!(check(&account(50_000), &Value::Null).is_empty());
+        assert_eq!(
+            check(&account(50_001), &account(1)),
+            [
+                "secrets: Forbidden: may have at most 50000 objects in all its lists together, not 50001"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_stored_object_over_a_limit_may_change_but_not_grow() {
+        let old = json!({"kind": "Pod", "spec": {"volumes": list(1_002)}});
+        let mut new = old.clone();
+        new["status"] = json!({"conditions": list(3)});
+        new["spec"]["tolerations"] = list(1);
+        for (volumes, errors) in [(1_001, 0), (1_002, 0), (1_003, 1)] {
+            new["spec"]["volumes"] = list(volumes);
+            assert_eq!(check(&new, &old).len(), errors, "{volumes}");
+        }
+    }
+}
