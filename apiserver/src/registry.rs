@@ -44,7 +44,6 @@ use corten_json::Value;
 use parking_lot::RwLock;
 
 pub use bootstrap::create_system_objects;
-pub(crate) use context::MANAGER_MAX;
 pub use context::{Context, FieldValidation};
 pub use custom::{CustomTarget, definitions_not_loaded, maintain_definitions};
 pub use delete::DeleteOptions;

@@ -24,13 +24,16 @@ use corten_proto::etcd::{etcdserverpb as pb, mvccpb};
 
 pub use compact::compact_regularly;
 pub use endpoints::{ConnectError, Endpoints};
-pub use txn::{Committed, Guard, Op, Txn};
+pub use txn::{Committed, Guard, Op, Txn, batches};
 pub use watch::{Batch, Change, ProgressRequests, Watcher};
 
 use crate::storage::crypt::{Crypt, CryptError};
 
 /// Upstream's root of all API objects; the watch and every object key live below it.
 pub const ROOT: &str = "/registry/";
+
+/// Keys per page; keeps a response below the message limit even with the largest objects.
+const PAGE: i64 = 500;
 
 /// Converts etcd's signed revision, which is never negative.
 fn revision_of(number: i64) -> Revision {
@@ -138,7 +141,7 @@ pub struct RangeQuery {
     pub end: String,
     /// None: linearizable, current.
     pub revision: Option<Revision>,
-    /// 0: no limit.
+    /// 0: no limit. Otherwise a response may have fewer keys although more follow.
     pub limit: i64,
     /// Whether the values are left out.
     pub keys_only: bool,
@@ -152,6 +155,26 @@ impl RangeQuery {
             end: prefix_end(prefix),
             ..Self::default()
         }
+    }
+
+    /// The first page below a prefix.
+    pub fn paged(prefix: &str) -> Self {
+        Self {
+            limit: PAGE,
+            ..Self::prefix(prefix)
+        }
+    }
+
+    /// Moves to the page after `page`, and returns whether there is one. After a short page the limit grows gradually.
+    pub fn advance(&mut self, page: &Range) -> bool {
+        let Some(last) = page.last_key.as_ref().filter(|_| page.more) else {
+            return false;
+        };
+        let keys = page.items.len() + page.unreadable.len();
+        self.start = format!("{last}\0");
+        self.revision = Some(page.revision);
+        self.limit = i64::try_from(2 * keys).unwrap_or(PAGE).clamp(1, PAGE);
+        true
     }
 }
 
@@ -218,14 +241,16 @@ impl Store {
             key: query.start.clone().into(),
             range_end: query.end.clone().into(),
             revision: number_of(revision),
-            limit: query.limit,
             keys_only: query.keys_only,
             ..Default::default()
         };
         self.inner
             .endpoints
-            .retrying(|endpoint| {
-                let request = request.clone();
+            .paging(query.limit, |endpoint, limit| {
+                let request = pb::RangeRequest {
+                    limit,
+                    ..request.clone()
+                };
                 async move { Ok(endpoint.kv().range(request).await?.into_inner()) }
             })
             .await
@@ -255,20 +280,12 @@ impl Store {
 
     /// Everything below a prefix, read in pages at one revision.
     pub async fn range_all(&self, prefix: &str) -> Result<Range, Error> {
-        /// Keys per page; keeps a response below the message limit even with the largest objects.
-        const PAGE: i64 = 500;
-        let mut query = RangeQuery::prefix(prefix);
-        query.limit = PAGE;
+        let mut query = RangeQuery::paged(prefix);
         let mut whole = self.range(&query).await?;
-        query.revision = Some(whole.revision);
+        whole.more = query.advance(&whole);
         while whole.more {
-            let last = whole
-                .last_key
-                .take()
-                .ok_or(Error::Malformed { what: "keys" })?;
-            query.start = format!("{last}\0");
             let page = self.range(&query).await?;
-            whole.more = page.more;
+            whole.more = query.advance(&page);
             whole.last_key = page.last_key;
             whole.items.extend(page.items);
             whole.unreadable.extend(page.unreadable);
@@ -337,9 +354,12 @@ impl Store {
             .map_err(|status| Error::from_status(status, revision))
     }
 
-    /// A lease that lives at least `ttl`; calls within a minute share one.
-    pub async fn lease(&self, ttl: Duration) -> Result<i64, Error> {
-        self.inner.leases.get(&self.inner.endpoints, ttl).await
+    /// A lease that lives at least `ttl`, for a value of `bytes`. Values share leases.
+    async fn lease(&self, ttl: Duration, bytes: usize) -> Result<i64, Error> {
+        self.inner
+            .leases
+            .get(&self.inner.endpoints, ttl, bytes)
+            .await
     }
 
     /// Must precede [`Store::open`].

@@ -27,6 +27,7 @@ use crate::access::user::Caller;
 use crate::fairness::seats::{RequestPermit, WorkEstimate};
 use crate::handlers::rest::body::{self, MediaType};
 use crate::http::request::{RequestInfo, pinned_name};
+use crate::http::respond::limit_warnings;
 use crate::registry::{
     Content, Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, Registry, Reply,
     RevisionMatch, Target,
@@ -35,6 +36,8 @@ use errors::to_grpc;
 
 /// Maximum response size, large enough for lists.
 const REPLY_BYTES_MAX: usize = 1 << 30;
+/// Where a page ends, however few objects it has. Clients accept 256 MiB, which leaves room for objects that grow by conversion.
+const PAGE_BYTES: usize = 32 << 20;
 /// Maximum request size: the REST body limit plus the message's other fields.
 pub(crate) const REQUEST_BYTES_MAX: usize = (3 << 20) + (64 << 10);
 
@@ -138,6 +141,7 @@ impl Resources {
             label_selector: message.label_selector.clone(),
             field_selector: message.field_selector.clone(),
             limit: message.limit,
+            page_bytes: Some(PAGE_BYTES),
             continue_token: message.continue_token.clone(),
             resource_version: Some(message.resource_version.clone()),
             resource_version_match: match message.resource_version_match.as_str() {
@@ -293,7 +297,7 @@ impl Resources {
         audit::response_object(|| serde_json::from_slice(&object).unwrap_or_default());
         pb::ObjectReply {
             object,
-            warnings: reply.warnings,
+            warnings: limit_warnings(reply.warnings),
         }
     }
 
@@ -329,7 +333,7 @@ fn page(message: &pb::ListRequest) -> WorkEstimate {
 
 impl Call {
     fn write(&mut self, field_manager: &str, dry_run: bool) {
-        field_manager[..field_manager.floor_char_boundary(crate::registry::MANAGER_MAX)]
+        field_manager[..field_manager.floor_char_boundary(corten_api::managed::MANAGER_MAX)]
             .clone_into(&mut self.context.field_manager);
         self.context.dry_run = dry_run;
     }

@@ -100,9 +100,7 @@ pub async fn serve(
             (_, "get") => items,
             _ => format!(r#"{{"kind":"{kind}List","apiVersion":"{GROUP}/{VERSION}","metadata":{metadata},"items":[{items}]}}"#),
         }.into());
-        warning
-            .iter()
-            .for_each(|it| respond::add_warning(&mut response, it));
+        respond::add_warnings(&mut response, Vec::from_iter(warning));
         Ok(response)
     };
     answer

@@ -116,15 +116,10 @@ async fn respond_to(
         audit::response_object(|| status.to_json());
         respond::status(&status)
     });
-    call.warnings
-        .lock()
-        .extend(call.context.admission.take_warnings());
-    for word in call.warnings.lock().iter() {
-        respond::add_warning(&mut response, word);
-    }
-    if let Some(word) = call.target.descriptor.deprecation() {
-        respond::add_warning(&mut response, &word);
-    }
+    let mut warnings = std::mem::take(&mut *call.warnings.lock());
+    warnings.extend(call.context.admission.take_warnings());
+    warnings.extend(call.target.descriptor.deprecation());
+    respond::add_warnings(&mut response, warnings);
     Ok(response)
 }
 

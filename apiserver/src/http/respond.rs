@@ -3,9 +3,11 @@
 //! Objects and lists are encoded by `rest`. Invariant: whatever goes wrong, a REST client reads a Status in JSON and a
 //! gRPC client a gRPC status, never an empty connection.
 
+use std::collections::BTreeSet;
+
 use base64::Engine;
 use bytes::Bytes;
-use corten_api::status::Status;
+use corten_api::status::{Reason, Status};
 use corten_json::Value;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
@@ -19,6 +21,8 @@ pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// The ASCII characters that are percent-encoded in `grpc-message`.
 const GRPC_MESSAGE_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+/// The most that a Status takes in headers. Clients close a connection whose headers exceed 16 KiB, which fails all its calls.
+const GRPC_STATUS_BYTES_MAX: usize = 8_000;
 
 /// A Status as a REST response.
 pub fn status(status: &Status) -> Response<Body> {
@@ -74,16 +78,55 @@ pub fn grpc_status(status: &Status) -> Response<Body> {
         HeaderName::from_static("grpc-status"),
         HeaderValue::from(grpc_code(status.code())),
     );
-    let message = utf8_percent_encode(&status.message, GRPC_MESSAGE_ESCAPED).to_string();
+    let (message, json) = grpc_message_and_json(status.clone());
+    let message = utf8_percent_encode(&message, GRPC_MESSAGE_ESCAPED).to_string();
     if let Ok(message) = HeaderValue::from_str(&message) {
         headers.insert(HeaderName::from_static("grpc-message"), message);
     }
-    let encoded =
-        base64::engine::general_purpose::STANDARD_NO_PAD.encode(status.to_json().to_string());
+    let encoded = base64::engine::general_purpose::STANDARD_NO_PAD.encode(json);
     if let Ok(value) = HeaderValue::from_str(&encoded) {
         headers.insert(HeaderName::from_static("corten-status-bin"), value);
     }
     response
+}
+
+/// The message and the JSON of a Status, shortened until both fit into headers. Its code and any standard reason stay.
+pub(crate) fn grpc_message_and_json(mut status: Status) -> (String, String) {
+    let mut json = String::new();
+    // With the last length any Status fits, even if each of its bytes needs an escape.
+    for text_bytes in [2048, 1024, 512, 256, 128, 64] {
+        shorten(&mut status, text_bytes);
+        json = status.to_json().to_string();
+        // Percent-encoding takes up to three bytes for one, and Base64 four for three.
+        if status.message.len() * 3 + json.len() * 4 / 3 <= GRPC_STATUS_BYTES_MAX {
+            break;
+        }
+    }
+    (status.message, json)
+}
+
+/// Cuts each text after `text_bytes`, and keeps a proportional number of causes.
+fn shorten(status: &mut Status, text_bytes: usize) {
+    let mut texts = vec![&mut status.message];
+    if let Some(Reason::Other(reason)) = &mut status.reason {
+        texts.push(reason);
+    }
+    if let Some(it) = status.details.as_deref_mut() {
+        it.causes.truncate(text_bytes / 64);
+        texts.extend([&mut it.name, &mut it.group, &mut it.kind, &mut it.uid]);
+        for cause in &mut it.causes {
+            texts.extend([&mut cause.kind, &mut cause.message, &mut cause.field]);
+        }
+    }
+    for text in texts.into_iter().filter(|text| text.len() > text_bytes) {
+        let end = text.floor_char_boundary(text_bytes);
+        text.replace_range(end.., "...");
+    }
+    // A part of a token is of no use.
+    status.continue_token = status
+        .continue_token
+        .take()
+        .filter(|it| it.len() <= text_bytes);
 }
 
 /// The nearest gRPC code.
@@ -138,8 +181,34 @@ pub(crate) fn not_modified(etag: &HeaderValue) -> Response<Body> {
     response
 }
 
+/// Drops repeated warnings. As upstream, if the others are too long together, each is cut and the last ones are dropped.
+pub(crate) fn limit_warnings(mut warnings: Vec<String>) -> Vec<String> {
+    const TOTAL_CHARS_MAX: usize = 4 << 10;
+    const CUT_CHARS_MAX: usize = 256;
+    let mut seen = BTreeSet::new();
+    warnings.retain(|text| !text.is_empty() && seen.insert(text.clone()));
+    let total: usize = warnings.iter().map(|text| text.chars().count()).sum();
+    if total > TOTAL_CHARS_MAX {
+        let mut written = 0;
+        warnings.retain_mut(|text| {
+            let has_room = written < TOTAL_CHARS_MAX;
+            *text = text.chars().take(CUT_CHARS_MAX).collect();
+            written += text.chars().count();
+            has_room
+        });
+    }
+    warnings
+}
+
+/// Adds all warnings of a response, within the limits of [`limit_warnings`].
+pub(crate) fn add_warnings(response: &mut Response<Body>, warnings: Vec<String>) {
+    for text in limit_warnings(warnings) {
+        add_warning(response, &text);
+    }
+}
+
 /// RFC 7234 with code 299: kubectl prints the text to the user.
-pub(crate) fn add_warning(response: &mut Response<Body>, text: &str) {
+fn add_warning(response: &mut Response<Body>, text: &str) {
     let mut quoted = String::with_capacity(text.len() + 2);
     for character in text.chars().filter(|character| !character.is_control()) {
         if matches!(character, '"' | '\\') {
@@ -151,5 +220,46 @@ pub(crate) fn add_warning(response: &mut Response<Body>, text: &str) {
         response
             .headers_mut()
             .append(HeaderName::from_static("warning"), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_api::status::Details;
+
+    use super::*;
+
+    #[test]
+    fn a_status_of_any_size_fits_into_grpc_headers() {
+        let small = Status::bad_request("no").cause("Kind", "field", "why");
+        assert_eq!(
+            grpc_message_and_json(small.clone()).1,
+            small.to_json().to_string()
+        );
+        for unit in ["a", "\u{1}", "\u{20ac}"] {
+            let long = unit.repeat(20_000);
+            let mut status = Status::failure(Reason::NotFound, long.clone()).details(Details {
+                name: long.clone(),
+                ..Details::default()
+            });
+            for _ in 0..40 {
+                status = status.cause("Kind", &long, long.clone());
+            }
+            let response = grpc_status(&status);
+            let bytes: usize = response.headers().values().map(HeaderValue::len).sum();
+            assert!(bytes <= 8 << 10, "{bytes}");
+            let json = Value::parse(grpc_message_and_json(status).1.as_bytes()).unwrap();
+            let read = Status::from_json(&json).unwrap();
+            assert!(read.is(&Reason::NotFound) && read.code() == 404);
+            assert_eq!(read.details.unwrap().causes[0].kind, "Kind");
+        }
+    }
+
+    #[test]
+    fn warnings_are_cut_only_if_they_are_too_long_together() {
+        let texts = |count: usize| Vec::from_iter((0..count).map(|i| format!("{i:<1000}")));
+        assert_eq!(limit_warnings([texts(4), texts(4)].concat()), texts(4));
+        let cut = limit_warnings(texts(100));
+        assert_eq!(Vec::from_iter(cut.iter().map(String::len)), [256; 16]);
     }
 }

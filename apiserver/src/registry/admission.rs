@@ -35,6 +35,7 @@ pub use progress::Progress;
 
 use crate::access::authz::{escalation, restriction};
 use crate::access::user::GROUP_MASTERS;
+use crate::http::compute::isolate_for_object;
 use crate::registry::{Context, Registry, Target};
 
 /// The type of write.
@@ -120,7 +121,7 @@ impl Admission {
         if review.operation == Operation::Create && review.is("", "pods") {
             service_account::admit(registry, review, object).await?;
             priority::admit_pod(registry, review, object)?;
-            limits::admit(registry, review, object);
+            limits::admit(registry, review, object).await;
             runtime_class::admit(registry, review, object).await?;
             if let Some(node) = object["spec"]["nodeName"].as_str().map(str::to_owned) {
                 pods::add_topology(registry, &node, object);
@@ -134,7 +135,7 @@ impl Admission {
             priority::carry_over(object, old);
         }
         if review.is_resize() && !limits::is_exempt(old) {
-            limits::admit(registry, review, object);
+            limits::admit(registry, review, object).await;
         }
         // On updates too, so that a client that replaces the tolerations need not repeat the defaults.
         if review.operation != Operation::Delete && review.is("", "pods") {
@@ -147,6 +148,10 @@ impl Admission {
             ingress::choose_class(registry, review, object);
             storage::protect(review, object);
             storage::choose_class(registry, review, object);
+        }
+        // Only these writes get parts of other objects. Measuring the others would parse what they leave unchanged.
+        if review.operation == Operation::Create || review.is_resize() {
+            isolate_for_object(object).await;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ mod addresses;
 mod pick;
 mod repair;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use bytes::Bytes;
@@ -30,10 +30,12 @@ pub use repair::repair;
 
 use self::addresses::{IP_PREFIX, ip_address};
 use crate::storage::cache::Snapshot;
-use crate::storage::{Guard, Op, Txn};
+use crate::storage::{Error, Guard, Op, RangeQuery, Revision, Store, Txn};
 
 /// Key prefix of allocated node ports.
 pub(crate) const PORT_PREFIX: &str = "/registry/corten/nodeports/";
+/// Allocations with a guard each. A transaction has room for 64 guards, with those of the Service and its namespace.
+const GUARDS_MAX: usize = 62;
 
 /// The ranges to allocate from.
 #[derive(Debug, Clone)]
@@ -51,6 +53,34 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The transaction, with no more guards than the store takes.
+    ///
+    /// Many node ports are read instead, and guarded together: any other allocation of one meanwhile is a conflict.
+    pub async fn fitted(&self, store: &Store) -> Result<Txn, Error> {
+        if self.txn.guards.len() <= GUARDS_MAX {
+            return Ok(self.txn.clone());
+        }
+        let read = Box::pin(store.range(&RangeQuery::prefix(PORT_PREFIX))).await?;
+        let mut present = BTreeSet::from_iter(read.items.iter().map(|it| it.key.as_str()));
+        present.extend(read.unreadable.iter().map(|it| it.key.as_str()));
+        let mut txn = self.txn.clone();
+        let taken = txn.guards.iter().filter(|it| present.contains(it.key()));
+        let taken = taken
+            .max_by_key(|it| self.demanded.contains_key(it.key()))
+            .cloned();
+        // If some are taken, the guard on all holds only when no port is allocated, and the refusal names one of them.
+        let since = if taken.is_some() {
+            Revision::ZERO
+        } else {
+            read.revision
+        };
+        txn.guards.retain(|it| !it.key().starts_with(PORT_PREFIX));
+        txn.guards.extend(taken);
+        txn.guards
+            .push(Guard::NoneNewer(PORT_PREFIX.to_owned(), since));
+        Ok(txn)
+    }
+
     /// The error about the first of the taken keys that the client itself asked for.
     pub fn demanded<'a>(&self, taken: impl Iterator<Item = &'a str>) -> Option<FieldError> {
         taken
@@ -78,6 +108,10 @@ impl Allocators {
                 // Record the client's values first; those filled in below can be picked again on a conflict.
                 plan.demanded = errors_if_taken(new);
                 self.check_ranges(pool, &held, new)?;
+                // A stored Service that has such a number must still be able to lose its finalizers.
+                if old.is_none_or(|old| old["spec"] != new["spec"]) {
+                    self.check_port_numbers(new)?;
+                }
                 self.fill(services, pool, new)?;
                 keys_of(new)
             }
@@ -119,14 +153,29 @@ impl Allocators {
         for (path, port) in ports_of(service) {
             let kept = held.contains(&format!("{PORT_PREFIX}{port}"));
             if !kept && !self.node_ports.contains(port) {
-                let why = format!(
-                    "provided port is not in the valid range. The range of valid ports is {}",
-                    self.node_ports
-                );
-                return Err(FieldError::invalid(&Path::new(&path), port, why));
+                return Err(self.out_of_range(&path, port.into()));
             }
         }
         Ok(())
+    }
+
+    /// Refuses node ports that are no port numbers, which [`ports_of`] leaves out.
+    fn check_port_numbers(&self, service: &Value) -> Result<(), FieldError> {
+        for (index, port) in exposed_ports(service).iter().enumerate() {
+            let number = port.int("nodePort").unwrap_or(0);
+            if u16::try_from(number).is_err() {
+                return Err(self.out_of_range(&port_path(index), number));
+            }
+        }
+        Ok(())
+    }
+
+    fn out_of_range(&self, path: &str, port: i64) -> FieldError {
+        let why = format!(
+            "provided port is not in the valid range. The range of valid ports is {}",
+            self.node_ports
+        );
+        FieldError::invalid(&Path::new(path), port, why)
     }
 
     fn fill(
@@ -278,11 +327,20 @@ const IP_PATH: Path<'_> = Path::new("spec.clusterIPs");
 
 /// All node ports of a Service, with their field paths.
 fn ports_of(service: &Value) -> impl Iterator<Item = (String, u16)> + '_ {
-    let ports = service.at("spec").list("ports").iter();
+    let ports = exposed_ports(service).iter();
     let ports = ports
         .enumerate()
         .filter_map(|(index, port)| Some((port_path(index), node_port_of(port)?)));
     ports.chain(health_port(service).map(|port| (HEALTH_PATH.text(), port)))
+}
+
+/// `spec.ports`, if the type has node ports. An older ExternalName Service may name some, but holds none.
+fn exposed_ports(service: &Value) -> &[Value] {
+    let spec = service.at("spec");
+    match spec.text("type") {
+        "NodePort" | "LoadBalancer" => spec.list("ports"),
+        _ => &[],
+    }
 }
 
 fn health_port(service: &Value) -> Option<u16> {

@@ -17,10 +17,7 @@ use super::update::ATTEMPTS_MAX;
 use super::write::encode;
 use super::{Registry, Target};
 use crate::storage::cache::Item;
-use crate::storage::{Committed, Txn};
-
-/// Objects per transaction, below the store's limit of 128 operations.
-const TXN_OBJECTS_MAX: usize = 64;
+use crate::storage::{Committed, Txn, batches};
 
 /// Changes some of a namespace's objects, and returns whether it did. If it fails, it must have changed none.
 pub(super) type Change = dyn Fn(&mut [Value]) -> Result<bool, Status> + Send + Sync;
@@ -121,7 +118,7 @@ impl Registry {
                     changed.push((collection.named(&item.name), encode(&after), item.revision));
                 }
             }
-            for part in changed.chunks(TXN_OBJECTS_MAX) {
+            for part in batches(&changed, |(_, value, _)| value.len()) {
                 let txn = part
                     .iter()
                     .fold(Txn::default(), |txn, (target, value, revision)| {

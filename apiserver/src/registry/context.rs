@@ -11,9 +11,6 @@ use jiff::Timestamp;
 use super::admission::Progress;
 use crate::access::user::{GROUP_MASTERS, USER_APISERVER, User};
 
-/// Maximum length of a field manager's name, in bytes.
-pub(crate) const MANAGER_MAX: usize = 128;
-
 /// The user, write options and time of one request.
 #[derive(Debug, Clone)]
 pub struct Context {

@@ -19,6 +19,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::write::{encode, time_to_live};
 use super::{Context, List, ListOptions, Registry, Reply, Target};
+use crate::http::compute::isolate_for_bytes;
 use crate::registry::admission::dynamic::Attributes;
 use crate::registry::admission::{Operation, Review, protection};
 use crate::storage::cache::Item;
@@ -149,6 +150,7 @@ impl Registry {
         target.require_verb("delete")?;
         let (mut current, mut fresh) = self.current(context, target, Operation::Delete).await?;
         for _ in 0..ATTEMPTS_MAX {
+            isolate_for_bytes(current.json_length()).await;
             let old = current.value();
             let checked = self.check_delete(context, target, options, &old, &current);
             if let Err(status) = checked.await {

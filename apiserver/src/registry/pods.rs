@@ -19,6 +19,7 @@ use corten_json::{Map, Value, json};
 
 use super::write::Part;
 use super::{Context, DeleteOptions, Registry, Reply, Target};
+use crate::http::compute::isolate_for_bytes;
 use crate::registry::admission::dynamic::Attributes;
 use crate::registry::admission::{Operation, Review};
 use crate::storage::cache::Item;
@@ -109,6 +110,7 @@ impl Registry {
         let mut options = DeleteOptions::from_json(&eviction["deleteOptions"])?;
         let pod = Target::of("", "pods", &target.namespace, &target.name)?;
         let item = self.item(&pod, None).await?;
+        isolate_for_bytes(item.json_length()).await;
         let object = item.value();
         let review = Review {
             context,

@@ -14,7 +14,7 @@ use super::continue_token::Token;
 use super::{Registry, Reply, Target};
 use crate::fairness::throttle::Throttle;
 use crate::storage::cache::{Item, ResourceCache, Selection, Snapshot, Watch, WatchStart};
-use crate::storage::{self, RangeQuery, Revision, prefix_end};
+use crate::storage::{self, RangeQuery, Revision};
 
 /// The `resourceVersionMatch` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub struct ListOptions {
     pub field_selector: String,
     /// 0: everything.
     pub limit: i64,
+    /// A page with a `limit` also ends once its objects have this much JSON.
+    pub page_bytes: Option<usize>,
     pub continue_token: String,
     /// None and empty mean the same: the most recent.
     pub resource_version: Option<String>,
@@ -163,6 +165,7 @@ impl Registry {
             start: token.as_ref().map(|token| token.start.as_str()),
             left: token.as_ref().and_then(|token| token.left),
             limit: usize::try_from(options.limit).unwrap_or(0),
+            bytes_max: options.page_bytes.unwrap_or(usize::MAX),
             revision,
         };
         match source {
@@ -263,13 +266,19 @@ struct Page<'a> {
     left: Option<usize>,
     /// 0: no limit.
     limit: usize,
+    /// The last object may exceed it, so that no page is empty.
+    bytes_max: usize,
     revision: Revision,
 }
 
 impl Page<'_> {
+    fn is_full(&self, objects: usize, bytes: usize) -> bool {
+        self.limit > 0 && (objects >= self.limit || bytes > self.bytes_max)
+    }
+
     async fn of_snapshot(&self, snapshot: &Arc<Snapshot>, throttle: &Arc<Throttle>) -> List {
         let participant = throttle.participant();
-        let (mut items, mut following) = (Vec::new(), 0);
+        let (mut items, mut bytes, mut following) = (Vec::new(), 0, 0);
         for (seen, item) in (1_usize..).zip(snapshot.candidates(self.selection, self.start)) {
             if seen.is_multiple_of(OBJECTS_PER_STEP) {
                 participant.acquire().await;
@@ -277,7 +286,8 @@ impl Page<'_> {
             if !self.selection.matches(item) {
                 continue;
             }
-            if self.limit == 0 || items.len() < self.limit {
+            if !self.is_full(items.len(), bytes) {
+                bytes += item.json_length();
                 items.push(Arc::clone(item));
                 continue;
             }
@@ -304,8 +314,6 @@ impl Page<'_> {
     }
 
     async fn of_store(&self, store: &storage::Store) -> Result<List, Status> {
-        /// Keys per range request; selectors may drop most of them.
-        const READ: i64 = 500;
         let prefix = self.cache.prefix();
         let low = self
             .selection
@@ -317,14 +325,10 @@ impl Page<'_> {
             .start
             .map(|start| format!("{prefix}{start}"))
             .unwrap_or_default();
-        let mut query = RangeQuery {
-            keys_only: false,
-            end: prefix_end(&low),
-            start: start.max(low),
-            revision: Some(self.revision),
-            limit: READ,
-        };
-        let mut items = Vec::new();
+        let mut query = RangeQuery::paged(&low);
+        query.start = start.max(low);
+        query.revision = Some(self.revision);
+        let (mut items, mut bytes) = (Vec::new(), 0);
         loop {
             let range = match store.range(&query).await {
                 Err(storage::Error::Compacted { .. }) => return Err(self.expired()),
@@ -343,15 +347,15 @@ impl Page<'_> {
                 if !self.selection.matches(&item) {
                     continue;
                 }
+                bytes += item.json_length();
                 items.push(Arc::new(item));
-                if self.limit > 0 && items.len() == self.limit {
+                if self.is_full(items.len(), bytes) {
                     let following = usize::try_from(count - seen).unwrap_or(0);
                     return Ok(self.list(items, following));
                 }
             }
-            match &range.last_key {
-                Some(last) if range.more => query.start = format!("{last}\0"),
-                _ => return Ok(self.list(items, 0)),
+            if !query.advance(&range) {
+                return Ok(self.list(items, 0));
             }
         }
     }

@@ -3,6 +3,7 @@
 mod apply;
 mod faults;
 mod jobs;
+mod large;
 mod pods;
 mod services;
 mod stored;

@@ -16,7 +16,7 @@ use super::identity::{check_names, check_uid};
 use super::write::{Outcome, Ownership, Part, Write, part_of};
 use super::{Context, Registry, Reply, Target};
 use crate::access::authz::Attributes;
-use crate::http::compute::{SMALL_BYTES, isolated};
+use crate::http::compute::isolate_for_bytes;
 use crate::storage::cache::Item;
 use crate::storage::{Committed, Stored, Txn};
 
@@ -129,12 +129,11 @@ impl Registry {
             if attempts == ATTEMPTS_UNQUEUED {
                 _turn = Some(self.batches.turn(target.store_key()).await);
             }
-            let attempt = {
-                // However small the change is, it is validated with the whole object.
-                let is_costly = current.json_length() > SMALL_BYTES;
-                let attempt = self.attempt(context, target, (part, ownership), &current, compute);
-                isolated(is_costly, std::pin::pin!(attempt)).await
-            };
+            // However small the change is, it is validated with the whole object.
+            isolate_for_bytes(current.json_length()).await;
+            let attempt = self
+                .attempt(context, target, (part, ownership), &current, compute)
+                .await;
             let result = match attempt {
                 Ok(Attempt::Done(reply)) => return self.presented(target, reply).await,
                 Ok(Attempt::Conflict(stored)) => {
@@ -272,6 +271,8 @@ impl Registry {
     }
 
     /// Removes a terminating object whose last finalizer this update has cleared.
+    ///
+    /// `last` is only the response. It is never stored, so it holds no allocations, whatever it names.
     async fn remove_released(
         &self,
         context: &Context,
@@ -280,12 +281,10 @@ impl Registry {
         last: Value,
     ) -> Result<Attempt, Status> {
         if !context.dry_run {
-            let plan = self.plan_allocations(target, Some(&last), None)?;
+            let stored = current.value();
+            let plan = self.plan_allocations(target, Some(&stored), None)?;
             let txn = Txn::delete(&target.store_key(), current.revision).and(plan.txn);
-            let txn = txn.recording(
-                self.recorder(context, target)
-                    .delete(&current.value(), None),
-            );
+            let txn = txn.recording(self.recorder(context, target).delete(&stored, None));
             if let Committed::Refused(mut states) = self.store.commit(&txn).await? {
                 return Ok(Attempt::Conflict(states.swap_remove(0)));
             }

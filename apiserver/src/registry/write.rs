@@ -12,6 +12,7 @@ use corten_api::custom::same_content;
 use corten_api::field::{FieldError, Path};
 use corten_api::kinds::core::service;
 use corten_api::level::ApiLevel;
+use corten_api::managed::validate_given;
 use corten_api::meta;
 use corten_api::status::Status;
 use corten_api::strategy;
@@ -26,6 +27,11 @@ use super::{Context, Registry, Reply, Target, identity, managed_fields, names};
 use crate::storage::cache::{Item, read_built_in};
 use crate::storage::history::Record;
 use crate::storage::{Committed, Revision, Stored, Txn};
+
+/// The store's default limit for a request. The store enforces it, and may be configured with another.
+const STORE_BYTES_MAX: usize = 1536 << 10;
+/// Room below that limit for a deletion mark, and for the longer header of another encryption key.
+const RESERVED_BYTES: usize = 4 << 10;
 
 /// One attempt to write an object.
 pub(super) struct Write<'a> {
@@ -98,6 +104,7 @@ impl Write<'_> {
             return self.finish(object, Vec::new());
         }
 
+        self.check_managed_fields(given.as_ref())?;
         let mut is_unlabelled = old.is_none() && meta::labels(&object).is_none_or(Map::is_empty);
 
         // Defaulting, so that all later steps see a complete object.
@@ -184,12 +191,19 @@ impl Write<'_> {
         let (registry, target, old) = (self.registry, &*self.target, self.old_revision());
         let (cache, mut own) = (registry.cache(target)?, None);
         let value = Document::of(&object);
-        let record = self.record(stored, &object, value.as_ref().len());
+        let length = value.as_ref().len();
+        if (STORE_BYTES_MAX - RESERVED_BYTES..=STORE_BYTES_MAX).contains(&length)
+            && stored.is_none_or(|stored| encode(stored).len() < length)
+        {
+            return Err(crate::storage::Error::TooLarge.into());
+        }
+        let record = self.record(stored, &object, length);
         let committed = if is_definition(&target.descriptor) {
             Box::pin(registry.commit_definition(target, &mut object, old, self.context.now, record))
                 .await?
         } else {
             drop(object.take());
+            let allocating = allocations.fitted(&registry.store).await?;
             own = Some(cache.begin_write(target.key(), value.clone()));
             let txn = Txn::put(
                 &target.store_key(),
@@ -197,7 +211,7 @@ impl Write<'_> {
                 old,
                 time_to_live(target),
             );
-            let txn = txn.and(allocations.txn.clone()).recording(record);
+            let txn = txn.and(allocating).recording(record);
             match old {
                 Some(_) => registry.store.commit(&txn).await?,
                 None => commit_while_active(registry, target, txn).await?,
@@ -273,6 +287,19 @@ impl Write<'_> {
             && self
                 .old
                 .is_some_and(|(old, _)| same_content(object, old) && same_metadata(old))
+    }
+
+    /// Validates a client's `managedFields`, which only an update of the main resource takes.
+    fn check_managed_fields(&self, given: Option<&Value>) -> Result<(), Status> {
+        let errors = match (self.part, self.ownership, given.zip(self.old)) {
+            (Part::Main, Ownership::Compute, Some((given, (old, _)))) => validate_given(given, old),
+            _ => Vec::new(),
+        };
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(self.invalid(&errors))
+        }
     }
 
     /// The new `managedFields`. `given` is the value that the object arrived with.

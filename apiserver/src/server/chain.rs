@@ -355,16 +355,13 @@ impl FilterChain {
             request.extensions_mut().insert(Arc::clone(&self.metrics));
         }
         let is_costly = may_compute_long(&caller.user, request.body(), &message);
+        compute::isolate_if(is_costly && !record.is_long_running()).await;
         let result = self.dispatch(caller, request, record.grpc);
         if record.is_long_running() {
             return result.await;
         }
         // gRPC deadlines are optional, so this timeout keeps a hung call from holding its seats.
-        within(
-            deadline,
-            compute::isolated(is_costly, std::pin::pin!(result)),
-        )
-        .await
+        within(deadline, std::pin::pin!(result)).await
     }
 
     /// Replaces the body of a gRPC call by its whole message.
@@ -463,6 +460,7 @@ impl FilterChain {
 
 /// Even a small body can be costly, so each counts as such. The exception is what components send all the time: a small gRPC
 /// `message` that cannot expand, as YAML's aliases and a JSON patch's `copy` do, and that has no device selectors to compile.
+/// The registry isolates the others once they meet a large object.
 fn may_compute_long(user: &User, body: &Body, message: &[u8]) -> bool {
     if body.is_end_stream() || user.in_group(GROUP_MASTERS) {
         return false;

@@ -35,7 +35,7 @@ use super::drain::Drain;
 use crate::access::authn::Peer;
 use crate::fairness::yielding::YieldingStream;
 use crate::http::request::Body;
-use crate::http::respond;
+use crate::http::{compute, respond};
 
 /// Streams of one HTTP/2 connection: as upstream, so that clients open a second one at the same point.
 const STREAMS_MAX: u32 = 250;
@@ -57,7 +57,7 @@ struct Shared {
     drain: Drain,
     goaway: Shutdown,
     is_used: AtomicBool,
-    /// Held by the request that runs in the connection's own task.
+    /// Held by the request that runs in the connection's own task. A costly one moves out of it: see [`compute`].
     inline: Semaphore,
 }
 
@@ -155,7 +155,7 @@ impl Connection {
     }
 
     fn respond(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(async move {
+        let responding: BoxFuture<'static, Response<Body>> = Box::pin(async move {
             let (
                 Shared {
                     chain,
@@ -169,7 +169,10 @@ impl Connection {
             ) = (&*self.0, request.version());
             is_used.store(true, Ordering::Relaxed);
             drain.prepare(chain.handle(peer, request).await, version, goaway)
-        })
+        });
+        compute::run(responding)
+            .map(|ended| ended.unwrap_or_else(|error| respond::status(&Status::internal(error))))
+            .boxed()
     }
 }
 

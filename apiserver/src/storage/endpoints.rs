@@ -10,7 +10,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -213,6 +213,25 @@ impl Endpoints {
     {
         // Boxed, because tonic's large futures would become part of each request's, though few read the store.
         Box::pin(self.writing(request, is_transient)).await
+    }
+
+    /// Like [`Self::retrying`], for a read of up to `limit` keys; 0 means all. Their values may be too large for one attempt,
+    /// so the limit shrinks after a timeout: to an eighth, because there is time for only three such attempts.
+    pub(super) async fn paging<T, F, Fut>(&self, limit: i64, mut request: F) -> Result<T, Status>
+    where
+        F: FnMut(Member, i64) -> Fut,
+        Fut: Future<Output = Result<T, Status>>,
+    {
+        let limit = AtomicI64::new(limit);
+        let read = |member: Member| request(member, limit.load(Ordering::Relaxed));
+        let may_repeat = |status: &Status| {
+            let keys = limit.load(Ordering::Relaxed);
+            if status.code() == Code::DeadlineExceeded && keys > 0 {
+                limit.store((keys / 8).max(1), Ordering::Relaxed);
+            }
+            is_transient(status)
+        };
+        Box::pin(self.writing(read, may_repeat)).await
     }
 
     /// Runs a write, and repeats it on one member after another while `may_repeat` agrees; that sees every failure.
@@ -433,6 +452,18 @@ mod tests {
             tokio::time::sleep(RETRY_TIMEOUT).await;
         }
         assert_eq!(hung.into_inner(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_page_shrinks_until_it_arrives_in_time() {
+        let endpoints = Endpoints::of(vec![member("http://127.0.0.1:1", None).unwrap()]);
+        let request = |_: Member, limit: i64| async move {
+            if limit > 10 {
+                std::future::pending::<()>().await;
+            }
+            Ok::<_, Status>(limit)
+        };
+        assert_eq!(endpoints.paging(500, request).await.unwrap(), 7);
     }
 
     #[tokio::test]

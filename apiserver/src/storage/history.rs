@@ -25,7 +25,7 @@ use super::{Error, RangeQuery, Revision, Store, revision_of};
 
 /// Stands for the namespace of a cluster-scoped object. No namespace has this name.
 const NO_NAMESPACE: &str = "_";
-/// What a record counts beside its content: key, user, and the store's indexes. It also bounds the number of keys.
+/// What a record counts beside its content and key: the user, and the store's indexes. It also bounds the number of keys.
 const OVERHEAD_BYTES: u64 = 1024;
 /// The store's default limit for a request, less room for keys and guards.
 const TXN_BYTES_MAX: usize = (3 << 19) - (16 << 10);
@@ -127,7 +127,6 @@ impl History {
             head.extend_from_slice(stored);
             bytes += content.len() as u64;
         }
-        self.count(bytes);
         let root = if object.resource == Some(SECRETS) {
             OLD_SECRETS
         } else {
@@ -136,6 +135,7 @@ impl History {
         let (seconds, letter) = (time.as_second(), &operation.as_str()[..1]);
         let mut key = object.prefix(root);
         write!(key, "{seconds}.{letter}.{bytes}.{unique}").expect("a string takes all");
+        self.count(bytes + key.len() as u64);
         Record {
             key,
             value: head.into(),
@@ -239,7 +239,7 @@ impl Entry {
             "D" => Operation::Delete,
             _ => return None,
         };
-        let bytes = parts.next()?.parse().ok()?;
+        let bytes = parts.next()?.parse::<u64>().ok()? + key.len() as u64;
         Some(Self {
             key,
             revision,

@@ -11,6 +11,10 @@ use parking_lot::Mutex;
 
 use super::{Endpoints, Error, Revision};
 
+/// The store loads all values of a lease to revoke it, so their number and size are limited. The number is upstream's.
+const OBJECTS_MAX: usize = 1000;
+const BYTES_MAX: usize = 16 << 20;
+
 /// Objects created within this time share a lease.
 fn shared_for(ttl: Duration) -> Duration {
     (ttl / 60).clamp(Duration::from_secs(1), Duration::from_secs(60))
@@ -19,17 +23,27 @@ fn shared_for(ttl: Duration) -> Duration {
 /// The current lease per time to live.
 #[derive(Default)]
 pub(super) struct Buckets {
-    current: Mutex<HashMap<Duration, (Instant, i64)>>,
+    current: Mutex<HashMap<Duration, Bucket>>,
+}
+
+/// A lease, and what has been written with it.
+struct Bucket {
+    id: i64,
+    granted: Instant,
+    objects: usize,
+    bytes: usize,
 }
 
 impl Buckets {
-    /// A lease that lives at least `ttl` from now.
-    pub(super) async fn get(&self, endpoints: &Endpoints, ttl: Duration) -> Result<i64, Error> {
+    /// A lease that lives at least `ttl` from now, for a value of `bytes`.
+    pub(super) async fn get(
+        &self,
+        endpoints: &Endpoints,
+        ttl: Duration,
+        bytes: usize,
+    ) -> Result<i64, Error> {
         let now = Instant::now();
-        let shared = self.current.lock().get(&ttl).copied();
-        if let Some((granted, id)) = shared
-            && now.duration_since(granted) < shared_for(ttl)
-        {
+        if let Some(id) = self.share(ttl, bytes, now) {
             return Ok(id);
         }
         let seconds = (ttl + shared_for(ttl)).as_secs();
@@ -43,12 +57,47 @@ impl Buckets {
             })
             .await
             .map_err(|status| Error::from_status(status, Revision::default()))?;
-        self.current.lock().insert(ttl, (now, response.id));
+        let bucket = Bucket {
+            id: response.id,
+            granted: now,
+            objects: 1,
+            bytes,
+        };
+        self.current.lock().insert(ttl, bucket);
         Ok(response.id)
+    }
+
+    /// Counts a value toward the current lease, if that is recent and has room.
+    fn share(&self, ttl: Duration, bytes: usize, now: Instant) -> Option<i64> {
+        let mut current = self.current.lock();
+        let bucket = current.get_mut(&ttl)?;
+        bucket.objects += 1;
+        bucket.bytes += bytes;
+        let has_room = bucket.objects <= OBJECTS_MAX && bucket.bytes <= BYTES_MAX;
+        (has_room && now.duration_since(bucket.granted) < shared_for(ttl)).then_some(bucket.id)
     }
 
     /// Forgets leases that the store no longer knows.
     pub(super) fn forget(&self, id: i64) {
-        self.current.lock().retain(|_, (_, known)| *known != id);
+        self.current.lock().retain(|_, bucket| bucket.id != id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lease_is_shared_by_a_limited_number_and_size_of_values() {
+        let endpoints = Endpoints::in_process(corten_store::memory::channel());
+        let ttl = Duration::from_secs(3600);
+        for (bytes, fitting) in [(1, OBJECTS_MAX), (BYTES_MAX / 4, 4)] {
+            let buckets = Buckets::default();
+            let first = buckets.get(&endpoints, ttl, bytes).await.unwrap();
+            for _ in 1..fitting {
+                assert_eq!(buckets.get(&endpoints, ttl, bytes).await.unwrap(), first);
+            }
+            assert_ne!(buckets.get(&endpoints, ttl, bytes).await.unwrap(), first);
+        }
     }
 }

@@ -14,10 +14,18 @@ use corten_proto::etcd::etcdserverpb::{self as pb, compare, request_op, response
 
 use super::endpoints::{is_not_proposed, is_transient};
 use super::history::Record;
-use super::{Error, Revision, Store, Stored, number_of, revision_of};
+use super::{Error, Revision, Store, Stored, number_of, prefix_end, revision_of};
 
 /// For reading a create that is in doubt: long enough to get past one member that hangs.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The store takes 128 operations, counted as the longest list of a transaction plus that of each level nested in it.
+/// Half of that is for the outer lists. More operations are nested; more guards cannot be.
+const LIST_MAX: usize = 64;
+/// With two nested levels, a transaction has room for 65,536 operations.
+const NESTED_LIST_MAX: usize = 32;
+/// Well below the store's limit of 1.5 MiB for a request.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A precondition of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,12 +34,15 @@ pub enum Guard {
     Absent(String),
     /// The key was last changed by this revision.
     Unchanged(String, Revision),
+    /// No key with this prefix is newer than this revision.
+    NoneNewer(String, Revision),
 }
 
 impl Guard {
-    fn key(&self) -> &str {
+    /// The key or prefix.
+    pub fn key(&self) -> &str {
         match self {
-            Self::Absent(key) | Self::Unchanged(key, _) => key,
+            Self::Absent(key) | Self::Unchanged(key, _) | Self::NoneNewer(key, _) => key,
         }
     }
 }
@@ -132,6 +143,22 @@ pub enum Committed {
     Applied(Revision),
     /// A guard failed. Has the current value of each guarded key, in guard order.
     Refused(Vec<Option<Stored>>),
+}
+
+/// Splits items of one operation each into runs that fit a transaction, by number and by size.
+pub fn batches<T>(mut items: &[T], bytes_of: impl Fn(&T) -> usize) -> Vec<&[T]> {
+    let mut all = Vec::new();
+    while !items.is_empty() {
+        let mut bytes = 0;
+        let fitting = items.iter().take(LIST_MAX).take_while(|&item| {
+            bytes += bytes_of(item);
+            bytes <= BATCH_BYTES_MAX
+        });
+        let (batch, rest) = items.split_at(fitting.count().max(1));
+        all.push(batch);
+        items = rest;
+    }
+    all
 }
 
 pub(super) async fn commit(
@@ -235,7 +262,7 @@ async fn encode(
                 key,
                 value,
                 ttl: Some(ttl),
-            } => put(key, value, Some(store.lease(*ttl).await?))?,
+            } => put(key, value, Some(store.lease(*ttl, value.len()).await?))?,
             Op::Rewrite { key, value } => put(key, value, None)?,
             Op::Delete { key } => request_op::Request::RequestDeleteRange(pb::DeleteRangeRequest {
                 key: key.clone().into(),
@@ -251,6 +278,9 @@ async fn encode(
             request: Some(put(key, value, Some(0))?),
         });
     }
+    while success.len() > LIST_MAX {
+        success = success.chunks(NESTED_LIST_MAX).map(nested).collect();
+    }
     Ok(pb::TxnRequest {
         compare: txn.guards.iter().map(compare_of).collect(),
         success,
@@ -262,17 +292,28 @@ async fn encode(
     })
 }
 
+fn nested(ops: &[pb::RequestOp]) -> pb::RequestOp {
+    pb::RequestOp {
+        request: Some(request_op::Request::RequestTxn(pb::TxnRequest {
+            success: ops.to_vec(),
+            ..Default::default()
+        })),
+    }
+}
+
 fn compare_of(guard: &Guard) -> pb::Compare {
-    let revision = match guard {
-        Guard::Absent(_) => 0,
-        Guard::Unchanged(_, revision) => number_of(*revision),
+    use compare::CompareResult::{Equal, Less};
+    let (result, revision, end) = match guard {
+        Guard::Absent(_) => (Equal, 0, String::new()),
+        Guard::Unchanged(_, revision) => (Equal, number_of(*revision), String::new()),
+        Guard::NoneNewer(prefix, revision) => (Less, number_of(*revision) + 1, prefix_end(prefix)),
     };
     pb::Compare {
-        result: compare::CompareResult::Equal.into(),
+        result: result.into(),
         target: compare::CompareTarget::Mod.into(),
         key: guard.key().to_owned().into(),
         target_union: Some(compare::TargetUnion::ModRevision(revision)),
-        ..Default::default()
+        range_end: end.into(),
     }
 }
 

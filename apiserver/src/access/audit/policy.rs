@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::user::User;
+use crate::access::user::{USER_ANONYMOUS, User};
 use crate::http::request::RequestInfo;
 
 /// How much of a request is logged.
@@ -190,7 +190,9 @@ pub(super) fn is_routine(user: Option<&User>, info: &RequestInfo, code: u16) -> 
     }
     let component = user.is_some_and(|user| {
         user.name.starts_with("corten:")
-            || user.name.starts_with("system:") && !user.name.starts_with("system:serviceaccount:")
+            || user.name.starts_with("system:")
+                && !user.name.starts_with("system:serviceaccount:")
+                && user.name != USER_ANONYMOUS
     });
     let heartbeat = matches!(info.resource.as_str(), "leases" | "events") || info.is_read_only();
     let sensitive = info.resource == "secrets" || info.is_long_running() && info.verb != "watch";

@@ -98,6 +98,7 @@ fn without_a_policy_routine_requests_are_not_logged() {
         ("jane", "GET /livez", 200, 0),
         ("jane", "GET /api/v1/pods", 200, 1),
         ("jane", lease, 200, 1),
+        ("system:anonymous", "GET /api/v1/pods", 200, 1),
         (scheduler, lease, 200, 0),
         (scheduler, "GET /api/v1/secrets", 200, 1),
         (scheduler, "GET /api/v1/namespaces/a/pods/p/exec", 101, 1),

@@ -6,6 +6,7 @@ mod constrained;
 
 use std::collections::BTreeMap;
 
+use corten_api::names::{dns1123_label, dns1123_subdomain};
 use corten_api::status::Status;
 use http::HeaderMap;
 
@@ -77,7 +78,9 @@ fn identity_checks<'a>(
 
 /// Namespace and name, if the user is a service account.
 fn account(user: &str) -> Option<(&str, &str)> {
-    user.strip_prefix(tokens::USER_PREFIX)?.split_once(':')
+    let (namespace, name) = user.strip_prefix(tokens::USER_PREFIX)?.split_once(':')?;
+    let is_valid = dns1123_label(namespace).is_empty() && dns1123_subdomain(name).is_empty();
+    is_valid.then_some((namespace, name))
 }
 
 fn with_usual_groups(mut user: User) -> User {
@@ -152,5 +155,18 @@ pub fn strip(headers: &mut HeaderMap) {
         .collect();
     for name in found {
         headers.remove(name);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_valid_name_is_that_of_a_service_account() {
+        assert_eq!(account("system:serviceaccount:a:b.c"), Some(("a", "b.c")));
+        for rest in ["a:", ":b", "a:b:c", "a.b:c"] {
+            assert_eq!(account(&format!("system:serviceaccount:{rest}")), None);
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use corten_api::json::Get;
 use corten_json::Value;
-use imbl::{HashMap, HashSet};
+use imbl::HashMap;
 use k8s_openapi::api::rbac::v1::{self as rbac, PolicyRule, RoleRef};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -54,13 +54,16 @@ pub struct Binding {
 /// Namespace (empty for cluster-wide) and name.
 type Key = (String, String);
 
+/// Bindings by [`address`]. A name can be long, and would be copied and hashed for each subject.
+type Bindings = HashMap<usize, Arc<Binding>>;
+
 /// A snapshot of all roles and bindings.
 #[derive(Debug, Clone, Default)]
 pub struct Policy {
     roles: HashMap<Key, Arc<[Rule]>>,
     bindings: HashMap<Key, Arc<Binding>>,
     /// With the namespace, so that the bindings of one cost the requests of others nothing.
-    by_subject: HashMap<(String, Subject), HashSet<Key>>,
+    by_subject: HashMap<(String, Subject), Bindings>,
 }
 
 impl Policy {
@@ -78,7 +81,7 @@ impl Policy {
                     self.by_subject
                         .entry((key.0.clone(), subject.clone()))
                         .or_default()
-                        .insert(key.clone());
+                        .insert(address(&binding), Arc::clone(&binding));
                 }
                 self.bindings.insert(key, binding);
             }
@@ -109,12 +112,10 @@ impl Policy {
         namespace: &str,
         subject: &Subject,
     ) -> impl Iterator<Item = &Arc<Binding>> + use<'_> {
-        let keys = self
+        let bindings = self
             .by_subject
             .get(&(namespace.to_owned(), subject.clone()));
-        keys.into_iter()
-            .flatten()
-            .filter_map(|key| self.bindings.get(key))
+        bindings.into_iter().flat_map(|it| it.values())
     }
 
     fn unbind(&mut self, key: &Key) {
@@ -123,9 +124,9 @@ impl Policy {
         };
         for (subject, _) in &old.subjects {
             let subject = &(key.0.clone(), subject.clone());
-            let emptied = self.by_subject.get_mut(subject).is_some_and(|keys| {
-                keys.remove(key);
-                keys.is_empty()
+            let emptied = self.by_subject.get_mut(subject).is_some_and(|bindings| {
+                bindings.remove(&address(&old));
+                bindings.is_empty()
             });
             if emptied {
                 self.by_subject.remove(subject);
@@ -163,6 +164,11 @@ impl Binding {
             &self.role,
         )
     }
+}
+
+/// Identifies a binding for as long as it is in a map, which keeps it allocated.
+fn address(binding: &Arc<Binding>) -> usize {
+    Arc::as_ptr(binding).addr()
 }
 
 fn subject_of(subject: rbac::Subject, namespace: &str) -> Option<(Subject, String)> {
@@ -232,4 +238,28 @@ fn list_at<T: DeserializeOwned>(object: &Value, key: &str) -> Vec<T> {
         .iter()
         .filter_map(|it| T::deserialize(it).ok())
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_subjects_of_a_binding_share_it() {
+        let subjects = json!([{"kind": "User", "name": "a"}, {"kind": "User", "name": "b"}]);
+        let binding = json!({"metadata": {"name": "n"}, "subjects": subjects});
+        let mut policy = Policy::default();
+        policy.set("clusterrolebindings", &binding);
+        policy.set("clusterrolebindings", &binding);
+        let addresses_of = |name: &str| {
+            let user = Subject::User(name.to_owned());
+            Vec::from_iter(policy.bindings_of("", &user).map(address))
+        };
+        assert_eq!(addresses_of("a").len(), 1);
+        assert_eq!(addresses_of("a"), addresses_of("b"));
+        policy.remove("clusterrolebindings", "", "n");
+        assert!(policy.by_subject.is_empty());
+    }
 }

@@ -3,6 +3,7 @@
 //! Pure matching over a `Policy` snapshot. It knows nothing of super users or nodes (other authorizers do) and keeps
 //! no state of its own. Invariant: rules only ever add permissions; there is no rule that takes one away.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::access::authz::policy::{Binding, Policy, Rule, Subject};
@@ -12,10 +13,10 @@ use crate::access::user::User;
 /// Decides by the rules of all bindings that name the user or one of the groups.
 pub fn authorize(policy: &Policy, attributes: &Attributes<'_>) -> Decision {
     let mut missing = Vec::new();
-    for (binding, subject) in bindings_for(policy, attributes.user, attributes.namespace) {
+    for (binding, group) in bindings_for(policy, attributes.user, attributes.namespace) {
         match binding.rules(policy) {
             Some(rules) if rules.iter().any(|rule| allows(rule, attributes)) => {
-                return Decision::Allow(explain(binding, subject));
+                return Decision::Allow(explain(binding, &subject(attributes.user, group)));
             }
             Some(_) => {}
             None => missing.push(missing_role(binding)),
@@ -39,41 +40,50 @@ pub fn rules_for(policy: &Policy, user: &User, namespace: &str) -> Vec<Rule> {
         .collect()
 }
 
-/// ClusterRoleBindings first, as they are the likelier match for components.
+/// Up to this many groups or bindings are not checked for repeats. Few users have more.
+const FEW: usize = 16;
+
+/// The group, or else the user.
+fn subject(user: &User, group: Option<&str>) -> Subject {
+    match group {
+        Some(group) => Subject::Group(group.to_owned()),
+        None => Subject::User(user.name.clone()),
+    }
+}
+
+/// Each binding with the group that it names, if it is not the user. ClusterRoleBindings come first, as they are the likelier
+/// match for components.
 fn bindings_for<'a>(
     policy: &'a Policy,
     user: &'a User,
     namespace: &'a str,
-) -> impl Iterator<Item = (&'a Arc<Binding>, &'a str)> {
-    let groups = user
-        .groups
-        .iter()
-        .map(|group| Subject::Group(group.clone()));
-    let subjects: Vec<Subject> = std::iter::once(Subject::User(user.name.clone()))
-        .chain(groups)
-        .collect();
-    let mut found: Vec<(&Arc<Binding>, &str)> = Vec::new();
-    for subject in &subjects {
+) -> impl Iterator<Item = (&'a Arc<Binding>, Option<&'a str>)> {
+    // The client of an access review chooses the groups.
+    let mut seen = HashSet::new();
+    let groups = user.groups.iter().map(String::as_str);
+    let groups = groups.filter(|group| user.groups.len() <= FEW || seen.insert(*group));
+    let mut found: Vec<(&Arc<Binding>, Option<&str>)> = Vec::new();
+    for group in std::iter::once(None).chain(groups.map(Some)) {
+        let subject = subject(user, group);
         for scope in [""]
             .into_iter()
             .chain((!namespace.is_empty()).then_some(namespace))
         {
-            for binding in policy.bindings_of(scope, subject) {
-                let words = binding.subjects.iter().find(|(bound, _)| bound == subject);
-                found.push((binding, words.map_or("", |(_, words)| words)));
-            }
+            found.extend(policy.bindings_of(scope, &subject).map(|it| (it, group)));
         }
     }
     found.sort_by(|(a, _), (b, _)| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
-    // A large role that is bound many times must not be scanned as often. Few users have more bindings than this.
-    if found.len() > 16 {
-        let mut seen = std::collections::HashSet::new();
+    // A large role that is bound many times must not be scanned as often.
+    if found.len() > FEW {
+        let mut seen = HashSet::new();
         found.retain(|&(binding, _)| seen.insert((binding.to_cluster_role, &binding.role)));
     }
     found.into_iter()
 }
 
-fn explain(binding: &Binding, subject: &str) -> String {
+fn explain(binding: &Binding, subject: &Subject) -> String {
+    let words = binding.subjects.iter().find(|(bound, _)| bound == subject);
+    let subject = words.map_or("", |(_, words)| words.as_str());
     let role_kind = if binding.to_cluster_role {
         "ClusterRole"
     } else {
@@ -148,5 +158,27 @@ pub fn url_matches(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(_) => path.starts_with(pattern.trim_end_matches('*')),
         None => pattern == path,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_repeated_group_is_looked_up_once() {
+        let mut policy = Policy::default();
+        let binding = json!({
+            "metadata": {"name": "b"},
+            "roleRef": {"kind": "ClusterRole", "name": "r"},
+            "subjects": [{"kind": "Group", "name": "g"}],
+        });
+        policy.set("clusterrolebindings", &binding);
+        // Too few bindings match for those to be checked for repeats.
+        let groups = ["g", "g"].into_iter().chain(["other"; FEW]);
+        let user = User::authenticated("u", groups);
+        assert_eq!(bindings_for(&policy, &user, "").count(), 1);
     }
 }

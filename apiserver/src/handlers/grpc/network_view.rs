@@ -10,6 +10,8 @@ use bytes::Bytes;
 use corten_api::meta;
 use corten_api::rules::ingress::{NODE_LABEL, PORTS_ANNOTATION};
 use corten_api::rules::network_policy::POD_SUBRESOURCE;
+use corten_api::selector::FieldSelector;
+use corten_api::status::Status;
 use corten_json::{Value, json};
 use corten_proto::corten::api::v1 as pb;
 
@@ -61,6 +63,21 @@ impl Mask {
             .then(|| &*NODE)
     }
 
+    /// Refuses a selector on a field that the view lacks, because its matches would give the value away.
+    pub(super) fn check_selector(&self, fields: &str) -> Result<(), Status> {
+        let selector =
+            FieldSelector::parse(fields).map_err(|error| Status::bad_request(error.to_string()))?;
+        for field in selector.fields() {
+            let mask = field.split('.').fold(&self.0, |mask, step| &mask[step]);
+            if mask.as_bool() != Some(true) {
+                return Err(Status::bad_request(format!(
+                    "field label not supported: {field}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// The view of an object, as JSON.
     pub(super) fn item(&self, item: &Item) -> Bytes {
         item.copy(item.network_view(), || {
@@ -103,6 +120,18 @@ fn encode(mut view: Value, revision: Revision) -> Bytes {
 #[cfg(test)]
 mod tests {
     use corten_json::json;
+
+    #[test]
+    fn only_the_fields_of_the_view_can_be_selected() {
+        for (fields, is_allowed) in [
+            ("", true),
+            ("spec.nodeName=a,status.phase!=Failed", true),
+            ("spec.nodeName=a,spec.serviceAccountName=b", false),
+        ] {
+            let checked = super::POD.check_selector(fields);
+            assert_eq!(checked.is_ok(), is_allowed, "{fields}");
+        }
+    }
 
     #[test]
     fn other_nodes_learn_only_labels_addresses_and_ports() {

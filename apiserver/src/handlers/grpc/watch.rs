@@ -28,6 +28,10 @@ pub(super) async fn open(
     Call { target, context }: Call,
     message: &pb::WatchRequest,
 ) -> Result<Replies, Status> {
+    let mask = Mask::of(message);
+    if let Some(mask) = mask {
+        mask.check_selector(&message.field_selector)?;
+    }
     let initial_events = message.resource_version.is_empty();
     let options = WatchOptions {
         label_selector: message.label_selector.clone(),
@@ -46,7 +50,6 @@ pub(super) async fn open(
     if let Some(current) = current {
         watch.bookmark(current);
     }
-    let mask = Mask::of(message);
     // A reduced event is shared by its watchers, so it must be of the stored version.
     let view = if registry.caches().converts(&target.descriptor) {
         pb::View::Full

@@ -33,9 +33,7 @@ pub(super) fn reply(call: &Call<'_>, reply: Reply) -> Result<Response<Body>, Sta
     let mut response = Response::new(full(bytes));
     *response.status_mut() = StatusCode::from_u16(reply.code).unwrap_or(StatusCode::OK);
     set_headers(call, &mut response);
-    for warning in &reply.warnings {
-        crate::http::respond::add_warning(&mut response, warning);
-    }
+    call.warnings.lock().splice(..0, reply.warnings);
     Ok(response)
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::field::{FieldError, Path};
+use corten_api::managed::{MANAGER_MAX, manager_error};
 use corten_api::meta::GroupKind;
 use corten_api::status::Status;
 use corten_json::json;
@@ -16,8 +17,7 @@ use rand::Rng;
 use crate::access::user::Caller;
 use crate::http::request::{parse_flag, query_pairs};
 use crate::registry::{
-    Context, DeleteOptions, FieldValidation, ListOptions, MANAGER_MAX, PatchKind, RevisionMatch,
-    WatchOptions,
+    Context, DeleteOptions, FieldValidation, ListOptions, PatchKind, RevisionMatch, WatchOptions,
 };
 
 /// Watches without a timeout end after this long, or up to twice that, so that clients spread over the servers.
@@ -142,12 +142,7 @@ impl Query {
     }
 
     fn manager(&self, value: &str) -> Result<String, Status> {
-        let path = Path::new("fieldManager");
-        let error = if value.len() > MANAGER_MAX {
-            FieldError::too_long(&path, MANAGER_MAX)
-        } else if value.contains(|c: char| c.is_control() || (c.is_whitespace() && c != ' ')) {
-            FieldError::invalid(&path, value, "must have printable characters only")
-        } else {
+        let Some(error) = manager_error(&Path::new("fieldManager"), value) else {
             return Ok(value.to_owned());
         };
         let options = GroupKind::new("meta.k8s.io", self.kind);
@@ -201,6 +196,7 @@ impl Query {
             label_selector: self.label_selector.clone(),
             field_selector: self.field_selector.clone(),
             limit: if whole { 0 } else { self.limit.max(0) },
+            page_bytes: None,
             continue_token: self.continue_token.clone(),
             resource_version: self.resource_version.clone(),
             resource_version_match: self.resource_version_match,

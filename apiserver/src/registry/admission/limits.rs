@@ -8,6 +8,7 @@ use corten_api::status::Status;
 use corten_json::Value;
 
 use super::{Operation, Review};
+use crate::http::compute::isolate_for_bytes;
 use crate::registry::Registry;
 
 fn ranges(registry: &Registry, review: &Review<'_>) -> Vec<Value> {
@@ -24,7 +25,14 @@ pub(super) fn is_exempt(old: Option<&Value>) -> bool {
 }
 
 /// Applies default requests and limits to a new or resized pod.
-pub(super) fn admit(registry: &Registry, review: &Review<'_>, pod: &mut Value) {
+pub(super) async fn admit(registry: &Registry, review: &Review<'_>, pod: &mut Value) {
+    // Each container gets the defaults of all ranges.
+    let all = registry.caches().builtin("", "limitranges").snapshot();
+    let mut bytes = 0;
+    for item in all.range(Some(&review.target.namespace), None) {
+        bytes += item.json_length();
+    }
+    isolate_for_bytes(bytes).await;
     for range in ranges(registry, review) {
         limit_range::apply_defaults(&range, pod);
     }

@@ -12,6 +12,7 @@ use corten_json::Value;
 use jiff::Timestamp;
 
 use super::{Operation, Review};
+use crate::http::compute::isolate_for_bytes;
 use crate::registry::{Registry, Target};
 
 /// Kinds whose use can grow by an update.
@@ -41,8 +42,12 @@ pub(super) async fn charge(
     let new = resized.as_ref().unwrap_or(new);
     let (target, now) = (review.target, review.context.now);
     let snapshot = registry.caches().builtin("", "resourcequotas").snapshot();
-    let cached = snapshot.range(Some(&target.namespace), None);
-    let mut cached: Vec<Value> = cached.map(|item| item.value()).collect();
+    let (mut cached, mut bytes) = (Vec::new(), 0);
+    for item in snapshot.range(Some(&target.namespace), None) {
+        cached.push(item.value());
+        bytes += item.json_length();
+    }
+    isolate_for_bytes(bytes).await;
     let extended = match !cached.is_empty() && review.is("resource.k8s.io", "resourceclaims") {
         true => extended_usage(registry, &target.namespace, new),
         false => Quantities::new(),

@@ -3,6 +3,7 @@
 //! It issues no token; the node agent asks for one when the pod starts. Invariant: a pod that is admitted names an
 //! existing account, unless it is a mirror pod.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use corten_json::{Value, json};
 use rand::Rng;
 
 use super::{Operation, Review};
+use crate::http::compute::isolate_for_bytes;
 use crate::registry::{Registry, Target};
 use crate::storage::cache::Item;
 
@@ -108,15 +110,14 @@ pub(super) async fn validate(
     let mut spec = pod.at("spec").clone();
     let pulls = json!({"imagePullSecrets": spec["imagePullSecrets"].take()});
     for (part, list) in [(&spec, "secrets"), (&pulls, "imagePullSecrets")] {
-        let listed = account[list]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        let listed: BTreeSet<&str> = account
+            .list(list)
+            .iter()
+            .map(|it| it.text("name"))
+            .collect();
         let unlisted = references_of(part)
             .into_iter()
-            .filter(|(referent, secret)| {
-                *referent == Referent::Secret && !listed.iter().any(|it| *it.at("name") == *secret)
-            });
+            .filter(|(referent, secret)| *referent == Referent::Secret && !listed.contains(secret));
         if let Some((_, secret)) = unlisted.min() {
             return Err(review.target.forbidden(&format!(
                 "secret {secret:?} is not allowed because service account {name} does not reference that secret in {list}"
@@ -162,7 +163,10 @@ async fn account(registry: &Registry, review: &Review<'_>, name: &str) -> Result
         None => look_up(registry, &target).await,
     };
     match found {
-        Ok(item) => Ok(item.value()),
+        Ok(item) => {
+            isolate_for_bytes(item.json_length()).await;
+            Ok(item.value())
+        }
         Err(status) if status.code() == 404 => Err(review.target.forbidden(&format!(
             "error looking up service account {}/{name}: {}",
             target.namespace, status.message

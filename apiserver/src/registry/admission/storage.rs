@@ -6,7 +6,7 @@ use corten_api::quantity::Quantity;
 use corten_api::rules::keys::{
     FINALIZER_ATTRIBUTES_CLASS, FINALIZER_CLAIM, FINALIZER_VOLUME, STORAGE_CLASS_BETA,
 };
-use corten_api::rules::storage::DEFAULT_CLASS;
+use corten_api::rules::storage::{self, DEFAULT_CLASS};
 use corten_api::status::Status;
 use corten_json::Value;
 
@@ -96,7 +96,7 @@ pub(super) fn validate_expansion(
         let why = "Only bound persistent volume claims can be expanded";
         return Err(review.target.forbidden(why));
     }
-    let class = old.at("spec").text("storageClassName");
+    let class = storage::class(old);
     let cache = registry.caches().named("storage.k8s.io", "storageclasses");
     let allowed = cache
         .and_then(|cache| cache.snapshot().get("", class).cloned())

@@ -67,8 +67,13 @@ impl AddressPool {
         Some(Self { ranges, taken })
     }
 
+    /// As upstream, a range includes neither its network address nor, in IPv4, its broadcast address.
     pub(crate) fn contains(&self, ip: IpAddr) -> bool {
-        self.ranges.iter().any(|range| range.contains(&ip))
+        self.ranges.iter().any(|range| {
+            range.contains(&ip)
+                && ip != range.network()
+                && (ip.is_ipv6() || ip != range.broadcast())
+        })
     }
 
     /// An address that is free according to the cache.

@@ -313,3 +313,105 @@ async fn hand_written_endpoints_go_with_their_service() {
         );
     }
 }
+
+/// Creates a Service with a finalizer, deletes it, and removes the finalizer in an update that sets `last` as its spec.
+async fn finalize_as(api: &TestApi, first: Value, last: Value) {
+    let (context, options) = (Context::internal(), DeleteOptions::default());
+    let mut first = service("a", first);
+    first["metadata"]["finalizers"] = json!(["example.org/hold"]);
+    api.create("", "services", "default", first).await;
+    let (registry, target) = (&api.registry, target("a"));
+    registry.delete(&context, &target, &options).await.unwrap();
+    let last = service("a", last);
+    registry.update(&context, &target, last).await.unwrap();
+    assert!(api.store.get(&target.store_key()).await.unwrap().is_none());
+}
+
+/// A spec with a fixed address and node port, and one that has neither.
+fn exposed_and_external() -> (Value, Value) {
+    (
+        json!({"type": "NodePort", "clusterIP": "10.96.0.77", "ports": [{"port": 80, "nodePort": 30077}]}),
+        json!({"type": "ExternalName", "externalName": "example.org"}),
+    )
+}
+
+async fn assert_allocated(api: &TestApi, expected: bool) {
+    let port = format!("{}30077", crate::registry::allocators::PORT_PREFIX);
+    for key in ["/registry/ipaddresses/10.96.0.77", port.as_str()] {
+        let stored = api.store.get(key).await.unwrap();
+        assert_eq!(stored.is_some(), expected, "{key}");
+    }
+}
+
+#[tokio::test]
+async fn the_final_update_releases_nothing_of_another_service() {
+    let api = TestApi::start().await;
+    let (exposed, external) = exposed_and_external();
+    api.create("", "services", "default", service("b", exposed.clone()))
+        .await;
+    finalize_as(&api, external, exposed).await;
+    assert_allocated(&api, true).await;
+}
+
+#[tokio::test]
+async fn the_final_update_releases_what_the_stored_service_holds() {
+    let api = TestApi::start().await;
+    let (exposed, external) = exposed_and_external();
+    finalize_as(&api, exposed, external).await;
+    assert_allocated(&api, false).await;
+}
+
+#[tokio::test]
+async fn values_that_are_no_host_address_or_port_are_refused() {
+    let api = TestApi::start().await;
+    let balancer = |port: i64| json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": [{"port": 80, "nodePort": port}]});
+    let (context, all) = (Context::internal(), target(""));
+    for (spec, why) in [
+        (json!({"clusterIP": "10.96.0.0"}), "current range"),
+        (json!({"clusterIP": "10.96.0.255"}), "current range"),
+        (balancer(-1), "valid range"),
+        (balancer(70_000), "valid range"),
+    ] {
+        let refused = api
+            .registry
+            .create(&context, &all, service("a", spec))
+            .await;
+        let refused = refused.unwrap_err();
+        assert!(refused.message.contains(why), "{refused}");
+    }
+}
+
+#[tokio::test]
+async fn an_external_name_holds_no_node_port() {
+    let api = TestApi::start().await;
+    let (exposed, mut external) = exposed_and_external();
+    external["ports"] = exposed["ports"].clone();
+    api.create("", "services", "default", service("a", external))
+        .await;
+    assert_allocated(&api, false).await;
+}
+
+#[tokio::test]
+async fn hundreds_of_node_ports_are_allocated_and_released_together() {
+    let api = TestApi::start().await;
+    let many = |name: &str, first: i64| {
+        let port = |it: i64| json!({"name": format!("p{it}"), "port": it, "nodePort": it});
+        let ports = Value::Array((first..first + 300).map(port).collect());
+        service(name, json!({"type": "NodePort", "ports": ports}))
+    };
+    let prefix = crate::registry::allocators::PORT_PREFIX;
+    api.create("", "services", "default", many("a", 30_000))
+        .await;
+    api.create("", "services", "default", many("b", 30_300))
+        .await;
+    let (context, all) = (Context::internal(), target(""));
+    let refused = api.registry.create(&context, &all, many("c", 30_500)).await;
+    let refused = refused.unwrap_err();
+    assert!(refused.message.contains("already allocated"), "{refused}");
+    assert_eq!(api.store.range_all(prefix).await.unwrap().items.len(), 600);
+    api.registry
+        .delete(&context, &target("a"), &DeleteOptions::default())
+        .await
+        .unwrap();
+    assert_eq!(api.store.range_all(prefix).await.unwrap().items.len(), 300);
+}

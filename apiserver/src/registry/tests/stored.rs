@@ -128,3 +128,34 @@ async fn an_object_too_deep_to_read_back_is_not_stored() {
         assert_eq!(created.err().map(|status| status.code()), refusal);
     }
 }
+
+#[tokio::test]
+async fn an_object_near_the_limit_of_the_store_may_shrink_but_not_grow() {
+    let (api, target) = (TestApi::start().await, maps("a"));
+    // A quote takes two bytes in the store.
+    let data = |quotes: usize| json!({"data": {"a": "\"".repeat(quotes)}});
+    store(&api, &target, config_map("a", json!({})), data(785_400)).await;
+    for (quotes, code) in [(785_500, 413), (785_000, 200)] {
+        let (context, patch) = (Context::internal(), data(quotes).to_vec());
+        let reply = api
+            .registry
+            .patch(&context, &target, PatchKind::Merge, &patch)
+            .await;
+        assert_eq!(reply.map_or_else(|it| it.code(), |it| it.code), code);
+    }
+}
+
+#[tokio::test]
+async fn the_class_in_the_beta_annotation_decides_whether_a_claim_may_grow() {
+    let api = TestApi::start().await;
+    let class = json!({"metadata": {"name": "c"}, "provisioner": "example.org/p", "allowVolumeExpansion": true});
+    api.create("storage.k8s.io", "storageclasses", "", class)
+        .await;
+    let target = Target::of("", "persistentvolumeclaims", "default", "a").unwrap();
+    let claim = json!({"metadata": {"name": "a", "annotations": {"volume.beta.kubernetes.io/storage-class": "c"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    let mut bound = store(&api, &target, claim, json!({"status": {"phase": "Bound"}})).await;
+    bound["spec"]["resources"]["requests"]["storage"] = json!("2Gi");
+    let context = Context::internal();
+    api.registry.update(&context, &target, bound).await.unwrap();
+}

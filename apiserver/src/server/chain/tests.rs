@@ -351,16 +351,13 @@ async fn a_request_that_computes_leaves_the_workers_to_others() {
         Request::post("/corten.api.v1.Resources/Patch").header(CONTENT_TYPE, "application/grpc");
     let request = request.body(full("small")).expect("a request");
     let kind = corten_base::tasks::TaskKind::Background;
-    let call =
-        corten_base::tasks::spawn(
-            "call",
-            kind,
-            async move { chain.handle(&peer, request).await },
-        );
+    let call = compute::run(Box::pin(async move { chain.handle(&peer, request).await }));
+    let call = corten_base::tasks::spawn("call", kind, call);
     started.notified().await;
     corten_base::tasks::spawn("other", kind, async move { release.send(()) });
     let body = call
         .await
+        .expect("no panic")
         .expect("no panic")
         .into_body()
         .collect()

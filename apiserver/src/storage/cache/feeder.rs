@@ -30,8 +30,6 @@ const LOADS_MAX: usize = 4;
 const STALL_CHECK: Duration = Duration::from_secs(5);
 /// Number of freshness timeouts after which a stalled watch is restarted.
 const STALL_WAITS: usize = 2;
-/// Objects per range request.
-const PAGE: i64 = 500;
 
 /// The object's key without the resource prefix: `namespace/name` or `name`.
 pub fn object_key(namespace: &str, name: &str) -> String {
@@ -202,14 +200,11 @@ pub(super) async fn read_all(
     revision: Revision,
 ) -> Result<Vec<Item>, Error> {
     let mut items = Vec::new();
-    let mut query = RangeQuery::prefix(cache.prefix());
+    let mut query = RangeQuery::paged(cache.prefix());
     query.revision = Some(revision);
-    query.limit = PAGE;
     loop {
         let page = caches.store.range(&query).await?;
-        if let Some(last) = &page.last_key {
-            query.start = format!("{last}\0");
-        }
+        let more = query.advance(&page);
         for unreadable in &page.unreadable {
             skip(&unreadable.key, &unreadable.source);
         }
@@ -221,7 +216,7 @@ pub(super) async fn read_all(
                 stored.mod_revision,
             ));
         }
-        if !page.more {
+        if !more {
             break;
         }
     }

@@ -15,9 +15,7 @@ use corten_api::references::{self, Referent};
 use corten_api::selector::Labels;
 use corten_api::strategy::Fields;
 use corten_api::{kinds, meta, schema};
-use corten_json::{Document, Text, Value};
-use serde::Deserialize;
-use serde_json::value::RawValue;
+use corten_json::{Document, Text, Value, raw};
 
 use custom::CustomIndex;
 use json::Json;
@@ -329,13 +327,9 @@ pub fn read_built_in(descriptor: &Descriptor, object: &mut Value) {
 
 /// The JSON of the metadata of an object that the cache encoded.
 pub fn metadata_of(object: &[u8]) -> &str {
-    #[derive(Deserialize)]
-    struct Parts<'a> {
-        #[serde(borrow)]
-        metadata: &'a RawValue,
-    }
-    let parts: Parts<'_> = serde_json::from_slice(object).expect("the cache's bytes are an object");
-    parts.metadata.get()
+    raw::field(object, &["metadata"])
+        .and_then(|metadata| str::from_utf8(metadata).ok())
+        .expect("the cache's bytes are an object")
 }
 
 impl Labels for Item {

@@ -199,6 +199,7 @@ impl Store {
         let Ok(stored) = self.open(kv) else {
             return Ok(false);
         };
+        let key = stored.key.clone();
         let txn = Txn {
             guards: vec![Guard::Unchanged(stored.key.clone(), stored.mod_revision)],
             ops: vec![Op::Rewrite {
@@ -208,7 +209,13 @@ impl Store {
             record: None,
         };
         match self.commit(&txn).await {
-            Err(Error::TooLarge) => Ok(false),
+            Err(Error::TooLarge) => {
+                tracing::warn!(
+                    key,
+                    "a value is too large to be encrypted again; shrink or delete it"
+                );
+                Ok(false)
+            }
             committed => committed.map(|_| true),
         }
     }

@@ -1,6 +1,6 @@
 //! Drops the records that are too old or beyond the budget. Every server does so, and deleting a key twice is harmless.
 //!
-//! Invariant: records go oldest first, so what is left of the history has no gaps. Writes never wait for it.
+//! Invariant: records go oldest first, so only a failed deletion leaves a gap, until the next trim. Writes never wait for it.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -9,15 +9,13 @@ use corten_base::shutdown::Shutdown;
 use jiff::Timestamp;
 
 use super::{History, Scope};
-use crate::storage::{Error, Op, Txn};
+use crate::storage::{Error, Op, Txn, batches};
 
 /// Readers skip expired records, so this only bounds for how long they stay on disk.
 const EVERY: Duration = Duration::from_secs(600);
 /// A trim leaves this part of the budget free, and the next one is due when this server has used that up. It reads all
 /// keys, for which the store decompresses all values, so each record is read one time less than this.
 const SLACK_DIVISOR: u64 = 4;
-/// Deletions per transaction, below the store's limit of 128 operations.
-const TXN_OPS_MAX: usize = 120;
 
 impl History {
     /// Trims until shutdown.
@@ -48,9 +46,9 @@ impl History {
         }
     }
 
-    /// Trims once.
+    /// Trims once. A batch that fails does not hold up the others.
     pub async fn trim(&self, now: Timestamp) -> Result<(), Error> {
-        let (entries, _) = self.scan(Scope::default()).await?;
+        let (mut entries, _) = self.scan(Scope::default()).await?;
         let (mut bytes, allowed) = (0, self.limits.budget - self.limits.budget / SLACK_DIVISOR);
         let fitting = entries.iter().take_while(|it| {
             bytes += it.bytes;
@@ -62,20 +60,57 @@ impl History {
             .iter()
             .rposition(|it| !self.has_expired(it, now))
             .map_or(0, |it| it + 1);
-        for batch in entries[kept..].rchunks(TXN_OPS_MAX) {
+        entries[kept..].reverse();
+        let mut result = Ok(());
+        for batch in batches(&entries[kept..], |it| it.key.len()) {
             let ops = batch
                 .iter()
                 .map(|it| Op::Delete {
                     key: it.key.clone(),
                 })
                 .collect();
-            self.store
-                .commit(&Txn {
-                    ops,
-                    ..Txn::default()
-                })
-                .await?;
+            let txn = Txn {
+                ops,
+                ..Txn::default()
+            };
+            if let Err(error) = self.store.commit(&txn).await {
+                result = Err(error);
+            }
         }
-        Ok(())
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_api::history::Operation;
+
+    use super::*;
+    use crate::storage::history::Limits;
+    use crate::storage::{Endpoints, Store};
+
+    #[tokio::test]
+    async fn long_keys_count_toward_the_budget_and_are_trimmed() {
+        let store = Store::new(Endpoints::in_process(corten_store::memory::channel()), None);
+        let limits = Limits {
+            budget: 200_000,
+            ..Limits::default()
+        };
+        let (history, now) = (History::new(store.clone(), limits), Timestamp::UNIX_EPOCH);
+        let name = "a".repeat(60_000);
+        let object = Scope {
+            namespace: Some("shop"),
+            resource: Some("roles.rbac.authorization.k8s.io"),
+            name: Some(&name),
+        };
+        for number in 0..40 {
+            let unique = number.to_string();
+            let change = (now, Operation::Update, unique.as_str());
+            let record = history.record(object, change, (Vec::new(), b"{}".as_slice()), 0);
+            let txn = Txn::default().recording(Some(record));
+            store.commit(&txn).await.unwrap();
+        }
+        history.trim(now).await.unwrap();
+        assert_eq!(history.scan(Scope::default()).await.unwrap().0.len(), 2);
     }
 }

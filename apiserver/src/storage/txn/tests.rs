@@ -185,3 +185,30 @@ async fn a_full_store_still_takes_a_deletion() {
         "{outcome:?}"
     );
 }
+
+#[test]
+fn a_batch_ends_by_number_and_by_size() {
+    let lengths =
+        |sizes: &[usize]| Vec::from_iter(batches(sizes, |it| *it).iter().map(|it| it.len()));
+    assert_eq!(lengths(&[1; 65]), [64, 1]);
+    assert_eq!(lengths(&[1, 1, BATCH_BYTES_MAX + 1, 1]), [2, 1, 1]);
+}
+
+#[tokio::test]
+async fn a_guard_on_a_prefix_covers_all_operations_however_many() {
+    let store = direct(&corten_store::memory::channel());
+    let puts = |since| Txn {
+        guards: vec![Guard::NoneNewer("a/".to_owned(), since)],
+        ops: (0..2_100)
+            .flat_map(|it| Txn::create(&format!("a/{it}"), bytes("0"), None).ops)
+            .collect(),
+        record: None,
+    };
+    let first = store.commit(&puts(Revision::ZERO)).await;
+    assert!(matches!(first, Ok(Committed::Applied(FIRST))), "{first:?}");
+    assert_eq!(store.range_all("a/").await.unwrap().items.len(), 2_100);
+    let stale = store.commit(&puts(Revision::new(1))).await;
+    assert!(matches!(stale, Ok(Committed::Refused(_))), "{stale:?}");
+    let fresh = store.commit(&puts(FIRST)).await;
+    assert!(matches!(fresh, Ok(Committed::Applied(_))), "{fresh:?}");
+}

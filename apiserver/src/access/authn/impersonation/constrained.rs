@@ -2,7 +2,7 @@
 //!
 //! Invariant: both are needed in the same mode, and no mode gives `system:masters`.
 
-use corten_api::names::{dns1123_label, dns1123_subdomain, http_path};
+use corten_api::names::{dns1123_subdomain, http_path};
 
 use super::{GROUP_AUTHENTICATION, account, identity_checks};
 use crate::access::authz::Attributes;
@@ -80,9 +80,7 @@ fn modes(user: &User, wanted: &User) -> &'static [&'static str] {
             &[ASSOCIATED_NODE, "arbitrary-node"]
         }
         (Some(node), _) if only_named(node) => &["arbitrary-node"],
-        (_, Some((namespace, name))) if only_named(name) && dns1123_label(namespace).is_empty() => {
-            &["serviceaccount"]
-        }
+        (_, Some((_, name))) if only_named(name) => &["serviceaccount"],
         (None, None) if is_ordinary(wanted) => &["user-info"],
         _ => &[],
     }

@@ -18,6 +18,7 @@ use super::policy::{BoundPolicy, Compiled};
 use super::request::{Request, View};
 use super::webhook::Webhook;
 use crate::access::audit;
+use crate::http::compute::isolate_for_object;
 use crate::registry::scale;
 
 /// Returns the changed object, or `None`. `original` is what the request was made from.
@@ -111,9 +112,11 @@ impl Rounds<'_> {
                     "attempted to modify the object, which is not supported for this operation",
                 ));
             }
+            isolate_for_object(&operations).await;
             let patched = patch::json_patch(&view.object, &operations).map_err(|error| {
                 failed(&format!("returned a patch that does not apply: {error}"))
             })?;
+            isolate_for_object(&patched).await;
             let mutated = self.request.mutate(&view, patched).await;
             mutated.map_err(|status| failed(&format!("made the object invalid: {status}")))?;
         }
@@ -191,6 +194,9 @@ impl Rounds<'_> {
                 )
                 .and_then(|value| value.to_json().map_err(|error| error.to_string()))
                 .and_then(|mutation| apply(&view, *purpose, &mutation));
+            if let Ok(object) = &mutated {
+                isolate_for_object(object).await;
+            }
             match mutated {
                 Ok(object) => errors.extend(
                     self.request
