@@ -48,6 +48,12 @@ impl Client {
         self.calls = self.calls.another();
     }
 
+    /// Gives this handle's unary calls a connection of their own, which fails over independently of the clones'. Its tasks
+    /// run on the caller's runtime.
+    pub fn use_own_connection(&mut self) {
+        self.calls = self.calls.separate();
+    }
+
     /// A client over the caller's channel, such as an in-process one.
     pub fn from_channel(channel: Channel) -> Self {
         Self::over(Link::fixed(channel.clone()), Link::fixed(channel))

@@ -71,6 +71,17 @@ struct Connector {
 }
 
 impl Connector {
+    /// A connector to the same servers, whose connections do not change the order in which this one tries them.
+    fn separate(&self) -> Self {
+        Self {
+            servers: self.servers.clone(),
+            servers_file: self.servers_file.clone(),
+            next: AtomicUsize::new(self.next.load(Ordering::Relaxed)),
+            last: Mutex::default(),
+            tls: Arc::clone(&self.tls),
+        }
+    }
+
     /// Tries each server once, round-robin. The one whose connection broke or was given up is tried last.
     async fn connect(&self) -> io::Result<live::Connection<TlsStream<Stream>>> {
         let start = self.next.fetch_add(1, Ordering::Relaxed);

@@ -8,6 +8,7 @@ mod leadership;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
+use corten_base::tasks::on_own_thread;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -97,9 +98,12 @@ impl LeaderElector {
         )
     }
 
-    /// Campaigns and renews until shutdown, then releases the lease.
+    /// Campaigns and renews until shutdown, then releases the lease. It has a thread and a connection of its own, so that
+    /// neither the process's computing nor its other calls can cost it the lease.
     pub fn run(mut self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
+        let election = async move {
+            // A connection's tasks run on the runtime where it is made.
+            self.client.use_own_connection();
             let mut number = 0;
             while let Some(renewed) = self.campaign(&shutdown).await {
                 number += 1;
@@ -111,7 +115,8 @@ impl LeaderElector {
                 tracing::warn!(lease = %self.config.name, "lost the lease");
             }
             self.release().await;
-        })
+        };
+        Box::pin(on_own_thread(Box::pin(election)))
     }
 
     /// Retries until the lease is acquired. Returns the start of the successful attempt, or `None` at shutdown.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use corten_api::codec::{Decode, Encode};
+use corten_api::json::raw;
 use corten_api::rules::MetaExt;
 use corten_proto::corten::api::v1 as wire;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -309,23 +310,12 @@ pub(crate) fn with_times_in_range<T, E>(
 
 /// Decodes an object without building the trees of its `managedFields`, which take longer than all the rest.
 pub fn without_managed_fields<T>(json: &[u8], decode: impl FnOnce(&[u8]) -> T) -> T {
-    #[derive(Deserialize)]
-    struct Object<'a> {
-        #[serde(borrow)]
-        metadata: Metadata<'a>,
-    }
-    #[derive(Deserialize)]
-    struct Metadata<'a> {
-        #[serde(borrow, rename = "managedFields")]
-        managed_fields: &'a serde_json::value::RawValue,
-    }
     if memchr::memmem::find(json, b"managedFields").is_none() {
         return decode(json);
     }
-    let Ok(Object { metadata }) = serde_json::from_slice(json) else {
+    let Some(skipped) = raw::field(json, &["metadata", "managedFields"]) else {
         return decode(json);
     };
-    let skipped = metadata.managed_fields.get();
     let start = skipped.as_ptr().addr() - json.as_ptr().addr();
     decode(&[&json[..start], b"null", &json[start + skipped.len()..]].concat())
 }

@@ -8,6 +8,9 @@
 //!
 //! A [`Controller`] supplies `view` and `plan`; a [`Reconciler`] replaces them with one async step. Invariant: a key is
 //! planned only when the caches hold all writes of its earlier plans, so no controller needs to track expectations.
+//!
+//! A step cannot be interrupted. One that reads a large object or many objects therefore hands the other tasks of its thread
+//! to another, and delays only its own worker. Other steps are too short to be worth that.
 
 mod action;
 mod execute;
@@ -62,6 +65,7 @@ impl<C: Reconciler> Runner<C> {
             own_writes: OwnWrites::default(),
             executor: Executor::new(client.clone()),
             leadership: Leadership::always(),
+            costly: Arc::default(),
             term: parking_lot::Mutex::default(),
             relists: AtomicU64::default(),
             count: WORKERS,

@@ -3,17 +3,18 @@
 
 pub(crate) mod changes;
 pub(crate) mod progress;
+pub(crate) mod reads;
 pub(crate) mod started;
 pub(crate) mod untyped;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use corten_api::rules::MetaExt;
 
 use crate::object::{ObjectName, Revision};
-use changes::{Change, Delivery, Subscribers, Subscription};
+use changes::{AnyChange, Change, Delivery, Subscribers, Subscription};
 use untyped::{AnyObject, Decoded, IndexFn, StripFn};
 
 struct Index {
@@ -25,9 +26,11 @@ struct Index {
 impl Index {
     /// `old` and `new` have the same name.
     fn replace(&mut self, old: Option<&Arc<dyn AnyObject>>, new: Option<&Arc<dyn AnyObject>>) {
-        let keys = new.map(|it| (self.keys)(&**it)).unwrap_or_default();
+        let mut keys = new.map(|it| (self.keys)(&**it)).unwrap_or_default();
+        keys.sort_unstable();
         if let Some(old) = old {
-            for key in (self.keys)(&**old).iter().filter(|it| !keys.contains(it)) {
+            let before = (self.keys)(&**old);
+            for key in before.iter().filter(|it| keys.binary_search(it).is_err()) {
                 if let Some(entries) = self.entries.get_mut(key) {
                     entries.remove(&ByName(Arc::clone(old)));
                     if entries.is_empty() {
@@ -75,6 +78,11 @@ pub(crate) struct Store {
     /// Namespace, then name: lookups need no allocation, and lists are ordered.
     objects: BTreeMap<String, BTreeMap<String, Arc<dyn AnyObject>>>,
     count: usize,
+    /// The versions with more than [`reads::SMALL_BYTES`], by address. Mostly there are none. Those that have left the cache
+    /// stay while a change may refer to them, and the weak pointer keeps their address from being used again.
+    large: BTreeMap<usize, Weak<dyn AnyObject>>,
+    /// How many of them the last pruning kept. The next waits for twice as many, so that a put takes constant time on average.
+    large_kept: usize,
     indexes: Vec<Index>,
     strip: Option<StripFn>,
     revision: Revision,
@@ -96,6 +104,8 @@ impl Store {
         Self {
             objects: BTreeMap::new(),
             count: 0,
+            large: BTreeMap::new(),
+            large_kept: 0,
             indexes,
             strip,
             revision: Revision::default(),
@@ -167,13 +177,46 @@ impl Store {
     }
 
     /// Passes on the objects of a lookup, and counts those that are visited.
-    pub(crate) fn counted<T>(&self, objects: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
-        objects.zip(1..).map(|(object, count)| {
+    pub(crate) fn counted<'a>(
+        &'a self,
+        objects: impl Iterator<Item = &'a Arc<dyn AnyObject>>,
+    ) -> impl Iterator<Item = &'a Arc<dyn AnyObject>> {
+        objects.zip(1..).map(move |(object, count)| {
+            self.count_read(object);
             if count > self.largest_lookup.load(Ordering::Relaxed) {
                 self.largest_lookup.fetch_max(count, Ordering::Relaxed);
             }
             object
         })
+    }
+
+    fn count_read(&self, object: &Arc<dyn AnyObject>) {
+        reads::add(self.is_large(object));
+    }
+
+    fn is_large(&self, object: &Arc<dyn AnyObject>) -> bool {
+        self.large.contains_key(&address(object))
+    }
+
+    /// Whether the object was large before or after this change, whatever has become of it since.
+    pub(crate) fn is_large_change(&self, change: &AnyChange) -> bool {
+        match change {
+            Change::Added(object) | Change::Deleted(object) => self.is_large(object),
+            Change::Updated { old, new } => self.is_large(old) || self.is_large(new),
+        }
+    }
+
+    fn share(&mut self, object: Decoded) -> Arc<dyn AnyObject> {
+        let is_large = object.bytes > reads::SMALL_BYTES;
+        let object = object.share();
+        if is_large {
+            if self.large.len() >= 2 * self.large_kept {
+                self.large.retain(|_, it| it.strong_count() > 0);
+                self.large_kept = self.large.len();
+            }
+            self.large.insert(address(&object), Arc::downgrade(&object));
+        }
+        object
     }
 
     pub(crate) fn take_largest_lookup(&self) -> usize {
@@ -209,7 +252,7 @@ impl Store {
         if let Some(strip) = &self.strip {
             strip(object.get_mut());
         }
-        let object = object.share();
+        let object = self.share(object);
         let name = object.name();
         self.advance(Revision::of(object.object_meta()));
         let old = self
@@ -265,7 +308,7 @@ impl Store {
         let gone = match last {
             Some(mut last) if last.get().object_meta().uid == cached.object_meta().uid => {
                 last.get_mut().object_meta_mut().managed_fields = None;
-                last.share()
+                self.share(last)
             }
             _ => cached,
         };
@@ -282,5 +325,53 @@ impl Store {
         gone.iter()
             .map(|name| self.remove(&name.namespace, &name.name, None))
             .collect()
+    }
+}
+
+fn address(object: &Arc<dyn AnyObject>) -> usize {
+    Arc::as_ptr(object).cast::<()>().addr()
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ConfigMap;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_change_is_large_although_its_object_has_shrunk_or_is_gone() {
+        let version = |bytes| {
+            let mut object = Decoded::new(ConfigMap::default());
+            object.bytes = bytes;
+            object
+        };
+        let (mut store, large) = (Store::new(Vec::new(), None), reads::SMALL_BYTES + 1);
+        let mut changes = store.subscribe();
+        for bytes in [large, 0, 0] {
+            store.put(version(bytes)).deliver().await;
+        }
+        store.remove("", "", Some(version(large))).deliver().await;
+        for expected in [true, true, false, true] {
+            let change = changes.next().await.unwrap();
+            assert_eq!(store.is_large_change(&change), expected);
+        }
+        store.put(version(large)).deliver().await;
+        assert_eq!(store.large.len(), 1);
+    }
+
+    #[test]
+    fn large_versions_are_pruned_when_their_number_has_doubled() {
+        let mut store = Store::new(Vec::new(), None);
+        let share = |store: &mut Store| {
+            let mut object = Decoded::new(ConfigMap::default());
+            object.bytes = reads::SMALL_BYTES + 1;
+            store.share(object)
+        };
+        let held = Vec::from_iter((0..5).map(|_| share(&mut store)));
+        drop(held);
+        for expected in [6, 7, 8, 1] {
+            share(&mut store);
+            assert_eq!(store.large.len(), expected);
+        }
     }
 }

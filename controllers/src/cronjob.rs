@@ -231,7 +231,7 @@ impl Run<'_> {
     }
 
     fn flush_events(&mut self) {
-        self.plan.actions.append(&mut self.events);
+        self.plan.extend(std::mem::take(&mut self.events));
     }
 
     fn warn(&mut self, reason: &str, message: impl Into<String>) {

@@ -10,7 +10,7 @@ pub mod mirror;
 mod place;
 mod topology;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
@@ -211,36 +211,11 @@ impl Controller for EndpointSlices {
         let mut plan = Plan::nothing();
         let mut groups = endpoint::groups(service, &view.pods, &view.zones);
         if let Some(capacity) = &view.capacity {
-            plan.actions
-                .extend(assign_zones(service, &mut groups, capacity));
+            plan.extend(assign_zones(service, &mut groups, capacity));
         }
         let placed = place::place(groups, live.map(|slice| (**slice).clone()).collect());
-        for mut slice in placed.updates {
-            let before = view
-                .slices
-                .iter()
-                .find(|old| old.metadata.name == slice.metadata.name);
-            set_metadata(service, &mut slice.metadata);
-            if before.is_none_or(|before| **before != slice) {
-                plan.push(Action::update(&slice));
-            }
-        }
-        plan.actions
-            .extend(placed.deletes.iter().map(Action::delete));
-        // New slices of a terminating Service would race with the garbage collector.
-        if service.metadata.deletion_timestamp.is_some() {
-            return plan;
-        }
-        let mut taken: Vec<String> = view
-            .slices
-            .iter()
-            .filter_map(|slice| slice.metadata.name.clone())
-            .collect();
-        for mut slice in placed.creates {
-            set_name(&mut slice.metadata, &service.metadata, &mut taken);
-            set_metadata(service, &mut slice.metadata);
-            plan.push(Action::create(&slice));
-        }
+        let label = |meta: &mut ObjectMeta| set_metadata(service, meta);
+        write(placed, &view.slices, &service.metadata, label, &mut plan);
         plan
     }
 }
@@ -266,25 +241,46 @@ fn assign_zones(
     events.collect()
 }
 
-/// Gives a slice an unused name, derived from the owner's. It is deterministic, so a repeated create fails instead of
-/// adding a second slice.
-fn set_name(slice: &mut ObjectMeta, meta: &ObjectMeta, taken: &mut Vec<String>) {
-    let (base, uid) = (meta.name(), meta.uid());
-    let mut index = 0_u32;
-    loop {
-        let name = format!(
-            "{}-{}",
-            truncated(base, 57),
-            pods::short_name(format!("{uid}/{index}").as_bytes(), 5)
-        );
-        if !taken.contains(&name) {
-            taken.push(name.clone());
-            slice.generate_name = Some(format!("{base}-"));
-            slice.name = Some(name);
-            return;
-        }
-        index += 1;
+/// Plans the writes that turn the `existing` slices of `owner` into the `placed` ones. `label` sets their metadata.
+fn write(
+    placed: place::Placed,
+    existing: &[Arc<EndpointSlice>],
+    owner: &ObjectMeta,
+    label: impl Fn(&mut ObjectMeta),
+    plan: &mut Plan,
+) {
+    let by_name: BTreeMap<&str, &EndpointSlice> = existing
+        .iter()
+        .map(|slice| (slice.metadata.name(), &**slice))
+        .collect();
+    plan.extend(placed.updates.into_iter().filter_map(|mut slice| {
+        label(&mut slice.metadata);
+        let before = by_name.get(slice.metadata.name()).copied();
+        (before != Some(&slice)).then(|| Action::update(&slice))
+    }));
+    plan.extend(placed.deletes.iter().map(Action::delete));
+    // New slices of a terminating owner would race with the garbage collector.
+    if owner.deletion_timestamp.is_some() {
+        return;
     }
+    let mut given = BTreeSet::new();
+    let unused = (0..u32::MAX)
+        .map(|index| slice_name(owner, index))
+        .filter(|name| !by_name.contains_key(name.as_str()) && given.insert(name.clone()));
+    let named = placed.creates.into_iter().zip(unused);
+    plan.extend(named.map(|(mut slice, name)| {
+        slice.metadata.generate_name = Some(format!("{}-", owner.name()));
+        slice.metadata.name = Some(name);
+        label(&mut slice.metadata);
+        Action::create(&slice)
+    }));
+}
+
+/// Names are deterministic, so a repeated create fails instead of adding a second slice.
+fn slice_name(owner: &ObjectMeta, index: u32) -> String {
+    let seed = format!("{}/{index}", owner.uid());
+    let suffix = pods::short_name(seed.as_bytes(), 5);
+    format!("{}-{suffix}", truncated(owner.name(), 57))
 }
 
 /// Labels and owner: the Service's own labels, and ours over them.

@@ -17,8 +17,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::codec::Decode;
 use corten_client::cache::Caches;
 use corten_client::events::{EventKind, Recorder};
+use corten_client::object::without_managed_fields;
 use corten_client::options::{DeleteOptions, Patch, Propagation};
 use corten_client::runner::{Reconciler, Run, Step};
 use corten_client::{Client, Error, PartialObject, Result};
@@ -40,6 +42,8 @@ pub(crate) const ORPHAN: &str = "orphan";
 
 /// Maximum entries in the cache of owners that are confirmed absent. A full cache is cleared, which costs some GETs.
 const ABSENT_MAX: usize = 16_384;
+/// An owner reference may have a name and a uid of any length. Longer ones than a real owner has are not cached.
+const ABSENT_BYTES_MAX: usize = 512;
 /// How long the caches may need to show dependents that were made before their owner was deleted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a worker waits for all caches to be refreshed. The owner is then retried with back-off.
@@ -187,11 +191,11 @@ impl GarbageCollector {
         }
         match self.client.get_raw(&self.graph.target(&owner)).await {
             Ok(json) => {
-                let live: PartialObject =
-                    serde_json::from_slice(&json).map_err(|error| Error::Decode {
-                        what: owner.to_string(),
-                        reason: error.to_string(),
-                    })?;
+                let live: PartialObject = without_managed_fields(&json, PartialObject::from_json)
+                    .map_err(|error| Error::Decode {
+                    what: owner.to_string(),
+                    reason: error.to_string(),
+                })?;
                 if live.metadata.uid.as_deref() == Some(&reference.uid) {
                     return Ok(state(&live.metadata));
                 }
@@ -205,11 +209,7 @@ impl GarbageCollector {
             Err(Error::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
-        let mut absent = self.absent.lock();
-        if absent.len() >= ABSENT_MAX {
-            absent.clear();
-        }
-        absent.insert(known);
+        remember(&mut self.absent.lock(), known);
         Ok(Owner::Absent)
     }
 
@@ -333,10 +333,14 @@ impl GarbageCollector {
     async fn drop_finalizer(&self, node: &Node, finalizer: &str) -> Result<()> {
         let target = self.graph.target(node);
         let live: PartialObject = match self.client.get_raw(&target).await {
-            Ok(json) => serde_json::from_slice(&json).map_err(|error| Error::Decode {
-                what: node.to_string(),
-                reason: error.to_string(),
-            })?,
+            Ok(json) => {
+                without_managed_fields(&json, PartialObject::from_json).map_err(|error| {
+                    Error::Decode {
+                        what: node.to_string(),
+                        reason: error.to_string(),
+                    }
+                })?
+            }
             Err(Error::NotFound(_)) => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -356,6 +360,16 @@ impl GarbageCollector {
             Err(error) => Err(error),
         }
     }
+}
+
+fn remember(absent: &mut HashSet<(Node, String)>, (owner, uid): (Node, String)) {
+    if owner.name.name.len() + uid.len() > ABSENT_BYTES_MAX {
+        return;
+    }
+    if absent.len() >= ABSENT_MAX {
+        absent.clear();
+    }
+    absent.insert((owner, uid));
 }
 
 fn has(meta: &ObjectMeta, finalizer: &str) -> bool {

@@ -177,6 +177,7 @@ impl View {
                 "apiVersion": format!("{GROUP}/v1"), "kind": "GatewayClass",
                 "metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER},
             });
+            plan.begin_group();
             plan.push(Action::Create {
                 target: Target::of::<GatewayClass>(),
                 object: class,

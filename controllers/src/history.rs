@@ -185,7 +185,7 @@ impl History {
         plan: &mut Plan,
     ) {
         let dead = self.all.iter().filter(|revision| !live(revision));
-        plan.actions.extend(
+        plan.extend(
             dead.take(excess)
                 .map(|revision| Action::delete(&**revision)),
         );

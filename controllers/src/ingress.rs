@@ -19,6 +19,8 @@ use crate::starter::Starter;
 
 /// Index with one key, the empty one: the ready nodes whose ingress listens on any port.
 const LISTENING: &str = "listening";
+/// The addresses of one family in a status. Clients need only a few.
+const ADDRESSES_MAX: usize = 100;
 
 struct IngressStatus {
     ingresses: Cache<Ingress>,
@@ -112,18 +114,39 @@ fn listens(node: &Node) -> bool {
     is_ready(node) && !open_ports(node).is_empty()
 }
 
-/// The addresses of the ready nodes whose ingress listens on `port`.
+/// The addresses of the ready nodes whose ingress listens on `port`: the lowest ones of each family.
 pub(crate) fn addresses(nodes: &[Arc<Node>], port: u16) -> BTreeSet<IpAddr> {
     let listening = nodes
         .iter()
         .filter(|node| is_ready(node) && open_ports(node).contains(&port));
-    listening
+    let all: BTreeSet<IpAddr> = listening
         .flat_map(|node| external_addresses(node))
-        .collect()
+        .collect();
+    let v4 = all.iter().filter(|ip| ip.is_ipv4()).take(ADDRESSES_MAX);
+    let v6 = all.iter().filter(|ip| ip.is_ipv6()).take(ADDRESSES_MAX);
+    v4.chain(v6).copied().collect()
 }
 
 /// Whether the change can alter the result of [`addresses`].
 pub(crate) fn affects_addresses(change: &Change<Node>) -> bool {
     let inputs = |node: &Node| listens(node).then(|| (open_ports(node), external_addresses(node)));
     change.old().and_then(|old| inputs(old)) != inputs(change.object())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_addresses_of_each_family_have_a_limit() {
+        let node = |number: usize| {
+            let ips = [format!("192.0.2.{number}"), format!("2001:db8::{number}")];
+            let listed = ips.map(|it| json!({"type": "InternalIP", "address": it}));
+            let node = json!({"metadata": {"annotations": {"corten.dev/ingress-ports": "80"}},
+                "status": {"conditions": [{"type": "Ready", "status": "True"}], "addresses": listed}});
+            Arc::new(serde_json::from_value::<Node>(node).unwrap())
+        };
+        let nodes: Vec<_> = (0..=ADDRESSES_MAX).map(node).collect();
+        assert_eq!(addresses(&nodes, 80).len(), 2 * ADDRESSES_MAX);
+    }
 }

@@ -2,7 +2,7 @@
 //! EndpointSlices, Pods (for host ports) and the pools' ConfigMap; writes Service status and a Lease per pool address.
 //!
 //! Ports and addresses are contested, so one plan covers all Services, and their status is the only record.
-//! Invariant: a Service never loses an address or a port to another one.
+//! Invariant: a Service never loses an address or a port to another one, unless the API allocates that one a node port.
 
 mod assign;
 mod pool;
@@ -241,10 +241,7 @@ fn service_name(slice: &EndpointSlice) -> Option<&String> {
 }
 
 fn service_keys(service: &Service) -> Vec<String> {
-    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-    key_if(
-        matches!(kind, Some("LoadBalancer" | "NodePort")) || request::condition(service).is_some(),
-    )
+    key_if(request::has_node_ports(service) || request::condition(service).is_some())
 }
 
 fn pod_keys(pod: &Pod) -> Vec<String> {

@@ -5,25 +5,17 @@ use std::time::Duration;
 use corten_api::rules::pod::{condition, ready_since};
 use corten_client::events::EventKind;
 use corten_client::object::Object;
-use corten_client::runner::Action;
+use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodTemplateSpec, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use serde_json::{Value, json};
 
-/// The JSON of the objects in one plan. As trees they take up to thirty times as much.
-pub(crate) const PLAN_BYTES_MAX: usize = 8 << 20;
-
-/// How many pods one plan creates from this template: `max`, or fewer if it is large.
+/// How many pods one plan creates from this template: `max`, or fewer if it is large. They take half of the plan at most, so
+/// that the status is written even while they are refused.
 pub(crate) fn burst(max: usize, template: &impl serde::Serialize) -> usize {
-    (PLAN_BYTES_MAX / json_bytes(template).max(1))
-        .max(1)
-        .min(max)
-}
-
-/// What a copy of `object` counts towards [`PLAN_BYTES_MAX`].
-pub(crate) fn json_bytes(object: &impl serde::Serialize) -> usize {
-    serde_json::to_vec(object).map_or(PLAN_BYTES_MAX, |it| it.len())
+    let bytes = serde_json::to_vec(template).map_or(Plan::BYTES_MAX, |it| it.len());
+    (Plan::BYTES_MAX / 2 / bytes.max(1)).max(1).min(max)
 }
 
 /// Drops the parts of a cached pod's spec that only its node reads. References to Secrets and claims stay.

@@ -16,7 +16,7 @@ use corten_api::json::{Value, json};
 use corten_api::quantity::{Format, Quantity};
 use corten_api::rules;
 use corten_api::rules::MetaExt;
-use corten_api::rules::devices::extended::{is_device_resource, resource_of};
+use corten_api::rules::devices::extended::{self, is_device_resource, resource_of};
 use corten_api::rules::quota::{self, Quantities};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::object::Cached;
@@ -136,6 +136,13 @@ pub(crate) fn needs_full_object(kind: &Target) -> bool {
     )
 }
 
+/// Whether this can be the claim for the pod's extended resources. Any number of claims can name one large pod as their
+/// owner, and it is not converted for each of them.
+fn may_pay_for(pod: &Pod, claim: &str) -> bool {
+    extended::status(pod).is_some_and(|it| it.resource_claim_name == claim)
+        || extended::claim_name(pod.metadata.name(), pod.metadata.uid()) == claim
+}
+
 /// Whether an update changed a pod's resource usage, its quota scope, or the time at which its usage ends.
 fn usage_changed(old: &Pod, new: &Pod) -> bool {
     let has_deadline = |pod: &Pod| {
@@ -166,11 +173,10 @@ fn is_resized(old: &Pod, new: &Pod) -> bool {
     };
     of_pod(old).is_some_and(|before| Some(before) != of_pod(new))
         || containers(old)
-            .filter(|before| before.resources.is_some())
-            .any(|before| {
-                let mut now = containers(new).filter(|now| now.name == before.name);
-                now.next().is_some_and(|now| has(now) != has(before))
-            })
+            .zip(containers(new))
+            .filter(|(before, _)| before.resources.is_some())
+            // A change of the order is rare, and only costs a recount.
+            .any(|(before, now)| now.name != before.name || has(now) != has(before))
 }
 
 impl Quotas {
@@ -251,13 +257,9 @@ impl Quotas {
         Usage::fixed(quota::extended_usage_of_claim(
             &claim.to_value().into(),
             |class| resource_of(&*self.device_classes.get("", class)?).map(str::to_owned),
-            |pod| {
-                Some(
-                    self.pods
-                        .get(claim.metadata.namespace(), pod)?
-                        .to_value()
-                        .into(),
-                )
+            |name| {
+                let pod = self.pods.get(claim.metadata.namespace(), name)?;
+                may_pay_for(&pod, claim.metadata.name()).then(|| pod.to_value().into())
             },
         ))
     }

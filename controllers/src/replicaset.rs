@@ -217,8 +217,7 @@ fn scale<K: Replicated>(
     } else if active.len() > wanted {
         let excess = (active.len() - wanted).min(BURST);
         let victims = rank::victims(&active, related, excess, now);
-        plan.actions
-            .extend(victims.iter().map(|pod| Action::delete(&***pod)));
+        plan.extend(victims.iter().map(|pod| Action::delete(&***pod)));
         for pod in victims {
             let message = format!("Deleted pod: {}", pod.metadata.name());
             plan.push(Action::event(
@@ -237,7 +236,7 @@ fn create<K: Replicated>(set: &K, count: usize, plan: &mut Plan) {
     };
     let namespace = set.metadata().namespace();
     let pod = pods::from_template(template, namespace, controller_reference(set));
-    plan.actions.extend(std::iter::repeat_n(
+    plan.extend(std::iter::repeat_n(
         Action::create(&pod),
         pods::burst(count, template),
     ));

@@ -22,6 +22,8 @@ const BY_LABEL: &str = "label";
 const BY_SELECTOR: &str = "selector";
 /// The depth of that trie, whose size is quadratic in it. Further labels of a selector are checked on the candidates.
 const INDEXED_LABELS_MAX: usize = 8;
+/// A walk of the trie costs the object's labels times the paths that match. With more labels, a scan of the namespace is cheaper.
+const WALKED_LABELS_MAX: usize = 64;
 
 /// A kind that selects objects of its namespace.
 pub trait Selecting: Object {
@@ -59,6 +61,12 @@ pub(crate) fn selected<T: Object>(
 
 /// Those whose required labels `object` has, in order of name. Their `matchExpressions` may still exclude it.
 pub(crate) fn may_select<K: Selecting>(cache: &Cache<K>, object: &ObjectMeta) -> Vec<Arc<K>> {
+    let has = |(key, value): (&String, &String)| object.label(key) == Some(value.as_str());
+    if object.labels.iter().any(|it| it.len() > WALKED_LABELS_MAX) {
+        let mut found = cache.list_namespace(object.namespace());
+        found.retain(|it| it.required_labels().is_some_and(|all| all.iter().all(has)));
+        return found;
+    }
     let cache = cache.indexed(BY_SELECTOR, |it| {
         let (mut path, mut keys) = (it.metadata().namespace().to_owned(), Vec::new());
         let required = it.required_labels().into_iter().flatten();
@@ -84,9 +92,7 @@ pub(crate) fn may_select<K: Selecting>(cache: &Cache<K>, object: &ObjectMeta) ->
         .collect();
     found.retain(|it| {
         let required = it.required_labels().into_iter().flatten();
-        required
-            .skip(INDEXED_LABELS_MAX)
-            .all(|(key, value)| object.label(key) == Some(value.as_str()))
+        required.skip(INDEXED_LABELS_MAX).all(has)
     });
     found.sort_by(|a, b| a.metadata().name.cmp(&b.metadata().name));
     found
@@ -164,5 +170,21 @@ mod tests {
         assert_eq!(cache.index_keys(BY_SELECTOR).len(), INDEXED_LABELS_MAX + 1);
         object.labels.get_or_insert_default().remove("l");
         assert!(may_select(&cache, &object).is_empty());
+    }
+
+    #[test]
+    fn an_object_with_many_labels_is_matched_without_the_trie() {
+        let (indexed, scanned) = (
+            Cache::fixed(services(), CacheOptions::all()),
+            Cache::fixed(services(), CacheOptions::all()),
+        );
+        // A walk would find nothing in this index.
+        scanned.indexed(BY_SELECTOR, |_| Vec::new());
+        for mut one in services() {
+            let expected = may_select(&indexed, &one.metadata);
+            let more = (0..=WALKED_LABELS_MAX).map(|it| (format!("x{it}"), String::new()));
+            one.metadata.labels.get_or_insert_default().extend(more);
+            assert_eq!(may_select(&scanned, &one.metadata), expected);
+        }
     }
 }

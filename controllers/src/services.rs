@@ -1,5 +1,6 @@
 //! Service logic shared by the endpoint controllers: pod selection, named ports and relevant pod changes. Pure.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corten_api::rules;
@@ -121,24 +122,38 @@ pub(crate) fn hostname(service: &Service, pod: &Pod) -> Option<String> {
         .filter(|name| below && !name.is_empty())
 }
 
-/// The number that a Service's port has on a pod; `None` if the pod has no port of that name.
-pub(crate) fn port_on(pod: &Pod, port: &ServicePort) -> Option<i32> {
-    match &port.target_port {
-        None => Some(port.port),
-        Some(IntOrString::Int(0)) => Some(port.port),
-        Some(IntOrString::Int(number)) => Some(*number),
-        Some(IntOrString::String(name)) => {
-            let spec = pod.spec.as_ref()?;
-            let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let mut ports =
-                rules::pod::long_running_containers(spec).flat_map(|c| c.ports.iter().flatten());
-            let found = ports.find(|candidate| {
-                candidate.name.as_ref() == Some(name)
-                    && candidate.protocol.as_deref().unwrap_or("TCP") == protocol
-            })?;
-            Some(found.container_port)
+/// The number that each of the Service's [`ports`] has on a pod; `None` where the pod has no port of that name.
+pub(crate) fn port_numbers(service: &Service, pod: &Pod) -> Vec<Option<i32>> {
+    let mut named = None;
+    let mut numbers = Vec::new();
+    for port in ports(service) {
+        numbers.push(match &port.target_port {
+            None | Some(IntOrString::Int(0)) => Some(port.port),
+            Some(IntOrString::Int(number)) => Some(*number),
+            Some(IntOrString::String(name)) => {
+                let key = (name.as_str(), port.protocol.as_deref().unwrap_or("TCP"));
+                let named = named.get_or_insert_with(|| named_ports(pod));
+                named.get(&key).copied()
+            }
+        });
+    }
+    numbers
+}
+
+/// A pod's ports by name and protocol. If containers share a name, the first one counts.
+fn named_ports(pod: &Pod) -> BTreeMap<(&str, &str), i32> {
+    let mut named = BTreeMap::new();
+    let containers = pod
+        .spec
+        .iter()
+        .flat_map(rules::pod::long_running_containers);
+    for port in containers.flat_map(|it| it.ports.iter().flatten()) {
+        if let Some(name) = port.name.as_deref() {
+            let key = (name, port.protocol.as_deref().unwrap_or("TCP"));
+            named.entry(key).or_insert(port.container_port);
         }
     }
+    named
 }
 
 #[cfg(test)]
@@ -160,5 +175,20 @@ mod tests {
             serde_json::json!({"status": {"podIPs": ips.map(|ip| serde_json::json!({"ip": ip}))}});
         let pod = serde_json::from_value(pod).expect("a pod");
         assert_eq!(Vec::from_iter(addresses(&pod)), ["10.244.0.5", "fd00::5"]);
+    }
+
+    #[test]
+    fn a_named_port_is_the_first_one_with_that_name_and_protocol() {
+        use serde_json::{from_value, json};
+
+        let container =
+            |port| json!({"name": "c", "ports": [{"name": "a", "containerPort": port}]});
+        let pod = json!({"spec": {"containers": [container(1), container(2)]}});
+        let service = json!({"spec": {"ports": [
+            {"port": 7, "targetPort": "a"}, {"port": 8, "targetPort": "a", "protocol": "UDP"}, {"port": 9}]}});
+        assert_eq!(
+            port_numbers(&from_value(service).unwrap(), &from_value(pod).unwrap()),
+            [Some(1), None, Some(9)]
+        );
     }
 }

@@ -259,7 +259,10 @@ impl Reflector {
         let target = self.cache.target();
         let decode = |json: &[u8]| without_managed_fields(json, self.decode);
         match with_times_in_range(json, decode) {
-            Ok(object) => Some(object),
+            Ok(mut object) => {
+                object.bytes = json.len();
+                Some(object)
+            }
             Err(error) => {
                 tracing::error!(%target, %error, "cannot decode object, skipping it");
                 None

@@ -69,6 +69,15 @@ impl Link {
         }
     }
 
+    /// A link with a connection of its own, which fails over independently of this one.
+    pub(crate) fn separate(self: &Arc<Self>) -> Arc<Self> {
+        let Some(connector) = &self.connector else {
+            return Arc::clone(self);
+        };
+        let connector = Arc::new(connector.separate());
+        Self::new(channel(Arc::clone(&connector)), Some(connector))
+    }
+
     /// The channel for the next call.
     pub(crate) fn current(&self) -> Connected {
         self.state.lock().current.clone()

@@ -1,5 +1,6 @@
 //! Plans and their actions. They are plain data, so tests can compare them; `execute` performs them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -13,12 +14,20 @@ use crate::object::{Object, Target, reference};
 use crate::options::{DeleteOptions, Patch};
 
 /// The actions of one reconcile.
+///
+/// Its size is bounded by [`Plan::BYTES_MAX`]. An action that is left out takes with it all that its failure would have
+/// aborted, so nothing that depends on it is written. The runner then reconciles the key again.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// Executed in order; see [`Action`] for concurrency. The first failure aborts the plan, or its group.
+    /// Add to it only with `push` and `extend`.
     pub actions: Vec<Action>,
     /// Where groups that do not depend on each other begin; see [`Plan::begin_group`].
     groups: Vec<usize>,
+    /// The size of the actions' JSON, by namespace.
+    bytes: BTreeMap<String, usize>,
+    /// How many groups had begun when an action was last left out.
+    cut: Option<usize>,
     /// Reconcile again after this delay, even if nothing changes.
     pub requeue_after: Option<Duration>,
     /// Set it if a stale cache could make the actions harmful. The runner then refreshes the watched caches, which is as
@@ -27,6 +36,10 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// With this much JSON for a namespace, a plan takes no more actions for it. As trees they take up to thirty times as
+    /// much. A limit for all namespaces together would let the unwritable objects of one keep the others out.
+    pub const BYTES_MAX: usize = 8 << 20;
+
     /// Nothing to do.
     pub fn nothing() -> Self {
         Self::default()
@@ -34,15 +47,38 @@ impl Plan {
 
     /// These actions.
     pub fn of(actions: impl IntoIterator<Item = Action>) -> Self {
-        Self {
-            actions: actions.into_iter().collect(),
-            ..Self::default()
-        }
+        let mut plan = Self::default();
+        plan.extend(actions);
+        plan
     }
 
-    /// Adds an action.
+    /// Adds an action, if there is room for it.
     pub fn push(&mut self, action: Action) {
+        if self.is_group_cut() {
+            return;
+        }
+        let namespace = action.namespace();
+        let used = self.bytes.get(namespace).copied().unwrap_or(0);
+        if used >= Self::BYTES_MAX {
+            self.cut = Some(self.groups.len());
+            return;
+        }
+        if let Some(body) = action.body() {
+            self.bytes
+                .insert(namespace.to_owned(), used + json_bytes(body));
+        }
         self.actions.push(action);
+    }
+
+    /// Whether an action was left out. A loop that builds large actions for one namespace stops then.
+    pub fn is_full(&self) -> bool {
+        self.cut.is_some()
+    }
+
+    /// Whether an action was left out of the current group, or before the first one.
+    fn is_group_cut(&self) -> bool {
+        self.cut
+            .is_some_and(|group| group == 0 || group == self.groups.len())
     }
 
     /// Starts a group that lasts until the next call. A failure aborts only its own group. Use it when one plan covers
@@ -68,6 +104,17 @@ impl Plan {
     /// Reconciles again after this delay; the shortest of several wins.
     pub fn requeue(&mut self, after: Duration) {
         self.requeue_after = Some(self.requeue_after.map_or(after, |before| before.min(after)));
+    }
+}
+
+impl Extend<Action> for Plan {
+    fn extend<I: IntoIterator<Item = Action>>(&mut self, actions: I) {
+        for action in actions {
+            self.push(action);
+            if self.is_group_cut() {
+                break;
+            }
+        }
     }
 }
 
@@ -264,6 +311,32 @@ impl Action {
         }
     }
 
+    /// The namespace of the object; "" for cluster scope.
+    pub(super) fn namespace(&self) -> &str {
+        match self {
+            Self::Create { target, .. }
+            | Self::Update { target, .. }
+            | Self::Patch { target, .. }
+            | Self::Delete { target, .. }
+            | Self::Expect { target, .. } => &target.namespace,
+            Self::Event { regarding, .. } => regarding.namespace.as_deref().unwrap_or_default(),
+        }
+    }
+
+    /// Only writes have one. Events and expectations recur in each plan, so they must not be able to fill it.
+    fn body(&self) -> Option<&Value> {
+        match self {
+            Self::Create { object, .. } | Self::Update { object, .. } => Some(object),
+            Self::Patch { patch, .. } => match patch {
+                Patch::Json(body)
+                | Patch::Merge(body)
+                | Patch::Strategic(body)
+                | Patch::Apply { object: body, .. } => Some(body),
+            },
+            Self::Delete { .. } | Self::Expect { .. } | Self::Event { .. } => None,
+        }
+    }
+
     /// Whether `self` and `next` may run concurrently.
     pub(super) fn batches_with(&self, next: &Self) -> bool {
         let same = |a: &Target, b: &Target| {
@@ -308,6 +381,20 @@ fn target_of<K: Object>(object: &K) -> Target {
     Target::of::<K>()
         .in_namespace(meta.namespace())
         .named(meta.name())
+}
+
+/// About the length of the value's JSON, without the cost of writing it.
+fn json_bytes(value: &Value) -> usize {
+    let content: usize = match value {
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(json_bytes).sum(),
+        Value::Object(fields) => {
+            let sizes = fields.iter().map(|(key, it)| key.len() + json_bytes(it));
+            sizes.sum()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    };
+    content + 4
 }
 
 fn value(object: &impl Serialize) -> Value {

@@ -1,6 +1,7 @@
 //! Executes plans, with the order and concurrency that `Action` documents. Invariant: no write starts after the first
 //! failure of a plan (or of its group), or after leadership is lost.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
@@ -26,8 +27,9 @@ const BATCH_LAST: usize = 64;
 
 /// Groups carried out concurrently.
 const CONCURRENT_GROUPS_MAX: usize = 16;
-/// No further group starts after this many failures: the cause is then unlikely to be a single object.
-const GROUP_FAILURES_MAX: usize = 32;
+/// No further group starts after this many in a row have met an outage or overload. Refusals never count, because whoever
+/// owns the objects can cause any number of them.
+const OUTAGES_MAX: usize = 32;
 
 /// An action that failed.
 #[derive(Clone, Debug)]
@@ -100,17 +102,21 @@ impl Executor {
         leadership: &Leadership,
         outcome: &mut Outcome,
     ) {
-        let failures = AtomicUsize::new(0);
-        let failures = &failures;
-        let runs = groups.into_iter().map(|group| async move {
+        let outages = AtomicUsize::new(0);
+        let outages = &outages;
+        let runs = interleaved(groups).into_iter().map(|group| async move {
             let mut own = Outcome::default();
-            if failures.load(Ordering::Relaxed) < GROUP_FAILURES_MAX {
+            if outages.load(Ordering::Relaxed) < OUTAGES_MAX {
                 self.in_order(group, leadership, &mut own).await;
-                failures.fetch_add(own.failed.len(), Ordering::Relaxed);
+            }
+            if own.failed.iter().any(cannot_serve) {
+                outages.fetch_add(1, Ordering::Relaxed);
+            } else if !own.failed.is_empty() || !own.written.is_empty() {
+                outages.store(0, Ordering::Relaxed);
             }
             own
         });
-        let mut runs = futures::stream::iter(runs).buffered(CONCURRENT_GROUPS_MAX);
+        let mut runs = futures::stream::iter(runs).buffer_unordered(CONCURRENT_GROUPS_MAX);
         while let Some(own) = runs.next().await {
             outcome.written.extend(own.written);
             outcome.failed.extend(own.failed);
@@ -224,6 +230,28 @@ impl Executor {
             }
         }
     }
+}
+
+/// Orders the groups round-robin by namespace. A webhook that hangs for one namespace looks like an outage otherwise.
+fn interleaved(groups: Vec<Vec<Action>>) -> Vec<Vec<Action>> {
+    if groups.len() <= CONCURRENT_GROUPS_MAX {
+        return groups;
+    }
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    let mut ranked = Vec::with_capacity(groups.len());
+    for group in groups {
+        // The first action may be an expectation of another object.
+        let namespace = group.last().map_or("", Action::namespace);
+        let count = counts.entry(namespace.to_owned()).or_default();
+        *count += 1;
+        ranked.push((*count, group));
+    }
+    ranked.sort_by_key(|(round, _)| *round);
+    ranked.into_iter().map(|(_, group)| group).collect()
+}
+
+fn cannot_serve(failed: &Failed) -> bool {
+    failed.error.is_outage() || matches!(failed.error, Error::TooManyRequests(_))
 }
 
 /// A failed write that may have taken effect all the same.

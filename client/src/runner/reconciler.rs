@@ -1,8 +1,10 @@
 //! The two ways to write a controller: [`Controller`], a pure plan over caches, and [`Reconciler`], an async step.
 //! Every `Controller` is a `Reconciler`, so the runner has one worker loop for both.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use corten_base::tasks::isolated;
 use jiff::Timestamp;
 
 use super::own_writes::OwnWrites;
@@ -10,6 +12,7 @@ use super::{Action, CACHE_TIMEOUT, Executor, Failed, Plan};
 use crate::error::{Error, Result};
 use crate::leader::Leadership;
 use crate::queue::Key;
+use crate::store::reads;
 
 /// A controller that decides from caches alone. Prefer it to [`Reconciler`]: its tests need no API server.
 pub trait Controller: Send + Sync + 'static {
@@ -86,6 +89,8 @@ pub struct Run<'a, K> {
     pub(super) executor: &'a Executor,
     pub(super) leadership: &'a Leadership,
     pub(super) own_writes: &'a OwnWrites<K>,
+    /// Whether a plan has left actions out.
+    pub(super) was_full: AtomicBool,
 }
 
 impl<K: Key> Run<'_, K> {
@@ -96,6 +101,7 @@ impl<K: Key> Run<'_, K> {
 
     /// Like `execute`, and also returns the names that the server generated.
     async fn execute_with_names(&self, plan: Plan) -> (Vec<Failed>, Vec<String>) {
+        self.was_full.fetch_or(plan.is_full(), Ordering::Relaxed);
         let outcome = self.executor.execute(plan, self.leadership).await;
         self.own_writes.add(self.key, outcome.written);
         (outcome.failed, outcome.generated)
@@ -126,12 +132,12 @@ impl<C: Controller> Reconciler for C {
 
     async fn step(&self, key: Self::Key, run: &Run<'_, Self::Key>) -> Result<Step> {
         let mut view = self.view(&key);
-        let mut plan = self.plan(&view, Timestamp::now());
+        let mut plan = isolated(reads::are_costly(), || self.plan(&view, Timestamp::now()));
         if plan.needs_fresh_caches {
             let refreshed = run.refresh_caches().await;
             refreshed.inspect_err(|_| Controller::restart_timers(self))?;
             view = self.view(&key);
-            plan = self.plan(&view, Timestamp::now());
+            plan = isolated(reads::are_costly(), || self.plan(&view, Timestamp::now()));
         }
         let requeue_after = plan.requeue_after;
         let (failed, names) = run.execute_with_names(plan).await;

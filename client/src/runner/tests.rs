@@ -296,6 +296,152 @@ async fn a_failing_group_does_not_block_other_groups() {
     assert_eq!(creates(&script), 3, "{calls:?}");
 }
 
+fn create_in(namespace: &str, name: usize, bytes: usize) -> Action {
+    let mut map = config_map(&name.to_string(), "");
+    map.metadata.namespace = Some(namespace.to_owned());
+    map.data = Some([("text".to_owned(), "x".repeat(bytes))].into());
+    Action::create(&map)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_outage_stops_a_plan_and_each_namespace_has_its_turn_before() {
+    for (code, all_start) in [(422, true), (500, true), (503, false), (429, false)] {
+        let script = Script::new(Vec::new());
+        let (client, _stop) = start(script.clone()).await;
+        let mut plan = Plan::nothing();
+        for name in 0..100 {
+            script.refuse_once("create", code, "Refused");
+            plan.begin_group();
+            plan.push(create_in(if name < 99 { "a" } else { "b" }, name, 0));
+        }
+        Executor::new(client).run(plan).await;
+        assert_eq!(creates(&script) == 100, all_start, "{code}");
+        assert!(script.calls().iter().any(|it| it == "create b/"), "{code}");
+    }
+}
+
+#[test]
+fn a_full_plan_leaves_out_what_depends_on_the_rest_but_no_other_namespace() {
+    let filled = |is_grouped| {
+        let mut plan = Plan::nothing();
+        if is_grouped {
+            plan.begin_group();
+        }
+        plan.extend((0..10).map(|name| create_in("a", name, Plan::BYTES_MAX / 2)));
+        plan.push(create_in("b", 0, 0));
+        for namespace in ["a", "c"] {
+            plan.begin_group();
+            plan.push(create_in(namespace, 0, 0));
+        }
+        assert!(plan.is_full());
+        String::from_iter(plan.actions.iter().map(Action::namespace))
+    };
+    assert_eq!([filled(true), filled(false)], ["aac", "aa"]);
+}
+
+/// Its first plan is full, and it counts its plans.
+struct Filler(Arc<parking_lot::Mutex<u32>>);
+
+impl Controller for Filler {
+    type Key = ();
+    type View = u32;
+
+    fn name(&self) -> &'static str {
+        "filler"
+    }
+
+    fn view(&self, (): &()) -> u32 {
+        let mut plans = self.0.lock();
+        *plans += 1;
+        *plans
+    }
+
+    fn plan(&self, number: &u32, _now: Timestamp) -> Plan {
+        let count = if *number == 1 { 9 } else { 0 };
+        Plan::of((0..count).map(|name| create_in("a", name, Plan::BYTES_MAX / 8)))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_plan_is_followed_by_another() {
+    let script = Script::new(Vec::new());
+    let (client, stop) = start(script.clone()).await;
+    let plans = Arc::new(parking_lot::Mutex::new(0));
+    let runner = Runner::new(Filler(Arc::clone(&plans)), &client);
+    runner.queue().add(());
+    spawn("runner", TaskKind::Background, runner.run(stop.clone()));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(creates(&script), 8);
+    assert_eq!(*plans.lock(), 2);
+    stop.trigger();
+}
+
+/// Blocks its thread, in `view` or in `plan`, until another task has run. It reports whether one did.
+struct Blocker {
+    cache: Cache<ConfigMap>,
+    in_view: bool,
+    results: tokio::sync::mpsc::Sender<bool>,
+}
+
+impl Blocker {
+    fn block(&self) {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        spawn("other", TaskKind::Background, async move {
+            let _ = sender.send(());
+        });
+        let has_run = receiver.recv_timeout(Duration::from_secs(60)).is_ok();
+        let _ = self.results.try_send(has_run);
+    }
+}
+
+impl Controller for Blocker {
+    type Key = ();
+    type View = usize;
+
+    fn name(&self) -> &'static str {
+        "blocker"
+    }
+
+    fn view(&self, (): &()) -> usize {
+        if self.in_view {
+            self.block();
+        }
+        self.cache.list().len()
+    }
+
+    fn plan(&self, _view: &usize, _now: Timestamp) -> Plan {
+        if !self.in_view {
+            self.block();
+        }
+        Plan::nothing()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_step_over_a_large_object_or_many_objects_leaves_the_runtime_to_other_tasks() {
+    for (count, bytes, in_view) in [(1, 40_000, true), (300, 0, false)] {
+        let added = |name: usize| {
+            let mut map = config_map(&name.to_string(), "1");
+            map.data = Some([("text".to_owned(), "x".repeat(bytes))].into());
+            testing::Step::added(serde_json::json!(map))
+        };
+        let end = [bookmark(1, true), testing::Step::Hang];
+        let watch = (0..count).map(added).chain(end).collect();
+        let (client, stop) = start(Script::new(vec![watch])).await;
+        let cache = Cache::<ConfigMap>::start(&client, CacheOptions::all(), &stop);
+        let (results, mut result) = tokio::sync::mpsc::channel(1);
+        let blocker = Blocker {
+            cache: cache.clone(),
+            in_view,
+            results,
+        };
+        let runner = Runner::new(blocker, &client).watch(&cache, |_, _| vec![()]);
+        spawn("runner", TaskKind::Background, runner.run(stop.clone()));
+        assert_eq!(result.recv().await, Some(true), "{count} objects");
+        stop.trigger();
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn expectations_are_checked_with_a_live_get() {
     let script = Script::new(Vec::new());

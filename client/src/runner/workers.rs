@@ -1,12 +1,14 @@
 //! The workers of one controller, without the controller's type: they are compiled once for each type of key.
 
+use std::collections::HashSet;
+use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use corten_base::admin::{LoopLog, LoopReport, Loops};
 use corten_base::shutdown::{Shutdown, spawn_until};
-use corten_base::tasks::{TaskKind, spawn};
+use corten_base::tasks::{TaskKind, isolated, spawn};
 use corten_base::ticks;
 use corten_base::trace;
 use futures::future::BoxFuture;
@@ -21,10 +23,16 @@ use crate::error::Error;
 use crate::leader::Leadership;
 use crate::queue::{ActiveKey, Key, WorkQueue};
 use crate::store::changes::AnyChange;
+use crate::store::reads;
 use crate::store::untyped::AnyCache;
 
 /// The longest back-off while the API is unavailable, so that work goes on soon after it is back.
 pub(super) const RETRY_IN_OUTAGE: Duration = Duration::from_secs(10);
+/// When a key is reconciled again for what its plan has left out, unless a watch reports the plan's writes sooner.
+const RETRY_WHEN_FULL: Duration = Duration::from_secs(1);
+
+/// The keys whose next step is isolated from its start: a large object has enqueued them, or their last step read much.
+type CostlyKeys<K> = parking_lot::Mutex<HashSet<K>>;
 
 /// The object-safe form of [`Reconciler`].
 pub(super) trait AnyReconciler<K>: Send + Sync {
@@ -52,6 +60,7 @@ impl<C: Reconciler> AnyReconciler<C::Key> for C {
 }
 
 /// A watched cache, and the keys that each of its changes enqueues.
+#[derive(Clone)]
 pub(super) struct Source<K> {
     pub(super) cache: Arc<AnyCache>,
     pub(super) keys: Arc<dyn Fn(AnyChange) -> Vec<K> + Send + Sync>,
@@ -63,23 +72,33 @@ impl<K: Key> Source<K> {
         &self,
         queue: WorkQueue<K>,
         coalesce: Duration,
+        costly: Arc<CostlyKeys<K>>,
     ) -> impl Future<Output = ()> + Send + use<K> {
-        let (mut changes, keys) = (self.cache.subscribe(), Arc::clone(&self.keys));
+        let (mut changes, source) = (self.cache.subscribe(), self.clone());
         async move {
             while let Some(change) = changes.next().await {
-                for key in keys(change) {
+                for key in source.keys_of(change, &costly) {
                     queue.add_coalescing(key, coalesce);
                 }
             }
         }
     }
 
-    fn enqueue_all(&self, queue: &WorkQueue<K>) {
+    fn enqueue_all(&self, queue: &WorkQueue<K>, costly: &CostlyKeys<K>) {
         for object in self.cache.list() {
-            for key in (self.keys)(Change::Added(object)) {
+            for key in self.keys_of(Change::Added(object), costly) {
                 queue.add(key);
             }
         }
+    }
+
+    fn keys_of(&self, change: AnyChange, costly: &CostlyKeys<K>) -> Vec<K> {
+        let is_large = self.cache.store.read().is_large_change(&change);
+        let keys = isolated(is_large, || (self.keys)(change));
+        if is_large {
+            costly.lock().extend(keys.iter().cloned());
+        }
+        keys
     }
 }
 
@@ -91,6 +110,7 @@ pub(super) struct Workers<K> {
     pub(super) own_writes: OwnWrites<K>,
     pub(super) executor: Executor,
     pub(super) leadership: Leadership,
+    pub(super) costly: Arc<CostlyKeys<K>>,
     /// The term of the latest reconcile.
     pub(super) term: parking_lot::Mutex<Option<u64>>,
     /// How many relists the sources had begun before their last refresh.
@@ -126,7 +146,8 @@ impl<K: Key> Workers<K> {
             });
         }
         for source in &runner.sources {
-            let feed = source.feed(runner.queue.clone(), runner.coalesce);
+            let costly = Arc::clone(&runner.costly);
+            let feed = source.feed(runner.queue.clone(), runner.coalesce, costly);
             spawn_until("controller-feed", &shutdown, feed);
         }
         let workers: Vec<_> = (0..runner.count)
@@ -175,8 +196,10 @@ impl<K: Key> Workers<K> {
                     self.metrics.added(self.queue.take_adds());
                 }
                 _ = resync.tick() => {
+                    // The last step of a key may have been a costly one.
+                    self.costly.lock().clear();
                     for source in &self.sources {
-                        source.enqueue_all(&self.queue);
+                        source.enqueue_all(&self.queue, &self.costly);
                     }
                 }
             }
@@ -211,6 +234,7 @@ impl<K: Key> Workers<K> {
             executor: &self.executor,
             leadership: &self.leadership,
             own_writes: &self.own_writes,
+            was_full: AtomicBool::new(false),
         };
         if let Err(error) = self.refresh_after_relists(&run).await {
             self.metrics.stale();
@@ -221,18 +245,36 @@ impl<K: Key> Workers<K> {
             return self.queue.add(key);
         }
         let begin = tokio::time::Instant::now();
-        let step = self.controller.step(key.clone(), &run).await;
+        let step = reads::counting(self.step(&key, &run)).await;
         let errors = match &step {
             Ok(Step::Failed { actions, .. }) => actions.len(),
             Ok(_) => 0,
             Err(_) => 1,
         };
         self.metrics.ran(begin.elapsed(), errors);
+        if errors == 0 && run.was_full.load(Ordering::Relaxed) {
+            self.queue.add_after(key.clone(), RETRY_WHEN_FULL);
+        }
         if !self.leadership.is_leading() {
             // Part of the plan may have been skipped: reconcile the key again once leadership returns.
             self.queue.add(key);
         }
         self.finish(taken, step);
+    }
+
+    /// Runs the controller's step, isolated from the runtime's other tasks once it is known to be costly.
+    async fn step(&self, key: &K, run: &Run<'_, K>) -> Result<Step, Error> {
+        let was_costly = self.costly.lock().remove(key);
+        let mut step = self.controller.step(key.clone(), run);
+        let result = poll_fn(|context| {
+            let is_costly = was_costly || reads::are_costly();
+            isolated(is_costly, || step.as_mut().poll(context))
+        })
+        .await;
+        if reads::are_costly() {
+            self.costly.lock().insert(key.clone());
+        }
+        result
     }
 
     /// Refreshes all sources if one has begun a relist. A 410 may mean that the store was restored, and a plan must not

@@ -53,23 +53,30 @@ pub(crate) fn downcast_mut<T: Cached>(object: &mut dyn AnyObject) -> &mut T {
 }
 
 /// An object on its way into a cache. It is not shared yet, so it can still be changed.
-pub(crate) struct Decoded(Arc<dyn AnyObject>);
+pub(crate) struct Decoded {
+    object: Arc<dyn AnyObject>,
+    /// The size of its JSON; 0 if it did not come from a watch.
+    pub(crate) bytes: usize,
+}
 
 impl Decoded {
     pub(crate) fn new<T: Cached>(object: T) -> Self {
-        Self(Arc::new(object))
+        Self {
+            object: Arc::new(object),
+            bytes: 0,
+        }
     }
 
     pub(crate) fn get(&self) -> &dyn AnyObject {
-        &*self.0
+        &*self.object
     }
 
     pub(crate) fn get_mut(&mut self) -> &mut dyn AnyObject {
-        Arc::get_mut(&mut self.0).expect("only `share` gives the pointer away")
+        Arc::get_mut(&mut self.object).expect("only `share` gives the pointer away")
     }
 
     pub(crate) fn share(self) -> Arc<dyn AnyObject> {
-        self.0
+        self.object
     }
 }
 
@@ -124,7 +131,10 @@ impl AnyCache {
     }
 
     pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<dyn AnyObject>> {
-        self.store.read().get(namespace, name).cloned()
+        let store = self.store.read();
+        let found = store.get(namespace, name)?;
+        store.count_read(found);
+        Some(Arc::clone(found))
     }
 
     pub(crate) fn list(&self) -> Vec<Arc<dyn AnyObject>> {

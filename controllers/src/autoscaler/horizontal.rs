@@ -55,7 +55,7 @@ struct Horizontal {
     reader: Reader,
     histories: Mutex<HashMap<ObjectName, Remembered>>,
     /// The selector of each autoscaler's target.
-    selectors: Mutex<BTreeMap<ObjectName, LabelSelector>>,
+    selectors: Mutex<BTreeMap<ObjectName, Arc<LabelSelector>>>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -137,7 +137,7 @@ impl Horizontal {
         };
         let mut observation = Observation {
             pods: self.pods_of(key, &workload),
-            readings: Vec::new(),
+            evaluations: Vec::new(),
             workload,
         };
         if observation.pods.is_ok() && decision.needs_metrics(&observation.workload) {
@@ -145,7 +145,7 @@ impl Horizontal {
                 let reading = self
                     .read(&key.namespace, &observation.workload.selector, metric)
                     .await;
-                observation.readings.push(reading);
+                decision.observe(&mut observation, metric, reading);
             }
         }
         if let Some(rescale) = decision.decide(&observation, history) {
@@ -177,11 +177,17 @@ impl Horizontal {
         };
         let selector = selector.map_err(|message| ("InvalidSelector", message))?;
         let pods = selected(&self.pods, &key.namespace, &selector);
+        // The matching may take long, and other workers wait for the lock.
         let mut selectors = self.selectors.lock();
-        selectors.insert(key.clone(), selector);
-        let owners: Vec<String> = selectors
+        selectors.insert(key.clone(), Arc::new(selector));
+        let in_namespace: Vec<_> = selectors
             .range(ObjectName::new(&key.namespace, "")..)
             .take_while(|(other, _)| other.namespace == key.namespace)
+            .map(|(other, selector)| (other.clone(), Arc::clone(selector)))
+            .collect();
+        drop(selectors);
+        let owners: Vec<String> = in_namespace
+            .iter()
             .filter(|(_, selector)| {
                 pods.iter()
                     .any(|pod| selector.matches(&pod.metadata.labels))

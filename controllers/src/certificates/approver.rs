@@ -3,7 +3,8 @@
 //!
 //! It needs a SubjectAccessReview (create `selfnodeclient` or `nodeclient`), so it is an async step and not a plan.
 //! Invariant: nothing is approved without that review. An existing node's name goes only to that node, or, once it has
-//! stopped, to a token that is bound to the name.
+//! stopped, to a token that is bound to the name. Issued names are not recorded, so two hosts can get a name that no Node
+//! has yet, and both can renew it (decision 0015).
 
 pub(crate) mod serving;
 

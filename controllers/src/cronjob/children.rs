@@ -1,5 +1,7 @@
 //! Derives a CronJob's `active`, `lastScheduleTime` and `lastSuccessfulTime` from its Jobs.
 
+use std::collections::HashSet;
+
 use corten_api::rules::MetaExt;
 use corten_client::events::EventKind;
 use corten_client::object::reference;
@@ -15,15 +17,18 @@ const AHEAD_MAX: SignedDuration = SignedDuration::from_secs(60);
 
 impl Run<'_> {
     pub(super) fn follow_jobs(&mut self) {
+        let listed = self.status.active.iter().flatten();
+        let listed: HashSet<Option<String>> = listed.map(|held| held.uid.clone()).collect();
+        let mut ended = HashSet::new();
         for job in &self.view.jobs {
-            let known = self.is_active(job);
+            let known = listed.contains(&job.metadata.uid);
             match finished(job) {
                 Some(condition) => {
                     if known {
                         let name = job.metadata.name();
                         let how = &condition.type_;
                         let message = format!("Saw completed job: {name}, condition: {how}");
-                        self.forget(job);
+                        ended.insert(job.metadata.uid.clone());
                         self.record_event(EventKind::Normal, "SawCompletedJob", message);
                     }
                     if condition.type_ == "Complete" {
@@ -37,17 +42,9 @@ impl Run<'_> {
                 self.record_schedule(job);
             }
         }
-        self.drop_missing_jobs();
-    }
-
-    fn is_active(&self, job: &Job) -> bool {
-        let mut active = self.status.active.iter().flatten();
-        active.any(|held| held.uid == job.metadata.uid)
-    }
-
-    fn forget(&mut self, job: &Job) {
         let active = self.status.active.get_or_insert_default();
-        active.retain(|held| held.uid != job.metadata.uid);
+        active.retain(|held| !ended.contains(&held.uid));
+        self.drop_missing_jobs();
     }
 
     /// Handles a running Job that is not in `status.active`: either just created, or created by another client.
@@ -89,9 +86,9 @@ impl Run<'_> {
     /// Removes deleted Jobs from `status.active`.
     fn drop_missing_jobs(&mut self) {
         let active = self.status.active.take().unwrap_or_default();
-        let there =
-            |uid: &Option<String>| self.view.jobs.iter().any(|job| job.metadata.uid == *uid);
-        let (kept, missing): (Vec<_>, Vec<_>) = active.into_iter().partition(|job| there(&job.uid));
+        let there: HashSet<_> = self.view.jobs.iter().map(|job| &job.metadata.uid).collect();
+        let (kept, missing): (Vec<_>, Vec<_>) =
+            active.into_iter().partition(|job| there.contains(&job.uid));
         self.status.active = Some(kept);
         for job in missing {
             let name = job.name.unwrap_or_default();

@@ -56,11 +56,10 @@ impl Coverage {
 
     /// Fills in `nodes`, `owned` and `omitted`.
     pub(super) fn read(&self, caches: &DaemonSets, set: &DaemonSet, view: &mut View) {
-        let (mut all, uid) = (self.0.lock(), set.metadata.uid());
-        let (known, of) = (
-            all.entry(ObjectName::of(set)).or_default(),
-            Some((uid.to_owned(), set.metadata.generation)),
-        );
+        // The entry is taken out, so that other sets do not wait for the lock. An empty one collects the marks meanwhile.
+        let key = ObjectName::of(set);
+        let mut known = std::mem::take(self.0.lock().entry(key.clone()).or_default());
+        let of = Some((set.metadata.uid().to_owned(), set.metadata.generation));
         if known.of != of {
             let (nodes, pods) = (
                 caches.nodes.list(),
@@ -70,7 +69,7 @@ impl Coverage {
                 .iter()
                 .map(|it| it.metadata.name())
                 .chain(pods.iter().map(|it| target(it)));
-            *known = Nodes {
+            known = Nodes {
                 of,
                 pending: names.map(str::to_owned).collect(),
                 served: BTreeMap::new(),
@@ -110,6 +109,10 @@ impl Coverage {
         }
         view.owned
             .sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        let mut all = self.0.lock();
+        let entry = all.entry(key).or_default();
+        known.pending.append(&mut entry.pending);
+        *entry = known;
     }
 }
 

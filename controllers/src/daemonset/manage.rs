@@ -175,8 +175,7 @@ pub(super) fn push_actions(snapshot: &Snapshot<'_>, work: &PodChanges<'_>, plan:
     }
     plan.begin_group();
     let doomed = || work.delete.iter().take(BURST);
-    plan.actions
-        .extend(doomed().map(|pod| Action::delete(&***pod)));
+    plan.extend(doomed().map(|pod| Action::delete(&***pod)));
     for pod in doomed() {
         let name = pod.metadata.name();
         let message = format!("Deleted pod: {name}");

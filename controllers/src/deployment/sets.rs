@@ -217,7 +217,7 @@ impl Sets {
         let mut by_revision: Vec<&Set> = self.old.iter().filter(stays).collect();
         let excess = by_revision.len().saturating_sub(limit);
         by_revision.sort_by_key(|set| set.revision());
-        plan.actions.extend(
+        plan.extend(
             by_revision
                 .into_iter()
                 .take(excess)

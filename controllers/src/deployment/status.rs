@@ -1,5 +1,6 @@
 //! Status and conditions of a Deployment: Available, and Progressing with its deadline.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
@@ -171,11 +172,8 @@ fn conditions(
     let foreign = |c: &&DeploymentCondition| !OURS.contains(&c.type_());
     conditions.extend(old.iter().filter(foreign).cloned());
     // The order they were in stays; new ones follow.
-    conditions.sort_by_key(|c| {
-        old.iter()
-            .position(|o| o.type_() == c.type_())
-            .unwrap_or(usize::MAX)
-    });
+    let positions: BTreeMap<&str, usize> = old.iter().map(|c| c.type_()).zip(0..).collect();
+    conditions.sort_by_key(|c| positions.get(c.type_()).copied().unwrap_or(usize::MAX));
     conditions
 }
 

@@ -83,8 +83,7 @@ impl Controller for StaleDisruptions {
                     ..PodCondition::default()
                 };
                 let changed = pods::with_condition(pod, over);
-                plan.actions
-                    .extend(changed.iter().map(Action::update_status));
+                plan.extend(changed.iter().map(Action::update_status));
             }
         }
         plan

@@ -104,12 +104,10 @@ fn disrupted(
     plan: &mut Plan,
 ) -> BTreeMap<String, Time> {
     let mut kept = BTreeMap::new();
-    for (name, since) in old.disrupted_pods.iter().flatten() {
-        let found = covered
-            .iter()
-            .find(|(pod, _)| pod.metadata.name.as_ref() == Some(name));
-        let Some((pod, _)) = found.filter(|(pod, _)| pod.metadata.deletion_timestamp.is_none())
-        else {
+    for (pod, _) in covered {
+        let (name, listed) = (pod.metadata.name(), old.disrupted_pods.as_ref());
+        let since = listed.and_then(|listed| listed.get(name));
+        let Some(since) = since.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
             continue;
         };
         let left = since.0.as_second() + DISRUPTED_SECONDS - now.as_second();
@@ -125,7 +123,7 @@ fn disrupted(
             continue;
         }
         plan.requeue(Duration::from_secs(left.unsigned_abs()));
-        kept.insert(name.clone(), since.clone());
+        kept.insert(name.to_owned(), since.clone());
     }
     kept
 }

@@ -98,10 +98,11 @@ fn ports_of(service: &Service, pod: &Pod) -> Vec<PortKey> {
             Vec::new()
         };
     }
-    let ports = services::ports(service).filter_map(|port| {
+    let numbered = services::ports(service).zip(services::port_numbers(service, pod));
+    let ports = numbered.filter_map(|(port, number)| {
         Some(Some(PortOf {
             name: port.name.clone().filter(|name| !name.is_empty()),
-            port: services::port_on(pod, port)?,
+            port: number?,
             protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
             app_protocol: port.app_protocol.clone(),
         }))

@@ -29,20 +29,22 @@ pub(super) fn groups(
     let mut all = Vec::new();
     for family in families(service) {
         let mut of_family: Vec<Group> = Vec::new();
+        let mut positions: BTreeMap<Vec<Option<i32>>, usize> = BTreeMap::new();
         for pod in pods.iter().filter(|pod| !rules::pod::is_terminal(pod)) {
             let Some(address) = services::addresses(pod).find(|ip| family_of(ip) == family) else {
                 continue;
             };
-            let ports = ports_of(service, pod);
-            let endpoint = endpoint(service, pod, address, zones);
-            match of_family.iter_mut().find(|group| group.ports == ports) {
-                Some(group) => group.endpoints.push(endpoint),
-                None => of_family.push(Group {
+            let numbers = services::port_numbers(service, pod);
+            let position = *positions.entry(numbers).or_insert_with_key(|numbers| {
+                of_family.push(Group {
                     family: family.clone(),
-                    ports,
-                    endpoints: vec![endpoint],
-                }),
-            }
+                    ports: ports_of(service, numbers),
+                    endpoints: Vec::new(),
+                });
+                of_family.len() - 1
+            });
+            let endpoint = endpoint(service, pod, address, zones);
+            of_family[position].endpoints.push(endpoint);
         }
         if of_family.is_empty() {
             of_family.push(Group {
@@ -78,13 +80,14 @@ pub(super) fn family_of(address: &str) -> &'static str {
     }
 }
 
-/// The ports of the Service on this pod. A pod that offers none of them is still an endpoint, and so is found in DNS.
-fn ports_of(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
+/// The ports of the Service on a pod. A pod that offers none of them is still an endpoint, and so is found in DNS.
+fn ports_of(service: &Service, numbers: &[Option<i32>]) -> Vec<EndpointPort> {
     services::ports(service)
-        .filter_map(|port| {
+        .zip(numbers.iter().copied())
+        .filter_map(|(port, number)| {
             Some(EndpointPort {
                 name: Some(port.name.clone().unwrap_or_default()),
-                port: Some(services::port_on(pod, port)?),
+                port: Some(number?),
                 protocol: Some(port.protocol.clone().unwrap_or_else(|| "TCP".to_owned())),
                 app_protocol: port.app_protocol.clone(),
             })

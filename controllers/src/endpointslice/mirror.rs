@@ -19,7 +19,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpoint::{Group, family_of};
-use super::{managed_by, place, set_name};
+use super::{managed_by, place, write};
 use crate::starter::Starter;
 
 /// This controller's label value, same as upstream.
@@ -142,26 +142,8 @@ impl Controller for Mirrors {
         let groups = subsets.flat_map(groups).collect();
         let placed = place::place(groups, live.map(|slice| (**slice).clone()).collect());
         let mut plan = Plan::nothing();
-        for mut slice in placed.updates {
-            let name = &slice.metadata.name;
-            let before = view.slices.iter().find(|old| old.metadata.name == *name);
-            set_metadata(endpoints, &mut slice.metadata);
-            if before.is_none_or(|before| **before != slice) {
-                plan.push(Action::update(&slice));
-            }
-        }
-        plan.actions
-            .extend(placed.deletes.iter().map(Action::delete));
-        let names = view
-            .slices
-            .iter()
-            .filter_map(|slice| slice.metadata.name.clone());
-        let mut taken: Vec<String> = names.collect();
-        for mut slice in placed.creates {
-            set_name(&mut slice.metadata, &endpoints.metadata, &mut taken);
-            set_metadata(endpoints, &mut slice.metadata);
-            plan.push(Action::create(&slice));
-        }
+        let label = |meta: &mut ObjectMeta| set_metadata(endpoints, meta);
+        write(placed, &view.slices, &endpoints.metadata, label, &mut plan);
         plan
     }
 }

@@ -1,7 +1,7 @@
 //! Placing endpoints into slices with few writes. Pure. Invariant: after the writes each endpoint stands in exactly one
 //! slice, and no slice holds more than `MAX_ENDPOINTS`.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
@@ -19,30 +19,40 @@ pub(super) struct Placed {
     pub(super) deletes: Vec<EndpointSlice>,
 }
 
+/// A port's name, number, protocol and application protocol, with the API's defaults.
+type Port = (String, Option<i32>, String, Option<String>);
+/// What a group and its slices have in common: the address family and the ports.
+type Shape = (String, Vec<Port>);
+
 /// Places the groups into the slices that exist.
-pub(super) fn place(groups: Vec<Group>, mut existing: Vec<EndpointSlice>) -> Placed {
+pub(super) fn place(groups: Vec<Group>, existing: Vec<EndpointSlice>) -> Placed {
+    let mut by_shape: BTreeMap<Shape, Vec<EndpointSlice>> = BTreeMap::new();
+    for slice in existing {
+        let ports = slice.ports.as_deref().unwrap_or_default();
+        let key = shape(&slice.address_type, ports);
+        by_shape.entry(key).or_default().push(slice);
+    }
     let mut placed = Placed::default();
     for group in groups {
-        let fits = |slice: &EndpointSlice| {
-            slice.address_type == group.family && ports(slice) == group.ports
-        };
-        let (mine, rest): (Vec<_>, Vec<_>) = existing.into_iter().partition(fits);
-        existing = rest;
-        place_group(group, mine, &mut placed);
+        let mine = by_shape.remove(&shape(&group.family, &group.ports));
+        place_group(group, mine.unwrap_or_default(), &mut placed);
     }
-    placed.deletes.append(&mut existing);
+    placed.deletes.extend(by_shape.into_values().flatten());
     reuse(&mut placed);
     placed
 }
 
-/// The ports of a slice with the API's defaults, as groups have them.
-fn ports(slice: &EndpointSlice) -> Vec<EndpointPort> {
-    let mut ports = slice.ports.clone().unwrap_or_default();
-    for port in &mut ports {
-        port.name.get_or_insert_default();
-        port.protocol.get_or_insert_with(|| "TCP".to_owned());
-    }
-    ports
+fn shape(family: &str, ports: &[EndpointPort]) -> Shape {
+    let ports = ports.iter().cloned().map(|it| {
+        let protocol = it.protocol.unwrap_or_else(|| "TCP".to_owned());
+        (
+            it.name.unwrap_or_default(),
+            it.port,
+            protocol,
+            it.app_protocol,
+        )
+    });
+    (family.to_owned(), ports.collect())
 }
 
 fn place_group(group: Group, slices: Vec<EndpointSlice>, placed: &mut Placed) {
@@ -147,20 +157,20 @@ fn new_slice(family: &str, ports: &[EndpointPort], endpoints: Vec<Endpoint>) -> 
 
 /// Turns a delete and a create into one update.
 fn reuse(placed: &mut Placed) {
-    let mut creates = Vec::new();
-    for slice in placed.creates.drain(..) {
-        match placed
-            .deletes
-            .iter()
-            .position(|old| old.address_type == slice.address_type)
-        {
-            Some(at) => {
-                let mut old = placed.deletes.remove(at);
+    let mut spare: BTreeMap<String, VecDeque<EndpointSlice>> = BTreeMap::new();
+    for old in std::mem::take(&mut placed.deletes) {
+        let family = old.address_type.clone();
+        spare.entry(family).or_default().push_back(old);
+    }
+    for slice in std::mem::take(&mut placed.creates) {
+        let of_family = spare.get_mut(&slice.address_type);
+        match of_family.and_then(VecDeque::pop_front) {
+            Some(mut old) => {
                 (old.endpoints, old.ports) = (slice.endpoints, slice.ports);
                 placed.updates.push(old);
             }
-            None => creates.push(slice),
+            None => placed.creates.push(slice),
         }
     }
-    placed.creates = creates;
+    placed.deletes.extend(spare.into_values().flatten());
 }

@@ -246,3 +246,15 @@ fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
     );
     assert!(slices[0].ports.iter().all(Vec::is_empty));
 }
+
+#[test]
+fn new_slices_get_names_that_no_other_slice_has() {
+    let pods = |count: i32| {
+        let one = |n: i32| pod(&format!("p{n}"), &format!("10.0.0.{n}"), n, true, false);
+        Vec::from_iter((1..=count).map(one))
+    };
+    let mut slices = written(&plan(service(json!({})), pods(2), vec![]));
+    slices.extend(written(&plan(service(json!({})), pods(5), slices.clone())));
+    let names = BTreeSet::from_iter(slices.iter().map(|it| &it.metadata.name));
+    assert_eq!((slices.len(), names.len()), (5, 5));
+}

@@ -1,5 +1,6 @@
 //! The ownership graph, as a read-only view of the metadata caches.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -249,19 +250,19 @@ impl Graph {
             );
         }
         // Terminating owners may be blocked on this object.
+        let mut owners = BTreeSet::new();
         let references = [Some(object), change.old()].into_iter().flatten();
         for reference in
             references.flat_map(|object| object.metadata.owner_references.iter().flatten())
         {
-            let owner = self
-                .owner(&node, reference)
-                .filter(|owner| !affected_keys.contains(owner));
+            let owner = self.owner(&node, reference);
             let waiting = |owner: &Node| {
                 self.get(owner)
                     .is_some_and(|o| o.metadata.deletion_timestamp.is_some())
             };
-            affected_keys.extend(owner.filter(waiting));
+            owners.extend(owner.filter(waiting));
         }
+        affected_keys.extend(owners);
         let held = meta
             .owner_references
             .as_ref()

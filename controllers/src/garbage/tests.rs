@@ -182,3 +182,13 @@ fn an_object_of_another_namespace_is_not_a_dependent() {
     let graph = graph(vec![set(true)], vec![pod("a"), foreign]);
     assert_eq!(graph.dependents(&object(set(true))).len(), 1);
 }
+
+#[test]
+fn the_cache_of_absent_owners_holds_only_short_references() {
+    let mut absent = HashSet::new();
+    for (name, uid) in [(253, 36), (1000, 36), (1, 1000)] {
+        let name = ObjectName::new("d", "n".repeat(name));
+        remember(&mut absent, (Node { kind: 0, name }, "u".repeat(uid)));
+    }
+    assert_eq!(absent.len(), 1);
+}

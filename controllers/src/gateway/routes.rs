@@ -39,16 +39,14 @@ impl View {
                 .as_ref()
                 .and_then(|it| it.metadata.labels.as_ref());
             let (mut wanted, mut listeners) = (Vec::new(), BTreeSet::new());
+            let backends = self.check_backends(route);
             for parent in &route.spec().parent_refs {
                 let mut gateways = gateways.iter().enumerate();
                 if let Some((index, accepted)) = gateways
                     .find_map(|(index, it)| Some((index, it.attach(route, parent, labels)?)))
                 {
                     listeners.extend(accepted.iter().flatten().map(|listener| (index, *listener)));
-                    wanted.push((
-                        json!(parent),
-                        [accepted.map(drop), self.check_backends(route)],
-                    ));
+                    wanted.push((json!(parent), [accepted.map(drop), backends.clone()]));
                 }
             }
             for service in route

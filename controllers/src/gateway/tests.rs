@@ -133,6 +133,15 @@ fn a_listener_says_why_it_is_not_served() {
 }
 
 #[test]
+fn an_invalid_name_of_a_certificate_is_never_looked_up() {
+    let listener =
+        json!({"protocol": "HTTPS", "port": 443, "tls": {"certificateRefs": [{"name": "a,b"}]}});
+    let view = view(&listener, json!({}));
+    let resolved = gateway::resolve(&view.classes, &view.gateways, &view.grants);
+    assert_eq!(resolved[0].secrets().count(), 0);
+}
+
+#[test]
 fn a_route_says_why_it_is_not_served_and_keeps_the_entries_of_others() {
     let backend = |reference: Value| json!([{"backendRefs": [reference]}]);
     for (field, value, expected, attached) in [

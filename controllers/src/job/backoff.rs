@@ -34,12 +34,13 @@ impl Record {
         failed: impl Iterator<Item = &'a Pod>,
         succeeded: impl Iterator<Item = &'a Pod>,
     ) {
-        for pod in failed {
-            let uid = pod.metadata.uid().to_owned();
-            // A later pod status may have a more exact finish time.
-            self.failed.retain(|(_, known)| *known != uid);
-            self.failed.insert((ended(pod), uid));
-        }
+        let failed: HashMap<&str, Timestamp> =
+            failed.map(|pod| (pod.metadata.uid(), ended(pod))).collect();
+        // A later pod status may have a more exact finish time.
+        self.failed
+            .retain(|(_, known)| !failed.contains_key(known.as_str()));
+        self.failed
+            .extend(failed.into_iter().map(|(uid, at)| (at, uid.to_owned())));
         self.succeeded = succeeded.map(ended).max().max(self.succeeded);
         let succeeded = self.succeeded;
         self.failed
@@ -102,7 +103,7 @@ pub(super) fn ended(pod: &Pod) -> Timestamp {
 fn by_containers(pod: &Pod) -> Option<Timestamp> {
     let status = pod.status.as_ref()?;
     let inits = pod.spec.iter().flat_map(|spec| &spec.init_containers);
-    let sidecars: Vec<&str> = inits
+    let sidecars: BTreeSet<&str> = inits
         .flatten()
         .filter(|container| rules::pod::is_sidecar(container))
         .map(|container| container.name.as_str())
@@ -112,7 +113,7 @@ fn by_containers(pod: &Pod) -> Option<Timestamp> {
         ended.finished_at.as_ref().map(|at| at.0)
     };
     let inits = status.init_container_statuses.iter().flatten();
-    let sidecars = inits.filter(|status| sidecars.contains(&status.name.as_str()));
+    let sidecars = inits.filter(|status| sidecars.contains(status.name.as_str()));
     let all = status.container_statuses.iter().flatten().chain(sidecars);
     let ends: Option<Vec<Timestamp>> = all.map(end).collect();
     ends?.into_iter().max()

@@ -40,7 +40,7 @@ impl PodChanges {
             return;
         }
         plan.begin_group();
-        plan.actions.extend(self.missing.iter().map(Action::create));
+        plan.extend(self.missing.iter().map(Action::create));
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) fn update(
             ..run.job.clone()
         };
         plan.push(Action::update_status(&changed));
-        plan.actions.extend(events);
+        plan.extend(events);
     }
     untracked
 }

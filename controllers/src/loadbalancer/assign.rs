@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::Family;
-use corten_api::rules::load_balancer::{CLASS_L2, EXCLUDED_NODE, POOL};
+use corten_api::rules::load_balancer::{CLASS_L2, EXCLUDED_NODE, NODE_ADDRESSES, POOL};
 use corten_api::rules::{ingress, node};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
@@ -17,6 +17,9 @@ use super::{POOLS_CONFIG_MAP, View};
 
 /// Nodes in one status. Clients need only a few, and every node gets a rule for each address and port.
 const NODES_MAX: usize = 100;
+/// The ports of a Service, and its ports times its addresses of one family, since each entry of the status lists all ports.
+/// The proxy has rules for so many with one endpoint.
+const PORTS_MAX: usize = 12_000;
 /// The UDP port of the pod network's tunnels.
 const VXLAN_PORT: i32 = 8472;
 
@@ -24,8 +27,8 @@ const VXLAN_PORT: i32 = 8472;
 #[derive(PartialEq, Eq)]
 pub(super) struct NodeInfo {
     name: String,
-    /// Ready and not excluded.
-    eligible: bool,
+    is_ready: bool,
+    is_excluded: bool,
     published: Vec<IpAddr>,
     /// Also the internal ones.
     all: Vec<IpAddr>,
@@ -33,7 +36,12 @@ pub(super) struct NodeInfo {
 }
 
 pub(super) enum Outcome {
-    Nodes(Vec<IpAddr>),
+    Nodes {
+        ips: Vec<IpAddr>,
+        ports: BTreeSet<Port>,
+        /// Why these are not all the ports that it asks for.
+        conflict: Option<String>,
+    },
     Pool(Vec<IpAddr>),
     /// With the reason, for the user.
     Pending(String),
@@ -46,7 +54,9 @@ struct Assigner<'a> {
     node_addresses: BTreeSet<IpAddr>,
     /// The addresses in any Service's status.
     published: BTreeSet<IpAddr>,
-    /// Who uses a port of the nodes.
+    /// The node ports that the API has allocated.
+    node_ports: BTreeMap<Port, ObjectName>,
+    /// Who has been granted a port on the nodes' addresses.
     ports: BTreeMap<Port, ObjectName>,
     /// The pool addresses that this plan has assigned so far.
     assigned: BTreeMap<IpAddr, Vec<&'a Request>>,
@@ -54,7 +64,7 @@ struct Assigner<'a> {
 
 impl NodeInfo {
     pub(super) fn of(object: &Node) -> Self {
-        let excluded = object
+        let is_excluded = object
             .metadata
             .labels
             .iter()
@@ -65,7 +75,8 @@ impl NodeInfo {
             .flat_map(|status| status.addresses.iter().flatten());
         Self {
             name: object.metadata.name().to_owned(),
-            eligible: node::is_ready(object) && !excluded,
+            is_ready: node::is_ready(object),
+            is_excluded,
             published: node::external_addresses(object),
             all: all
                 .filter_map(|address| meant_ip(&address.address))
@@ -89,26 +100,32 @@ pub(super) fn assign(view: &View) -> Vec<(&Request, Outcome)> {
             .iter()
             .flat_map(|service| request::addresses(service))
             .collect(),
-        ports: node_ports(view),
+        node_ports: node_ports(view),
+        ports: BTreeMap::new(),
         assigned: BTreeMap::new(),
     };
+    // A port that is given up becomes free only once it has left the status. Until then its Service could ask for it again.
+    for request in &view.requests {
+        if assigner.is_on_nodes(request) {
+            assigner.reserve(&request.granted, request);
+        }
+    }
     let mut requests: Vec<&Request> = view.requests.iter().collect();
     requests.sort_by_cached_key(|request| {
-        let same_mode = assigner.is_on_nodes(request) == assigner.pool_name(request).is_none();
+        // Any Service can name a node's address, so only age decides who gets a free port of the nodes.
+        let wants_pool = assigner.pool_name(request).is_some();
+        let same_mode = assigner.is_on_nodes(request) != wants_pool;
         let settled = same_mode && request.ports.iter().all(|port| request.has(port));
         let created = request.service.metadata.creation_timestamp.as_ref();
         (
             !settled,
-            request.current.is_empty(),
-            request.requested().is_none(),
+            wants_pool && request.current.is_empty(),
+            wants_pool && request.requested().is_none(),
             created.map(|time| time.0),
         )
     });
     let decide = |request| {
-        let outcome = match assigner.pool_name(request) {
-            Some(pool) => assigner.in_pool(request, pool),
-            None => assigner.on_nodes(request),
-        };
+        let outcome = assigner.decide(request);
         (request, outcome.unwrap_or_else(Outcome::Pending))
     };
     requests.into_iter().map(decide).collect()
@@ -116,7 +133,11 @@ pub(super) fn assign(view: &View) -> Vec<(&Request, Outcome)> {
 
 fn node_ports(view: &View) -> BTreeMap<Port, ObjectName> {
     let mut used = BTreeMap::new();
-    for service in &view.services {
+    for service in view
+        .services
+        .iter()
+        .filter(|it| request::has_node_ports(it))
+    {
         let ports = crate::services::ports(service)
             .filter_map(|port| port.node_port.zip(port.protocol.clone()));
         let health = service
@@ -129,7 +150,33 @@ fn node_ports(view: &View) -> BTreeMap<Port, ObjectName> {
     used
 }
 
+/// The addresses of these nodes that suit the Service, at most `count_max` of each family.
+fn addresses_on(nodes: &[&NodeInfo], count_max: usize, request: &Request) -> Vec<IpAddr> {
+    let mut ips = Vec::new();
+    for family in &request.families {
+        let all = nodes.iter().flat_map(|node| &node.published).copied();
+        let wanted = |ip: &IpAddr| {
+            Family::of(*ip) == *family
+                && request
+                    .requested()
+                    .is_none_or(|text| meant_ip(text) == Some(*ip))
+        };
+        ips.extend(all.filter(wanted).take(count_max));
+    }
+    ips
+}
+
 impl<'a> Assigner<'a> {
+    fn decide(&mut self, request: &'a Request) -> Result<Outcome, String> {
+        if request.ports.len() > PORTS_MAX {
+            return Err(format!("the Service has more than {PORTS_MAX} ports"));
+        }
+        match self.pool_name(request) {
+            Some(pool) => self.in_pool(request, pool),
+            None => self.on_nodes(request),
+        }
+    }
+
     /// `None` for the nodes' addresses.
     fn pool_name(&self, request: &'a Request) -> Option<&'a str> {
         let class = request.spec.load_balancer_class.as_deref();
@@ -153,22 +200,33 @@ impl<'a> Assigner<'a> {
     }
 
     fn is_on_nodes(&self, request: &Request) -> bool {
-        request
-            .current
-            .iter()
-            .any(|ip| self.node_addresses.contains(ip))
+        // The condition still tells once the nodes have other addresses.
+        request::condition(&request.service).is_some_and(|it| it.reason == NODE_ADDRESSES)
+            || request
+                .current
+                .iter()
+                .any(|ip| self.node_addresses.contains(ip))
     }
 
     fn on_nodes(&mut self, request: &Request) -> Result<Outcome, String> {
-        for port in &request.ports {
-            if let Some(user) = self.user_of(port, request) {
-                return Err(format!(
-                    "port {}/{} of the nodes is used by {user}; choose another port or an address pool",
-                    port.0, port.1
-                ));
+        let conflict = request.ports.iter().find_map(|port| {
+            let (user, (number, protocol)) = (self.user_of(port, request)?, port);
+            Some(format!(
+                "port {number}/{protocol} of the nodes is used by {user}; choose another port or an address pool"
+            ))
+        });
+        let mut ports = request.ports.clone();
+        if let Some(reason) = &conflict {
+            // It keeps the ports that it has, because another Service may be waiting for them.
+            let is_on_nodes = self.is_on_nodes(request);
+            ports
+                .retain(|it| is_on_nodes && request.has(it) && self.user_of(it, request).is_none());
+            if ports.is_empty() {
+                return Err(reason.clone());
             }
         }
-        let eligible = || self.view.nodes.iter().filter(|node| node.eligible);
+        let included = || self.view.nodes.iter().filter(|node| !node.is_excluded);
+        let eligible = || included().filter(|node| node.is_ready);
         let mut nodes: Vec<_> = eligible()
             .filter(|node| request.local.iter().all(|local| local.contains(&node.name)))
             .collect();
@@ -176,16 +234,15 @@ impl<'a> Assigner<'a> {
         if nodes.is_empty() || request.requested().is_some() {
             nodes = eligible().collect();
         }
-        let mut ips = Vec::new();
-        for family in &request.families {
-            let all = nodes.iter().flat_map(|node| &node.published).copied();
-            let wanted = |ip: &IpAddr| {
-                Family::of(*ip) == *family
-                    && request
-                        .requested()
-                        .is_none_or(|text| meant_ip(text) == Some(*ip))
-            };
-            ips.extend(all.filter(wanted).take(NODES_MAX));
+        let nodes_max = NODES_MAX.min(PORTS_MAX / ports.len().max(1));
+        let mut ips = addresses_on(&nodes, nodes_max, request);
+        if ips.is_empty() {
+            // Until a node is ready it stays where it is, because its status is the only record of its ports.
+            let is_current = |ip: &IpAddr| request.current.contains(ip);
+            nodes = included()
+                .filter(|node| node.published.iter().any(is_current))
+                .collect();
+            ips = addresses_on(&nodes, nodes_max, request);
         }
         if ips.is_empty() {
             return Err(match request.requested() {
@@ -195,19 +252,30 @@ impl<'a> Assigner<'a> {
                 None => "no ready node has an address of the Service's IP family".to_owned(),
             });
         }
+        self.reserve(&ports, request);
+        Ok(Outcome::Nodes {
+            ips,
+            ports,
+            conflict,
+        })
+    }
+
+    fn reserve(&mut self, ports: &BTreeSet<Port>, request: &Request) {
         self.ports.extend(
-            request
-                .ports
+            ports
                 .iter()
                 .map(|port| (port.clone(), request.name.clone())),
         );
-        Ok(Outcome::Nodes(ips))
     }
 
     fn user_of(&self, port: &Port, request: &Request) -> Option<String> {
         let tcp = u16::try_from(port.0).ok().filter(|_| port.1 == "TCP");
         if tcp.is_some_and(node::is_reserved_port) || (port.0 == VXLAN_PORT && port.1 == "UDP") {
             return Some("the hosts themselves".to_owned());
+        }
+        // The range of node ports is a setting of the API server, so a grant may be in it. The proxies prefer the node port.
+        if let Some(service) = self.node_ports.get(port).filter(|it| **it != request.name) {
+            return Some(format!("Service {service}"));
         }
         if request.has(port) && self.is_on_nodes(request) {
             return None;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips};
-use corten_api::rules::load_balancer::CLASS_L2;
+use corten_api::rules::load_balancer::{CLASS_L2, CONDITION};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
@@ -16,8 +16,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 pub(super) const CLASS_NODE: &str = "corten.dev/node";
 /// Annotation: Services of one namespace with the same value may share a pool address.
 const SHARING_KEY: &str = "corten.dev/shared-address";
-/// The condition that says why a Service is pending, or lists the addresses that this controller gave it.
-pub(super) const CONDITION: &str = "corten.dev/LoadBalancerReady";
 
 /// Number and protocol.
 pub(super) type Port = (i32, String);
@@ -28,8 +26,8 @@ pub(super) struct Request {
     pub(super) name: ObjectName,
     pub(super) spec: ServiceSpec,
     pub(super) ports: BTreeSet<Port>,
-    /// The ports in its status.
-    granted: BTreeSet<Port>,
+    /// The ports in its status. The nodes serve only these, whatever the spec says by now.
+    pub(super) granted: BTreeSet<Port>,
     /// The primary one first.
     pub(super) families: Vec<Family>,
     /// The addresses in its status.
@@ -113,6 +111,12 @@ pub(super) fn has_foreign_address(service: &Service) -> bool {
     ingress(service)
         .iter()
         .any(|entry| entry.ip.as_deref().is_none_or(|ip| !given.contains(ip)))
+}
+
+/// The API allocates node ports only for these types. In an ExternalName Service the fields may hold any number.
+pub(super) fn has_node_ports(service: &Service) -> bool {
+    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
+    matches!(kind, Some("LoadBalancer" | "NodePort"))
 }
 
 pub(super) fn is_local(service: &Service) -> bool {

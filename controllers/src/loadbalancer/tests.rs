@@ -20,6 +20,8 @@ struct Cluster {
     slices: Vec<Value>,
     leases: Vec<Value>,
     ingress_ports: &'static str,
+    /// Whether the nodes that are otherwise ready are not.
+    is_down: bool,
     require_class: bool,
     /// The controller's memory, which is kept between plans.
     recent: Cell<Option<Recent>>,
@@ -61,12 +63,13 @@ impl Cluster {
         let excluded = corten_api::rules::load_balancer::EXCLUDED_NODE;
         let pod = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": {"containers": [{"ports": [{"hostPort": 9100}]}]}});
         let recent = self.recent.take();
+        let ready = if self.is_down { "Unknown" } else { "True" };
         let controller = LoadBalancers {
             require_class: self.require_class,
             services: cache(&self.services).with_index(RELEVANT, service_keys),
             nodes: cache(&[
-                node(1, "True", "x"),
-                node(2, "True", "x"),
+                node(1, ready, "x"),
+                node(2, ready, "x"),
                 node(3, "Unknown", "x"),
                 node(4, "True", excluded),
             ]),
@@ -162,6 +165,106 @@ fn a_port_stays_with_whoever_had_it_first() {
     cluster.services[1]["spec"]["type"] = json!("ClusterIP");
     cluster.expect(&[NODES, ""]);
     assert!(cluster.services[1]["status"]["conditions"].is_null());
+}
+
+#[test]
+fn a_port_is_free_only_once_it_has_left_the_status() {
+    let mut cluster = Cluster::default();
+    cluster.add(81);
+    cluster.expect(&[NODES]);
+    cluster.services[0]["spec"]["ports"][0]["port"] = json!(82);
+    cluster.add(81);
+    // The update of the first Service conflicts, and then it asks for its old port again.
+    let status = cluster.services[0]["status"].clone();
+    cluster.step();
+    cluster.services[0]["status"] = status;
+    cluster.services[0]["spec"]["ports"][0]["port"] = json!(81);
+    cluster.expect(&[NODES, "!Service a/s9"]);
+}
+
+#[test]
+fn an_allocated_node_port_ends_a_grant() {
+    let mut cluster = Cluster::default();
+    cluster.add(30001);
+    cluster.expect(&[NODES]);
+    cluster.add(80)["spec"]["type"] = json!("NodePort");
+    cluster.expect(&["!Service a/s8", ""]);
+}
+
+#[test]
+fn an_external_name_service_has_no_node_port() {
+    let mut cluster = Cluster::default();
+    cluster.add(81);
+    cluster.add(82);
+    cluster.expect(&[NODES, NODES]);
+    let status = cluster.services[0]["status"].clone();
+    let spec = &mut cluster.services[1]["spec"];
+    spec["type"] = json!("ExternalName");
+    spec["ports"][0]["nodePort"] = json!(81);
+    cluster.step();
+    assert_eq!(cluster.services[0]["status"], status);
+}
+
+#[test]
+fn a_port_stays_granted_when_the_nodes_change_their_addresses() {
+    let mut cluster = Cluster::default();
+    cluster.add(81);
+    cluster.add(82);
+    cluster.expect(&[NODES, NODES]);
+    let status = cluster.services[1]["status"].to_string();
+    cluster.services[1]["status"] = status.replace("192.0.2.", "198.51.100.").parse().unwrap();
+    cluster.services[0]["spec"]["ports"][0]["port"] = json!(82);
+    cluster.expect(&["!Service a/s8", NODES]);
+}
+
+#[test]
+fn a_new_port_that_conflicts_costs_none_of_the_granted_ones() {
+    let mut cluster = Cluster::default();
+    for port in [81, 82, 81] {
+        cluster.add(port);
+    }
+    cluster.expect(&[NODES, NODES, "!Service a/s9"]);
+    let status = cluster.services[0]["status"].clone();
+    let ports = cluster.services[0]["spec"]["ports"].as_array_mut().unwrap();
+    ports.push(json!({"port": 82, "protocol": "TCP"}));
+    cluster.expect(&[NODES, NODES, "!Service a/s9"]);
+    assert_eq!(cluster.services[0]["status"], status);
+    assert_eq!(cluster.plan().actions.len(), 1, "the warning");
+}
+
+#[test]
+fn a_service_keeps_its_addresses_and_ports_while_no_node_is_ready() {
+    let mut cluster = Cluster::default();
+    cluster.add(80);
+    cluster.add(81)["spec"]["loadBalancerIP"] = json!("192.0.2.1");
+    cluster.expect(&[NODES, "192.0.2.1"]);
+    cluster.add(82);
+    let ports = cluster.services[0]["spec"]["ports"].as_array_mut().unwrap();
+    ports.push(json!({"port": 81, "protocol": "TCP"}));
+    cluster.is_down = true;
+    cluster.expect(&[NODES, "192.0.2.1", "!no ready node"]);
+    cluster.is_down = false;
+    cluster.expect(&[NODES, "192.0.2.1", NODES]);
+}
+
+#[test]
+fn a_pending_service_holds_no_port() {
+    let mut cluster = Cluster::default();
+    cluster.add(81)["spec"]["loadBalancerIP"] = json!("192.0.2.99");
+    cluster.add(81);
+    cluster.step();
+    assert!(cluster.services[1]["status"]["loadBalancer"]["ingress"].is_array());
+    cluster.expect(&["!Service a/s8", NODES]);
+}
+
+#[test]
+fn ports_times_addresses_in_a_status_have_a_limit() {
+    for (count, expected) in [(6_001, "192.0.2.1"), (12_001, "!more than 12000 ports")] {
+        let mut cluster = Cluster::default();
+        let ports = (0..count).map(|it| json!({"port": 40_000 + it, "protocol": "UDP"}));
+        cluster.add(1)["spec"]["ports"] = ports.collect();
+        cluster.expect(&[expected]);
+    }
 }
 
 #[test]

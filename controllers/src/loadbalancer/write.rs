@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use corten_api::rules::conditions;
 use corten_api::rules::load_balancer::{
-    ADDRESS, CANDIDATES, LEASE_LABEL, LEASE_NAMESPACE, LEASE_PREFIX,
+    ADDRESS, CANDIDATES, CONDITION, LEASE_LABEL, LEASE_NAMESPACE, LEASE_PREFIX, NODE_ADDRESSES,
 };
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::View;
 use super::assign::Outcome;
-use super::request::{self, CONDITION, Request};
+use super::request::{self, Request};
 
 /// Upstream's reasons for the events of load balancers.
 const ENSURED: &str = "EnsuredLoadBalancer";
@@ -28,8 +28,20 @@ const UNKNOWN_HOLDER: &str = "<unknown>";
 pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now: Timestamp) {
     let service = &*request.service;
     let list = |ips: &[IpAddr]| Vec::from_iter(ips.iter().map(ToString::to_string)).join(",");
+    let mut granted = &request.ports;
     let (ips, status, reason, message) = match outcome {
-        Outcome::Nodes(ips) => (&ips[..], "True", "NodeAddresses", list(ips)),
+        Outcome::Nodes {
+            ips,
+            ports,
+            conflict,
+        } => {
+            if let Some(reason) = conflict {
+                plan.begin_group();
+                plan.push(Action::event(service, EventKind::Warning, FAILED, reason));
+            }
+            granted = ports;
+            (&ips[..], "True", NODE_ADDRESSES, list(ips))
+        }
         Outcome::Pool(ips) => (&ips[..], "True", "PoolAddresses", list(ips)),
         Outcome::Pending(reason) => (&[][..], "False", "Pending", reason.clone()),
         Outcome::Unchanged(reason) => {
@@ -37,7 +49,7 @@ pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now:
             return plan.push(Action::event(service, EventKind::Warning, FAILED, reason));
         }
     };
-    let ports = request.ports.iter().map(|(port, protocol)| PortStatus {
+    let ports = granted.iter().map(|(port, protocol)| PortStatus {
         port: *port,
         protocol: protocol.clone(),
         error: None,
@@ -50,7 +62,7 @@ pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now:
     };
     let ingress: Vec<_> = ips.iter().map(entry).collect();
     let before = request::condition(service).filter(|before| before.status == status);
-    if before.is_some_and(|before| before.message == message)
+    if before.is_some_and(|before| before.reason == reason && before.message == message)
         && request::ingress(service) == ingress
     {
         return;
@@ -72,12 +84,8 @@ pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now:
         last_transition_time: Time(now),
         observed_generation: None,
     };
-    update(
-        plan,
-        service,
-        ingress,
-        Some(conditions::succeed(before, condition)),
-    );
+    let condition = conditions::succeed(before, condition);
+    update(plan, service, ingress, Some(condition));
     plan.push(event);
 }
 
@@ -119,7 +127,7 @@ pub(super) fn leases(plan: &mut Plan, outcomes: &[(&Request, Outcome)], view: &V
         let ips = match outcome {
             Outcome::Pool(ips) => ips,
             Outcome::Unchanged(_) => &request.current,
-            Outcome::Nodes(_) | Outcome::Pending(_) => continue,
+            Outcome::Nodes { .. } | Outcome::Pending(_) => continue,
         };
         let published = ips.iter().filter(|ip| request.current.contains(ip));
         wanted.extend(

@@ -8,9 +8,9 @@ use corten_api::kinds::registry;
 use corten_client::object::Revision;
 use corten_client::options::{ListOptions, Patch};
 use corten_client::runner::Action;
-use corten_client::{Client, Error, ObjectName, PartialObject, Result, Target};
+use corten_client::{Client, Error, ObjectName, Result, Target};
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -23,10 +23,28 @@ pub(super) struct Resource {
     definition: Option<Definition>,
 }
 
+/// Only what a migration reads. The rest may hold times that the API accepts and the typed metadata does not.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    namespace: String,
+    name: String,
+    resource_version: String,
+    generation: Option<i64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Item {
+    #[serde(default)]
+    api_version: String,
+    metadata: Metadata,
+}
+
 /// A CustomResourceDefinition without its schemas.
 #[derive(Deserialize)]
 struct Definition {
-    metadata: ObjectMeta,
+    metadata: Metadata,
     spec: Spec,
     status: Value,
 }
@@ -43,6 +61,7 @@ struct Version {
     storage: bool,
 }
 
+impl Decode for Item {}
 impl Decode for Definition {}
 
 impl Resource {
@@ -90,11 +109,14 @@ impl Resource {
         let storage = storage.map(|version| format!("{}/{version}", self.collection.group));
         let mut pending = Vec::new();
         for json in &list.items {
-            let object: PartialObject = decode(json, &self.collection)?;
-            if Revision::of(&object.metadata) <= start
+            let object: Item = decode(json, &self.collection)?;
+            if Revision::parse(&object.metadata.resource_version) <= start
                 || storage.as_ref().is_some_and(|it| *it != object.api_version)
             {
-                pending.push(ObjectName::of(&object));
+                pending.push(ObjectName::new(
+                    object.metadata.namespace,
+                    object.metadata.name,
+                ));
             }
         }
         Ok((pending, list.items.len()))
@@ -164,4 +186,16 @@ fn decode<T: Decode>(json: &[u8], target: &Target) -> Result<T> {
         what: target.to_string(),
         reason: error.to_string(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_times_of_an_object_do_not_matter() {
+        let json =
+            br#"{"metadata": {"name": "a", "managedFields": [{"time": "9999-12-31T23:59:59Z"}]}}"#;
+        assert_eq!(Item::from_json(json).unwrap().metadata.name, "a");
+    }
 }

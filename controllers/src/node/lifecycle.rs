@@ -322,10 +322,13 @@ impl Controller for NodeLifecycle {
             let version = &node.metadata.resource_version;
             let patch =
                 json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
+            plan.begin_group();
             plan.push(Action::merge(&**node, patch));
         }
         if is_silent && is_unknown && !view.all_silent {
             for pod in view.pods.iter().filter(|pod| rules::pod::is_ready(pod)) {
+                // A failed write for one pod must not keep the others ready.
+                plan.begin_group();
                 plan.push(Action::update_status(&conditions::not_ready(pod, now)));
                 plan.push(Action::event(
                     &**pod,

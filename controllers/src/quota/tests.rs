@@ -261,3 +261,13 @@ fn an_object_is_converted_once_for_each_version_and_only_if_its_kind_is_limited(
     assert!(!Arc::ptr_eq(&updated, &other_spec));
     assert!(usage("services", "2").is_none());
 }
+
+#[test]
+fn a_pod_is_converted_only_for_its_own_claim() {
+    let pod = json!({"metadata": {"name": "p", "uid": "u"},
+        "status": {"extendedResourceClaimStatus": {"resourceClaimName": "recorded", "requestMappings": []}}});
+    let pod: Pod = serde_json::from_value(pod).expect("pod");
+    assert!(may_pay_for(&pod, "recorded"));
+    assert!(may_pay_for(&pod, &extended::claim_name("p", "u")));
+    assert!(!may_pay_for(&pod, "other"));
+}

@@ -195,7 +195,7 @@ fn a_large_template_is_copied_fewer_times_in_one_plan() {
             .filter(|it| it.starts_with("create"))
             .count()
     };
-    assert_eq!((creates(set(500)), creates(large)), (500, 127));
+    assert_eq!((creates(set(500)), creates(large)), (500, 63));
 }
 
 #[test]

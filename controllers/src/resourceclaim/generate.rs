@@ -1,8 +1,10 @@
 //! Creates a pod's claims from templates and records their names in its status. For a pod that bypassed the scheduler,
 //! it also reserves allocated claims. Invariant: a claim that was created but not yet recorded is found again.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use corten_api::rules::MetaExt;
 use corten_api::rules::devices::{self, POD_CLAIM_ANNOTATION, PodClaim};
 use corten_api::rules::pod::is_active;
 use corten_client::ObjectName;
@@ -16,7 +18,6 @@ use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use serde_json::json;
 
 use super::{BY_POD, Objects, is_bound, uid};
-use crate::pods::{PLAN_BYTES_MAX, json_bytes};
 
 /// With a dash and the generated suffix, the name still fits a label value.
 const PREFIX_BYTES_MAX: usize = 56;
@@ -50,28 +51,28 @@ impl Controller for Generate {
             templates,
         } = &self.0;
         let pod = pods.get_named(key).filter(|pod| is_active(pod))?;
+        let mut by_entry: HashMap<String, Arc<ResourceClaim>> = HashMap::new();
+        for claim in claims.by_index(BY_POD, uid(&pod)) {
+            if claim.metadata.namespace == pod.metadata.namespace
+                && devices::owning_pod(&claim).is_some_and(|(_, owner)| owner == uid(&pod))
+                && let Some(entry) = claim.metadata.annotation(POD_CLAIM_ANNOTATION)
+            {
+                by_entry
+                    .entry(entry.to_owned())
+                    .or_insert_with(|| Arc::clone(&claim));
+            }
+        }
         let entries = PodClaim::all_of(&pod).into_iter().map(|wanted| {
             let named = wanted
                 .claim
                 .as_ref()
                 .and_then(|name| claims.get(&key.namespace, name));
-            let generated = claims
-                .by_index(BY_POD, uid(&pod))
-                .into_iter()
-                .filter(|claim| {
-                    let entry = claim
-                        .metadata
-                        .annotations
-                        .as_ref()
-                        .and_then(|all| all.get(POD_CLAIM_ANNOTATION));
-                    wanted.template.is_some()
-                        && entry == Some(&wanted.entry)
-                        && claim.metadata.namespace == pod.metadata.namespace
-                });
+            let generated = by_entry
+                .get(&wanted.entry)
+                .filter(|_| wanted.template.is_some());
             let claim = named
-                .into_iter()
-                .chain(generated)
-                .find(|claim| wanted.accepts(claim, uid(&pod)));
+                .filter(|claim| wanted.accepts(claim, uid(&pod)))
+                .or_else(|| generated.cloned());
             let template = wanted
                 .template
                 .as_ref()
@@ -89,23 +90,10 @@ impl Controller for Generate {
     }
 
     fn plan(&self, view: &Option<View>, _now: Timestamp) -> Plan {
-        let mut plan = Plan::nothing();
         let Some(View { pod, entries }) = view else {
-            return plan;
+            return Plan::nothing();
         };
-        let mut bytes = 0;
-        for entry in entries {
-            let actions = entry.actions(pod);
-            if !actions.is_empty() {
-                // Any number of entries may copy the same template or claim.
-                bytes += json_bytes(&(entry.claim.as_deref(), entry.template.as_deref()));
-            }
-            plan.actions.extend(actions);
-            if bytes >= PLAN_BYTES_MAX {
-                break; // These writes cause the next plan.
-            }
-        }
-        plan
+        Plan::of(entries.iter().flat_map(|entry| entry.actions(pod)))
     }
 
     fn after_failure(&self, view: &Option<View>, failed: &[Failed], _now: Timestamp) -> Plan {

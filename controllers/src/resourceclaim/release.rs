@@ -80,8 +80,7 @@ impl Controller for Release {
             plan.push(Action::update_status(&changed));
         } else if remaining.is_empty() && claim.metadata.deletion_timestamp.is_some() {
             // Only now: on a live claim, this would race with the scheduler's next allocation.
-            plan.actions
-                .extend(has_finalizer(claim).then(|| finalizer::remove(&changed, FINALIZER)));
+            plan.extend(has_finalizer(claim).then(|| finalizer::remove(&changed, FINALIZER)));
         } else if remaining.is_empty()
             && owning_pod(claim).is_some_and(|(_, owner)| ended(owner) == Some(true))
         {

@@ -2,7 +2,7 @@
 
 use corten_api::rules::devices::{FINALIZER, POD_CLAIM_ANNOTATION};
 use corten_client::cache::CacheOptions;
-use corten_client::runner::Controller;
+use corten_client::runner::{Controller, Plan};
 use serde_json::{Value, json};
 
 use super::*;
@@ -91,8 +91,8 @@ fn the_claims_of_one_plan_are_bounded_in_size() {
     let entry =
         |number: usize| json!({"name": format!("e{number}"), "resourceClaimTemplateName": "t"});
     pod["spec"]["resourceClaims"] = (0..10).map(entry).collect();
-    let annotations = json!({"a": "x".repeat(crate::pods::PLAN_BYTES_MAX / 8)});
-    let template = json!({"metadata": {"namespace": "n", "name": "t", "annotations": annotations}, "spec": {"spec": {}}});
+    let annotations = json!({"a": "x".repeat(Plan::BYTES_MAX / 8)});
+    let template = json!({"metadata": {"namespace": "n", "name": "t"}, "spec": {"metadata": {"annotations": annotations}, "spec": {}}});
     let controller = Generate(Objects::new(
         cache(&pod),
         cache(&Value::Null),

@@ -143,7 +143,7 @@ impl<'a> Rollout<'a> {
         if !self.ordered {
             plan.begin_group();
         }
-        self.ordered && next == Next::Wait
+        plan.is_full() || (self.ordered && next == Next::Wait)
     }
 
     fn is_available(&self, pod: &Pod) -> bool {
@@ -221,12 +221,14 @@ impl<'a> Rollout<'a> {
     fn make_claims(&self, ordinal: i32, pod: &str, plan: &mut Plan) -> Vec<String> {
         let mut going = Vec::new();
         let set = name_of(self.set);
-        for claim in storage::claims(self.set, ordinal) {
-            let name = claim.metadata.name().to_owned();
+        for template in storage::templates(self.set) {
+            let name = storage::claim_name(self.set, template, ordinal);
             match self.claims.get(&name) {
                 Some(present) if present.metadata.deletion_timestamp.is_some() => going.push(name),
                 Some(_) => {}
+                None if plan.is_full() => break,
                 None => {
+                    let claim = storage::claim(self.set, template, ordinal);
                     plan.push(Action::create(&claim));
                     let message =
                         format!("Create Claim {name} Pod {pod} in StatefulSet {set} success");

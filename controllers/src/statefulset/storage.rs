@@ -1,6 +1,6 @@
 //! The claims of a pod's volumes: their names, how they are made from templates, how a pod mounts them. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::rules::MetaExt;
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::name_of;
 
-fn templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> {
+pub(super) fn templates(set: &StatefulSet) -> impl Iterator<Item = &PersistentVolumeClaim> {
     set.spec.volume_claim_templates.iter().flatten()
 }
 
@@ -19,7 +19,11 @@ fn template_name(template: &PersistentVolumeClaim) -> &str {
     template.metadata.name()
 }
 
-fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {
+pub(super) fn claim_name(
+    set: &StatefulSet,
+    template: &PersistentVolumeClaim,
+    ordinal: i32,
+) -> String {
     format!("{}-{}-{ordinal}", template_name(template), name_of(set))
 }
 
@@ -44,24 +48,24 @@ pub(super) fn uses(set: &StatefulSet, claim: &str) -> bool {
     })
 }
 
-/// The claims of an ordinal, as they are to be made. Owners come later: `retention` knows them.
-pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<PersistentVolumeClaim> {
-    let own = &set.spec.selector.match_labels;
-    let make = |template: &PersistentVolumeClaim| {
-        let mut labels: BTreeMap<_, _> = template.metadata.labels.clone().unwrap_or_default();
-        labels.extend(own.clone().unwrap_or_default());
-        PersistentVolumeClaim {
-            metadata: ObjectMeta {
-                name: Some(claim_name(set, template, ordinal)),
-                namespace: set.metadata.namespace.clone(),
-                labels: (!labels.is_empty()).then_some(labels),
-                ..template.metadata.clone()
-            },
-            spec: template.spec.clone(),
-            status: None,
-        }
-    };
-    templates(set).map(make).collect()
+/// The claim of an ordinal, as it is to be made. Owners come later: `retention` knows them.
+pub(super) fn claim(
+    set: &StatefulSet,
+    template: &PersistentVolumeClaim,
+    ordinal: i32,
+) -> PersistentVolumeClaim {
+    let mut labels = template.metadata.labels.clone().unwrap_or_default();
+    labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
+    PersistentVolumeClaim {
+        metadata: ObjectMeta {
+            name: Some(claim_name(set, template, ordinal)),
+            namespace: set.metadata.namespace.clone(),
+            labels: (!labels.is_empty()).then_some(labels),
+            ..template.metadata.clone()
+        },
+        spec: template.spec.clone(),
+        status: None,
+    }
 }
 
 fn mounted(volume: &Volume) -> Option<&str> {
@@ -71,11 +75,13 @@ fn mounted(volume: &Volume) -> Option<&str> {
 
 /// Whether a pod has a volume for each of its claims.
 pub(super) fn is_mounted(set: &StatefulSet, pod: &Pod, ordinal: i32) -> bool {
-    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref());
+    let volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
+    let claims: BTreeMap<&str, &str> = volumes
+        .filter_map(|volume| Some((volume.name.as_str(), mounted(volume)?)))
+        .collect();
     templates(set).all(|template| {
-        let name = template_name(template);
-        let volume = volumes.and_then(|volumes| volumes.iter().find(|v| v.name == name));
-        volume.and_then(mounted) == Some(claim_name(set, template, ordinal).as_str())
+        let claim = claims.get(template_name(template));
+        claim.is_some_and(|claim| *claim == claim_name(set, template, ordinal))
     })
 }
 
@@ -90,8 +96,12 @@ pub(super) fn mount(set: &StatefulSet, spec: &mut PodSpec, ordinal: i32) {
         ..Volume::default()
     };
     let mut volumes: Vec<Volume> = templates(set).map(volume).collect();
-    let taken: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
+    let taken: BTreeSet<&str> = templates(set).map(template_name).collect();
     let others = spec.volumes.take().unwrap_or_default();
-    volumes.extend(others.into_iter().filter(|v| !taken.contains(&v.name)));
+    volumes.extend(
+        others
+            .into_iter()
+            .filter(|v| !taken.contains(v.name.as_str())),
+    );
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
 }

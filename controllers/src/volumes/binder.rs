@@ -43,7 +43,7 @@ pub(super) struct View {
     volume: Option<Arc<PersistentVolume>>,
     /// The selected node, else that of a pod that bypassed the scheduler.
     node: Option<Arc<Node>>,
-    /// Where a local volume is, or could be provisioned.
+    /// Where a local volume is to grow, or could be provisioned. Each costs a scan of its node's volumes.
     pub(super) pools: Vec<Pool>,
     /// What a new local volume is a copy of, or why that is not known.
     pub(super) source: Option<Result<Arc<PersistentVolume>, String>>,
@@ -199,12 +199,14 @@ impl Controller for Binder {
         let source = (is_local && volume.is_none())
             .then(|| source::of(&self.0, &claim))
             .flatten();
-        let hosts = match volume.as_ref().or(source.iter().flatten().next()) {
-            Some(volume) => Vec::from_iter(
+        let hosts = match (&volume, &source) {
+            (Some(it), _) if claim::requested(&claim) <= volume::capacity(it) => Vec::new(),
+            (Some(volume), _) | (None, Some(Ok(volume))) => Vec::from_iter(
                 storage::local::node_of(volume).and_then(|name| self.0.nodes.get("", name)),
             ),
-            None if is_local && !delayed && node.is_none() => self.0.nodes.list(),
-            None => Vec::from_iter(node.clone()),
+            (None, None) if is_local && !delayed && node.is_none() => self.0.nodes.list(),
+            (None, None) if is_local => Vec::from_iter(node.clone()),
+            (None, _) => Vec::new(),
         };
         let pools = hosts
             .into_iter()

@@ -50,9 +50,10 @@ impl Pool {
             .filter_map(|it| local::reservation(it))
             .filter(|(pool, _)| *pool == id);
         let free_bytes = reserved.fold(size, |free, (_, bytes)| free.saturating_sub(bytes));
+        let is_being_copied = local::being_copied(&volumes);
         let is_trash = |it: &&Arc<PersistentVolume>| {
             local::is_reclaimed(it)
-                && !local::is_being_copied(it, &volumes)
+                && !is_being_copied(it)
                 && local::reservation(it).is_some_and(|(pool, _)| pool == id)
         };
         let mut trash = Vec::from_iter(volumes.iter().filter(is_trash).cloned());

@@ -108,6 +108,7 @@ impl Controller for Reclaimer {
                 .is_some_and(|node| self.0.nodes.get("", node).is_some()),
             pool: local::node_of(&volume)
                 .filter(|_| local::is_reclaimed(&volume))
+                .filter(|_| volume.metadata.deletion_timestamp.is_none())
                 .and_then(|node| self.pool(node)),
             volume,
         })

@@ -212,6 +212,23 @@ fn a_failed_expansion_can_be_retried_with_a_smaller_request() {
     }
 }
 
+#[test]
+fn a_pool_is_read_only_to_provision_or_grow_a_volume() {
+    let (bound, volume) = pair(DRIVER, 4);
+    let (mut grown, mut copy) = (bound.clone(), claim());
+    grown["spec"]["resources"]["requests"]["storage"] = json!("3Gi");
+    copy["metadata"]["name"] = json!("copy");
+    copy["spec"]["dataSourceRef"] = json!({"kind": "PersistentVolumeClaim", "name": "missing"});
+    for (name, claim, pools) in [("c", bound, 0), ("c", grown, 1), ("copy", copy, 0)] {
+        plan_changed(
+            binder::Binder,
+            &ObjectName::new("n", name),
+            &[&claim, &volume, &class(), &node(), &pool("4Gi")],
+            |view: &mut Option<binder::View>| assert_eq!(view.as_ref().unwrap().pools.len(), pools),
+        );
+    }
+}
+
 /// A local volume of 2 GiB whose claim was deleted in this minute after the epoch.
 fn trashed(name: &str, minute: u8) -> Value {
     let (_, mut volume) = pair(DRIVER, 4);

@@ -9,7 +9,7 @@ use corten_client::runner::{Action, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler as Hpa, HorizontalPodAutoscalerSpec, HorizontalPodAutoscalerStatus,
-    MetricStatus,
+    MetricSpec, MetricStatus,
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -31,12 +31,15 @@ const BELOW_MINIMUM: &str = "Current number of replicas below Spec.MinReplicas";
 /// Reason and message.
 pub(super) type SelectorError = (&'static str, String);
 
+/// The replicas that a metric proposes, and its status.
+type Evaluation = Result<(i32, MetricStatus), String>;
+
 /// What was read for one reconcile.
 pub(super) struct Observation {
     pub(super) workload: Workload,
     pub(super) pods: Result<Vec<Arc<Pod>>, SelectorError>,
     /// One per metric of the spec, if there are pods and [`Decision::needs_metrics`].
-    pub(super) readings: Vec<Result<Reading, String>>,
+    pub(super) evaluations: Vec<Evaluation>,
 }
 
 /// A change of size to write.
@@ -81,6 +84,27 @@ impl Decision {
             0 => find_true(self.status.conditions.iter().flatten(), AT_ZERO).is_some(),
             replicas => (self.min()..=self.spec.max_replicas).contains(&replicas),
         }
+    }
+
+    /// Adds a metric to the observation. Its reading is not kept: it has an item for each pod, and there may be any number of
+    /// metrics.
+    pub(super) fn observe(
+        &self,
+        observation: &mut Observation,
+        metric: &MetricSpec,
+        reading: Result<Reading, String>,
+    ) {
+        let calculator = Calculator {
+            workload: &observation.workload,
+            pods: observation.pods.as_deref().unwrap_or_default(),
+            tolerated: tolerated(&self.spec),
+            now: self.now,
+        };
+        let evaluation = match &reading {
+            Ok(reading) => evaluate(metric, reading, &calculator),
+            Err(error) => Err(error.clone()),
+        };
+        observation.evaluations.push(evaluation);
     }
 
     /// Returns the change to write, whose result goes to [`Decision::rescaled`].
@@ -170,28 +194,21 @@ impl Decision {
 
     /// The largest proposal of all metrics, and the name of that metric.
     fn propose(&mut self, observation: &Observation) -> Result<(i32, String), String> {
-        let pods = observation.pods.as_ref().map_err(|(reason, message)| {
+        observation.pods.as_ref().map_err(|(reason, message)| {
             self.warn(reason, message);
             self.set(ACTIVE, false, reason, message);
             message.clone()
         })?;
         let workload = &observation.workload;
-        let calculator = Calculator {
-            workload,
-            pods,
-            tolerated: tolerated(&self.spec),
-            now: self.now,
-        };
         let (mut proposals, mut failures) = (Vec::new(), Vec::new());
-        for (spec, reading) in self
+        for (spec, evaluation) in self
             .spec
             .metrics
             .iter()
             .flatten()
-            .zip(&observation.readings)
+            .zip(&observation.evaluations)
         {
-            let reading = reading.as_ref().map_err(String::clone);
-            let status = match reading.and_then(|reading| evaluate(spec, reading, &calculator)) {
+            let status = match evaluation.clone() {
                 Ok((replicas, status)) => {
                     proposals.push((replicas.max(0), describe(spec)));
                     status
@@ -230,7 +247,7 @@ impl Decision {
             reason,
             &format!("the HPA was unable to compute the replica count: {first}"),
         );
-        let (invalid, all) = (failures.len(), observation.readings.len());
+        let (invalid, all) = (failures.len(), observation.evaluations.len());
         Err(format!(
             "invalid metrics ({invalid} invalid out of {all}), first error is: {first}"
         ))

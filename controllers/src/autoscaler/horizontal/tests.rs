@@ -48,21 +48,20 @@ impl Simulation {
             }),
         };
         let observed = i32::deserialize(&step["observed"]).unwrap_or(self.replicas);
-        let observation = Observation {
+        let mut observation = Observation {
             workload: Workload {
                 replicas: self.replicas,
                 observed,
                 ..Workload::default()
             },
             pods: Ok(self.pods.clone()),
-            readings: step["readings"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(reading)
-                .collect(),
+            evaluations: Vec::new(),
         };
         let mut decision = Decision::new(&self.hpa, at(step["second"].as_i64().unwrap()));
+        let metrics = self.hpa.spec.metrics.iter().flatten();
+        for (metric, items) in metrics.zip(step["readings"].as_array().unwrap()) {
+            decision.observe(&mut observation, metric, reading(items));
+        }
         if let Some(rescale) = decision.decide(&observation, &mut self.history) {
             let error = (step["refused"] == true).then(String::new);
             self.replicas = if error.is_none() {

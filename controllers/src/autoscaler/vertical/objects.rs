@@ -95,14 +95,16 @@ impl Spec {
     pub(super) fn controls(&self, container: Option<&str>, resource: &str) -> bool {
         let Some(container) = container else {
             let mut policies = self.resource_policy.container_policies.iter();
-            return self.controls(Some("*"), resource)
-                || policies.any(|it| self.controls(Some(&it.container_name), resource));
+            return self.controls(Some("*"), resource) || policies.any(|it| it.controls(resource));
         };
-        let policy = self.policy(container);
-        policy.mode != "Off"
-            && policy
-                .controlled_resources
-                .is_none_or(|all| all.iter().any(|it| it == resource))
+        self.policy(container).controls(resource)
+    }
+}
+
+impl ContainerPolicy {
+    fn controls(&self, resource: &str) -> bool {
+        let listed = self.controlled_resources.as_ref();
+        self.mode != "Off" && listed.is_none_or(|all| all.iter().any(|it| it == resource))
     }
 }
 

@@ -183,6 +183,17 @@ fn an_unreachable_node_is_tainted_and_its_pods_are_not_ready() {
 }
 
 #[test]
+fn a_pod_is_marked_not_ready_whatever_becomes_of_earlier_writes() {
+    let plan = plan(node("n1", "Unknown", json!({})), 41, false);
+    let mut expected = Plan::nothing();
+    for group in [&plan.actions[..1], &plan.actions[1..]] {
+        expected.begin_group();
+        expected.extend(group.iter().cloned());
+    }
+    assert_eq!(plan, expected);
+}
+
+#[test]
 fn when_all_nodes_are_silent_nothing_is_evicted_and_pods_stay_ready() {
     let plan = plan(node("n1", "Unknown", json!({})), 41, true);
     assert_eq!(taints(&plan), ["unreachable:NoSchedule"]);

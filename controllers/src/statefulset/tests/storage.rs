@@ -237,3 +237,16 @@ fn a_claim_gets_its_owner_even_if_its_pod_cannot_be_created() {
         ["patch claims d/data-web-0", "create pods d/web-0"]
     );
 }
+
+#[test]
+fn the_claims_of_existing_pods_fill_no_more_than_one_plan() {
+    let mut set = stored(json!({"spec": {"replicas": 20, "podManagementPolicy": "Parallel"}}));
+    let template = &mut set.spec.volume_claim_templates.as_mut().expect("templates")[0];
+    template.metadata.annotations =
+        Some([("a".to_owned(), "x".repeat(Plan::BYTES_MAX / 8))].into());
+    let pods = (0..20).map(|ordinal| mounting(&format!("web-{ordinal}"), "pending"));
+    let plan = plan(set, pods.collect(), vec![]);
+    assert!(plan.is_full());
+    assert_eq!(summarize(&plan).len(), 8);
+    assert_eq!(status(&plan), Value::Null);
+}
