@@ -21,6 +21,7 @@ pub mod disruption;
 pub mod explain;
 pub mod gang;
 pub mod groups;
+pub mod hashed;
 pub mod node;
 pub mod place;
 pub mod pod;

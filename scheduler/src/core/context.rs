@@ -2,14 +2,17 @@
 //! constraints. It is built once per attempt from per-node counts and checked once per node. Preemption simulates
 //! removing a pod with `adjust`. Invariant: opposite calls of `adjust` cancel out.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::cluster::Cluster;
 use super::devices;
 use super::explain::Reason;
-use super::groups::{Kind, Namespaces};
+use super::groups::{Kind, Namespaces, PerNode};
+use super::hashed::Hashed;
+use super::node::NodeInfo;
 use super::pod::{PodInfo, PodSelector, Spread, Term};
-use super::topology::NONE;
+use super::topology::{NONE, Topologies};
 use super::volumes::filter::Verdicts;
 
 /// Counts per domain of one topology key.
@@ -40,10 +43,53 @@ impl Domains {
     }
 }
 
+/// The sums of many terms' counts, by topology key. Placed pods can have any number of terms, so a term must cost only as
+/// much as the nodes that it counts.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sums(HashMap<String, Domains>);
+
+impl Sums {
+    pub(super) fn add(
+        &mut self,
+        key: &str,
+        weight: i32,
+        per_node: &PerNode,
+        topologies: &mut Topologies,
+        nodes: &[NodeInfo],
+    ) {
+        // Terms can also name any number of keys that no node has.
+        let mut specs = per_node
+            .keys()
+            .filter_map(|slot| nodes[*slot].spec.as_ref());
+        if !specs.any(|spec| spec.labels.contains_key(key)) {
+            return;
+        }
+        let domains = self.0.entry(key.to_owned()).or_insert_with(|| {
+            let topology = topologies.of(key, nodes);
+            Domains {
+                ids: Arc::clone(&topology.ids),
+                counts: vec![0; topology.domains()],
+            }
+        });
+        for (slot, count) in per_node {
+            domains.change(*slot, i64::from(weight) * i64::from(*count));
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The total over the domains that a node lies in.
+    pub(super) fn at(&self, slot: usize) -> i64 {
+        self.0.values().filter_map(|it| it.count(slot)).sum()
+    }
+}
+
 /// Required affinity: all terms at once.
 #[derive(Clone, Debug)]
 struct Affinity {
-    selectors: Vec<PodSelector>,
+    selectors: Vec<Hashed<PodSelector>>,
     domains: Vec<Domains>,
     /// Pods that match, anywhere.
     total: i64,
@@ -98,7 +144,9 @@ pub struct Context {
     /// The pod's own anti-affinity terms; domains with matching pods are excluded.
     avoid: Vec<(Term, Domains)>,
     /// Anti-affinity terms of placed pods that match this pod.
-    avoided: Vec<(Term, Domains)>,
+    avoided_terms: HashSet<Term>,
+    /// How many of those terms each domain has.
+    avoided: Sums,
     spread: Vec<HardSpread>,
     volumes: Option<Verdicts>,
     pub(super) devices: Option<devices::filter::Verdicts>,
@@ -107,6 +155,7 @@ pub struct Context {
 impl Context {
     /// Computes the state for `pod`.
     pub fn build(cluster: &mut Cluster, pod: &PodInfo) -> Self {
+        let (avoided_terms, avoided) = avoided(cluster, pod);
         Self {
             has_too_many_terms: pod.has_too_many_terms,
             affinity: affinity(cluster, pod),
@@ -115,10 +164,11 @@ impl Context {
                 .iter()
                 .map(|term| {
                     let kind = Kind::Selected(vec![term.pods.clone()]);
-                    (term.clone(), count(cluster, &kind, &term.topology_key).0)
+                    (term.clone(), count(cluster, &kind, &term.topology_key))
                 })
                 .collect(),
-            avoided: avoided(cluster, pod),
+            avoided_terms,
+            avoided,
             volumes: Verdicts::of(cluster, pod),
             devices: devices::filter::Verdicts::of(cluster, pod),
             spread: pod
@@ -166,26 +216,15 @@ impl Context {
         {
             return Some(Reason::Affinity);
         }
-        let taken =
-            |(_, domains): &(Term, Domains)| domains.count(slot).is_some_and(|count| count > 0);
-        if self.avoid.iter().any(taken) {
+        let taken = |domains: &Domains| domains.count(slot).is_some_and(|count| count > 0);
+        if self.avoid.iter().any(|(_, domains)| taken(domains)) {
             return Some(Reason::AntiAffinity);
         }
-        self.avoided
-            .iter()
-            .any(taken)
-            .then_some(Reason::ExistingAntiAffinity)
+        (self.avoided.at(slot) > 0).then_some(Reason::ExistingAntiAffinity)
     }
 
-    /// Simulates adding (1) or removing (-1) `other` on a node. `pod` is the pod being scheduled.
-    pub fn adjust(
-        &mut self,
-        pod: &PodInfo,
-        other: &PodInfo,
-        slot: usize,
-        by: i64,
-        namespaces: &Namespaces,
-    ) {
+    /// Simulates adding (1) or removing (-1) `other` on a node.
+    pub fn adjust(&mut self, other: &PodInfo, slot: usize, by: i64, namespaces: &Namespaces) {
         if let Some(affinity) = &mut self.affinity
             && affinity
                 .selectors
@@ -203,8 +242,10 @@ impl Context {
                 domains.change(slot, by);
             }
         }
-        for (term, domains) in &mut self.avoided {
-            if other.anti_affinity.contains(term) && term.pods.selects(pod, namespaces) {
+        for term in &other.anti_affinity {
+            if self.avoided_terms.contains(term)
+                && let Some(domains) = self.avoided.0.get_mut(&term.topology_key)
+            {
                 domains.change(slot, by);
             }
         }
@@ -236,8 +277,8 @@ impl Affinity {
     }
 }
 
-/// Counts of a group per domain of a key, and in all.
-pub(super) fn count(cluster: &mut Cluster, kind: &Kind, key: &str) -> (Domains, i64) {
+/// Counts of a group per domain of a key.
+pub(super) fn count(cluster: &mut Cluster, kind: &Kind, key: &str) -> Domains {
     let Cluster {
         nodes,
         groups,
@@ -247,42 +288,16 @@ pub(super) fn count(cluster: &mut Cluster, kind: &Kind, key: &str) -> (Domains, 
     } = cluster;
     let topology = topologies.of(key, nodes);
     let per_node = groups.count(kind, nodes, namespaces);
-    let domains = Domains {
+    Domains {
         ids: Arc::clone(&topology.ids),
         counts: topology.sum(per_node),
-    };
-    (domains, per_node.values().copied().map(i64::from).sum())
+    }
 }
 
 fn affinity(cluster: &mut Cluster, pod: &PodInfo) -> Option<Affinity> {
     if pod.affinity.is_empty() {
         return None;
     }
-    // A placed pod counts only if it matches all terms, so one group serves every topology key.
-    let selectors: Vec<PodSelector> = pod.affinity.iter().map(|term| term.pods.clone()).collect();
-    let kind = Kind::Selected(selectors.clone());
-    let mut total = 0;
-    let domains = pod
-        .affinity
-        .iter()
-        .map(|term| {
-            let (domains, all) = count(cluster, &kind, &term.topology_key);
-            total = all;
-            domains
-        })
-        .collect();
-    let matches_itself = selectors
-        .iter()
-        .all(|selector| selector.selects(pod, &cluster.namespaces));
-    Some(Affinity {
-        selectors,
-        domains,
-        total,
-        matches_itself,
-    })
-}
-
-fn avoided(cluster: &mut Cluster, pod: &PodInfo) -> Vec<(Term, Domains)> {
     let Cluster {
         nodes,
         groups,
@@ -290,20 +305,49 @@ fn avoided(cluster: &mut Cluster, pod: &PodInfo) -> Vec<(Term, Domains)> {
         namespaces,
         ..
     } = cluster;
-    groups
-        .declared(pod)
-        .filter_map(|(kind, per_node)| match kind {
-            Kind::Avoiding(term) if term.pods.selects(pod, namespaces) => {
-                let topology = topologies.of(&term.topology_key, nodes);
-                let domains = Domains {
-                    ids: Arc::clone(&topology.ids),
-                    counts: topology.sum(per_node),
-                };
-                Some((term.clone(), domains))
+    // A placed pod counts only if it matches all terms, so one group serves every topology key.
+    let selectors: Vec<_> = pod.affinity.iter().map(|term| term.pods.clone()).collect();
+    let per_node = groups.count(&Kind::Selected(selectors.clone()), nodes, namespaces);
+    let domains = pod
+        .affinity
+        .iter()
+        .map(|term| {
+            let topology = topologies.of(&term.topology_key, nodes);
+            Domains {
+                ids: Arc::clone(&topology.ids),
+                counts: topology.sum(per_node),
             }
-            _ => None,
         })
-        .collect()
+        .collect();
+    let matches_itself = selectors
+        .iter()
+        .all(|selector| selector.selects(pod, namespaces));
+    Some(Affinity {
+        selectors,
+        domains,
+        total: per_node.values().copied().map(i64::from).sum(),
+        matches_itself,
+    })
+}
+
+fn avoided(cluster: &mut Cluster, pod: &PodInfo) -> (HashSet<Term>, Sums) {
+    let Cluster {
+        nodes,
+        groups,
+        topologies,
+        namespaces,
+        ..
+    } = cluster;
+    let (mut terms, mut sums) = (HashSet::new(), Sums::default());
+    for (kind, per_node) in groups.declared(pod) {
+        if let Kind::Avoiding(term) = kind
+            && term.pods.selects(pod, namespaces)
+            && terms.insert(term.clone())
+        {
+            sums.add(&term.topology_key, 1, per_node, topologies, nodes);
+        }
+    }
+    (terms, sums)
 }
 
 fn hard_spread(cluster: &mut Cluster, pod: &PodInfo, spread: &Spread) -> HardSpread {
@@ -371,4 +415,27 @@ pub(super) fn eligible(
                 && (!spread.honor_taints || verdict.tolerated)
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::core::tests::{node, pod};
+
+    #[test]
+    fn the_terms_of_placed_pods_share_one_count_per_key_that_their_nodes_have() {
+        let mut cluster = Cluster::new();
+        cluster.set_node("n", node("n", &[("label", "zone=a")]));
+        for (name, key) in [("a", "zone"), ("b", "zone"), ("c", "rack")] {
+            let term =
+                json!({"topologyKey": key, "labelSelector": {}, "namespaces": [name, "default"]});
+            let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+            let spec = json!({"affinity": {"podAntiAffinity": terms}}).to_string();
+            cluster.add_pod(&pod(name, &[("spec", spec.as_str())]).0, "n");
+        }
+        let context = Context::build(&mut cluster, &pod("p", &[]).0);
+        assert_eq!((context.avoided.0.len(), context.avoided.at(0)), (1, 2));
+    }
 }

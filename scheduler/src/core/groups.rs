@@ -4,12 +4,13 @@
 //! Invariant: its counts equal those of a fresh scan. Yet counting visits only the nodes that have a pod with the group's rarest
 //! anchor, and a pod visits only the groups that are filed under one of its anchors.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::Hash;
 
 use corten_api::rules::selector::LabelMap;
 
 use super::anchor::Anchor;
+use super::hashed::Hashed;
 use super::node::NodeInfo;
 use super::pod::{PodInfo, PodSelector, Siblings, Term};
 
@@ -26,7 +27,7 @@ pub type Namespaces = HashMap<String, LabelMap>;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// Pods that all of these select. Terminating pods count: they are still there.
-    Selected(Vec<PodSelector>),
+    Selected(Vec<Hashed<PodSelector>>),
     /// Pods counted for topology spread, which ignores terminating pods.
     Siblings(Siblings),
     /// Pods that have this required anti-affinity term.
@@ -41,7 +42,7 @@ pub const HARD_WEIGHT: i32 = 1;
 impl PodSelector {
     /// Whether it selects a pod.
     pub fn selects(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
-        let named = self.namespaces.contains(&pod.namespace);
+        let named = self.namespaces.binary_search(&pod.namespace).is_ok();
         let in_scope = named
             || self.namespace_selector.as_ref().is_some_and(|selector| {
                 selector.is_everything()
@@ -71,7 +72,7 @@ impl Kind {
     fn anchors(&self) -> Vec<Anchor> {
         match self {
             Self::Selected(all) if !all.is_empty() => {
-                all.iter().flat_map(Anchor::of_selector).collect()
+                all.iter().flat_map(|it| Anchor::of_selector(it)).collect()
             }
             Self::Siblings(Siblings::Selected {
                 namespace,
@@ -94,20 +95,23 @@ struct Group {
 #[derive(Clone, Debug, Default)]
 struct Filed {
     groups: HashMap<Kind, Group>,
-    by_anchor: HashMap<Anchor, Vec<Kind>>,
+    by_anchor: HashMap<Anchor, HashSet<Kind>>,
 }
 
 impl Filed {
     fn entry(&mut self, kind: &Kind) -> &mut Group {
         if !self.groups.contains_key(kind) {
             // The selectors of a Helm release share most of their labels.
-            let filed = |anchor: &Anchor| self.by_anchor.get(anchor).map_or(0, Vec::len);
+            let filed = |anchor: &Anchor| self.by_anchor.get(anchor).map_or(0, HashSet::len);
             let anchor = kind
                 .anchors()
                 .into_iter()
                 .min_by_key(filed)
                 .expect("a kind has an anchor");
-            self.by_anchor.entry(anchor).or_default().push(kind.clone());
+            self.by_anchor
+                .entry(anchor)
+                .or_default()
+                .insert(kind.clone());
             let group = Group {
                 per_node: PerNode::new(),
                 last_used: 0,
@@ -123,7 +127,7 @@ impl Filed {
             return;
         };
         let kinds = self.by_anchor.entry(anchor).or_default();
-        kinds.retain(|it| it != kind);
+        kinds.remove(kind);
         if kinds.is_empty() {
             self.by_anchor.remove(&anchor);
         }

@@ -2,7 +2,6 @@
 //! value, so that what was computed for one serves the others.
 
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::devices;
@@ -19,6 +18,7 @@ use k8s_openapi::api::core::v1::{
     Pod, PodAffinityTerm, PodSpec, Toleration, TopologySpreadConstraint,
 };
 
+use super::hashed::Hashed;
 use super::resources::{Resources, pod_requests, pod_score_requests};
 use super::volumes::PodClaim;
 
@@ -45,7 +45,8 @@ impl Eq for Tolerations {}
 impl Hash for Tolerations {
     fn hash<H: Hasher>(&self, state: &mut H) {
         for toleration in &self.0 {
-            (&toleration.key, &toleration.value).hash(state);
+            (&toleration.key, &toleration.operator, &toleration.value).hash(state);
+            (&toleration.effect, toleration.toleration_seconds).hash(state);
         }
     }
 }
@@ -53,6 +54,7 @@ impl Hash for Tolerations {
 /// The namespaces and labels that an affinity term selects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodSelector {
+    /// Sorted.
     pub namespaces: Vec<String>,
     pub namespace_selector: Option<LabelSelector>,
     pub selector: LabelSelector,
@@ -61,7 +63,7 @@ pub struct PodSelector {
 /// A term of inter-pod affinity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Term {
-    pub pods: PodSelector,
+    pub pods: Hashed<PodSelector>,
     pub topology_key: String,
 }
 
@@ -84,7 +86,7 @@ impl Term {
             selector,
         };
         Self {
-            pods,
+            pods: Hashed::new(pods),
             topology_key: term.topology_key.clone(),
         }
     }
@@ -96,7 +98,7 @@ pub enum Siblings {
     /// Pods of the namespace with these labels.
     Selected {
         namespace: String,
-        selector: LabelSelector,
+        selector: Hashed<LabelSelector>,
     },
     /// Pods of the same controller.
     Owned { uid: String },
@@ -122,7 +124,7 @@ impl Spread {
             topology_key: constraint.topology_key.clone(),
             siblings: Siblings::Selected {
                 namespace: namespace.to_owned(),
-                selector,
+                selector: Hashed::new(selector),
             },
             max_skew: i64::from(constraint.max_skew),
             min_domains: i64::from(constraint.min_domains.unwrap_or(1)),
@@ -163,7 +165,7 @@ pub struct PodInfo {
     pub device_claims: Vec<devices::PodClaim>,
     /// The requests for extended resources, which a DeviceClass may serve.
     pub device_requests: Vec<ContainerRequest>,
-    pub statics: Arc<StaticSpec>,
+    pub statics: Hashed<StaticSpec>,
     /// Required pod affinity and anti-affinity.
     pub affinity: Vec<Term>,
     pub anti_affinity: Vec<Term>,
@@ -235,7 +237,7 @@ impl PodInfo {
             claims: PodClaim::all_of(pod),
             device_claims: devices::PodClaim::all_of(pod),
             images: images(spec),
-            statics: Arc::new(static_spec(spec)),
+            statics: Hashed::new(static_spec(spec)),
             affinity,
             anti_affinity,
             preferred,

@@ -220,7 +220,7 @@ impl Trial<'_> {
         for other in candidate {
             if self.node.remove(&other.uid).is_some() {
                 self.context
-                    .adjust(self.pod, other, self.slot, -1, &self.cluster.namespaces);
+                    .adjust(other, self.slot, -1, &self.cluster.namespaces);
             }
         }
     }
@@ -231,7 +231,7 @@ impl Trial<'_> {
             if !self.node.pods.contains_key(&other.uid) {
                 self.node.add(other);
                 self.context
-                    .adjust(self.pod, other, self.slot, 1, &self.cluster.namespaces);
+                    .adjust(other, self.slot, 1, &self.cluster.namespaces);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use corten_api::rules::keys::{LABEL_HOSTNAME, LABEL_ZONE};
 
 use super::cluster::Cluster;
-use super::context::{Domains, count, eligible};
+use super::context::{Domains, Sums, count, eligible};
 use super::groups::Kind;
 use super::node::NodeInfo;
 use super::pod::{PodInfo, Siblings, Spread};
@@ -134,51 +134,30 @@ fn by_statics(
 
 /// Scores the pod's preferred affinity to placed pods, and theirs to it.
 fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<Vec<i64>> {
-    let mut weighted: Vec<(i64, Domains)> = Vec::new();
+    let Cluster {
+        nodes,
+        groups,
+        topologies,
+        namespaces,
+        ..
+    } = cluster;
+    let mut sums = Sums::default();
     for (weight, term) in &pod.preferred {
         let kind = Kind::Selected(vec![term.pods.clone()]);
-        weighted.push((
-            i64::from(*weight),
-            count(cluster, &kind, &term.topology_key).0,
-        ));
+        let per_node = groups.count(&kind, nodes, namespaces);
+        sums.add(&term.topology_key, *weight, per_node, topologies, nodes);
     }
-    {
-        let Cluster {
-            nodes,
-            groups,
-            topologies,
-            namespaces,
-            ..
-        } = cluster;
-        for (kind, per_node) in groups.declared(pod) {
-            let Kind::Preferring(weight, term) = kind else {
-                continue;
-            };
-            if term.pods.selects(pod, namespaces) {
-                let topology = topologies.of(&term.topology_key, nodes);
-                let ids = std::sync::Arc::clone(&topology.ids);
-                let domains = Domains {
-                    ids,
-                    counts: topology.sum(per_node),
-                };
-                weighted.push((i64::from(*weight), domains));
-            }
+    for (kind, per_node) in groups.declared(pod) {
+        if let Kind::Preferring(weight, term) = kind
+            && term.pods.selects(pod, namespaces)
+        {
+            sums.add(&term.topology_key, *weight, per_node, topologies, nodes);
         }
     }
-    if weighted.is_empty() {
+    if sums.is_empty() {
         return None;
     }
-    let raw: Vec<i64> = candidates
-        .iter()
-        .map(|slot| {
-            weighted
-                .iter()
-                .filter_map(|(weight, domains)| {
-                    domains.id(*slot).map(|id| weight * domains.counts[id])
-                })
-                .sum()
-        })
-        .collect();
+    let raw: Vec<i64> = candidates.iter().map(|slot| sums.at(*slot)).collect();
     let (low, high) = (raw.iter().copied().min()?, raw.iter().copied().max()?);
     (high > low).then(|| {
         raw.iter()
@@ -266,7 +245,7 @@ fn sibling_counts(
     let kind = Kind::Siblings(constraint.siblings.clone());
     let everywhere = pod.statics.required.is_unconstrained();
     if (everywhere || !constraint.honor_affinity) && !constraint.honor_taints {
-        return count(cluster, &kind, &constraint.topology_key).0;
+        return count(cluster, &kind, &constraint.topology_key);
     }
     let eligible = eligible(cluster, pod, constraint, all);
     let Cluster {

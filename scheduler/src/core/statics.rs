@@ -2,12 +2,12 @@
 //! the same checks. Invariant: a cached verdict equals the current result of `evaluate`.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use corten_api::rules::keys::TAINT_UNSCHEDULABLE;
 use corten_api::rules::taint::is_tolerated;
 use k8s_openapi::api::core::v1::Taint;
 
+use super::hashed::Hashed;
 use super::node::{NodeInfo, NodeSpec};
 use super::pod::StaticSpec;
 
@@ -92,7 +92,7 @@ struct Class {
 /// The verdict cache.
 #[derive(Clone, Debug, Default)]
 pub struct Statics {
-    classes: HashMap<Arc<StaticSpec>, Class>,
+    classes: HashMap<Hashed<StaticSpec>, Class>,
     clock: u64,
 }
 
@@ -129,11 +129,11 @@ impl Verdicts<'_> {
 
 impl Statics {
     /// The verdicts for pods that ask for `spec`.
-    pub fn of<'a>(&'a mut self, spec: &'a Arc<StaticSpec>) -> Verdicts<'a> {
+    pub fn of<'a>(&'a mut self, spec: &'a Hashed<StaticSpec>) -> Verdicts<'a> {
         self.clock += 1;
         if !self.classes.contains_key(spec) {
             self.make_room();
-            self.classes.insert(Arc::clone(spec), Class::default());
+            self.classes.insert(spec.clone(), Class::default());
         }
         let class = self.classes.get_mut(spec).expect("just made sure of it");
         class.last_used = self.clock;

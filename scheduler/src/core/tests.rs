@@ -298,6 +298,16 @@ fn a_pod_with_too_many_terms_fits_no_node() {
 }
 
 #[test]
+fn a_victim_takes_all_of_its_terms_with_it() {
+    let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {}, "namespaces": ["z", "y", "default"]});
+    let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": [&term, &term]});
+    let spec = json!({"affinity": {"podAntiAffinity": terms}});
+    run(&format!(
+        "node n1\npod low priority=1 on=n1 spec={spec}\npod high priority=10\npreempt high -> n1: low"
+    ));
+}
+
+#[test]
 fn a_node_reports_a_bounded_number_of_shortages() {
     let requests = Vec::from_iter(('a'..='j').map(|name| format!("x.io/{name}=1"))).join(" ");
     let reasons =

@@ -16,6 +16,7 @@ use super::{CachedPod, Event, State};
 use crate::core::devices::Update;
 use crate::core::disruption::Budget;
 use crate::core::explain::waits;
+use crate::core::hashed::Hashed;
 use crate::core::node::NodeSpec;
 use crate::core::pod::{PodInfo, Siblings};
 use crate::core::pod_groups::GroupSpec;
@@ -210,7 +211,7 @@ impl State {
             .find(|selector| selector.matches(&pod.labels))?;
         Some(Siblings::Selected {
             namespace: pod.namespace.clone(),
-            selector: selector.clone(),
+            selector: Hashed::new(selector.clone()),
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The devices that each node can reach, and what is left of them. Invariant: of a pool, only the newest generation counts,
 //! and only once all of its slices are there, its names are unique, and its devices consume only counters that exist.
+//! As upstream, slices that are complete for a node are not superseded by those of another node.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -106,6 +107,19 @@ impl Slice {
         }
     }
 
+    /// "" unless it is local to one node.
+    fn node(&self) -> &str {
+        self.object.spec.node_name.as_deref().unwrap_or_default()
+    }
+
+    fn pool(&self) -> (&str, &str) {
+        (&self.object.spec.driver, &self.object.spec.pool.name)
+    }
+
+    fn generation(&self) -> i64 {
+        self.object.spec.pool.generation
+    }
+
     fn devices(&self) -> impl Iterator<Item = (DeviceId<'_>, &Device, &Prepared)> {
         let spec = &self.object.spec;
         let devices = spec.devices.iter().flatten().zip(&self.prepared);
@@ -160,26 +174,12 @@ impl<'d> Inventory<'d> {
                 *sum = sum.plus(share);
             }
         }
-        let mut pools: BTreeMap<(&str, &str), Vec<&Slice>> = BTreeMap::new();
-        for slice in devices.slices.values() {
-            let spec = &slice.object.spec;
-            pools
-                .entry((&spec.driver, &spec.pool.name))
-                .or_default()
-                .push(slice);
-        }
-        for (position, mut pool) in pools.into_values().enumerate() {
-            let newest = pool
-                .iter()
-                .map(|slice| slice.object.spec.pool.generation)
-                .max();
-            pool.retain(|slice| Some(slice.object.spec.pool.generation) == newest);
+        for (position, pool) in pools(devices).into_iter().enumerate() {
             inventory.pools.push(inventory.free_counters(&pool));
             for slice in pool {
-                let node = slice.object.spec.node_name.as_deref().unwrap_or_default();
                 inventory
                     .slices
-                    .entry(node)
+                    .entry(slice.node())
                     .or_default()
                     .push((slice, position));
             }
@@ -234,7 +234,17 @@ impl<'d> Inventory<'d> {
             .into_iter()
             .filter_map(|key| self.slices.get(key))
             .flatten();
-        for &(slice, pool) in slices.filter(|(slice, _)| slice.nodes.contains(node, labels)) {
+        let slices = Vec::from_iter(slices.filter(|(slice, _)| slice.nodes.contains(node, labels)));
+        // A pool may have moved between this node and the cluster.
+        let mut newest = BTreeMap::new();
+        for (slice, _) in &slices {
+            let generation = newest.entry(slice.pool()).or_insert(i64::MIN);
+            *generation = slice.generation().max(*generation);
+        }
+        for &(slice, pool) in slices {
+            if slice.generation() < newest[&slice.pool()] {
+                continue;
+            }
             let mut devices = slice.devices().filter(|(_, device, prepared)| {
                 device.node_name.iter().all(|it| it == node)
                     && prepared.nodes.contains(node, labels)
@@ -264,6 +274,34 @@ impl<'d> Inventory<'d> {
             .sort_by_key(|it| it.device.binding_conditions.is_some());
         reachable
     }
+}
+
+/// The current slices of each pool. A node may give its slices any pool's name, so those of different nodes are combined only if
+/// they are incomplete by themselves.
+fn pools(devices: &Devices) -> Vec<Vec<&Slice>> {
+    let mut parts: BTreeMap<_, Vec<&Slice>> = BTreeMap::new();
+    for slice in devices.slices.values() {
+        let key = (slice.pool(), slice.node());
+        parts.entry(key).or_default().push(slice);
+    }
+    let mut pools = Vec::new();
+    let mut combined: BTreeMap<_, Vec<&Slice>> = BTreeMap::new();
+    for ((name, _), part) in parts {
+        let part = newest_of(part);
+        if part[0].object.spec.pool.resource_slice_count == part.len() as i64 {
+            pools.push(part);
+        } else {
+            combined.entry(name).or_default().extend(part);
+        }
+    }
+    pools.extend(combined.into_values().map(newest_of));
+    pools
+}
+
+fn newest_of(mut slices: Vec<&Slice>) -> Vec<&Slice> {
+    let newest = slices.iter().map(|slice| slice.generation()).max();
+    slices.retain(|slice| Some(slice.generation()) == newest);
+    slices
 }
 
 fn counters(set: &str, values: &BTreeMap<String, Counter>) -> Counters {

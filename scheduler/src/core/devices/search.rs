@@ -19,11 +19,14 @@ const AMOUNTS_PER_STEP: usize = 4;
 /// The devices of all claims of a pod. It bounds the recursion.
 const PICKS_MAX: usize = 256;
 
+/// A claim, a request's name, the position of a pool, and a device. Two nodes may have pools of the same name.
+type Selection<'d> = (usize, &'d str, usize, DeviceId<'d>);
+
 /// The state of one scheduling attempt, shared by its nodes.
 pub(super) struct Search<'d> {
     requests: &'d [Request<'d>],
-    /// Whether a device suits a request, by claim, request name and device.
-    selected: HashMap<(usize, &'d str, DeviceId<'d>), Option<Pick<'d>>>,
+    /// Whether a device suits a request.
+    selected: HashMap<Selection<'d>, Option<Pick<'d>>>,
     budget: Budget,
     steps: usize,
     step_limit: usize,
@@ -122,7 +125,12 @@ impl<'d> Search<'d> {
             .iter()
             .filter(|candidate| with_used || !candidate.is_taken())
         {
-            let key = (alternative.claim, &*alternative.name, candidate.id);
+            let key = (
+                alternative.claim,
+                &*alternative.name,
+                candidate.pool,
+                candidate.id,
+            );
             if let Some(known) = self.selected.get(&key) {
                 matching.extend(known.clone());
                 continue;

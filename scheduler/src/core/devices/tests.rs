@@ -171,6 +171,16 @@ fn only_the_newest_complete_generation_of_a_drivers_pool_counts() {
 }
 
 #[test]
+fn a_slice_of_another_node_does_not_supersede_a_complete_pool() {
+    for count in [1, 2] {
+        let mut other = slice("b", &[1]);
+        other["pool"] = json!({"name": "a", "generation": 2, "resourceSliceCount": count});
+        let cluster = &mut cluster(&[slice("a", &[0]), other]);
+        assert_eq!(schedule(cluster, "p", &claim(&[(1, "numa == 0")])), "a0");
+    }
+}
+
+#[test]
 fn a_failing_selector_is_reported_instead_of_skipped() {
     let found = schedule(
         &mut cluster(&[slice("a", &[0])]),

@@ -195,7 +195,7 @@ impl<'a> Demand<'a> {
         {
             let class = storage
                 .class_of(claim)
-                .filter(|it| it.provisioner == local::DRIVER);
+                .filter(|it| is_provisioned_on_selected_node(claim, it));
             if let Some((node, class)) = claim::selected_node(claim).zip(class) {
                 *promised.entry(node).or_default() += i128::from(local::needed(claim, class));
             }
@@ -438,6 +438,17 @@ impl<'a> Unbound<'a> {
             reserved,
         }
     }
+}
+
+/// Whether the binder creates a local volume on the claim's selected node, or has done so. A user can write that annotation
+/// too, and a claim that stays pending would hold the node's pool for good.
+fn is_provisioned_on_selected_node(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
+    class.provisioner == local::DRIVER
+        && claim.metadata.deletion_timestamp.is_none()
+        && claim::data_source(claim).is_none()
+        && (claim::volume_name(claim).is_none()
+            || claim::bound_volume(claim).is_some_and(|it| it == claim::provisioned_name(claim)))
+        && local::unsupported(claim, class).is_none()
 }
 
 fn required_driver<'a>(storage: &'a Storage, used: &PodClaim) -> Option<&'a str> {

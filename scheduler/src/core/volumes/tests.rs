@@ -110,6 +110,47 @@ fn the_last_free_space_is_promised_once() {
 }
 
 #[test]
+fn a_claim_that_is_not_provisioned_holds_no_space() {
+    let source = json!({"kind": "PersistentVolumeClaim", "name": "missing"});
+    for (part, field, value, holds) in [
+        ("spec", "volumeMode", json!("Filesystem"), true),
+        ("spec", "accessModes", json!(["ReadWriteMany"]), false),
+        ("spec", "volumeName", json!("missing"), false),
+        ("spec", "dataSourceRef", source, false),
+        (
+            "metadata",
+            "deletionTimestamp",
+            json!("2026-01-01T00:00:00Z"),
+            false,
+        ),
+    ] {
+        let cluster = &mut cluster(local::DRIVER, "ReadWriteOnce");
+        let pool =
+            json!({"metadata": {"annotations": {local::POOL: "p", local::POOL_SIZE: "1Gi"}}});
+        add(cluster, Update::Node, "b", pool);
+        let mut claim = json!({"metadata": {"annotations": {SELECTED_NODE: "b"}},
+            "spec": {"storageClassName": "s", "resources": {"requests": {"storage": "1Gi"}}}});
+        claim[part][field] = value;
+        add(cluster, Update::Claim, "x", claim);
+        assert_eq!(schedule(cluster, "0") != "b", holds, "{field}");
+    }
+}
+
+#[test]
+fn a_bound_claim_holds_space_only_for_a_provisioned_volume() {
+    for (volume, holds) in [("pvc-x", true), ("missing", false)] {
+        let cluster = &mut cluster(local::DRIVER, "ReadWriteOnce");
+        let pool =
+            json!({"metadata": {"annotations": {local::POOL: "p", local::POOL_SIZE: "1Gi"}}});
+        add(cluster, Update::Node, "b", pool);
+        let claim = json!({"metadata": {"annotations": {SELECTED_NODE: "b", storage::BIND_COMPLETED: "yes"}},
+            "spec": {"storageClassName": "s", "volumeName": volume, "resources": {"requests": {"storage": "1Gi"}}}});
+        add(cluster, Update::Claim, "x", claim);
+        assert_eq!(schedule(cluster, "0") != "b", holds, "{volume}");
+    }
+}
+
+#[test]
 fn a_free_volume_draws_one_claim_to_its_node() {
     let cluster = &mut cluster(storage::NO_PROVISIONER, "ReadWriteOnce");
     let on_b = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]});

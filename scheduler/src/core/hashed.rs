@@ -1,0 +1,63 @@
+//! A shared value with its hash. One selector can fill a megabyte, and the scheduler clones, hashes and compares it for
+//! every pod that it places. Invariant: two are equal exactly when their values are.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// Cloning and hashing take constant time. So does comparing, except for equal values that were made separately.
+#[derive(Clone, Debug)]
+pub struct Hashed<T> {
+    hash: u64,
+    value: Arc<T>,
+}
+
+impl<T: Hash> Hashed<T> {
+    pub fn new(value: T) -> Self {
+        let mut hasher = DefaultHasher::new();
+        value.hash(&mut hasher);
+        Self {
+            hash: hasher.finish(),
+            value: Arc::new(value),
+        }
+    }
+}
+
+impl<T> Deref for Hashed<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T: Eq> PartialEq for Hashed<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash == other.hash
+            && (Arc::ptr_eq(&self.value, &other.value) || self.value == other.value)
+    }
+}
+
+impl<T: Eq> Eq for Hashed<T> {}
+
+impl<T> Hash for Hashed<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.hash);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_compared_only_if_their_hashes_are_equal() {
+        let with = |hash: u64, value: char| Hashed {
+            hash,
+            value: Arc::new(value),
+        };
+        assert_ne!(with(1, 'a'), with(2, 'a'));
+        assert_ne!(with(1, 'a'), with(1, 'b'));
+        assert_eq!(Hashed::new('a'), Hashed::new('a'));
+    }
+}
