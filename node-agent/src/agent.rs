@@ -88,7 +88,7 @@ impl Agent {
                 Err("the pods of this node are not known yet".to_owned()),
             );
             let allocator = adopt_all(&context, &workers).await;
-            let gate = Admission::new(&context, &node_reporter, &node);
+            let gate = Admission::new(&context, &node_reporter, &node, &caches);
             tasks::spawn(
                 "node",
                 TaskKind::Critical,

@@ -69,7 +69,7 @@ impl ClusterApi {
             .record(regarding, EventKind::Warning, reason, message);
     }
 
-    async fn read<K: Object>(
+    async fn read<K: Object + PartialEq>(
         &self,
         held: &Arc<Objects<K>>,
         namespace: &str,
@@ -79,7 +79,7 @@ impl ClusterApi {
         held.get(key.clone(), fetch(self.client.clone(), key)).await
     }
 
-    async fn read_again<K: Object>(
+    async fn read_again<K: Object + PartialEq>(
         &self,
         held: &Arc<Objects<K>>,
         namespace: &str,
@@ -92,16 +92,22 @@ impl ClusterApi {
         }
     }
 
-    fn keep<K: Object>(&self, held: &Arc<Objects<K>>, namespace: &str, names: BTreeSet<String>) {
-        for name in names.into_iter().filter(|name| !name.is_empty()) {
-            let key = (namespace.to_owned(), name);
-            if held
-                .confirmed(&key, |it| self.versions.confirms(&key, it))
-                .is_none()
-            {
-                held.keep(key.clone(), fetch(self.client.clone(), key));
-            }
-        }
+    fn keep<K: Object + PartialEq>(
+        &self,
+        held: &Arc<Objects<K>>,
+        namespace: &str,
+        names: BTreeSet<String>,
+    ) {
+        let keys = names
+            .into_iter()
+            .filter(|name| !name.is_empty())
+            .map(|name| (namespace.to_owned(), name))
+            .filter(|key| {
+                held.confirmed(key, |it| self.versions.confirms(key, it))
+                    .is_none()
+            });
+        let client = self.client.clone();
+        held.keep(keys.collect(), move |key| fetch::<K>(client.clone(), key));
     }
 }
 

@@ -135,8 +135,15 @@ impl Devices {
             return Ok(());
         }
         let mut by_entry = BTreeMap::new();
+        // Many entries may name one claim. Those with a template must also own it, so they are checked apart.
+        let mut by_claim: BTreeMap<(Option<String>, bool), Vec<Device>> = BTreeMap::new();
         for entry in entries {
-            let devices = self.prepare_claim(&pod, &entry).await?;
+            let key = (entry.claim.clone(), entry.template.is_some());
+            let devices = match by_claim.get(&key) {
+                Some(devices) => devices.clone(),
+                None => self.prepare_claim(&pod, &entry).await?,
+            };
+            by_claim.insert(key, devices.clone());
             by_entry.insert(entry.entry, devices);
         }
         if let Some(status) = extended {

@@ -51,7 +51,7 @@ pub struct Device {
 pub type Capacity = BTreeMap<String, i64>;
 
 fn read(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
+    crate::supervisor::text::read(path).unwrap_or_default()
 }
 
 /// Detects the features and limits available to containers.

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use async_trait::async_trait;
+use corten_base::tasks::isolated;
 use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -46,7 +47,10 @@ pub use access::Verification;
 pub use archive::ImportError;
 pub use auth::providers::CredentialProviders;
 pub use collect::{Collector, InUse, Thresholds};
-use store::{Entry, Store};
+use store::Store;
+
+/// Pull Secrets of up to this size together are parsed in about a millisecond. Ordinary ones are far smaller.
+const SECRETS_BYTES_INLINE: usize = 64 << 10;
 
 /// Where images are kept and how registries are reached.
 #[derive(Default)]
@@ -76,6 +80,8 @@ pub struct Images {
     providers: CredentialProviders,
     verification: Verification,
     slots: tokio::sync::Semaphore,
+    /// One costly check of a pod's Secrets at a time, so that they cannot take up the blocking pool.
+    checking: tokio::sync::Mutex<()>,
     /// One pull per reference: later callers wait for the first and then find the image.
     flights: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// Held for reading while an image is looked up or preloaded, for writing while images are collected. A registry
@@ -99,6 +105,7 @@ impl Images {
             providers: config.providers,
             verification: config.verification,
             slots: tokio::sync::Semaphore::new(config.pulls_max.max(1)),
+            checking: tokio::sync::Mutex::new(()),
             flights: Mutex::new(HashMap::new()),
             gate: tokio::sync::RwLock::new(()),
             last_used: Mutex::new(HashMap::new()),
@@ -167,6 +174,11 @@ fn parse(image: &str) -> Result<Reference, ImageError> {
     })
 }
 
+fn secrets_bytes(request: &ImageRequest) -> usize {
+    let secrets = request.secrets.iter();
+    secrets.map(|it| it.name.len() + it.content.len()).sum()
+}
+
 impl Images {
     async fn ensure(
         &self,
@@ -229,7 +241,7 @@ impl Images {
     /// Fails if garbage collection chose the image before this use was recorded.
     async fn record_pulled(&self, id: &str) -> Result<(), ImageError> {
         let _gate = self.gate.read().await;
-        if self.store.find(id).is_none() {
+        if self.store.lookup(id.to_owned()).await.is_none() {
             let cause = format!("image {id} was removed during its pull; try again");
             return Err(ImageError::Store { cause });
         }
@@ -244,16 +256,28 @@ impl Images {
         name: &str,
         repository: Option<String>,
     ) -> Result<Option<ImageRecord>, ImageError> {
-        let _gate = self.gate.read().await;
-        let Some(Entry { record, access }) = self.present(name).await? else {
+        // The check is outside the gate, because no images are collected while that is held.
+        let gate = self.gate.read().await;
+        let Some(entry) = self.present(name).await? else {
             return Ok(None);
         };
-        let Some(new) = self
-            .verification
-            .check(request, repository, &record, &access)
-        else {
+        drop(gate);
+        // For an image's ID, each login is compared with each of the image's repositories.
+        let bytes = secrets_bytes(request);
+        let is_costly = bytes > SECRETS_BYTES_INLINE || (bytes > 0 && repository.is_none());
+        let turn = match is_costly {
+            true => Some(self.checking.lock().await),
+            false => None,
+        };
+        let checked = isolated(is_costly, || {
+            self.verification
+                .check(request, repository.clone(), &entry.record, &entry.access)
+        });
+        drop(turn);
+        let Some(new) = checked else {
             return Ok(None);
         };
+        let record = entry.record_in(repository.as_deref());
         if !new.is_empty() {
             let (store, id) = (Arc::clone(&self.store), record.id.clone());
             let written = tokio::task::spawn_blocking(move || store.grant(&id, new)).await;
@@ -262,8 +286,8 @@ impl Images {
                 tracing::warn!(%error, name, "cannot record a pod's access to an image");
             }
         }
-        self.record_use(&record.id);
-        Ok(Some(record))
+        let is_present = self.record_pulled(&record.id).await.is_ok();
+        Ok(is_present.then_some(record))
     }
 
     async fn pull(
@@ -278,9 +302,11 @@ impl Images {
             cause: error.to_string(),
         })?;
         let mut keyring = auth::Keyring::new(names::repository(reference));
-        for secret in &request.secrets {
-            keyring.add_secret(&request.pod.namespace, secret);
-        }
+        isolated(secrets_bytes(request) > SECRETS_BYTES_INLINE, || {
+            for secret in &request.secrets {
+                keyring.add_secret(&request.pod.namespace, &auth::ParsedSecret::new(secret));
+            }
+        });
         for path in &self.auth_files {
             if let Ok(text) = std::fs::read(path) {
                 keyring.add_file(&path.to_string_lossy(), &text);
@@ -311,16 +337,17 @@ impl ImageService for Images {
     }
 
     async fn find(&self, reference: &str) -> Result<Option<ImageRecord>, ImageError> {
-        if let Some(record) = self.store.find(reference) {
-            return Ok(Some(record));
-        }
-        Ok(parse(reference)
-            .ok()
-            .and_then(|reference| self.store.find(&reference.whole())))
+        let key = reference.to_owned();
+        let lookup = move |store: &Store| {
+            store
+                .find(&key)
+                .or_else(|| store.find(&parse(&key).ok()?.whole()))
+        };
+        self.store.read(lookup).await
     }
 
     async fn list(&self) -> Result<Vec<ImageRecord>, ImageError> {
-        Ok(self.store.list())
+        self.store.read(Store::list).await
     }
 
     async fn remove(&self, reference: &str) -> Result<(), ImageError> {

@@ -89,10 +89,10 @@ impl NodeReporter {
         tokio::join!(
             self.keep_status(shutdown.clone()),
             lease::keep(
-                &self.client,
-                &self.name,
-                &node,
-                &self.fence,
+                self.client.clone(),
+                self.name.clone(),
+                node,
+                Arc::clone(&self.fence),
                 shutdown.clone()
             ),
         );

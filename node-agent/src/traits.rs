@@ -153,7 +153,7 @@ pub struct PullSecret {
     /// `None` if the Secret cannot be read just now.
     pub uid: Option<String>,
     /// The value of `.dockerconfigjson` or `.dockercfg`.
-    pub content: Vec<u8>,
+    pub content: bytes::Bytes,
 }
 
 /// What to have on disk before a container is created.

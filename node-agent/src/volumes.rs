@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use nix::mount::{MsFlags, mount};
+use nix::mount::MsFlags;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 use crate::container::spec::container_refs;
 use crate::host::mounts::is_file_system;
 use crate::paths::{subpaths_dir, volume_dir};
+use crate::supervisor::mount_options;
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ObjectSource, PodRef, PreparedVolume, SetupError, VolumeError, VolumeRequest, VolumeService,
@@ -63,17 +64,44 @@ pub struct Volumes {
     tokens: Tokens,
     storage: Option<Arc<Storage>>,
     certificates: Option<Certificates>,
-    /// The bytes of each API-backed volume, by pod uid and name. One that cannot be refreshed keeps its files, so it
-    /// still counts.
-    sizes: Mutex<HashMap<String, HashMap<String, usize>>>,
+    /// By pod uid.
+    sizes: Mutex<HashMap<String, Sizes>>,
     /// By pod uid, from setup until teardown.
     refreshes: Mutex<HashMap<String, Arc<Refresh>>>,
+}
+
+/// The bytes of a pod's API-backed volumes. One that cannot be refreshed keeps its files, so it still counts.
+#[derive(Default)]
+struct Sizes {
+    by_name: HashMap<String, usize>,
+    total: usize,
+}
+
+impl Sizes {
+    fn without(&self, name: &str) -> usize {
+        self.total - self.by_name.get(name).copied().unwrap_or(0)
+    }
+
+    fn set(&mut self, name: &str, bytes: usize) {
+        self.total = self.without(name) + bytes;
+        self.by_name.insert(name.to_owned(), bytes);
+    }
+}
+
+/// What all volumes of one setup share, so that none of them has to visit all other volumes or all containers.
+struct Setup {
+    /// With one the volumes have been set up before, and keep their files if no newer ones can be read by then.
+    deadline: Option<Instant>,
+    limits: empty_dir::Limits,
+    records: csi::RecordCache,
 }
 
 /// Keeps the refreshes of one pod's files from overlapping each other and the teardown.
 #[derive(Default)]
 struct Refresh {
     running: tokio::sync::Mutex<()>,
+    /// Apart from `running`, because a driver that hangs must delay neither the next tokens nor the teardown.
+    calling_drivers: tokio::sync::Mutex<()>,
     torn_down: CancellationToken,
 }
 
@@ -104,19 +132,18 @@ impl Volumes {
         self
     }
 
-    /// With a `deadline` the volume has been set up before, and keeps its files if no newer ones can be read by then.
     async fn prepare(
         &self,
         request: &VolumeRequest,
         volume: &Volume,
-        deadline: Option<Instant>,
+        setup: &mut Setup,
     ) -> Result<PreparedVolume, SetupError> {
         let dir = directory_of(&request.pod_dir, volume);
         if let Some(host) = &volume.host_path {
             return host_path::prepare(host);
         }
         if let Some(empty) = &volume.empty_dir {
-            empty_dir::prepare(request, empty, &dir)?;
+            empty_dir::prepare(request, &setup.limits, empty, &dir)?;
             return Ok(PreparedVolume {
                 host_path: dir,
                 read_only: false,
@@ -124,12 +151,12 @@ impl Volumes {
             });
         }
         if let Some(storage) = &self.storage
-            && let Some(prepared) = storage.prepare(request, volume).await?
+            && let Some(prepared) = storage.prepare(request, volume, &mut setup.records).await?
         {
             return Ok(prepared);
         }
         let content = self.content(request, volume, false);
-        let payload = match deadline.filter(|_| atomic::is_written(&dir)) {
+        let payload = match setup.deadline.filter(|_| atomic::is_written(&dir)) {
             Some(deadline) => match timeout_at(deadline, content).await {
                 Ok(Ok(payload)) => payload,
                 // The next refresh tries again, and reports the cause.
@@ -173,11 +200,8 @@ impl Volumes {
 
     fn bytes_elsewhere(&self, request: &VolumeRequest, volume: &Volume) -> usize {
         let sizes = self.sizes.lock();
-        let of_pod = sizes.get(&request.pod_ref.uid).into_iter().flatten();
-        of_pod
-            .filter(|(name, _)| **name != volume.name)
-            .map(|(_, bytes)| bytes)
-            .sum()
+        let of_pod = sizes.get(&request.pod_ref.uid);
+        of_pod.map_or(0, |it| it.without(&volume.name))
     }
 
     async fn write(
@@ -205,7 +229,7 @@ impl Volumes {
         work.await??;
         let mut sizes = self.sizes.lock();
         let of_pod = sizes.entry(request.pod_ref.uid.clone()).or_default();
-        of_pod.insert(volume.name.clone(), bytes);
+        of_pod.set(&volume.name, bytes);
         Ok(())
     }
 }
@@ -224,13 +248,17 @@ impl VolumeService for Volumes {
             .entry(request.pod_ref.uid.clone())
             .or_default();
         let mut prepared = BTreeMap::new();
-        let deadline = was_ready(&request.pod_dir).then(|| Instant::now() + API_WAIT);
+        let mut setup = Setup {
+            deadline: was_ready(&request.pod_dir).then(|| Instant::now() + API_WAIT),
+            limits: empty_dir::Limits::of(request),
+            records: csi::RecordCache::default(),
+        };
         for volume in volumes(&request.pod) {
             if volume.image.is_some() {
                 continue;
             }
             let made = self
-                .prepare(request, volume, deadline)
+                .prepare(request, volume, &mut setup)
                 .await
                 .map_err(|cause| VolumeError {
                     volume: volume.name.clone(),
@@ -268,13 +296,10 @@ impl VolumeService for Volumes {
             }
         }
         drop(running);
-        // Last, because a driver may hang. Each such volume has its own lock, so that it does not delay the next tokens.
-        for volume in volumes(&request.pod) {
-            if let Some(storage) = &self.storage
-                && let Err(cause) = Box::pin(storage.refresh(request, volume)).await
-            {
-                failed.push((&volume.name, cause));
-            }
+        if let Some(storage) = &self.storage
+            && let Ok(_calling) = refresh.calling_drivers.try_lock()
+        {
+            failed.extend(Box::pin(storage.refresh(request)).await);
         }
         if failed.is_empty() {
             return Ok(());
@@ -465,7 +490,7 @@ fn ensure_mounted(
         options.push_str(&format!(",{option}"));
     }
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    let mount_with = |options: &str| mount(Some(kind), dir, Some(kind), flags, Some(options));
+    let mount_with = |options: &str| mount_options::mount(kind, dir, kind, flags, options);
     // The agent writes Secrets, so the pod's cgroup does not keep them out of swap. Linux knows the option since 6.4.
     if kind == "tmpfs" && mount_with(&format!("{options},noswap")).is_ok() {
         return Ok(());

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use corten_api::rules::pod::is_active;
+use corten_api::rules::pod::is_terminal;
 use corten_base::tasks::{self, TaskKind};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -43,6 +43,8 @@ pub use layout::{
 const MAILBOX: usize = 64;
 /// ConfigMaps, Secrets, tokens and downward fields are brought up to date this often.
 const REFRESH: Duration = Duration::from_secs(30);
+/// The containers of a pod that read from the API at one time. All pods share one connection.
+const READERS_MAX: usize = 4;
 
 /// What the agent holds of a worker.
 #[derive(Clone)]
@@ -106,9 +108,16 @@ impl WorkerHandle {
         }
     }
 
-    /// The pod, if it is admitted and neither terminal nor terminating. It holds volumes even while no container runs.
+    /// The pod, if it is admitted and has not stopped for good. It holds volumes even while no container runs.
     pub fn active(&self) -> Option<Arc<Pod>> {
-        self.counted().filter(|pod| is_active(pod))
+        // Somebody else may have written a terminal phase.
+        self.counted()
+            .filter(|pod| !is_terminal(pod) || self.has_running_container())
+    }
+
+    pub fn has_running_container(&self) -> bool {
+        self.view()
+            .is_some_and(|view| view.containers.iter().any(|container| container.running))
     }
 
     pub fn is_over(&self) -> bool {
@@ -127,6 +136,8 @@ pub(crate) struct Shared {
     pub(crate) volumes: Mutex<BTreeMap<String, PreparedVolume>>,
     /// One container at a time, so that a pod takes only one thread of the blocking pool for that.
     configuring: tokio::sync::Semaphore,
+    /// Held by each container that reads ConfigMaps and Secrets, until it has no more use for them.
+    reading: tokio::sync::Semaphore,
     /// Cancelled once the pod begins to stop.
     stopping: CancellationToken,
     /// When and why an image volume last failed.
@@ -195,6 +206,7 @@ fn spawn(
         progress: Arc::clone(&handle.progress),
         volumes: Mutex::default(),
         configuring: tokio::sync::Semaphore::new(1),
+        reading: tokio::sync::Semaphore::new(READERS_MAX),
         stopping: CancellationToken::new(),
         image_volume_failure: Mutex::default(),
     });
@@ -407,14 +419,15 @@ mod tests {
     }
 
     #[test]
-    fn an_admitted_pod_is_active_even_without_a_running_container() {
+    fn an_admitted_pod_is_active_until_it_has_stopped() {
         for (phase, rejected, expected) in [
             ("Pending", false, true),
             ("Pending", true, false),
             ("Failed", false, false),
         ] {
-            let pod: Pod =
-                serde_json::from_value(serde_json::json!({"status": {"phase": phase}})).unwrap();
+            let metadata = serde_json::json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
+            let pod = serde_json::json!({"metadata": metadata, "status": {"phase": phase}});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
             let (sender, _events) = mpsc::channel(1);
             let handle = WorkerHandle {
                 pod_ref: PodRef::of(&pod),

@@ -1,8 +1,8 @@
 //! Node admission: checks that a bound pod can run here, because the scheduler may have raced or been bypassed. Pure,
 //! except that [`Admission`] reads the Node and its pods from the API.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
@@ -14,8 +14,10 @@ use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::{Field, desired, is_extended_resource, pod_request};
 use corten_api::rules::taint::is_tolerated;
 use corten_api::rules::{host_port, quantity};
-use corten_client::Client;
+use corten_base::shutdown::Shutdown;
+use corten_client::cache::{CacheOptions, MetaCache};
 use corten_client::options::ListOptions;
+use corten_client::{Client, Error, Target};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
@@ -31,6 +33,10 @@ use crate::worker::context::NodeContext;
 
 /// The pause before a rejection is checked again, while the API is away.
 const RETRY: Duration = Duration::from_secs(1);
+/// How long one check waits for the metadata of the node's pods.
+const REFRESH_WAIT: Duration = Duration::from_secs(10);
+/// The refreshes that may fail while the API answers. All other pods wait meanwhile.
+const REFRESHES_MAX: usize = 3;
 
 /// Why a pod is rejected; becomes its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +66,10 @@ pub(super) struct Admission {
     pub(super) node: watch::Receiver<Option<Arc<Node>>>,
     pub(super) pressures: watch::Receiver<Pressures>,
     pub(super) is_stopping: watch::Receiver<bool>,
+    /// The metadata of the node's pods, from the first rejection on. The agent's own cache cannot be refreshed here,
+    /// because it may be waiting for the caller to take its changes.
+    bound: OnceLock<MetaCache>,
+    caches: Shutdown,
 }
 
 impl Admission {
@@ -67,6 +77,7 @@ impl Admission {
         context: &Arc<NodeContext>,
         node_reporter: &NodeReporter,
         node: &watch::Receiver<Option<Arc<Node>>>,
+        caches: &Shutdown,
     ) -> Self {
         Self {
             context: context.clone(),
@@ -74,6 +85,8 @@ impl Admission {
             node: node.clone(),
             pressures: node_reporter.pressures.clone(),
             is_stopping: node_reporter.is_stopping.clone(),
+            bound: OnceLock::new(),
+            caches: caches.clone(),
         }
     }
 
@@ -112,27 +125,51 @@ impl Admission {
         // A rejection is final, so check again with live objects. The Node may be ten seconds old, and after a relist the
         // cache reports the new pods before those that are gone.
         let name = &self.context.node_name;
-        let bound = ListOptions::default().fields(&format!("spec.nodeName={name}"));
-        loop {
+        let bound = self.bound.get_or_init(|| {
+            let here = ListOptions::default().fields(&format!("spec.nodeName={name}"));
+            let options = CacheOptions::without_labels().select(here);
+            MetaCache::start_for(&self.client, &Target::of::<Pod>(), options, &self.caches)
+        });
+        // Unlike a list, a refresh costs only the changes since the last one.
+        let read = || {
             let node = self.client.get_opt::<Node>("", name);
-            match tokio::try_join!(node, self.client.list::<Pod>(&bound)) {
-                Ok((node, live)) => {
-                    others.retain(|other| {
-                        live.items
-                            .iter()
-                            .any(|it| it.metadata.uid == other.metadata.uid)
-                    });
-                    return evaluate(node.as_ref().unwrap_or(&known), &others);
-                }
-                // No change of another pod can arrive meanwhile either.
-                Err(error) if error.is_outage() => tokio::time::sleep(RETRY).await,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot confirm that a pod does not fit");
-                    return verdict;
-                }
+            futures::future::join(node, bound.refresh(REFRESH_WAIT))
+        };
+        match read_live(read).await {
+            Ok(node) => {
+                others.retain(|other| exists(bound, other));
+                evaluate(node.as_ref().unwrap_or(&known), &others)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot confirm that a pod does not fit");
+                verdict
             }
         }
     }
+}
+
+/// Repeats `read`, which gives the Node and whether the node's pods were refreshed, until it has done both.
+async fn read_live<F>(read: impl Fn() -> F) -> Result<Option<Node>, Error>
+where
+    F: Future<Output = (Result<Option<Node>, Error>, bool)>,
+{
+    let mut failed = 0;
+    while failed < REFRESHES_MAX {
+        match read().await {
+            (Ok(node), true) => return Ok(node),
+            (Ok(_), false) => failed += 1,
+            // An outage has no limit, because no change of another pod can arrive meanwhile either.
+            (Err(error), _) if error.is_outage() => {}
+            (Err(error), _) => return Err(error),
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    Err(Error::timeout("a refresh of the node's pods"))
+}
+
+fn exists(bound: &MetaCache, pod: &Pod) -> bool {
+    let found = bound.get(pod.metadata.namespace(), pod.metadata.name());
+    found.is_some_and(|it| it.metadata.uid == pod.metadata.uid)
 }
 
 /// The host's resources plus the Node's extended resources. A pod waits for a device that is unhealthy, and for a plugin
@@ -297,8 +334,20 @@ pub(super) fn shortfalls(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> 
 
 fn check_ports(others: &[&Pod], pod: &Pod) -> Result<(), Rejection> {
     let ours = host_port::of_pod(pod);
+    let mut by_number: BTreeMap<(i32, &str), BTreeSet<Option<&str>>> = BTreeMap::new();
+    for own in &ours {
+        let ips = by_number
+            .entry((own.port, own.protocol.as_str()))
+            .or_default();
+        ips.insert(own.ip.as_deref());
+    }
+    // This is `HostPort::conflicts` by lookup, because each pod may have thousands of ports.
     let mut theirs = others.iter().flat_map(|other| host_port::of_pod(other));
-    if theirs.any(|port| ours.iter().any(|own| own.conflicts(&port))) {
+    if theirs.any(|port| {
+        let ips = by_number.get(&(port.port, port.protocol.as_str()));
+        let ip = port.ip.as_deref();
+        ips.is_some_and(|ips| ip.is_none() || ips.contains(&None) || ips.contains(&ip))
+    }) {
         let cause = "node(s) didn't have free ports for the requested pod ports";
         return Err(Rejection::predicate("NodePorts", cause));
     }

@@ -38,6 +38,8 @@ struct AdmittedPod {
     /// The API object, with the desired resources.
     pod: Arc<Pod>,
     allocation: Allocation,
+    /// Whether `pod` asks for other resources. It is kept, because each event of any pod needs it for all pods.
+    differs: bool,
     pending: Option<Pending>,
     /// Since when its resize is pending, on the agent's clock.
     since: Duration,
@@ -45,8 +47,12 @@ struct AdmittedPod {
 
 impl AdmittedPod {
     fn needs_resize(&self) -> bool {
-        let over = !is_active(&self.pod);
-        !over && Allocation::of(&self.pod) != self.allocation
+        self.differs && is_active(&self.pod)
+    }
+
+    fn set_pod(&mut self, pod: &Arc<Pod>) {
+        self.differs = Allocation::of(pod) != self.allocation;
+        self.pod = pod.clone();
     }
 }
 
@@ -62,6 +68,7 @@ impl Allocator {
     /// Adds a pod with its checkpointed allocation or, for a new pod, its desired resources.
     pub(super) fn hold(&mut self, pod: &Arc<Pod>, allocation: Allocation) {
         let admitted = AdmittedPod {
+            differs: Allocation::of(pod) != allocation,
             allocation,
             pending: Pending::shown(pod),
             since: self.context.now().mono,
@@ -85,7 +92,7 @@ impl Allocator {
             if !admitted.needs_resize() {
                 admitted.since = self.context.now().mono;
             }
-            admitted.pod = pod.clone();
+            admitted.set_pod(pod);
         }
     }
 
@@ -145,6 +152,7 @@ impl Allocator {
                     return None;
                 }
                 admitted.allocation = allocation.clone();
+                admitted.differs = false;
                 admitted.pending = None;
                 let text = message("started", &pod, generation, None);
                 let api = &context.api;
@@ -319,6 +327,7 @@ mod tests {
             }
             AdmittedPod {
                 allocation: Allocation::of(&pod("200m", "100")),
+                differs: true,
                 pod: Arc::new(desired),
                 pending: None,
                 since: Duration::from_secs(seconds),
@@ -342,5 +351,21 @@ mod tests {
         let ranks: Vec<Rank> = order.iter().map(rank).collect();
         assert!(ranks.is_sorted(), "{ranks:?}");
         assert!(order.iter().all(AdmittedPod::needs_resize));
+    }
+
+    #[test]
+    fn each_version_of_a_pod_decides_whether_it_needs_a_resize() {
+        let first = Arc::new(pod("200m", "100"));
+        let mut admitted = AdmittedPod {
+            allocation: Allocation::of(&first),
+            differs: false,
+            pod: first.clone(),
+            pending: None,
+            since: Duration::ZERO,
+        };
+        admitted.set_pod(&Arc::new(pod("300m", "100")));
+        assert!(admitted.needs_resize());
+        admitted.set_pod(&first);
+        assert!(!admitted.needs_resize());
     }
 }

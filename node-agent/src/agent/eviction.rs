@@ -3,6 +3,7 @@
 
 mod limits;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
 use corten_base::shutdown::Shutdown;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::agent::Workers;
@@ -25,10 +27,12 @@ use crate::worker::{WorkerHandle, remove_ended_layers};
 
 /// The monitoring interval, same as upstream.
 const ROUND: Duration = Duration::from_secs(10);
-/// How long the next eviction waits for the volumes of a stopped pod to be removed, same as upstream.
-const CLEANUP_WAIT: Duration = Duration::from_secs(30);
-/// Measuring pod disk usage takes at most 1/N of the time.
+/// How long the next eviction waits at most. Upstream waits 10 s for the pod to stop, and 30 s for its volumes to go.
+const VICTIM_WAIT: Duration = Duration::from_secs(40);
+/// Each loop that measures pod disk usage takes at most 1/N of the time.
 const DISK_SHARE: u32 = 20;
+/// Pods that take longer to measure have a loop of their own, so that they do not delay the limits of the others.
+const MEASURE_SLOW: Duration = Duration::from_millis(100);
 
 /// Monitors the node and evicts pods.
 pub(crate) struct Evictor {
@@ -49,21 +53,44 @@ struct Candidate {
     requested: i64,
 }
 
+/// The uids of the pods whose last measurement was slow.
+#[derive(Default)]
+struct SlowPods(Mutex<BTreeSet<String>>);
+
+impl SlowPods {
+    fn has(&self, uid: &str) -> bool {
+        self.0.lock().contains(uid)
+    }
+
+    /// Records a measurement. Returns the time to charge to its loop, which is none if the pod has just become slow.
+    fn record(&self, uid: &str, took: Duration) -> Duration {
+        let mut slow = self.0.lock();
+        if took <= MEASURE_SLOW {
+            slow.remove(uid);
+        } else if slow.insert(uid.to_owned()) {
+            return Duration::ZERO;
+        }
+        took
+    }
+}
+
 impl Evictor {
     /// Runs until `shutdown`.
     pub(crate) async fn run(self, shutdown: Shutdown) {
+        let slow = SlowPods::default();
         tokio::select! {
             biased;
             // The loops never end. They are apart, so that a long walk of files does not delay eviction for memory.
             () = shutdown.wait() => {}
             () = self.monitor_pressure() => {}
-            () = self.monitor_storage_limits() => {}
+            () = self.monitor_storage_limits(&slow, false) => {}
+            () = self.monitor_storage_limits(&slow, true) => {}
         }
     }
 
-    async fn monitor_storage_limits(&self) {
+    async fn monitor_storage_limits(&self, slow: &SlowPods, of_slow: bool) {
         loop {
-            let took = self.enforce_storage_limits().await;
+            let took = self.enforce_storage_limits(slow, of_slow).await;
             tokio::time::sleep(ROUND.max(took * DISK_SHARE)).await;
         }
     }
@@ -71,6 +98,7 @@ impl Evictor {
     async fn monitor_pressure(&self) {
         let mut gauge = Gauge::default();
         let mut leaving: Option<(WorkerHandle, Instant)> = None;
+        let mut evicted = BTreeSet::new();
         let mut enforced = None;
         loop {
             self.enforce_allocatable(&mut enforced);
@@ -85,18 +113,26 @@ impl Evictor {
             });
             // Evict one pod at a time: wait until the previous one has stopped and its emptyDirs are gone.
             leaving.take_if(|(worker, since)| {
-                is_quiet(worker) && (worker.is_down() || since.elapsed() >= CLEANUP_WAIT)
+                !is_awaited(
+                    !worker.has_running_container() && worker.is_down(),
+                    since.elapsed(),
+                )
             });
+            self.forget_removed(&mut evicted);
             if leaving.is_none()
                 && let Some(resource) = observed.first_short(&self.limits)
+                && let Some(worker) = self.reclaim(resource, &evicted).await
             {
-                leaving = self
-                    .reclaim(resource)
-                    .await
-                    .map(|worker| (worker, Instant::now()));
+                evicted.insert(worker.pod_ref.uid.clone());
+                leaving = Some((worker, Instant::now()));
             }
             tokio::time::sleep(ROUND).await;
         }
+    }
+
+    fn forget_removed(&self, uids: &mut BTreeSet<String>) {
+        let workers = self.workers.read();
+        uids.retain(|uid| workers.contains_key(uid));
     }
 
     /// Pods can also use the eviction reserve, which is what triggers an eviction.
@@ -172,19 +208,24 @@ impl Evictor {
         )
     }
 
-    /// Evicts every pod that exceeds its storage limits; returns how long measuring took.
-    async fn enforce_storage_limits(&self) -> Duration {
-        let begun = Instant::now();
+    /// Evicts the slow pods, or the others, that exceed their storage limits; returns how long measuring took.
+    async fn enforce_storage_limits(&self, slow: &SlowPods, of_slow: bool) -> Duration {
+        self.forget_removed(&mut slow.0.lock());
+        let mut took = Duration::ZERO;
         for (worker, pod) in self.active() {
-            if !limits::has_any(&pod) || is_critical(&pod) {
+            let uid = &worker.pod_ref.uid;
+            if slow.has(uid) != of_slow || !limits::has_any(&pod) || is_critical(&pod) {
                 continue;
             }
-            if let Some(message) = limits::exceeded(&pod, &self.measure(&pod).await) {
+            let begun = Instant::now();
+            let disk = self.measure(&pod).await;
+            took += slow.record(uid, begun.elapsed());
+            if let Some(message) = limits::exceeded(&pod, &disk) {
                 tracing::warn!(pod = %worker.pod_ref, message, "evicting a pod over its limits");
                 worker.send(Event::OverLimit { message }).await;
             }
         }
-        begun.elapsed()
+        took
     }
 
     async fn measure(&self, pod: &Arc<Pod>) -> PodDisk {
@@ -194,7 +235,11 @@ impl Evictor {
     }
 
     /// Reclaims a resource at node level if that suffices, else by evicting a pod.
-    async fn reclaim(&self, resource: Resource) -> Option<WorkerHandle> {
+    async fn reclaim(
+        &self,
+        resource: Resource,
+        evicted: &BTreeSet<String>,
+    ) -> Option<WorkerHandle> {
         if matches!(resource, Resource::Disk | Resource::Inodes) {
             let (context, images) = (self.context.clone(), self.images.clone());
             let free = move || {
@@ -214,7 +259,7 @@ impl Evictor {
             .collect();
         let observed = self.observe();
         let name = resource.name();
-        let Some(at) = victim(&pods) else {
+        let Some(at) = victim(&pods, evicted) else {
             tracing::warn!(
                 resource = name,
                 "the node is under pressure but has no evictable pod"
@@ -237,7 +282,7 @@ impl Evictor {
         Some(chosen.worker.clone())
     }
 
-    /// The admitted pods that are neither terminal nor terminating.
+    /// The admitted pods that have not stopped for good. A terminating pod still uses memory and disk.
     fn active(&self) -> Vec<(WorkerHandle, Arc<Pod>)> {
         let workers: Vec<WorkerHandle> = self.workers.read().values().cloned().collect();
         let found = workers
@@ -276,20 +321,19 @@ impl Evictor {
     }
 }
 
-fn is_quiet(worker: &WorkerHandle) -> bool {
-    worker
-        .view()
-        .is_none_or(|view| !view.containers.iter().any(|container| container.running))
+/// Whether the next eviction still waits for a victim. One that cannot be killed must not end all eviction.
+fn is_awaited(is_gone: bool, waited: Duration) -> bool {
+    !is_gone && waited < VICTIM_WAIT
 }
 
 /// Picks the pod to evict from (pod, usage above request) pairs: pods above their request first, then the lowest
-/// priority, then the largest excess. `None` if all are critical.
-fn victim(pods: &[(&Pod, i64)]) -> Option<usize> {
+/// priority, then the largest excess. `None` if all are critical or `evicted` already.
+fn victim(pods: &[(&Pod, i64)], evicted: &BTreeSet<String>) -> Option<usize> {
     let priority = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
     let candidates = pods
         .iter()
         .enumerate()
-        .filter(|(_, (pod, _))| !is_critical(pod));
+        .filter(|(_, (pod, _))| !is_critical(pod) && !evicted.contains(&PodRef::of(pod).uid));
     candidates
         .min_by_key(|(_, (pod, over))| (*over <= 0, priority(pod), std::cmp::Reverse(*over)))
         .map(|(at, _)| at)
@@ -327,7 +371,27 @@ mod tests {
         ] {
             let over = |(pod, used): (_, i64)| (pod, used - pod_request(pod, "memory"));
             let pods: Vec<(&Pod, i64)> = pods.into_iter().map(over).collect();
-            assert_eq!(victim(&pods), expected, "{pods:?}");
+            assert_eq!(victim(&pods, &BTreeSet::new()), expected, "{pods:?}");
         }
+    }
+
+    #[test]
+    fn eviction_goes_on_past_a_victim_that_does_not_stop() {
+        assert!(is_awaited(false, ROUND));
+        assert!(!is_awaited(true, ROUND) && !is_awaited(false, VICTIM_WAIT));
+        let (mut stuck, other) = (pod("10", 0), pod("10", 0));
+        stuck.metadata.uid = Some("stuck".to_owned());
+        let evicted = BTreeSet::from(["stuck".to_owned()]);
+        assert_eq!(victim(&[(&stuck, 900), (&other, 1)], &evicted), Some(1));
+    }
+
+    #[test]
+    fn a_pod_that_is_slow_to_measure_does_not_lengthen_the_pause_of_the_others() {
+        let slow = SlowPods::default();
+        assert_eq!(slow.record("u", ROUND), Duration::ZERO);
+        assert!(slow.has("u"));
+        assert_eq!(slow.record("u", ROUND), ROUND);
+        slow.record("u", MEASURE_SLOW);
+        assert!(!slow.has("u"));
     }
 }

@@ -57,11 +57,16 @@ fn first_error(spec: &PodSpec) -> Option<String> {
 
 fn remove_invalid(spec: &mut PodSpec) {
     spec.containers.retain(|it| is_label(&it.name));
+    spec.containers.truncate(CONTAINERS_MAX);
+    let mut left = CONTAINERS_MAX - spec.containers.len();
     if let Some(containers) = &mut spec.init_containers {
         containers.retain(|it| is_label(&it.name));
+        containers.truncate(left);
+        left -= containers.len();
     }
     if let Some(containers) = &mut spec.ephemeral_containers {
         containers.retain(|it| is_label(&it.name));
+        containers.truncate(left);
     }
     if let Some(volumes) = &mut spec.volumes {
         volumes.retain(|it| volume_error(it).is_none());
@@ -133,5 +138,15 @@ mod tests {
             assert_eq!(updated.spec, valid.spec);
             assert_eq!(updated.metadata, invalid.metadata);
         }
+    }
+
+    #[test]
+    fn no_worker_gets_more_containers_than_the_limit() {
+        let list = vec![json!({"name": "c"}); CONTAINERS_MAX / 2 + 1];
+        let spec = json!({"containers": list, "initContainers": list, "ephemeralContainers": list});
+        let large: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
+        let (cut, cause) = sanitize(Arc::new(large), None);
+        assert!(cause.is_some());
+        assert_eq!(sanitize(cut, None).1, None);
     }
 }

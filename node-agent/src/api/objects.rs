@@ -20,6 +20,12 @@ const FRESH: Duration = Duration::from_secs(5);
 const API_WAIT: Duration = Duration::from_secs(2);
 /// Pods that share an object cause one background read in this time.
 const KEEP_INTERVAL: Duration = Duration::from_secs(20);
+/// A pod's background reads of one kind end after this time, before it asks again, or at this number. The objects that
+/// were left out come first the next time.
+const KEEP_TIME_MAX: Duration = Duration::from_secs(28);
+const KEEP_READS_MAX: usize = 256;
+/// Unused entries are looked for at this interval, because that visits all of them.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(20);
 /// Each pod asks for its objects every 30 s. This bounds the entries to those of the node's pods.
 const UNUSED_MAX: Duration = Duration::from_secs(300);
 
@@ -35,6 +41,7 @@ pub(super) struct Objects<K> {
 
 struct State<K> {
     entries: BTreeMap<Key, Entry<K>>,
+    expired_at: Instant,
     unanswered_at: Option<Instant>,
     /// What was read before the newest pod arrived may be older than the change that the pod was made for.
     pod_added_at: Instant,
@@ -50,10 +57,11 @@ struct Entry<K> {
     is_reusable: bool,
 }
 
-impl<K: Send + Sync + 'static> Objects<K> {
+impl<K: PartialEq + Send + Sync + 'static> Objects<K> {
     pub(super) fn new(kind: &'static str) -> Arc<Self> {
         let state = Mutex::new(State {
             entries: BTreeMap::new(),
+            expired_at: Instant::now(),
             unanswered_at: None,
             pod_added_at: Instant::now(),
         });
@@ -101,20 +109,39 @@ impl<K: Send + Sync + 'static> Objects<K> {
         }))
     }
 
-    /// Keeps the last value, and brings it up to date in the background.
-    pub(super) fn keep(
+    /// Keeps the last values of one pod's objects, and brings them up to date in the background, one at a time.
+    pub(super) fn keep<F>(
         self: &Arc<Self>,
-        key: Key,
-        read: impl Future<Output = Result<Option<K>, Error>> + Send + 'static,
-    ) {
-        if let Some(entry) = self.state.lock().entries.get_mut(&key) {
-            entry.asked_at = Instant::now();
-            if entry.read_at.elapsed() < KEEP_INTERVAL {
-                return;
+        keys: Vec<Key>,
+        read: impl Fn(Key) -> F + Send + 'static,
+    ) where
+        F: Future<Output = Result<Option<K>, Error>> + Send + 'static,
+    {
+        let mut due = Vec::new();
+        for key in keys {
+            let read_at = self.state.lock().entries.get_mut(&key).map(|entry| {
+                entry.asked_at = Instant::now();
+                entry.read_at
+            });
+            if read_at.is_none_or(|at| at.elapsed() >= KEEP_INTERVAL) {
+                due.push((read_at, key));
             }
         }
-        let work = self.clone().store(key, read, false);
-        tasks::spawn("object-read", TaskKind::Background, work);
+        if due.is_empty() {
+            return;
+        }
+        due.sort_unstable();
+        due.truncate(KEEP_READS_MAX);
+        let this = Arc::clone(self);
+        let work = async move {
+            for (_, key) in due {
+                let reading = read(key.clone());
+                // The last value stays, and the next round tries again.
+                let _ = Arc::clone(&this).store(key, reading, false).await;
+            }
+        };
+        let limited = tokio::time::timeout(KEEP_TIME_MAX, work);
+        tasks::spawn("object-read", TaskKind::Background, limited);
     }
 
     async fn find(
@@ -161,9 +188,18 @@ impl<K: Send + Sync + 'static> Objects<K> {
         is_reusable: bool,
     ) -> Result<Option<Arc<K>>, Error> {
         let read_at = Instant::now();
-        let object = read.await?.map(Arc::new);
-        let entries = &mut self.state.lock().entries;
-        entries.retain(|_, entry| entry.asked_at.elapsed() < UNUSED_MAX);
+        let mut object = read.await?.map(Arc::new);
+        let mut state = self.state.lock();
+        if state.expired_at.elapsed() >= EXPIRY_INTERVAL {
+            state.expired_at = Instant::now();
+            let is_used = |entry: &Entry<K>| entry.asked_at.elapsed() < UNUSED_MAX;
+            state.entries.retain(|_, entry| is_used(entry));
+        }
+        let entries = &mut state.entries;
+        // Readers may hold an object for long, so they share one copy until it changes.
+        if let Some(last) = entries.get(&key).filter(|it| it.object == object) {
+            object.clone_from(&last.object);
+        }
         if entries.get(&key).is_none_or(|it| it.read_at <= read_at) {
             let entry = Entry {
                 // A pod that waits for an object must find it as soon as it exists.
@@ -254,9 +290,8 @@ mod tests {
         get(&objects, "unused", 0, Ok(Some(0))).await;
         for value in 1..=20 {
             sleep(Duration::from_secs(30)).await;
-            for name in ["a", "b", "c"] {
-                objects.keep(key(name), async move { Ok(Some(value)) });
-            }
+            let keys = ["a", "b", "c"].map(key).to_vec();
+            objects.keep(keys, move |_| std::future::ready(Ok(Some(value))));
         }
         sleep(Duration::from_secs(1)).await;
         assert_eq!(get(&objects, "c", 0, Ok(Some(21))).await.0, "21");
@@ -264,5 +299,34 @@ mod tests {
         // A hanging API costs one wait, however many objects a container needs.
         assert_eq!(get(&objects, "a", 30, down()).await, ("20".to_owned(), 2));
         assert_eq!(get(&objects, "b", 30, down()).await, ("20".to_owned(), 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_background_reads_of_a_pod_are_bounded_and_reach_all_its_objects() {
+        let objects = Objects::<u32>::new("secret");
+        let keys = Vec::from_iter((0..KEEP_READS_MAX * 2).map(|it| key(&it.to_string())));
+        let only_one = Arc::new(tokio::sync::Mutex::new(()));
+        for round in 1..=2 {
+            let only_one = Arc::clone(&only_one);
+            objects.keep(keys.clone(), move |_| {
+                let alone = Arc::clone(&only_one).try_lock_owned();
+                async move {
+                    let _alone = alone.expect("no other read is in flight");
+                    sleep(Duration::from_millis(1)).await;
+                    Ok(Some(0))
+                }
+            });
+            sleep(Duration::from_secs(30)).await;
+            assert_eq!(objects.state.lock().entries.len(), KEEP_READS_MAX * round);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn readers_of_an_unchanged_object_share_one_copy() {
+        let objects = Objects::<u32>::new("secret");
+        let first = objects.get(key("a"), async { Ok(Some(1)) }).await.unwrap();
+        sleep(FRESH * 2).await;
+        let second = objects.get(key("a"), async { Ok(Some(1)) }).await.unwrap();
+        assert!(Arc::ptr_eq(&first, &second));
     }
 }

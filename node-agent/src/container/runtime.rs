@@ -7,6 +7,7 @@ pub mod pty;
 mod session;
 pub mod spawn;
 mod staging;
+mod turns;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ use super::spec::devices::images_are_nodev;
 use super::spec::sysctls::Setting;
 use crate::cgroup::{Cgroups, ContainerStats};
 use crate::supervisor::record::{
-    ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, process_start_ticks, read_json,
+    ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, read_json,
 };
 use crate::traits::{StreamRequest, StreamSession};
 
@@ -155,11 +156,16 @@ pub struct OciSettings {
 pub struct OciRuntime {
     pub(crate) settings: OciSettings,
     pub(crate) cgroups: Cgroups,
+    turns: turns::Turns,
 }
 
 impl OciRuntime {
     pub fn new(settings: OciSettings, cgroups: Cgroups) -> Self {
-        Self { settings, cgroups }
+        Self {
+            settings,
+            cgroups,
+            turns: turns::Turns::default(),
+        }
     }
 
     /// What must be hidden from this runtime: crun refuses hybrid cgroup layouts, others work as they are.
@@ -209,6 +215,19 @@ impl OciRuntime {
         })
     }
 
+    /// Writes what a supervisor needs into the container's directory. Blocking.
+    fn write_bundle(&self, mut request: StartRequest) -> Result<(), RuntimeError> {
+        let spec = self.supervise_spec(&mut request)?;
+        let dir = &request.container.dir;
+        let config = serde_json::to_vec(&request.config)
+            .map_err(|error| RuntimeError::Failed(error.to_string()))?;
+        std::fs::create_dir_all(&dir.0)
+            .and_then(|()| std::fs::create_dir_all(&self.settings.root))
+            .and_then(|()| std::fs::write(dir.oci_config(), config))
+            .and_then(|()| dir.write_spec(&spec))
+            .map_err(RuntimeError::io("writing the container directory"))
+    }
+
     /// Kills the container of a dead supervisor and writes its exit record.
     async fn clean_up_lost(&self, container: &Container) -> Result<ExitRecord, RuntimeError> {
         if let Some(exit) = container.dir.exit() {
@@ -221,8 +240,12 @@ impl OciRuntime {
         if let Ok(spec) = container.dir.spec() {
             self.runtime_call(&spec, &["delete", "--force", &container.id])
                 .await?;
-            self.cgroups.kill_all(&spec.cgroup_path);
-            let _ = self.cgroups.remove(&spec.cgroup_path);
+            let cgroups = self.cgroups.clone();
+            let clear = move || {
+                cgroups.kill_all(&spec.cgroup_path);
+                cgroups.remove(&spec.cgroup_path)
+            };
+            let _ = corten_base::tasks::blocking(clear).await;
         }
         let exit = ExitRecord {
             exit_code: 137,
@@ -253,23 +276,6 @@ pub(crate) fn remove_writable_layer(dir: &ContainerDir) {
         if let Err(error) = crate::host::mounts::ignore_absent(crate::tree::remove(&path)) {
             tracing::warn!(dir = %path.display(), %error, "not removed");
         }
-    }
-}
-
-/// Signals the recorded process if it still exists. The pidfd is opened before the check, so PID reuse cannot race with
-/// the signal.
-fn signal_recorded(started: &StartedRecord, signal: i32) {
-    let pid = rustix::process::Pid::from_raw(started.pid);
-    let signal = crate::supervisor::protocol::signal(signal);
-    let (Some(pid), Some(signal)) = (pid, signal) else {
-        return;
-    };
-    let flags = rustix::process::PidfdFlags::empty();
-    if let Ok(handle) = rustix::process::pidfd_open(pid, flags)
-        && process_start_ticks(started.pid) == Some(started.pid_start_ticks)
-    {
-        // It may have ended just now, which is as good.
-        let _ = rustix::process::pidfd_send_signal(handle, signal);
     }
 }
 
@@ -304,16 +310,13 @@ impl ContainerRuntime for OciRuntime {
         tokio::task::spawn_blocking(move || sandbox.remove()).await?
     }
 
-    async fn start(&self, mut request: StartRequest) -> Result<StartOutcome, RuntimeError> {
-        let spec = self.supervise_spec(&mut request)?;
-        let dir = &request.container.dir;
-        let config = serde_json::to_vec(&request.config)
-            .map_err(|error| RuntimeError::Failed(error.to_string()))?;
-        std::fs::create_dir_all(&dir.0)
-            .and_then(|()| std::fs::create_dir_all(&self.settings.root))
-            .and_then(|()| std::fs::write(dir.oci_config(), config))
-            .and_then(|()| dir.write_spec(&spec))
-            .map_err(RuntimeError::io("writing the container directory"))?;
+    async fn start(&self, request: StartRequest) -> Result<StartOutcome, RuntimeError> {
+        let (this, container) = (self.clone(), request.container.clone());
+        // Boxed, because it is large and passes through several futures.
+        let request = Box::new(request);
+        let write = move || this.write_bundle(*request);
+        self.turns.run(&container, write).await?;
+        let dir = &container.dir;
         let word = spawn::supervisor(&self.settings.supervisor, dir).await?;
         if word == "started"
             && let Some(started) = dir.started()
@@ -323,7 +326,7 @@ impl ContainerRuntime for OciRuntime {
         if let Some(exit) = dir.exit() {
             return Ok(StartOutcome::Ended(exit));
         }
-        let log = std::fs::read_to_string(dir.path("supervisor.log")).unwrap_or_default();
+        let log = crate::supervisor::text::read(dir.path("supervisor.log")).unwrap_or_default();
         let cause = log.lines().last().unwrap_or("no output").to_owned();
         Err(RuntimeError::Failed(format!(
             "the container's supervisor failed: {cause}"
@@ -375,12 +378,14 @@ impl ContainerRuntime for OciRuntime {
             return Ok(());
         }
         let delivered = session::signal(&container.dir, signal).await.is_ok();
-        // A hung supervisor accepts the message without acting, so SIGKILL is also sent directly.
+        // A supervisor that hangs or has too many clients takes the message without acting, so SIGKILL is also sent directly.
         if delivered && signal != nix::sys::signal::Signal::SIGKILL as i32 {
             return Ok(());
         }
-        if let Some(started) = container.dir.started() {
-            signal_recorded(&started, signal);
+        if let Some(process) = container.dir.started().and_then(|it| it.process())
+            && let Some(signal) = crate::supervisor::protocol::signal(signal)
+        {
+            process.signal(signal);
         }
         Ok(())
     }

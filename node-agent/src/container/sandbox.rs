@@ -8,6 +8,7 @@ pub mod owned;
 pub mod users;
 
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
@@ -16,8 +17,10 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use super::spec::generate::SharedNamespaces;
 use super::spec::mounts::PodFiles;
 use super::spec::sysctls::Setting;
-use crate::host::mounts::is_point;
+use crate::host::mounts::is_mounted;
+use crate::supervisor::mount_options;
 use crate::supervisor::namespaces::NamespaceSettings;
+use crate::supervisor::process::Process;
 use owned::Owner;
 
 pub use crate::supervisor::namespaces::is_pinned;
@@ -72,6 +75,12 @@ impl Sandbox {
     /// The pinned PID namespace of pods that share one.
     pub fn pid_pin(&self) -> PathBuf {
         self.run.join("pid")
+    }
+
+    /// Pins the PID namespace of `process` at `path`. Fails if the process has ended.
+    pub fn pin_pid_namespace(process: &Process, path: &Path) -> io::Result<()> {
+        let namespace = process.open("ns/pid")?;
+        pin(format!("/proc/self/fd/{}", namespace.as_raw_fd()), path)
     }
 
     /// Files bound into every container.
@@ -131,13 +140,7 @@ impl Sandbox {
         if !self.has_shm() {
             std::fs::create_dir_all(&self.shm)?;
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NODEV;
-            mount(
-                Some("shm"),
-                &self.shm,
-                Some("tmpfs"),
-                flags,
-                Some("mode=1777,size=64m"),
-            )?;
+            mount_options::mount("shm", &self.shm, "tmpfs", flags, "mode=1777,size=64m")?;
         }
         Ok(())
     }
@@ -146,7 +149,7 @@ impl Sandbox {
     /// `/proc/1/exe`.
     pub fn pin_program(&self, binary: &Path) -> io::Result<PathBuf> {
         let path = self.run.join("exe");
-        if !is_point(&path) {
+        if !is_mounted(&path) {
             std::fs::File::create(&path)?;
             let none = None::<&str>;
             mount(Some(binary), &path, none, MsFlags::MS_BIND, none)?;
@@ -181,7 +184,7 @@ impl Sandbox {
 /// each of them would keep every other pod's namespaces and tmpfs volumes alive.
 pub fn share_mounts_of(directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    if !is_point(directory) {
+    if !is_mounted(directory) {
         // As under systemd. A bind mount would be a peer of its parent, and each mount below it would exist twice.
         if crate::host::mounts::propagation_of(directory)?.shared {
             return Ok(());

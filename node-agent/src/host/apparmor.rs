@@ -30,11 +30,13 @@ pub fn is_enabled() -> bool {
 
 /// Whether a profile of exactly this name is loaded. The kernel also takes names that mean no profile at all.
 pub fn is_loaded(name: &str) -> bool {
-    let profiles = std::fs::read_to_string("/sys/kernel/security/apparmor/profiles");
-    profiles.is_ok_and(|it| {
-        it.lines()
-            .any(|line| line.rsplit_once(" (").is_some_and(|(it, _)| it == name))
-    })
+    crate::supervisor::text::read("/sys/kernel/security/apparmor/profiles")
+        .is_ok_and(|profiles| is_listed(&profiles, name))
+}
+
+fn is_listed(profiles: &str, name: &str) -> bool {
+    let mut names = profiles.lines().filter_map(|line| line.rsplit_once(" ("));
+    names.any(|(it, _)| it == name)
 }
 
 /// Loads or replaces the profile, and says whether containers can have it.
@@ -48,4 +50,20 @@ pub async fn load_default() -> bool {
                 |error| tracing::warn!(%error, "containers get no default AppArmor profile"),
             )
             .is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_exact_name_of_a_profile_counts_as_loaded() {
+        let profiles = "web (enforce)\nmy app (v2) (complain)\n";
+        for name in ["web", "my app (v2)"] {
+            assert!(is_listed(profiles, name), "{name}");
+        }
+        for name in ["", "we", "web2", "my app", "web (enforce)"] {
+            assert!(!is_listed(profiles, name), "{name}");
+        }
+    }
 }

@@ -5,12 +5,14 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, umount2};
+use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::io::Errno;
 
 /// Each pass uncovers the mounts that others hid. More are needed only if somebody keeps mounting.
 const UNMOUNT_PASSES: usize = 16;
 
 /// All mount points; a point appears once for each mount stacked on it.
-pub fn points() -> Vec<PathBuf> {
+fn points() -> Vec<PathBuf> {
     try_points().unwrap_or_default()
 }
 
@@ -32,9 +34,23 @@ fn resolved(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Like [`is_point`], for a path whose parents may be symbolic links.
+/// Whether something is mounted exactly here. Pods decide how long the mount table is, so only kernels without `openat2`
+/// (before 5.6) have to list it.
 pub fn is_mounted(path: &Path) -> bool {
-    resolved(path).is_ok_and(|path| is_point(&path))
+    match open_without_crossing(path) {
+        Ok(()) | Err(Errno::NOENT) => false,
+        Err(Errno::XDEV) => true,
+        Err(_) => resolved(path).is_ok_and(|path| points().contains(&path)),
+    }
+}
+
+/// Fails with `EXDEV` at a mount point. Unlike `statx` it never asks the mounted file system, which may be broken.
+fn open_without_crossing(path: &Path) -> Result<(), Errno> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::INVAL)?;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let parent = rustix::fs::open(parent, flags, Mode::empty())?;
+    let flags = flags | OFlags::NOFOLLOW;
+    rustix::fs::openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV).map(drop)
 }
 
 /// Unmounts everything at and below `root`, deepest first. Succeeds only once the kernel lists nothing there.
@@ -95,7 +111,7 @@ pub fn below(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Whether another file system than its parent's is mounted at a directory. It is far cheaper than [`is_point`].
+/// Whether another file system than its parent's is mounted at a directory.
 pub fn is_file_system(dir: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let device = |path: &Path| path.symlink_metadata().map(|meta| meta.dev());
@@ -103,11 +119,6 @@ pub fn is_file_system(dir: &Path) -> bool {
         (Ok(own), Some(Ok(parent))) => own != parent,
         _ => false,
     }
-}
-
-/// Whether something is mounted exactly here.
-pub fn is_point(path: &Path) -> bool {
-    points().iter().any(|point| point == path)
 }
 
 /// The propagation type of a mount.
@@ -209,9 +220,34 @@ mod tests {
     }
 
     #[test]
+    fn a_mount_point_is_recognized_without_the_mount_table() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let at = |name| dir.path().join(name);
+        std::fs::create_dir_all(at("pod/point")).expect("directory");
+        std::fs::write(at("pod/file"), "").expect("file");
+        std::os::unix::fs::symlink("pod", at("link")).expect("link");
+        std::os::unix::fs::symlink("point", at("pod/alias")).expect("link");
+        for point in ["pod/point", "pod/file"] {
+            rustix::mount::mount_bind(at(point), at(point)).expect("tests run as root");
+        }
+        let names = [
+            "pod/point",
+            "pod/file",
+            "link/point",
+            "pod",
+            "pod/alias",
+            "pod/absent",
+        ];
+        let found = names.map(|name| is_mounted(&at(name)));
+        let opened = open_without_crossing(&at("pod/point"));
+        unmount_tree(dir.path()).expect("unmounted");
+        assert_eq!(found, [true, true, true, false, false, false]);
+        assert_eq!(opened, Err(Errno::XDEV));
+    }
+
+    #[test]
     fn escapes() {
         assert_eq!(unescape("/a\\040b\\134"), Path::new("/a b\\"));
         assert_eq!(unescape("/plain\\"), Path::new("/plain\\"));
-        assert!(is_point(Path::new("/proc")));
     }
 }

@@ -2,17 +2,19 @@
 //!
 //! Invariant: a grant holds for one repository. Who can pull an image from one repository learns nothing about another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::auth::{Credential, Keyring};
+use super::auth::{Credential, Keyring, ParsedSecret};
 use super::names;
 use crate::config::VerificationPolicy;
 use crate::traits::{ImageRecord, ImageRequest};
 
 /// Secrets that are kept for one image and repository. The oldest is dropped, and its pods may have to pull again.
 const SECRETS_MAX: usize = 256;
+/// Repositories that are kept for one image. None is dropped, because its names would then count as preloaded.
+pub(super) const REPOSITORIES_MAX: usize = 256;
 
 /// The grants of one image, by repository. A repository is missing if release 0.1 has stored its names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +53,16 @@ impl Access {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn has_room_for(&self, other: &Self) -> bool {
+        self.0.len() < REPOSITORIES_MAX || other.0.keys().all(|it| self.0.contains_key(it))
+    }
+
+    /// As upstream does, an image from before there were grants counts as preloaded.
+    fn grants(&self, repository: &str) -> &[Grant] {
+        const UNKNOWN: &[Grant] = &[Grant::Preloaded];
+        self.0.get(repository).map_or(UNKNOWN, Vec::as_slice)
     }
 
     pub(super) fn merge(&mut self, other: Self) {
@@ -98,21 +110,25 @@ impl Verification {
         access: &Access,
     ) -> Option<Access> {
         let mut candidates = match repository {
-            Some(repository) => vec![repository],
-            None => Vec::from_iter(repositories(record).chain(access.0.keys().cloned())),
+            Some(repository) => BTreeSet::from([repository]),
+            None => BTreeSet::from_iter(repositories(record).chain(access.0.keys().cloned())),
         };
         if candidates.is_empty() {
             // An archive need not name its image.
-            candidates.push(String::new());
+            candidates.insert(String::new());
         }
-        candidates.iter().find_map(|repository| {
-            // As upstream does, an image from before there were grants counts as preloaded.
-            let unknown = [Grant::Preloaded];
-            let grants = access.0.get(repository).map_or(&unknown[..], Vec::as_slice);
-            if self.exempts(repository, grants) || grants.contains(&Grant::AllPods) {
-                return Some(Access::default());
-            }
-            check_secrets(request, repository, grants)
+        if candidates.iter().any(|repository| {
+            let grants = access.grants(repository);
+            self.exempts(repository, grants) || grants.contains(&Grant::AllPods)
+        }) {
+            return Some(Access::default());
+        }
+        let namespace = &request.pod.namespace;
+        request.secrets.iter().find_map(|secret| {
+            let parsed = ParsedSecret::new(secret);
+            candidates
+                .iter()
+                .find_map(|it| check_secret(namespace, &parsed, it, access.grants(it)))
         })
     }
 
@@ -130,29 +146,32 @@ impl Verification {
 }
 
 /// A Secret counts if it has a verified login, or had one before it was changed.
-fn check_secrets(request: &ImageRequest, repository: &str, grants: &[Grant]) -> Option<Access> {
+fn check_secret(
+    namespace: &str,
+    parsed: &ParsedSecret<'_>,
+    repository: &str,
+    grants: &[Grant],
+) -> Option<Access> {
     let verified = grants.iter().filter_map(|grant| match grant {
         Grant::Secret(credential) => Some(credential),
         Grant::Preloaded | Grant::AllPods => None,
     });
-    let namespace = &request.pod.namespace;
-    request.secrets.iter().find_map(|secret| {
-        if secret.uid.is_none() {
-            // An agent that starts while the API is away knows only the Secret's name, and must restart containers.
-            let is_named = |it: &Credential| it.namespace == *namespace && it.name == secret.name;
-            return verified.clone().any(is_named).then(Access::default);
-        }
-        let mut keyring = Keyring::new(repository.to_owned());
-        keyring.add_secret(namespace, secret);
-        let mut offered = keyring.logins.into_iter().filter_map(|it| it.credential);
-        let accepted = offered.find(|own| {
-            let is_like = |it: &Credential| it.hash == own.hash || it.uid == own.uid;
-            verified.clone().any(is_like)
-        })?;
-        Some(match verified.clone().any(|it| *it == accepted) {
-            true => Access::default(),
-            false => Access::of(repository.to_owned(), Grant::Secret(accepted)),
-        })
+    let secret = parsed.source;
+    if secret.uid.is_none() {
+        // An agent that starts while the API is away knows only the Secret's name, and must restart containers.
+        let is_named = |it: &Credential| it.namespace == namespace && it.name == secret.name;
+        return verified.clone().any(is_named).then(Access::default);
+    }
+    let mut keyring = Keyring::new(repository.to_owned());
+    keyring.add_secret(namespace, parsed);
+    let mut offered = keyring.logins.into_iter().filter_map(|it| it.credential);
+    let accepted = offered.find(|own| {
+        let is_like = |it: &Credential| it.hash == own.hash || it.uid == own.uid;
+        verified.clone().any(is_like)
+    })?;
+    Some(match verified.clone().any(|it| *it == accepted) {
+        true => Access::default(),
+        false => Access::of(repository.to_owned(), Grant::Secret(accepted)),
     })
 }
 

@@ -6,7 +6,6 @@
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 
 use super::Images;
 use super::store::{Entry, Store};
@@ -16,14 +15,12 @@ impl Images {
     /// Finds a local image. The additional store takes precedence over a pulled image, so that a re-imported image is
     /// used.
     pub(super) async fn present(&self, name: &str) -> Result<Option<Entry>, ImageError> {
-        let Some(root) = self.additional.clone() else {
-            return Ok(self.store.entry(name));
+        let (root, name) = (self.additional.clone(), name.to_owned());
+        let lookup = move |store: &Store| match root {
+            Some(root) => find(store, &root, &name),
+            None => Ok(store.entry(&name)),
         };
-        let (store, name) = (Arc::clone(&self.store), name.to_owned());
-        let work = tokio::task::spawn_blocking(move || find(&store, &root, &name));
-        work.await.map_err(|error| ImageError::Store {
-            cause: error.to_string(),
-        })?
+        self.store.read(lookup).await?
     }
 }
 

@@ -59,6 +59,12 @@ pub(super) struct Keyring {
     pub(super) problems: Vec<String>,
 }
 
+/// A pod's Secret that is parsed once, for the keyrings of any number of repositories.
+pub(super) struct ParsedSecret<'a> {
+    pub(super) source: &'a PullSecret,
+    entries: Option<Entries>,
+}
+
 /// By pattern.
 type Entries = BTreeMap<String, Entry>;
 
@@ -72,6 +78,13 @@ struct Entry {
     registrytoken: String,
 }
 
+impl<'a> ParsedSecret<'a> {
+    pub(super) fn new(source: &'a PullSecret) -> Self {
+        let entries = parse(&source.content);
+        Self { source, entries }
+    }
+}
+
 impl Keyring {
     pub(super) fn new(repository: String) -> Self {
         Self {
@@ -83,10 +96,14 @@ impl Keyring {
     }
 
     /// Adds the matching logins of a pod's Secret, if that could be read.
-    pub(super) fn add_secret(&mut self, namespace: &str, secret: &PullSecret) {
+    pub(super) fn add_secret(&mut self, namespace: &str, parsed: &ParsedSecret<'_>) {
+        let secret = parsed.source;
         let Some(uid) = &secret.uid else { return };
         let before = self.logins.len();
-        self.add_file(&format!("Secret {:?}", secret.name), &secret.content);
+        self.add_parsed(
+            &format!("Secret {:?}", secret.name),
+            parsed.entries.as_ref(),
+        );
         for login in &mut self.logins[before..] {
             let parts = match &login.secret {
                 Secret::Password { username, password } => json!([username, password]),
@@ -103,11 +120,13 @@ impl Keyring {
 
     /// Adds the matching logins of a file in either format.
     pub(super) fn add_file(&mut self, origin: &str, text: &[u8]) {
-        let value = from_json::<serde_json::Value>(text);
-        match value.and_then(|it| Entries::deserialize(it.get("auths").unwrap_or(&it))) {
-            Ok(entries) => self.add(origin, &entries),
-            // The parser's message could quote a password.
-            Err(_) => self
+        self.add_parsed(origin, parse(text).as_ref());
+    }
+
+    fn add_parsed(&mut self, origin: &str, entries: Option<&Entries>) {
+        match entries {
+            Some(entries) => self.add(origin, entries),
+            None => self
                 .problems
                 .push(format!("{origin} is not a valid Docker configuration")),
         }
@@ -157,6 +176,12 @@ impl Entry {
             password: password.to_owned(),
         })
     }
+}
+
+/// Reads a file in either format. The parser's message is dropped, because it could quote a password.
+fn parse(text: &[u8]) -> Option<Entries> {
+    let value = from_json::<serde_json::Value>(text).ok()?;
+    Entries::deserialize(value.get("auths").unwrap_or(&value)).ok()
 }
 
 /// Whether a pattern covers a repository: `*` matches within one label of the host, the ports are equal, and the

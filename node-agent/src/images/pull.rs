@@ -197,12 +197,13 @@ impl Pull<'_> {
         let pinned = pinned.map_err(|_| {
             RegistryError::Protocol("only sha256 and sha512 digests in lower case are supported")
         })?;
-        if self.store.find(&self.reference.whole()).is_some()
+        if self.store.lookup(self.reference.whole()).await.is_some()
             && let Some(digest) = endpoint.digest(name).await?
             && pinned.as_ref().is_none_or(|it| *it == digest)
             && let Some(record) = self
                 .store
-                .find(&names::with_digest(self.reference, &digest))
+                .lookup(names::with_digest(self.reference, &digest))
+                .await
         {
             return Ok(Ok(Resolved::Stored(digest, Box::new(record))));
         }

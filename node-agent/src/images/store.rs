@@ -3,7 +3,9 @@
 //! The agent owns it, and `corten image import` adds to it from another process. Invariant: every read and write uses
 //! the records currently on disk.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+mod cache;
+
+use std::collections::{BTreeSet, HashSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -11,15 +13,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
 use serde::{Deserialize, Serialize};
 
+use self::cache::RecordCache;
 use super::access::Access;
 use crate::traits::{ImageError, ImageRecord};
 
-/// The coarsest mtime granularity: two changes within it may have the same timestamp.
-const TIME_STEP: Duration = Duration::from_secs(2);
 /// The names that one image keeps. A further name is pulled each time it is used, so that no pod can displace the names
 /// that others depend on.
 const REFERENCES_MAX: usize = 256;
@@ -43,30 +44,32 @@ pub(super) struct Entry {
     pub(super) access: Access,
 }
 
-/// The records as they were read last.
-#[derive(Default)]
-struct RecordCache {
-    /// By config id.
-    images: BTreeMap<String, Entry>,
-    /// The directory's mtime at that read; `None` while a later change could still have the same mtime.
-    changed: Option<SystemTime>,
-}
-
 fn failed(what: &str, path: &Path, error: &dyn std::fmt::Display) -> ImageError {
     ImageError::Store {
         cause: format!("cannot {what} {}: {error}", path.display()),
     }
 }
 
-/// Whether this is a directory right below `layers`: records must not make the store hand out, or delete, anything else.
-fn is_layer(path: &Path, layers: &Path) -> bool {
-    let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
-    parent.as_deref() == Some(layers)
-        && path.file_name().is_some()
-        && path.symlink_metadata().is_ok_and(|meta| meta.is_dir())
+/// Whether `name` is `repository@digest`.
+fn is_digest_in(name: &str, repository: &str) -> bool {
+    name.split_once('@').is_some_and(|(it, _)| it == repository)
 }
 
 impl Entry {
+    /// The record for a pod that names the image in `repository`. Its status must not show another one's.
+    pub(super) fn record_in(self, repository: Option<&str>) -> ImageRecord {
+        let mut record = self.record;
+        if let Some(repository) = repository
+            && record.image_id != record.id
+            && !is_digest_in(&record.image_id, repository)
+        {
+            let mut names = record.references.iter();
+            let own = names.find(|it| is_digest_in(it, repository));
+            record.image_id = own.unwrap_or(&record.id).clone();
+        }
+        record
+    }
+
     fn has_name(&self, key: &str) -> bool {
         self.record.image_id == key || self.record.references.iter().any(|name| name == key)
     }
@@ -114,76 +117,6 @@ impl Store {
         Ok(store)
     }
 
-    /// When a record was last added, replaced or removed.
-    fn changed(&self) -> Option<SystemTime> {
-        self.root.join("images").metadata().ok()?.modified().ok()
-    }
-
-    /// The images, read again if they have changed.
-    fn current(&self) -> RwLockReadGuard<'_, RecordCache> {
-        let known = self.known.read();
-        if known.changed.is_some() && known.changed == self.changed() {
-            return known;
-        }
-        drop(known);
-        let mut known = self.known.write();
-        if let Err(error) = self.reload(&mut known) {
-            tracing::warn!(%error, "cannot read the image store again");
-        }
-        RwLockWriteGuard::downgrade(known)
-    }
-
-    fn reload(&self, known: &mut RecordCache) -> Result<(), ImageError> {
-        // Read the mtime first, so that a concurrent change invalidates the cache.
-        let changed = self.changed();
-        let is_past = |time: &SystemTime| time.elapsed().is_ok_and(|age| age > TIME_STEP);
-        let records = self.records()?.into_iter().filter_map(|(_, record)| record);
-        let images = records.map(|mut entry| {
-            // Containers go on sharing one copy of the configuration.
-            if let Some(old) = known.images.get(&entry.record.id)
-                && old.record.config == entry.record.config
-            {
-                entry.record.config = Arc::clone(&old.record.config);
-            }
-            (entry.record.id.clone(), entry)
-        });
-        let images = images.collect();
-        *known = RecordCache {
-            images,
-            changed: changed.filter(is_past),
-        };
-        Ok(())
-    }
-
-    /// Each record's file and what it says; none when it is damaged, or a layer is not there.
-    fn records(&self) -> Result<Vec<(PathBuf, Option<Entry>)>, ImageError> {
-        let (dir, layers) = (self.root.join("images"), self.root.join("layers"));
-        let layers = layers
-            .canonicalize()
-            .map_err(|e| failed("read", &layers, &e))?;
-        let files = std::fs::read_dir(&dir).map_err(|e| failed("read", &dir, &e))?;
-        let mut records = Vec::new();
-        for file in files {
-            let path = file.map_err(|e| failed("read", &dir, &e))?.path();
-            let text = match std::fs::read(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                // Were it taken for damaged, its layers could be deleted.
-                other => other.map_err(|e| failed("read", &path, &e))?,
-            };
-            let record = serde_json::from_slice::<Entry>(&text).ok();
-            records.push((
-                path,
-                record.filter(|it| {
-                    it.record
-                        .layers
-                        .iter()
-                        .all(|layer| is_layer(layer, &layers))
-                }),
-            ));
-        }
-        Ok(records)
-    }
-
     /// Keeps other processes from changing records until the file is dropped.
     fn lock(&self) -> Result<File, ImageError> {
         let path = self.root.join("lock");
@@ -192,6 +125,21 @@ impl Store {
             Ok(file)
         });
         locked.map_err(|error| failed("lock", &path, &error))
+    }
+
+    /// Runs a lookup on the blocking pool. It may have to read all records, or wait for a writer.
+    pub(super) async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        lookup: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, ImageError> {
+        let store = Arc::clone(self);
+        let found = corten_base::tasks::blocking(move || lookup(&store)).await;
+        found.map_err(|panic| failed("read", &self.root, &panic))
+    }
+
+    /// As [`Store::find`], on the blocking pool.
+    pub(super) async fn lookup(self: &Arc<Self>, key: String) -> Option<ImageRecord> {
+        self.read(move |store| store.find(&key)).await.ok()?
     }
 
     /// An image by config id, by normalised name, or by `repository@digest`.
@@ -349,17 +297,27 @@ impl Store {
             record.layers.clone_from(&known.record.layers);
             access.clone_from(&known.access);
         }
-        access.merge(new);
-        for name in &asked {
-            if kept.len() < REFERENCES_MAX {
-                kept.insert(name.clone());
+        // A name without its grant would count as preloaded.
+        if access.has_room_for(&new) {
+            access.merge(new);
+            for name in &asked {
+                if kept.len() < REFERENCES_MAX {
+                    kept.insert(name.clone());
+                }
             }
         }
         record.references = kept.iter().cloned().collect();
-        let entry = Entry {
+        let mut entry = Entry {
             record: record.clone(),
             access,
         };
+        // Anybody may serve the same image, so a pull from another repository does not rename it.
+        if let Some(known) = known
+            && let Some((repository, _)) = record.image_id.split_once('@')
+            && !is_digest_in(&known.record.image_id, repository)
+        {
+            entry.record.image_id.clone_from(&known.record.image_id);
+        }
         if known != Some(&entry) {
             self.write(&entry)?;
         }
@@ -475,129 +433,4 @@ impl Drop for Scratch {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_abandoned_work_is_removed() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let importer = Store::attach(dir.path()).expect("store");
-        let (held, scratch) = (importer.hold_scratch(), importer.scratch());
-        let paths = [
-            scratch.to_path_buf(),
-            importer.download_path("a"),
-            importer.layer_path("orphan"),
-            importer.layer_path("used"),
-        ];
-        paths
-            .iter()
-            .try_for_each(std::fs::create_dir)
-            .expect("made");
-        importer
-            .put(
-                ImageRecord {
-                    layers: vec![paths[3].clone()],
-                    ..ImageRecord::default()
-                },
-                Access::default(),
-            )
-            .expect("kept");
-        let left = |age| {
-            Store::open(dir.path())
-                .and_then(|it| it.sweep(age))
-                .expect("swept");
-            paths.each_ref().map(|it| it.exists())
-        };
-        assert_eq!(left(Duration::MAX), [true; 4]);
-        drop(held);
-        assert_eq!(left(Duration::ZERO), [false, false, false, true]);
-    }
-
-    #[test]
-    fn leased_layers_and_downloads_outlast_removal_and_sweeping() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let store = Store::open(dir.path()).expect("store");
-        let paths = [store.layer_path("shared"), store.download_path("a")];
-        paths
-            .iter()
-            .try_for_each(std::fs::create_dir)
-            .expect("made");
-        let record = ImageRecord {
-            id: "old".to_owned(),
-            layers: vec![paths[0].clone()],
-            ..ImageRecord::default()
-        };
-        store.put(record, Access::default()).expect("kept");
-        let lease = store.lease(paths.iter().cloned());
-        store.remove("old").expect("removed");
-        let left = || {
-            store.sweep(Duration::ZERO).expect("swept");
-            paths.each_ref().map(|it| it.exists())
-        };
-        assert_eq!(left(), [true; 2]);
-        drop(lease);
-        assert_eq!(left(), [false; 2]);
-    }
-
-    #[test]
-    fn a_layer_that_is_not_on_the_disk_yet_is_not_published() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let store = Store::open(dir.path()).expect("store");
-        let id = format!("sha256:{}", "0".repeat(64));
-        let scratch = store.scratch();
-        std::fs::create_dir(&*scratch).expect("layer");
-        let unsynced = store.publish(&[(&scratch, &id)], |_| Err(io::Error::other("disk")));
-        assert!(unsynced.is_err() && !store.layer_path(&id).exists());
-        store.commit_layers(&[(&scratch, &id)]).expect("kept");
-        let kept = store.layer_path(&id);
-        drop(scratch);
-        assert!(kept.is_dir());
-        let inode = kept.metadata().expect("layer").ino();
-        let late = store.scratch();
-        std::fs::create_dir(&*late).expect("layer");
-        let left = late.to_path_buf();
-        store.commit_layers(&[(&late, &id)]).expect("as good");
-        drop(late);
-        assert!(!left.exists() && kept.metadata().expect("layer").ino() == inode);
-    }
-
-    #[test]
-    fn an_image_keeps_a_limited_number_of_names_and_none_is_displaced() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let store = Store::open(dir.path()).expect("store");
-        let put = |id: &str, references: Vec<String>| {
-            let record = ImageRecord {
-                id: id.to_owned(),
-                references,
-                ..ImageRecord::default()
-            };
-            store
-                .put(record, Access::default())
-                .expect("kept")
-                .references
-        };
-        put("old", vec!["a:1".to_owned()]);
-        let full = put(
-            "new",
-            (0..REFERENCES_MAX).map(|it| format!("b:{it}")).collect(),
-        );
-        assert_eq!(put("new", vec!["a:1".to_owned()]), full);
-        assert!(
-            store.find("a:1").is_none(),
-            "the tag has left the old image"
-        );
-    }
-
-    #[test]
-    fn the_records_of_an_image_share_its_configuration() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let store = Store::open(dir.path()).expect("store");
-        let record = ImageRecord {
-            id: "a".to_owned(),
-            ..ImageRecord::default()
-        };
-        let first = store.put(record, Access::default()).expect("kept");
-        let second = store.find("a").expect("found");
-        assert!(Arc::ptr_eq(&first.config, &second.config));
-    }
-}
+mod tests;

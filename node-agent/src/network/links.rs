@@ -131,4 +131,21 @@ mod tests {
         assert!(name.len() < 16, "{name}");
         assert_ne!(name, veth_name("another"));
     }
+
+    #[test]
+    fn the_host_takes_no_router_advertisements_on_the_veth_of_a_pod() {
+        let alone = std::thread::spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("tests run as root");
+            let here = std::path::Path::new("/proc/thread-self/ns/net");
+            link::add_bridge("bridge", [2, 0, 0, 0, 0, 1]).expect("a bridge");
+            link::add_veth("veth", POD_LINK, here, 1450).expect("a veth pair");
+            let key = "/proc/sys/net/ipv6/conf/veth/accept_ra";
+            // A kernel without IPv6 has no such setting.
+            if std::fs::write(key, "1").is_ok() {
+                attach("veth", "bridge").expect("attached");
+                assert_eq!(std::fs::read_to_string(key).expect("the setting"), "0\n");
+            }
+        });
+        alone.join().expect("no panic");
+    }
 }

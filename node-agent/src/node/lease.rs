@@ -23,6 +23,8 @@ const RENEW: Duration = Duration::from_secs(10);
 const RENEW_FENCED: Duration = Duration::from_secs(1);
 /// With fenced pods, this leaves time to try another API server before their deadline.
 const TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// A new connection may first spend 3 s on a server that is gone.
+const TIMEOUT_CONNECTING: Duration = Duration::from_secs(4);
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
 /// The lease's `leaseDurationSeconds`.
@@ -30,26 +32,39 @@ const DURATION_SECONDS: i32 = 40;
 
 /// Renews until `shutdown`. `owner` is the latest Node, which has a new UID after each registration.
 pub(super) async fn keep(
-    client: &Client,
+    client: Client,
+    node: String,
+    owner: watch::Receiver<Option<Arc<Node>>>,
+    fence: Arc<Fence>,
+    shutdown: Shutdown,
+) {
+    let work =
+        async move { Box::pin(keep_renewing(client, &node, &owner, &fence, shutdown)).await };
+    // Pods' work can keep all async workers busy, and fenced pods die without renewals.
+    corten_base::tasks::on_own_thread(Box::pin(work)).await;
+}
+
+async fn keep_renewing(
+    mut client: Client,
     node: &str,
     owner: &watch::Receiver<Option<Arc<Node>>>,
     fence: &Fence,
     shutdown: Shutdown,
 ) {
-    let mut fenced_client = client.clone().with_timeout(TIMEOUT_MIN);
+    let (mut fenced_timeout, mut is_shared) = (TIMEOUT_MIN, true);
     let mut held: Option<Lease> = None;
     loop {
         let (guarded, sent) = (fence.guarded(), now());
-        let (client, interval) = match guarded.is_empty() {
-            true => (client, RENEW),
-            false => (&fenced_client, RENEW_FENCED),
+        let (caller, interval) = match guarded.is_empty() {
+            true => (client.clone(), RENEW),
+            false => (client.clone().with_timeout(fenced_timeout), RENEW_FENCED),
         };
         let uid = owner
             .borrow()
             .as_ref()
             .and_then(|it| it.metadata.uid.clone());
         let pause = match renew(
-            client,
+            &caller,
             node,
             &uid.unwrap_or_default(),
             &guarded,
@@ -64,15 +79,21 @@ pub(super) async fn keep(
             }
             Err(error) => {
                 tracing::warn!(%error, "the node's lease was not renewed");
-                if error.is_retryable() {
-                    fenced_client.reconnect();
+                if error.is_retryable() && !guarded.is_empty() {
+                    client.reconnect();
                 }
                 RETRY
             }
         };
         // The timeout follows the latency: with a fixed one, a slow API would get no heartbeat at all.
         let took = now() - sent;
-        fenced_client = fenced_client.with_timeout((took * 2).clamp(TIMEOUT_MIN, TIMEOUT_MAX));
+        fenced_timeout = (took * 2).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        // The first renewal is urgent after a restart, and takes the connection that is open. The others get their own,
+        // where they do not queue behind the requests for pods.
+        if std::mem::take(&mut is_shared) {
+            client.use_own_connection();
+            fenced_timeout = fenced_timeout.max(TIMEOUT_CONNECTING);
+        }
         tokio::select! {
             biased;
             () = shutdown.wait() => return,

@@ -29,12 +29,14 @@ pub struct Allocation(BTreeMap<String, ResourceRequirements>);
 impl Allocation {
     /// The pod's desired resources.
     pub fn of(pod: &Pod) -> Self {
-        let sized = containers(pod)
-            .into_iter()
-            .filter(|(kind, _)| is_sized(*kind));
-        let allocated = |(_, container): (ContainerKind, Container)| {
-            (container.name, container.resources.unwrap_or_default())
-        };
+        let sized = pod.spec.iter().flat_map(|spec| {
+            spec.init_containers
+                .iter()
+                .flatten()
+                .chain(&spec.containers)
+        });
+        let allocated =
+            |it: &Container| (it.name.clone(), it.resources.clone().unwrap_or_default());
         let own = pod.spec.as_ref().and_then(|spec| spec.resources.clone());
         let own = (POD_LEVEL.to_owned(), own.unwrap_or_default());
         Self(sized.map(allocated).chain([own]).collect())

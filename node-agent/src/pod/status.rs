@@ -45,7 +45,7 @@ pub fn render(machine: &PodMachine, now: Now) -> PodStatus {
     } else {
         &machine.ips
     };
-    let (reason, message) = match &machine.failed {
+    let (reason, message) = match machine.failed.as_ref().filter(|_| is_terminal_phase(phase)) {
         Some((reason, message)) => (Some(reason.clone()), Some(message.clone())),
         None => match machine.pod.status.as_ref().filter(|_| machine.is_frozen()) {
             Some(shown) => (shown.reason.clone(), shown.message.clone()),
@@ -114,7 +114,8 @@ pub fn phase(machine: &PodMachine) -> &'static str {
             "Failed"
         };
     }
-    if machine.failed.is_some() {
+    // A terminal pod leaves quota, scheduling and network policies, so nothing of it may still run.
+    if machine.failed.is_some() && (machine.rejected || machine.is_stopped()) {
         return "Failed";
     }
     let apps = machine
@@ -510,10 +511,11 @@ fn initialized(machine: &PodMachine, phase: &str) -> Result<(), (&'static str, S
 }
 
 fn containers_ready(machine: &PodMachine, phase: &str) -> Result<(), (&'static str, String)> {
-    match phase {
-        "Succeeded" => return Err(("PodCompleted", String::new())),
-        "Failed" => return Err(("PodFailed", String::new())),
-        _ => {}
+    if phase == "Succeeded" {
+        return Err(("PodCompleted", String::new()));
+    }
+    if phase == "Failed" || machine.failed.is_some() {
+        return Err(("PodFailed", String::new()));
     }
     let open = names(machine.containers.iter().filter(|c| {
         matches!(c.kind, ContainerKind::App | ContainerKind::Sidecar) && !c.is_ready()

@@ -13,10 +13,12 @@ use crate::container::spec::ContainerKind;
 
 /// After a preStop hook used up the grace period, a container still gets this long between TERM and KILL.
 const GRACE_MIN: Duration = Duration::from_secs(2);
+/// The grace period of a pod that is evicted, same as upstream. Memory pressure cannot wait.
+const GRACE_EVICTED: Duration = Duration::from_secs(1);
 /// SIGKILL is repeated this often: the supervisor's socket may have been full.
 const KILL_AGAIN: Duration = Duration::from_secs(5);
-/// The minimum time before a warning that an evicted pod has not stopped.
-const OVERDUE_MIN: Duration = Duration::from_secs(10);
+/// The time before a warning that an evicted pod has not stopped.
+const OVERDUE: Duration = Duration::from_secs(10);
 
 /// The kubelet's message.
 const NODE_SHUTDOWN: &str = "Pod was terminated in response to imminent node shutdown.";
@@ -77,45 +79,32 @@ impl PodMachine {
         self.disruption = self.disruption.take().or(termination.disruption);
     }
 
-    /// Decides whether the pod as a whole must stop, and how soon.
+    /// Decides whether the pod as a whole must stop, and how soon. A deletion or an eviction shortens a stop in flight.
     pub(super) fn plan_stop(&mut self, now: Now) {
-        if self.is_deleted() {
-            let asked = self.pod.metadata.deletion_grace_period_seconds;
-            let grace = asked.map_or_else(|| self.grace(), positive_seconds);
-            let deadline = now.mono + grace;
-            match &mut self.stop {
-                Some(stop) => {
-                    (stop.deleted, stop.is_suspended) = (true, false);
-                    stop.deadline = stop.deadline.min(deadline);
-                }
-                None => {
-                    self.stop = Some(PodStop {
-                        deadline,
-                        deleted: true,
-                        is_suspended: false,
-                        overdue_at: None,
-                    })
-                }
-            }
+        let (deleted, evicted) = (self.is_deleted(), self.is_evicted());
+        let ends = self.stop.is_none()
+            && (self.failed.is_some() || self.is_frozen() || self.is_complete());
+        if !(deleted || evicted || ends) {
             return;
         }
-        if self.stop.is_none() && (self.failed.is_some() || self.is_frozen() || self.is_complete())
-        {
-            // Memory pressure cannot wait for a grace period.
-            let grace = if self.is_evicted() {
-                positive_seconds(1)
-            } else {
-                self.grace()
-            };
-            self.stop = Some(PodStop {
-                deadline: now.mono + grace,
-                deleted: false,
-                is_suspended: false,
-                overdue_at: self
-                    .is_evicted()
-                    .then(|| now.mono + (grace * 3 / 2).max(OVERDUE_MIN)),
-            });
-        }
+        let grace = if evicted {
+            GRACE_EVICTED
+        } else {
+            let asked = self.pod.metadata.deletion_grace_period_seconds;
+            asked
+                .filter(|_| deleted)
+                .map_or_else(|| self.grace(), positive_seconds)
+        };
+        let deadline = now.mono + grace;
+        let stop = self.stop.get_or_insert(PodStop {
+            deadline,
+            deleted,
+            is_suspended: false,
+            overdue_at: evicted.then_some(now.mono + OVERDUE),
+        });
+        stop.deadline = stop.deadline.min(deadline);
+        stop.deleted |= deleted;
+        stop.is_suspended = false;
     }
 
     /// The API showed a terminal phase before this agent knew the pod: it never runs again.

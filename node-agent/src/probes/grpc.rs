@@ -2,18 +2,32 @@
 
 use std::error::Error;
 
+use corten_base::tasks::{TaskKind, spawn};
 use corten_proto::grpc::health::HealthCheckRequest;
 use corten_proto::grpc::health::health_check_response::ServingStatus;
 use corten_proto::grpc::health::health_client::HealthClient;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 const UNIMPLEMENTED: &str =
     "error: this server does not implement the grpc health protocol (grpc.health.v1.Health)";
 
+/// Runs the tasks of a connection until the token is cancelled. Left alone, they last as long as the server likes.
+struct ScopedExecutor(CancellationToken);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for ScopedExecutor {
+    fn execute(&self, task: F) {
+        let task = self.0.clone().run_until_cancelled_owned(task);
+        spawn("probe-grpc", TaskKind::Connection, task);
+    }
+}
+
 /// Succeeds if `service` reports `SERVING`. The error is the message for the pod's event.
 pub(super) async fn health(host: &str, port: u16, service: &str) -> Result<(), String> {
-    let channel = connect(host, port).await.map_err(|error| {
+    let done = CancellationToken::new();
+    let _guard = done.clone().drop_guard();
+    let channel = connect(host, port, done).await.map_err(|error| {
         let cause = root_cause(&error);
         format!("error: failed to connect service \"{host}:{port}\": {cause}")
     })?;
@@ -34,14 +48,18 @@ pub(super) async fn health(host: &str, port: u16, service: &str) -> Result<(), S
     }
 }
 
-async fn connect(host: &str, port: u16) -> Result<Channel, tonic::transport::Error> {
+async fn connect(
+    host: &str,
+    port: u16,
+    done: CancellationToken,
+) -> Result<Channel, tonic::transport::Error> {
     let uri = if host.contains(':') {
         format!("http://[{host}]:{port}")
     } else {
         format!("http://{host}:{port}")
     };
     let endpoint = Endpoint::from_shared(uri)?.user_agent("kube-probe/1.37")?;
-    endpoint.connect().await
+    endpoint.executor(ScopedExecutor(done)).connect().await
 }
 
 /// tonic's own message is only "transport error"; the operating system's error is at the end of the chain.
@@ -54,7 +72,6 @@ fn root_cause(mut error: &dyn Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    use corten_base::tasks::{TaskKind, spawn};
     use corten_proto::grpc::health::HealthCheckResponse;
     use corten_proto::grpc::health::health_server::{Health, HealthServer};
     use tokio::net::TcpListener;
@@ -109,5 +126,23 @@ mod tests {
             let error = health("127.0.0.1", port, service).await.unwrap_err();
             assert_eq!(error, message);
         }
+    }
+
+    #[tokio::test]
+    async fn a_probe_that_is_dropped_closes_its_connection() {
+        use tokio::io::AsyncReadExt;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let accept = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream
+        };
+        let mut stream = tokio::select! {
+            biased;
+            _ = health("127.0.0.1", port, "") => panic!("nobody has answered"),
+            stream = accept => stream,
+        };
+        stream.read_to_end(&mut Vec::new()).await.unwrap();
     }
 }

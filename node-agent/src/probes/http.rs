@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_util::task::AbortOnDropHandle;
 
 /// Upstream's limit.
 const REDIRECTS_MAX: usize = 10;
@@ -157,9 +158,14 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let driver = tasks::spawn("probe-http", TaskKind::Connection, async move {
-        let _ = connection.await;
-    });
+    // A timeout drops this future, and the socket must close with it.
+    let _driver = AbortOnDropHandle::new(tasks::spawn(
+        "probe-http",
+        TaskKind::Connection,
+        async move {
+            let _ = connection.await;
+        },
+    ));
     let mut builder = http::Request::get(format!("/{}", request.path.trim_start_matches('/')));
     let has = |name: &str| {
         request
@@ -179,15 +185,8 @@ where
     for (name, value) in &request.headers {
         builder = builder.header(name.as_str(), value.as_str());
     }
-    let response = match sender
-        .send_request(builder.body(Empty::<Bytes>::new())?)
-        .await
-    {
-        Ok(response) => read(response).await,
-        Err(error) => Err(error.into()),
-    };
-    driver.abort();
-    response
+    let sent = sender.send_request(builder.body(Empty::<Bytes>::new())?);
+    read(sent.await?).await
 }
 
 async fn read(response: http::Response<Incoming>) -> Result<HttpResponse, Failure> {
@@ -281,5 +280,27 @@ mod tests {
         assert!(received.starts_with("get /hook http/1.1"), "{received}");
         assert!(received.contains("kept: x") && received.contains("user-agent: kube-lifecycle/"));
         assert!(!received.contains("authorization"), "{received}");
+    }
+
+    #[tokio::test]
+    async fn a_request_that_is_dropped_closes_its_connection() {
+        use tokio::io::AsyncReadExt;
+        let request = Request {
+            https: false,
+            host: "pod".to_owned(),
+            port: 80,
+            path: "/".to_owned(),
+            headers: Vec::new(),
+            agent: "test",
+        };
+        let (client, mut server) = tokio::io::duplex(1);
+        tokio::select! {
+            biased;
+            _ = exchange(client, &request) => panic!("nobody has answered"),
+            first = server.read_u8() => assert_eq!(first.expect("a byte"), b'G'),
+        }
+        let mut rest = Vec::new();
+        server.read_to_end(&mut rest).await.expect("closed");
+        assert!(rest.len() <= 1, "{rest:?}");
     }
 }

@@ -168,7 +168,7 @@ impl Router {
                 let summary = stats::summary(&usage).to_string();
                 Ok(typed("application/json", summary))
             }
-            ["pods"] => Ok(self.list()),
+            ["pods"] => Ok(corten_base::tasks::isolated(true, || self.list())),
             _ => Err(HttpError(
                 StatusCode::NOT_FOUND,
                 format!("the node agent has nothing at {path}"),

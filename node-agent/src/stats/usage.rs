@@ -15,6 +15,7 @@ use crate::container::runtime::container_of;
 use crate::host;
 use crate::host::pressure::Availability;
 use crate::paths::Paths;
+use crate::supervisor::text;
 use crate::traits::{PodRef, PodView};
 
 /// One control group.
@@ -130,8 +131,9 @@ pub fn read(
                 continue;
             };
             if !view.host_network && traffic.is_none() {
-                let table = std::fs::read_to_string(format!("/proc/{}/net/dev", started.pid));
-                traffic = table.ok().and_then(|table| traffic_of(&table, "eth0"));
+                let file = started.process().and_then(|it| it.open("net/dev").ok());
+                let table = file.and_then(|file| text::read_from(file).ok());
+                traffic = table.and_then(|table| traffic_of(&table, "eth0"));
             }
             let cgroup = format!("{group}/{}", container.id);
             containers.push(ContainerUsage {
@@ -185,8 +187,8 @@ fn of_cgroup(cgroups: &Cgroups, rates: &Rates, group: &str) -> CgroupUsage {
 }
 
 fn host_interfaces() -> Vec<(String, Traffic)> {
-    let [table, routes] = ["dev", "route"]
-        .map(|it| std::fs::read_to_string(format!("/proc/net/{it}")).unwrap_or_default());
+    let [table, routes] =
+        ["dev", "route"].map(|it| text::read(format!("/proc/net/{it}")).unwrap_or_default());
     let names = table
         .lines()
         .filter_map(|line| Some(line.split_once(':')?.0.trim()));

@@ -19,7 +19,7 @@ mod request;
 mod stats;
 mod unmount;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -36,7 +36,7 @@ use crate::config::Config;
 use crate::plugins::Handler;
 use crate::traits::{PreparedVolume, SetupError, VolumeRequest};
 use drivers::Drivers;
-use records::Layout;
+use records::{Layout, PodRecords, Record, VolumeDir};
 use request::Source;
 
 /// Pauses before a read is repeated. The node authorizer learns of a pod or binding at the same time as this node.
@@ -57,6 +57,10 @@ pub struct Storage {
     reporting: Mutex<()>,
     stats: stats::Stats,
 }
+
+/// What one setup of a pod has read of its records, if they are still current.
+#[derive(Default)]
+pub(crate) struct RecordCache(Option<PodRecords>);
 
 impl Storage {
     /// Prepares the kubelet directory, and runs the local driver and the background work until `stop`.
@@ -113,39 +117,63 @@ impl Storage {
         &self,
         request: &VolumeRequest,
         wanted: &Volume,
+        cache: &mut RecordCache,
     ) -> Result<Option<PreparedVolume>, SetupError> {
         if wanted.csi.is_none() && claim_name(&request.pod, wanted).is_none() {
             return Ok(None);
         }
         // After a restart of the agent, neither the API server nor the driver is needed.
-        let mut prepared = match self.layout.published(request, wanted) {
-            Some((dir, record)) => record.prepared(&dir),
-            None => match host_volume::prepared(request, wanted) {
-                Some(prepared) => prepared,
-                None => Box::pin(self.mount_any(request, wanted)).await?,
-            },
+        let read = || self.layout.records(&request.pod_ref.uid);
+        let found = cache
+            .0
+            .get_or_insert_with(read)
+            .published(&request.pod, wanted);
+        let found = found.map(|(dir, record)| record.prepared(dir));
+        let mut prepared = match found.or_else(|| host_volume::prepared(request, wanted)) {
+            Some(prepared) => prepared,
+            None => {
+                cache.0 = None;
+                Box::pin(self.mount_any(request, wanted)).await?
+            }
         };
         prepared.read_only |= request::is_read_only(wanted);
         Ok(Some(prepared))
     }
 
+    /// Refreshes each mounted CSI volume of a pod once, however many entries name it. Returns those that failed.
+    pub(crate) async fn refresh<'a>(
+        &self,
+        request: &'a VolumeRequest,
+    ) -> Vec<(&'a str, SetupError)> {
+        let records = self.layout.records(&request.pod_ref.uid);
+        let (mut seen, mut failed) = (HashSet::new(), Vec::new());
+        for wanted in super::volumes(&request.pod) {
+            if let Some((dir, record)) = records.published(&request.pod, wanted)
+                && seen.insert(&dir.path)
+                && let Err(cause) = self.refresh_one(request, wanted, dir, record).await
+            {
+                failed.push((wanted.name.as_str(), cause));
+            }
+        }
+        failed
+    }
+
     /// Keeps a mounted CSI volume current: publishes it again if its driver asks for that, expands and measures it.
-    pub(crate) async fn refresh(
+    async fn refresh_one(
         &self,
         request: &VolumeRequest,
         wanted: &Volume,
+        dir: &VolumeDir,
+        record: &Record,
     ) -> Result<(), SetupError> {
-        let Some((dir, record)) = self.layout.published(request, wanted) else {
-            return Ok(());
-        };
         // A call that is still in flight must not pile up refreshes behind it.
-        let Ok(_lock) = self.mutex(self.layout.staging(&record)).try_lock_owned() else {
+        let Ok(_lock) = self.mutex(self.layout.staging(record)).try_lock_owned() else {
             return Ok(());
         };
         if !dir.is_published() {
             return Ok(());
         }
-        self.measure(request, &dir, &record).await;
+        self.measure(request, dir, record).await;
         let claim = self.claim(request, wanted).await?;
         if !record.republish && !claim.as_ref().is_some_and(expand::is_pending) {
             return Ok(());
@@ -266,6 +294,14 @@ async fn blocking<T: Send + 'static>(
     corten_base::tasks::blocking(work)
         .await?
         .map_err(SetupError::from)
+}
+
+/// The program `mount` with these options.
+fn mount_command(options: &str) -> io::Result<std::process::Command> {
+    crate::supervisor::mount_options::check(options)?;
+    let mut command = std::process::Command::new("mount");
+    command.args(["-o", options]);
+    Ok(command)
 }
 
 /// Runs a program to its end and returns its output. Unlike `corten_base::command::run` it cannot be cancelled, which

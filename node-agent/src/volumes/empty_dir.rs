@@ -16,9 +16,26 @@ const HUGE_PAGES: &str = "HugePages";
 /// The resource is named after the size of the pages.
 const HUGE_PAGES_RESOURCE: &str = "hugepages-";
 
+/// What the containers of a pod allow its volumes.
+pub(super) struct Limits {
+    memory_bytes: Option<i64>,
+    /// The sizes in bytes of the huge pages that they ask for.
+    page_sizes: BTreeSet<i64>,
+}
+
+impl Limits {
+    pub(super) fn of(request: &VolumeRequest) -> Self {
+        Self {
+            memory_bytes: resources::of_pod(&request.pod, None).memory_bytes,
+            page_sizes: page_sizes(&request.pod),
+        }
+    }
+}
+
 /// Makes the volume at `dir`; one that is there is left as the pod has made it.
 pub(super) fn prepare(
     request: &VolumeRequest,
+    limits: &Limits,
     source: &EmptyDirVolumeSource,
     dir: &Path,
 ) -> Result<(), SetupError> {
@@ -26,9 +43,9 @@ pub(super) fn prepare(
     let medium = source.medium.as_deref().unwrap_or("");
     match medium {
         "" => make_once(dir, access),
-        "Memory" => ensure_mounted(dir, "tmpfs", memory_size(request, source), access),
+        "Memory" => ensure_mounted(dir, "tmpfs", memory_size(request, limits, source), access),
         _ if medium.starts_with(HUGE_PAGES) => {
-            let size = page_size(&request.pod, medium)?;
+            let size = page_size(&limits.page_sizes, medium)?;
             let pages = Some(format!("pagesize={size}"));
             ensure_mounted(dir, "hugetlbfs", pages, access)
         }
@@ -41,19 +58,22 @@ pub(super) fn prepare(
 
 /// The tmpfs size option. Its content counts as pod memory, so it is capped at the pod's limit and the node's
 /// allocatable memory.
-fn memory_size(request: &VolumeRequest, source: &EmptyDirVolumeSource) -> Option<String> {
+fn memory_size(
+    request: &VolumeRequest,
+    limits: &Limits,
+    source: &EmptyDirVolumeSource,
+) -> Option<String> {
     let asked = source.size_limit.as_ref().map(|limit| &limit.0);
     let sizes = [
         request.node_allocatable.get("memory").copied(),
-        resources::of_pod(&request.pod, None).memory_bytes,
+        limits.memory_bytes,
         asked.and_then(|limit| quantity::whole(limit)),
     ];
     let smallest = sizes.into_iter().flatten().filter(|bytes| *bytes > 0).min();
     smallest.map(|bytes| format!("size={bytes}"))
 }
 
-/// The size in bytes of the pages that a medium stands for: one that the pod's containers ask for.
-fn page_size(pod: &Pod, medium: &str) -> Result<i64, SetupError> {
+fn page_sizes(pod: &Pod) -> BTreeSet<i64> {
     let spec = pod.spec.as_ref();
     let lists = spec.into_iter().flat_map(|spec| {
         let containers = spec
@@ -64,9 +84,13 @@ fn page_size(pod: &Pod, medium: &str) -> Result<i64, SetupError> {
         own.chain(&spec.resources)
     });
     let names = lists.flat_map(|list: &ResourceRequirements| list.requests.iter().flatten());
-    let asked: BTreeSet<i64> = names
+    names
         .filter_map(|(name, _)| quantity::whole(name.strip_prefix(HUGE_PAGES_RESOURCE)?))
-        .collect();
+        .collect()
+}
+
+/// The size in bytes of the pages that a medium stands for: one that the pod's containers ask for.
+fn page_size(asked: &BTreeSet<i64>, medium: &str) -> Result<i64, SetupError> {
     let wanted = match medium.strip_prefix(HUGE_PAGES).unwrap_or_default() {
         "" if asked.len() > 1 => {
             return Err(SetupError::Invalid(format!(
@@ -118,7 +142,7 @@ mod tests {
                 .collect();
             let container = json!({"name": "c", "resources": {"requests": requests}});
             let pod = serde_json::from_value(json!({"spec": {"containers": [container]}}));
-            match (page_size(&pod.expect("a pod"), medium), wanted) {
+            match (page_size(&page_sizes(&pod.expect("a pod")), medium), wanted) {
                 (Ok(size), Ok(wanted)) => assert_eq!(size, wanted),
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
                 (found, _) => panic!("{asked:?} {medium}: {found:?}"),

@@ -399,13 +399,7 @@ async fn the_medium_huge_pages_is_a_file_system_of_huge_pages() {
 fn volumes_in_memory_are_not_swapped_out_where_the_kernel_can_prevent_it() {
     let dir = tempfile::tempdir().expect("temp dir");
     let flags = MsFlags::empty();
-    let probe = mount(
-        Some("tmpfs"),
-        dir.path(),
-        Some("tmpfs"),
-        flags,
-        Some("noswap"),
-    );
+    let probe = mount_options::mount("tmpfs", dir.path(), "tmpfs", flags, "noswap");
     let volume = dir.path().join("v");
     ensure_mounted(&volume, "tmpfs", None, Access::CONTENT).expect("mounted");
     let table = std::fs::read_to_string("/proc/self/mounts").expect("mounts");
@@ -425,7 +419,8 @@ async fn the_volumes_of_a_pod_share_one_size_limit() {
         objects.maps.lock().insert("m".to_owned(), data);
     };
     let volumes = Volumes::new(Arc::clone(&objects) as Arc<dyn ObjectSource>);
-    let taken = HashMap::from([("other".to_owned(), content::POD_BYTES_MAX - 1000)]);
+    let mut taken = Sizes::default();
+    taken.set("other", content::POD_BYTES_MAX - 1000);
     volumes.sizes.lock().insert("u".to_owned(), taken);
     let both = ["v", "w"].map(|name| json!({"name": name, "configMap": {"name": "m"}}));
     let request = request(dir.path(), json!(both));

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corten_base::tasks::{self, TaskKind};
-use k8s_openapi::api::core::v1::{Container as ContainerSpec, LifecycleHandler, Pod};
+use k8s_openapi::api::core::v1::{Container as ContainerSpec, LifecycleHandler, Pod, Secret};
 use tokio::sync::mpsc;
 
 use super::context::NodeContext;
@@ -160,7 +161,8 @@ pub(super) fn refresh_volumes(shared: &Arc<Shared>, machine: &PodMachine) {
 
 async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     let dir = shared.pod_dir();
-    subpath::unmount_all(&crate::paths::subpaths_dir(&dir));
+    let subpaths = crate::paths::subpaths_dir(&dir);
+    let _ = tasks::blocking(move || subpath::unmount_all(&subpaths)).await;
     let result = shared.context.volumes.teardown(&shared.pod_ref, &dir).await;
     let mut error = result.err().map(|error| error.cause);
     if let Some(devices) = &shared.context.devices {
@@ -373,6 +375,17 @@ fn image_failed(container: String, error: &ImageError) -> Event {
     }
 }
 
+/// The logins in a Secret. All pulls that wait share them with the cache of Secrets.
+struct DockerConfig(Arc<Secret>);
+
+impl AsRef<[u8]> for DockerConfig {
+    fn as_ref(&self) -> &[u8] {
+        let data = self.0.data.as_ref();
+        let content = data.and_then(|it| it.get(".dockerconfigjson").or(it.get(".dockercfg")));
+        content.map(|it| it.0.as_slice()).unwrap_or_default()
+    }
+}
+
 /// Reads the pod's imagePullSecrets. A missing one is skipped with a warning event.
 pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> {
     let references = pod
@@ -386,10 +399,11 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
         .map(|reference| &reference.name)
         .filter(|name| !name.is_empty())
     {
-        // Each repetition would cost a copy of the Secret and a login at the registry.
+        // Each repetition would cost parsing the Secret and a login at the registry.
         if !seen.insert(name) {
             continue;
         }
+        let _reading = shared.reading.acquire().await;
         match shared
             .context
             .objects
@@ -397,12 +411,10 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
             .await
         {
             Ok(secret) => {
-                let data = secret.data.clone().unwrap_or_default();
-                let content = data.get(".dockerconfigjson").or(data.get(".dockercfg"));
                 found.push(PullSecret {
                     name: name.clone(),
                     uid: Some(secret.metadata.uid.clone().unwrap_or_default()),
-                    content: content.map(|it| it.0.clone()).unwrap_or_default(),
+                    content: Bytes::from_owner(DockerConfig(secret)),
                 });
             }
             Err(error) => {
@@ -412,7 +424,7 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
                     found.push(PullSecret {
                         name: name.clone(),
                         uid: None,
-                        content: Vec::new(),
+                        content: Bytes::new(),
                     });
                 }
             }
@@ -485,7 +497,7 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
     };
     let worker = shared.clone();
     let container = shared.container(&name, attempt);
-    run(&shared, async move {
+    let check = Box::pin(async move {
         let runtime = worker.context.runtime.clone();
         let target = probes::Target {
             runtime: &*runtime,
@@ -518,6 +530,15 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
                 }
             }
             _ => Event::Tick,
+        }
+    });
+    let sender = shared.sender.clone();
+    run(&shared, async move {
+        tokio::select! {
+            biased;
+            // The pod chooses the timeout, so a probe or hook is dropped when its worker ends.
+            () = sender.closed() => Event::Tick,
+            event = check => event,
         }
     });
 }

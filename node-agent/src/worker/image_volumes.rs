@@ -7,10 +7,13 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use corten_base::tasks::blocking;
 use k8s_openapi::api::core::v1::{ImageVolumeSource, Pod};
-use nix::mount::{MsFlags, mount};
+use nix::mount::MsFlags;
+use nix::sched::{CloneFlags, unshare};
 
 use super::Shared;
+use crate::supervisor::mount_options;
 use crate::supervisor::mounts::lower_directories;
 use crate::supervisor::record::write_atomic;
 use crate::traits::{
@@ -87,37 +90,64 @@ async fn pull_and_mount(
     let pulling = shared.context.images.ensure_present(&request, None);
     let pulled = shared.stopping.run_until_cancelled(pulling).await;
     let pulled = pulled.ok_or_else(|| SetupError::Invalid("the pod is stopping".to_owned()))??;
-    mount_layers(&shared.pod_dir(), name, &pulled.record)
+    let (pod_dir, name) = (shared.pod_dir(), name.to_owned());
+    blocking(move || mount_layers(&pod_dir, &name, &pulled.record))
+        .await?
         .map_err(SetupError::host("cannot mount the image"))
 }
 
+/// Blocking.
 fn mount_layers(pod_dir: &Path, name: &str, image: &ImageRecord) -> io::Result<()> {
-    // An overlay without an upper directory needs two lower ones.
-    let (target, empty) = (
-        crate::paths::volume_dir(pod_dir, "image", name),
-        directory(pod_dir, ".empty"),
-    );
-    [&target, &empty, &pod_dir.join(RECORDS)]
+    let target = std::path::absolute(crate::paths::volume_dir(pod_dir, "image", name))?;
+    let empty = [".empty", ".empty-2"].map(|it| directory(pod_dir, it));
+    [&target, &empty[0], &empty[1], &pod_dir.join(RECORDS)]
         .into_iter()
         .try_for_each(fs::create_dir_all)?;
     write_atomic(&pod_dir.join(RECORDS).join(name), image.id.as_bytes())?;
-    // Descriptors give short names: mount options must fit one page.
-    let layers: Vec<File> = lower_directories(&image.layers)
+    // An overlay without an upper directory needs two lower ones, and an image may have as many as an overlay takes.
+    let mut lower = lower_directories(&image.layers);
+    lower.extend(empty.iter().skip(lower.len()).map(|it| it.as_path()));
+    let layers: Vec<File> = lower
         .into_iter()
-        .chain([empty.as_path()])
         .map(File::open)
         .collect::<io::Result<_>>()?;
-    let names: Vec<String> = layers
-        .iter()
-        .map(|it| format!("/proc/self/fd/{}", it.as_raw_fd()))
-        .collect();
+    // The layers are named by the numbers of their descriptors, because mount options must fit one page.
+    let names: Vec<String> = layers.iter().map(|it| it.as_raw_fd().to_string()).collect();
     let options = format!("lowerdir={}", names.join(":"));
-    let flags = MsFlags::MS_RDONLY | MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
-    Ok(mount(
-        Some("overlay"),
-        &target,
-        Some("overlay"),
-        flags,
-        Some(options.as_str()),
-    )?)
+    // A new thread resolves these names, so that the agent keeps its working directory.
+    let mounting = std::thread::Builder::new().spawn(move || -> io::Result<()> {
+        unshare(CloneFlags::CLONE_FS)?;
+        std::env::set_current_dir("/proc/self/fd")?;
+        let flags = MsFlags::MS_RDONLY | MsFlags::MS_NODEV | MsFlags::MS_NOSUID;
+        mount_options::mount("overlay", &target, "overlay", flags, &options)
+    })?;
+    mounting
+        .join()
+        .map_err(|_| io::Error::other("the thread panicked"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_shows_all_layers_of_any_image_that_can_be_pulled() {
+        let before = std::env::current_dir().unwrap();
+        for count in [0, 1, 500] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut image = ImageRecord::default();
+            for index in 0..count {
+                let layer = dir.path().join(index.to_string());
+                fs::create_dir(&layer).unwrap();
+                fs::write(layer.join(index.to_string()), "").unwrap();
+                image.layers.push(layer);
+            }
+            let pod_dir = dir.path().join("pod");
+            mount_layers(&pod_dir, "v", &image).expect("tests run as root");
+            let shown = fs::read_dir(directory(&pod_dir, "v")).map(Iterator::count);
+            crate::host::mounts::unmount_tree(&pod_dir).unwrap();
+            assert_eq!(shown.unwrap(), count);
+        }
+        assert_eq!(std::env::current_dir().unwrap(), before);
+    }
 }

@@ -4,18 +4,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_base::tasks::blocking;
-use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, VolumeMount};
+use k8s_openapi::api::core::v1::{Container as ContainerSpec, VolumeMount};
 use oci_spec::runtime::{LinuxSeccomp, Spec};
 
 use super::start::{Request, cgroup_path, previous_run};
 use super::{Shared, subpath};
 use crate::container::rootfs::RootFs;
 use crate::container::runtime::Container;
-use crate::container::sandbox::{hostname, users};
+use crate::container::sandbox::{Sandbox, hostname, is_pinned, users};
 use crate::container::spec::apparmor::{self, Profile};
 use crate::container::spec::env::{self, EnvSources};
 use crate::container::spec::expand::expand_strictly;
@@ -26,7 +26,7 @@ use crate::container::spec::{ContainerKind, SpecError, user};
 use crate::host;
 use crate::supervisor::record::StartedRecord;
 use crate::supervisor::record::{boot_id, read_json, write_json_durably};
-use crate::traits::SourceError;
+use crate::traits::{ImageRecord, SourceError};
 
 /// A new agent learns of its pods and of the Services at about the same time: it looks this often, at this interval.
 const SERVICES_POLLS: u32 = 40;
@@ -38,24 +38,45 @@ const IMAGE_VOLUMES_MAX: usize = 256;
 /// Everything that a container's OCI configuration is made of, and the configuration.
 pub(super) async fn configuration(
     shared: &Arc<Shared>,
-    request: &Request,
+    request: &Arc<Request>,
     container: &Container,
 ) -> Result<Spec, SpecError> {
-    let context = &shared.context;
-    let env = environment(shared, request).await?;
-    // Image and pod decide how long the work on files takes, and it must not stop the tasks of the node.
+    let _reading = shared.reading.acquire().await;
+    let (env, container) = (environment(shared, request).await?, container.clone());
+    in_turn(shared, request, move |shared, request| {
+        configure(shared, request, &container, &env)
+    })
+    .await?
+}
+
+/// Runs `work` on the blocking pool. Image and pod decide how long it takes, and it must not stop the tasks of the node.
+async fn in_turn<T: Send + 'static>(
+    shared: &Arc<Shared>,
+    request: &Arc<Request>,
+    work: impl FnOnce(&Shared, &Request) -> T + Send + 'static,
+) -> Result<T, SpecError> {
     let _turn = shared.configuring.acquire().await;
-    let layers = request.image.layers.clone();
-    let read = move || ["etc/passwd", "etc/group"].map(|it| RootFs(&layers).read_text(it));
-    let [passwd, group] = blocking(read)
-        .await
-        .map_err(|error| SpecError::Create(error.to_string()))?;
+    let (own, request) = (Arc::clone(shared), Arc::clone(request));
+    let done = blocking(move || work(&own, &request)).await;
+    done.map_err(|panic| SpecError::Create(panic.to_string()))
+}
+
+/// Blocking.
+fn configure(
+    shared: &Shared,
+    request: &Request,
+    container: &Container,
+    env: &[(String, String)],
+) -> Result<Spec, SpecError> {
+    let context = &shared.context;
+    let [passwd, group] =
+        ["etc/passwd", "etc/group"].map(|it| RootFs(&request.image.layers).read_text(it));
     let image = &request.image.config;
     let user = user::resolve(&request.pod, &request.spec, &image.user, &passwd, &group)?;
     std::fs::create_dir_all(&container.dir.0)
         .map_err(|error| SpecError::Create(error.to_string()))?;
-    let mut volumes = bind_mounts(shared, request, &env).await?;
-    add_anonymous_volumes(request, container, &mut volumes).await?;
+    let mut volumes = bind_mounts(shared, request, env)?;
+    add_anonymous_volumes(&request.image, &container.dir.path("volumes"), &mut volumes)?;
     make_termination_log(container)?;
     let sandbox = shared.sandbox(&request.pod);
     let privileged = request
@@ -79,7 +100,7 @@ pub(super) async fn configuration(
         pod: &request.pod,
         container: &request.spec,
         image,
-        env: &env,
+        env,
         user: &user,
         volumes: &volumes,
         files: &sandbox.pod_files(),
@@ -98,7 +119,7 @@ pub(super) async fn configuration(
 fn pid_namespace(
     shared: &Shared,
     request: &Request,
-    sandbox: &crate::container::sandbox::Sandbox,
+    sandbox: &Sandbox,
 ) -> Result<PidNamespace, SpecError> {
     let spec = request.pod.spec.as_ref();
     if spec.and_then(|s| s.host_pid) == Some(true) {
@@ -114,22 +135,29 @@ fn pid_namespace(
     let Some((name, attempt)) = target else {
         return Ok(PidNamespace::Own);
     };
-    namespace_of_target(name, shared.container(name, *attempt).dir.started())
+    let target = shared.container(name, *attempt);
+    // Every release unmounts all that is below this directory, so the pod can also be removed after a rollback.
+    let pin = crate::paths::subpaths_dir(&shared.pod_dir()).join(format!(".pid-{}", target.id));
+    namespace_of_target(name, target.dir.started(), pin)
 }
 
+/// The runtime gets a pin instead of a path in /proc, because the PID may be reused before the runtime opens that.
 fn namespace_of_target(
     name: &str,
     started: Option<StartedRecord>,
+    pin: PathBuf,
 ) -> Result<PidNamespace, SpecError> {
-    // The number of a process that has ended may be that of any other by now.
-    let running = started
-        .filter(StartedRecord::process_exists)
-        .ok_or_else(|| {
-            SpecError::Create(format!("the target container \"{name}\" is not running"))
-        })?;
-    Ok(PidNamespace::Path(
-        format!("/proc/{}/ns/pid", running.pid).into(),
-    ))
+    let process = started.and_then(|it| it.process()).ok_or_else(|| {
+        SpecError::Create(format!("the target container \"{name}\" is not running"))
+    })?;
+    if !is_pinned(&pin) {
+        let made = pin.parent().map_or(Ok(()), std::fs::create_dir_all);
+        made.and_then(|()| Sandbox::pin_pid_namespace(&process, &pin))
+            .map_err(|error| {
+                SpecError::Create(format!("joining the target container \"{name}\": {error}"))
+            })?;
+    }
+    Ok(PidNamespace::Path(pin))
 }
 
 fn require_apparmor_profile(request: &Request) -> Result<(), SpecError> {
@@ -174,13 +202,13 @@ fn make_termination_log(container: &Container) -> Result<(), SpecError> {
 }
 
 async fn environment(
-    shared: &Shared,
-    request: &Request,
+    shared: &Arc<Shared>,
+    request: &Arc<Request>,
 ) -> Result<Vec<(String, String)>, SpecError> {
     let context = &shared.context;
     // An agent that was started while the API is away knows neither Services nor Secrets.
     if context.api.services(&shared.pod_ref.namespace).is_none()
-        && let Some(env) = previous_environment(shared, request)
+        && let Some(env) = in_turn(shared, request, previous_environment).await?
     {
         return Ok(env);
     }
@@ -190,13 +218,14 @@ async fn environment(
     } else {
         request.ips.clone()
     };
-    let sources = env_sources(shared, &request.pod, &request.spec).await?;
-    env::resolve(
-        &request.pod,
-        &request.spec,
-        &sources,
-        &context.pod_facts(pod_ips),
-    )
+    let (sources, facts) = (
+        env_sources(shared, request).await?,
+        context.pod_facts(pod_ips),
+    );
+    in_turn(shared, request, move |_, request| {
+        env::resolve(&request.pod, &request.spec, &sources, &facts)
+    })
+    .await?
 }
 
 /// The variables of the container's previous run, if that had the same image and, being of this boot, the same addresses.
@@ -220,16 +249,22 @@ fn previous_environment(shared: &Shared, request: &Request) -> Option<Vec<(Strin
 
 /// The pod's variables for Services. They are recorded, for a host that boots while the API is away. Without a record the
 /// container must wait: it would lack the API server's address for its whole run.
-async fn service_links(shared: &Shared, pod: &Pod) -> Result<BTreeMap<String, String>, SpecError> {
+async fn service_links(
+    shared: &Arc<Shared>,
+    request: &Arc<Request>,
+) -> Result<BTreeMap<String, String>, SpecError> {
     let record = shared.pod_dir().join("service-links.json");
     for _ in 0..SERVICES_POLLS {
         if let Some(services) = shared.context.api.services(&shared.pod_ref.namespace) {
-            let links = env::service_links(pod, &services);
-            if read_json(&record).ok().as_ref() != Some(&links) {
-                // Without the record, a start after the next boot needs the API.
-                let _ = write_json_durably(&record, &links);
-            }
-            return Ok(links);
+            return in_turn(shared, request, move |_, request| {
+                let links = env::service_links(&request.pod, &services);
+                if read_json(&record).ok().as_ref() != Some(&links) {
+                    // Without the record, a start after the next boot needs the API.
+                    let _ = write_json_durably(&record, &links);
+                }
+                links
+            })
+            .await;
         }
         tokio::time::sleep(SERVICES_POLL).await;
     }
@@ -238,15 +273,14 @@ async fn service_links(shared: &Shared, pod: &Pod) -> Result<BTreeMap<String, St
 }
 
 async fn env_sources(
-    shared: &Shared,
-    pod: &Pod,
-    spec: &ContainerSpec,
+    shared: &Arc<Shared>,
+    request: &Arc<Request>,
 ) -> Result<EnvSources, SpecError> {
-    let (maps, secrets) = env::references(spec);
+    let (maps, secrets) = env::references(&request.spec);
     let namespace = &shared.pod_ref.namespace;
     let objects = &shared.context.objects;
     let mut sources = EnvSources {
-        service_links: service_links(shared, pod).await?,
+        service_links: service_links(shared, request).await?,
         ..EnvSources::default()
     };
     // Absent objects are left out: `env::resolve` knows whether they were optional.
@@ -273,7 +307,7 @@ async fn env_sources(
     Ok(sources)
 }
 
-async fn bind_mounts(
+fn bind_mounts(
     shared: &Shared,
     request: &Request,
     env: &[(String, String)],
@@ -311,9 +345,7 @@ async fn bind_mounts(
             let pin = crate::paths::subpaths_dir(&shared.pod_dir())
                 .join(&request.spec.name)
                 .join(index.to_string());
-            let (root, to) = (volume.host_path.clone(), pin.clone());
-            let pinned = blocking(move || subpath::pin(&root, &sub, &to)).await;
-            pinned.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
+            subpath::pin(&volume.host_path, &sub, &pin).map_err(|error| {
                 SpecError::Config(format!(
                     "failed to prepare subPath for volumeMount \"{}\" of container \"{}\": {error}",
                     wanted.name, request.spec.name
@@ -342,12 +374,12 @@ async fn bind_mounts(
 
 /// Gives each `VOLUME` of the image that the pod does not mount a writable copy, which lasts for one run of the container.
 /// It is not on overlayfs, which Docker in Docker depends on.
-async fn add_anonymous_volumes(
-    request: &Request,
-    container: &Container,
+fn add_anonymous_volumes(
+    image: &ImageRecord,
+    parent: &Path,
     mounts: &mut Vec<BindMount>,
 ) -> Result<(), SpecError> {
-    let volumes = &request.image.config.volumes;
+    let volumes = &image.config.volumes;
     if volumes.len() > IMAGE_VOLUMES_MAX {
         return Err(SpecError::Create(format!(
             "the image has more than {IMAGE_VOLUMES_MAX} VOLUMEs"
@@ -356,23 +388,26 @@ async fn add_anonymous_volumes(
     let cleaned = |it: &str| RootFs(&[]).resolve(it.as_ref()).ok();
     let mounted = mounts.iter().map(|it| it.container_path.as_str());
     let mut taken = BTreeSet::from_iter(mounted.chain(["/"]).filter_map(cleaned));
+    // Paths that lead to one directory of the image share one copy.
+    let (files, mut copies) = (RootFs(&image.layers), BTreeMap::new());
     for (index, path) in volumes.iter().enumerate() {
         let path = absolute(path);
         if cleaned(&path).is_some_and(|it| !taken.insert(it)) {
             continue;
         }
-        let parent = container.dir.path("volumes");
-        let (layers, from) = (request.image.layers.clone(), path.clone());
-        let copy = tokio::task::spawn_blocking(move || {
-            let to = parent.join(index.to_string());
-            std::fs::create_dir_all(parent)?;
-            RootFs(&layers).copy(from.as_ref(), &to).map(|()| to)
-        });
-        let host_path = copy.await.unwrap_or_else(|panic| Err(panic.into()));
+        let failed = |error: std::io::Error| {
+            SpecError::Create(format!("copying the image's VOLUME {path}: {error}"))
+        };
+        let resolved = files.resolve(path.as_ref()).map_err(failed)?;
+        let first = *copies.entry(resolved).or_insert(index);
+        let host_path = parent.join(first.to_string());
+        if first == index {
+            std::fs::create_dir_all(parent)
+                .and_then(|()| files.copy(path.as_ref(), &host_path))
+                .map_err(failed)?;
+        }
         mounts.push(BindMount {
-            host_path: host_path.map_err(|error| {
-                SpecError::Create(format!("copying the image's VOLUME {path}: {error}"))
-            })?,
+            host_path,
             container_path: path,
             read_only: false,
             read_only_below: false,
@@ -464,12 +499,12 @@ fn absolute(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::supervisor::record::process_start_ticks;
+    use crate::supervisor::process::start_ticks;
 
     #[test]
     fn an_ephemeral_container_joins_only_the_process_that_its_target_started() {
         let pid = i32::try_from(std::process::id()).unwrap();
-        let ticks = process_start_ticks(pid).unwrap();
+        let ticks = start_ticks(pid).unwrap();
         let record = |pid_start_ticks: u64, boot_id: String| StartedRecord {
             pid,
             pid_start_ticks,
@@ -477,16 +512,42 @@ mod tests {
             boot_id,
             started_at: jiff::Timestamp::UNIX_EPOCH,
         };
-        assert_eq!(
-            namespace_of_target("c", Some(record(ticks, boot_id()))),
-            Ok(PidNamespace::Path(format!("/proc/{pid}/ns/pid").into()))
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let pin = dir.path().join("pins/id");
         for ended in [
             None,
             Some(record(ticks + 1, boot_id())),
             Some(record(ticks, "earlier".to_owned())),
         ] {
-            assert!(namespace_of_target("c", ended).is_err());
+            assert!(namespace_of_target("c", ended, pin.clone()).is_err());
         }
+        for _ in 0..2 {
+            let joined = namespace_of_target("c", Some(record(ticks, boot_id())), pin.clone());
+            assert_eq!(joined, Ok(PidNamespace::Path(pin.clone())));
+        }
+        let inode = |path: &Path| path.metadata().unwrap().ino();
+        assert_eq!(inode(&pin), inode(Path::new("/proc/self/ns/pid")));
+        subpath::unmount_all(dir.path());
+    }
+
+    #[test]
+    fn volumes_that_lead_to_one_directory_share_one_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let (layer, copies) = (dir.path().join("layer"), dir.path().join("volumes"));
+        std::fs::create_dir_all(layer.join("data")).unwrap();
+        std::os::unix::fs::symlink("data", layer.join("link")).unwrap();
+        let config = crate::traits::ImageConfig {
+            volumes: ["/data", "/link", "/other"].map(str::to_owned).into(),
+            ..Default::default()
+        };
+        let image = ImageRecord {
+            layers: vec![layer],
+            config: Arc::new(config),
+            ..ImageRecord::default()
+        };
+        let mut mounts = Vec::new();
+        add_anonymous_volumes(&image, &copies, &mut mounts).unwrap();
+        let sources: Vec<_> = mounts.into_iter().map(|it| it.host_path).collect();
+        assert_eq!(sources, ["0", "0", "2"].map(|it| copies.join(it)));
     }
 }

@@ -268,10 +268,15 @@ pub(super) async fn erase(shared: &Shared) {
             tracing::warn!(pod = %shared.pod_ref, container = name, %error, "container not removed");
         }
     }
-    super::subpath::unmount_all(&crate::paths::subpaths_dir(&shared.pod_dir()));
-    let cgroup = shared.cgroup();
-    let destroy = || shared.context.cgroups.remove(&cgroup);
-    if let Err(error) = shared.context.metrics.operations.cgroup("destroy", destroy) {
+    let subpaths = crate::paths::subpaths_dir(&shared.pod_dir());
+    let (context, cgroup) = (Arc::clone(&shared.context), shared.cgroup());
+    // The pod decides how many mounts there are, and removing a cgroup waits for its processes.
+    let destroyed = corten_base::tasks::blocking(move || {
+        super::subpath::unmount_all(&subpaths);
+        let destroy = || context.cgroups.remove(&cgroup);
+        context.metrics.operations.cgroup("destroy", destroy)
+    });
+    if let Err(error) = destroyed.await.unwrap_or_else(|panic| Err(panic.into())) {
         tracing::warn!(pod = %shared.pod_ref, %error, "the pod's cgroup was not removed");
     }
     let dir = shared.pod_dir();

@@ -3,31 +3,35 @@
 //! Containers with CAP_SYS_PTRACE can control it, so it runs as an unprivileged user without capabilities, in the pod's
 //! namespaces, with an empty root.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt;
 
 use super::Shared;
-use crate::container::sandbox::{Sandbox, pin};
-use crate::supervisor::record::{process_start_ticks, read_json, write_json};
+use crate::container::sandbox::Sandbox;
+use crate::supervisor::process::{Process, start_ticks};
+use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::SetupError;
 
 #[derive(Serialize, Deserialize)]
 struct PauseRecord {
     pid: i32,
     start_ticks: u64,
+    /// `None` from an older agent.
+    boot_id: Option<String>,
 }
 
 fn record_path(shared: &Shared) -> PathBuf {
     shared.pod_dir().join("pause.json")
 }
 
-fn living(shared: &Shared) -> Option<i32> {
+fn living(shared: &Shared) -> Option<Process> {
     let record: PauseRecord = read_json(&record_path(shared)).ok()?;
-    (process_start_ticks(record.pid) == Some(record.start_ticks)).then_some(record.pid)
+    let is_of_this_boot = record.boot_id.is_none_or(|it| it == boot_id());
+    Process::started_at(record.pid, record.start_ticks).filter(|_| is_of_this_boot)
 }
 
 /// Makes sure that the process lives and its namespace is pinned.
@@ -42,24 +46,17 @@ pub(super) async fn ensure(
     let program = sandbox
         .pin_program(&shared.context.binary)
         .map_err(SetupError::host("pinning the pause program"))?;
-    let output = tokio::process::Command::new(program)
-        .arg("pause")
-        .arg(&sandbox.run)
-        .process_group(0)
-        .stdin(Stdio::null())
-        .output()
+    let process = start(&program, &sandbox.run)
         .await
         .map_err(SetupError::host("starting the pause process"))?;
-    let pid: i32 = String::from_utf8_lossy(&output.stdout)
-        .trim()
-        .parse()
-        .map_err(|_| {
-            std::io::Error::other(format!(
-                "pause: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            ))
-        })?;
-    pin(format!("/proc/{pid}/ns/pid"), &sandbox.pid_pin())
+    let pid = process.pid();
+    let record = PauseRecord {
+        pid,
+        start_ticks: start_ticks(pid).unwrap_or(0),
+        boot_id: Some(boot_id()),
+    };
+    // This fails if the process has ended, so the start time is its own.
+    Sandbox::pin_pid_namespace(&process, &sandbox.pid_pin())
         .map_err(SetupError::host("pinning the process namespace"))?;
     let group = format!("{cgroup}/pause");
     let number = u32::try_from(pid).unwrap_or(0);
@@ -69,17 +66,34 @@ pub(super) async fn ensure(
         .create(&group)
         .and_then(|()| shared.context.cgroups.enter(&group, number))
         .map_err(SetupError::host("moving the pause process"))?;
-    let record = PauseRecord {
-        pid,
-        start_ticks: process_start_ticks(pid).unwrap_or(0),
-    };
     write_json(&record_path(shared), &record).map_err(SetupError::from)
+}
+
+/// Runs the helper that forks the process and prints its PID.
+async fn start(program: &Path, run: &Path) -> io::Result<Process> {
+    let mut helper = tokio::process::Command::new(program)
+        .arg("pause")
+        .arg(run)
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let mut printed = String::new();
+    if let Some(mut stdout) = helper.stdout.take() {
+        stdout.read_to_string(&mut printed).await?;
+    }
+    // Until the helper is reaped, only what it has forked can be in its process group.
+    let ids = printed.trim().parse::<i32>().ok().zip(helper.id());
+    let process = ids.and_then(|(pid, group)| Process::in_group(pid, group.cast_signed()));
+    let stderr = helper.wait_with_output().await?.stderr;
+    process.ok_or_else(|| io::Error::other(String::from_utf8_lossy(&stderr).trim().to_owned()))
 }
 
 /// Kills the process, and with it everything in its PID namespace.
 pub(super) fn end(shared: &Shared) {
-    if let Some(pid) = living(shared) {
-        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    if let Some(process) = living(shared) {
+        process.kill();
     }
     let _ = std::fs::remove_file(record_path(shared));
 }

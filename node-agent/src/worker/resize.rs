@@ -25,15 +25,19 @@ use crate::traits::SetupError;
 const TRIES: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Makes one resize attempt.
+/// Makes one resize attempt. It blocks for as long as the pod's containers and the kernel take.
 pub(super) async fn resize(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
     sizings: Vec<ContainerResize>,
 ) -> Event {
+    corten_base::tasks::isolated(true, || apply(&shared, &pod, sizings))
+}
+
+fn apply(shared: &Shared, pod: &Pod, sizings: Vec<ContainerResize>) -> Event {
     let cgroups = &shared.context.cgroups;
-    sweep(&shared);
-    let wanted = of_pod(&pod, None);
+    sweep(shared);
+    let wanted = of_pod(pod, None);
     let group = shared.cgroup();
     let change = |name: &str, path: String, to: GroupLimits| Change {
         name: name.to_owned(),
@@ -44,7 +48,7 @@ pub(super) async fn resize(
     let whole = change("", group, wanted);
     let place = |sizing: &ContainerResize| {
         let container = shared.container(&sizing.container, sizing.attempt);
-        cgroup_path(&shared, &container)
+        cgroup_path(shared, &container)
     };
     let containers: Vec<Change> = sizings
         .iter()
@@ -54,7 +58,6 @@ pub(super) async fn resize(
     let mut error = too_small(&whole, &containers, used);
     if error.is_none() {
         error = take_steps(cgroups, &steps(&whole, &containers))
-            .await
             .err()
             .map(|error| error.to_string());
     }
@@ -65,7 +68,7 @@ pub(super) async fn resize(
     for (sizing, change) in sizings.into_iter().zip(&containers) {
         let shown = cgroups.limits(&change.path);
         let has = present(&sizing, &shown, |limits| cgroups.as_read(limits));
-        remember(&shared, &sizing, &has);
+        remember(shared, &sizing, &has);
         present_now.insert((sizing.container, sizing.attempt), has);
     }
     Event::Resized(Box::new(Resized {
@@ -75,7 +78,7 @@ pub(super) async fn resize(
     }))
 }
 
-async fn take_steps(cgroups: &Cgroups, steps: &[Step]) -> Result<(), SetupError> {
+fn take_steps(cgroups: &Cgroups, steps: &[Step]) -> Result<(), SetupError> {
     for step in steps {
         let mut tries = 0;
         while let Err(cause) = cgroups.limit(&step.path, &step.limits) {
@@ -87,7 +90,7 @@ async fn take_steps(cgroups: &Cgroups, steps: &[Step]) -> Result<(), SetupError>
                 ))(cause));
             }
             tries += 1;
-            tokio::time::sleep(PAUSE).await;
+            std::thread::sleep(PAUSE);
         }
     }
     Ok(())

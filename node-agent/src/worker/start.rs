@@ -99,6 +99,7 @@ pub(super) fn container_with_id(shared: &Shared, name: &str, id: &str) -> Option
 
 /// Starts the container in the background and reports how it goes.
 pub(super) fn spawn(shared: Arc<Shared>, request: Request) {
+    let request = Arc::new(request);
     tasks::spawn("container-start", TaskKind::Background, async move {
         let (name, attempt) = (request.spec.name.clone(), request.attempt);
         let span = trace::run("agent", "start container", &shared.pod_ref);
@@ -124,7 +125,7 @@ pub(super) fn spawn(shared: Arc<Shared>, request: Request) {
                     at: started.started_at,
                 };
                 let _ = shared.sender.send(event).await;
-                follow(shared, request.spec, attempt).await;
+                follow(shared, request.spec.clone(), attempt).await;
             }
             Ok(StartOutcome::Ended(exit)) => {
                 report_exit(&shared, &request.spec, attempt, exit).await
@@ -142,7 +143,7 @@ pub(super) fn spawn(shared: Arc<Shared>, request: Request) {
     });
 }
 
-async fn start(shared: &Arc<Shared>, request: &Request) -> Result<StartOutcome, SpecError> {
+async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutcome, SpecError> {
     let container = shared.container(&request.spec.name, request.attempt);
     // If the directory predates a crash, adopt a started container and discard one that never ran.
     let create = |error: &dyn std::fmt::Display| SpecError::Create(error.to_string());

@@ -14,13 +14,15 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use crate::process::Process;
 
 pub use convert::{cpu_shares, cpu_weight_of_shares};
 
 /// CFS period in microseconds, unless another is asked for.
 pub const PERIOD_US: u64 = 100_000;
+
+/// The pidfds that are open at one time while a cgroup is killed. A process may have as few as 1,024 descriptors.
+const KILL_BATCH: usize = 256;
 
 /// Limits of a pod's or a container's cgroup; None leaves the kernel's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,10 +64,16 @@ pub enum Cgroups {
 impl Cgroups {
     /// Reads the layout from this process's mounts.
     pub fn detect() -> io::Result<Self> {
+        Self::read_mountinfo(BufReader::new(File::open("/proc/self/mountinfo")?))
+    }
+
+    fn read_mountinfo(mountinfo: impl BufRead) -> io::Result<Self> {
         // Do not read it whole: it lists every mount of the node, and a supervisor's heap never shrinks.
         let mut text = String::new();
-        for line in BufReader::new(File::open("/proc/self/mountinfo")?).lines() {
+        for line in mountinfo.split(b'\n') {
             let line = line?;
+            // The paths of pods' mounts need not be UTF-8.
+            let line = String::from_utf8_lossy(&line);
             if line.contains(" - cgroup") {
                 text.push_str(&line);
                 text.push('\n');
@@ -282,11 +290,26 @@ impl Cgroups {
                 return pids.len();
             }
         }
-        for pid in &pids {
-            // The process may have exited already.
-            let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
+        for directory in self.directories(path) {
+            let members = || {
+                let mut found = Vec::new();
+                collect_pids(&directory, &mut found);
+                found
+            };
+            for batch in members().chunks(KILL_BATCH) {
+                Process::among(batch, members)
+                    .iter()
+                    .for_each(Process::kill);
+            }
         }
         pids.len()
+    }
+
+    /// Kills one process, if it is in the cgroup or below it.
+    pub fn kill(&self, path: &str, pid: i32) {
+        for process in Process::among(&[pid], || self.pids(path)) {
+            process.kill();
+        }
     }
 
     /// The number of OOM kills in this cgroup.

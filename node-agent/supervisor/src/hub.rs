@@ -20,7 +20,9 @@ const CLIENT_STALL: Duration = Duration::from_secs(10);
 const CLIENTS: usize = 64;
 /// stdin bytes held for a container that does not read.
 const STDIN_QUEUE_BYTES: usize = 64 * 1024;
-/// Most clients that send input.
+/// Most attached clients. The other slots stay free for watch and signal clients.
+const ATTACHED: usize = 48;
+/// Most attached clients that send input.
 const WRITERS: usize = 16;
 
 /// What clients asked for.
@@ -102,7 +104,8 @@ impl Hub {
                 client.read(&mut requests);
             }
         }
-        self.limit_writers();
+        self.limit(WRITERS, Client::writes);
+        self.limit(ATTACHED, |client| client.attach.is_some());
         for client in self.clients.iter().filter(|client| client.gone) {
             if client.writes() {
                 requests.push(Request::StdinEnded);
@@ -112,11 +115,10 @@ impl Hub {
         requests
     }
 
-    /// Rejects stdin clients beyond the limit, newest first. They can be blocked by backpressure, and slots must stay
-    /// free for watch and signal clients.
-    fn limit_writers(&mut self) {
-        let writers = self.clients.iter_mut().filter(|client| client.writes());
-        for client in writers.skip(WRITERS) {
+    /// Rejects the clients of one kind beyond their limit, newest first.
+    fn limit(&mut self, most: usize, counts: fn(&Client) -> bool) {
+        let counted = self.clients.iter_mut().filter(|client| counts(client));
+        for client in counted.skip(most) {
             client.attach = None; // its disconnect must not close stdin for the others
             client.gone = true;
         }
@@ -306,21 +308,24 @@ mod tests {
     }
 
     #[test]
-    fn waiting_writers_leave_room_for_signals() {
-        let mut fixture = fixture();
-        let now = Instant::now();
-        let writers: Vec<UnixStream> = (0..CLIENTS)
-            .map(|_| {
-                let writer = client(&fixture, &[(Kind::Attach, WRITER)]);
-                fixture.hub.serve(0, now);
-                writer
-            })
-            .collect();
-        let _killer = client(&fixture, &[(Kind::Signal, &9_i32.to_be_bytes())]);
-        assert_eq!(
-            fixture.hub.serve(STDIN_QUEUE_BYTES, now),
-            [Request::Signal(9)]
-        );
-        drop(writers);
+    fn attached_clients_leave_room_for_signals() {
+        const READER: &[u8] = br#"{"stdin": false, "stdout": true, "stderr": true}"#;
+        for hello in [WRITER, READER] {
+            let mut fixture = fixture();
+            let now = Instant::now();
+            let attached: Vec<UnixStream> = (0..CLIENTS)
+                .map(|_| {
+                    let stream = client(&fixture, &[(Kind::Attach, hello)]);
+                    fixture.hub.serve(0, now);
+                    stream
+                })
+                .collect();
+            let _killer = client(&fixture, &[(Kind::Signal, &9_i32.to_be_bytes())]);
+            assert_eq!(
+                fixture.hub.serve(STDIN_QUEUE_BYTES, now),
+                [Request::Signal(9)]
+            );
+            drop(attached);
+        }
     }
 }

@@ -165,7 +165,7 @@ pub(super) fn read_pid() -> io::Result<i32> {
 
 /// Builds an error from the runtime's output.
 fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
-    let log = std::fs::read_to_string("runtime.log").unwrap_or_default();
+    let log = crate::text::read("runtime.log").unwrap_or_default();
     let from_log = log
         .lines()
         .rev()
@@ -173,10 +173,11 @@ fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
         .find_map(|entry| entry.get("msg").and_then(|m| m.as_str()).map(str::to_owned));
     let from_stderr = || {
         let mut file = stderr?;
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         set_nonblocking(file.as_fd()).ok()?;
         // What can be read without waiting is enough for a message.
-        let _ = io::Read::read_to_string(&mut file, &mut text);
+        let _ = io::Read::read_to_end(&mut file, &mut bytes);
+        let text = String::from_utf8_lossy(&bytes);
         text.lines().last().map(str::to_owned)
     };
     let cause = from_log

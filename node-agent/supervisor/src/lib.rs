@@ -19,6 +19,9 @@
 //! hub, mounts, record        attached clients; the root file system; the container directory
 //! namespaces, staged         a pod's namespaces; prepared bind mounts
 //! cgroup, cri_log, protocol  cgroups v1 and v2; the log file; frames between agent and supervisor
+//! process                    processes whose identity is verified
+//! mount_options              the length limit of mount options
+//! text                       files that need not be UTF-8
 //! ```
 
 pub mod record;
@@ -27,10 +30,13 @@ pub mod cgroup;
 pub mod cri_log;
 pub mod fence;
 pub mod launch;
+pub mod mount_options;
 pub mod mounts;
 pub mod namespaces;
+pub mod process;
 pub mod protocol;
 pub mod staged;
+pub mod text;
 
 mod hub;
 mod pause;

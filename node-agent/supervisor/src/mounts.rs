@@ -12,6 +12,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 
+use super::mount_options;
 use super::staged::Users;
 
 /// Gives this process a mount namespace of its own that still follows the host's mounts and unmounts.
@@ -67,14 +68,7 @@ impl Shared {
 
 /// Hides a mount point under an empty tmpfs. Only after `own_mount_namespace`.
 pub fn cover(path: &Path) -> io::Result<()> {
-    mount(
-        Some("none"),
-        path,
-        Some("tmpfs"),
-        MsFlags::empty(),
-        Some("size=4k"),
-    )?;
-    Ok(())
+    mount_options::mount("none", path, "tmpfs", MsFlags::empty(), "size=4k")
 }
 
 /// An image's layers in the order of `lowerdir`: topmost first. Overlayfs refuses a directory that is named twice, and a
@@ -140,13 +134,8 @@ pub fn mount_overlay(
     );
     let mut flags = MsFlags::empty();
     flags.set(MsFlags::MS_NODEV, nodev);
-    mount(
-        Some("overlay"),
-        &root_point(dir, users),
-        Some("overlay"),
-        flags,
-        Some(options.as_str()),
-    )?;
+    let target = root_point(dir, users);
+    mount_options::mount("overlay", &target, "overlay", flags, &options)?;
     std::env::set_current_dir(dir)
 }
 

@@ -15,6 +15,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{ForkResult, Gid, Uid, chdir, chroot, fork, setgid, setgroups, setuid};
 use rustix::process::{WaitOptions, wait};
 
+use crate::mount_options;
 use crate::mounts::own_mount_namespace;
 use crate::namespaces::{self, is_pinned};
 
@@ -99,13 +100,7 @@ fn empty_root(run: &Path) -> io::Result<()> {
     own_mount_namespace()?;
     let none = None::<&str>;
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    mount(
-        Some("none"),
-        run,
-        Some("tmpfs"),
-        flags,
-        Some("size=4k,mode=755"),
-    )?;
+    mount_options::mount("none", run, "tmpfs", flags, "size=4k,mode=755")?;
     chdir(run)?;
     mount(Some("."), "/", none, MsFlags::MS_MOVE, none)?;
     chroot(".")?;

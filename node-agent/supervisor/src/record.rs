@@ -11,6 +11,7 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::process::Process;
 use super::staged::{Staged, Users};
 
 /// What the agent asks a supervisor to run.
@@ -187,14 +188,6 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     written
 }
 
-/// The start time of a process in clock ticks since boot, or None when it is gone.
-pub fn process_start_ticks(pid: i32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name may hold spaces and parentheses: fields count from the last ')'.
-    let fields = stat.get(stat.rfind(')')? + 1..)?;
-    fields.split_whitespace().nth(19)?.parse().ok()
-}
-
 /// This boot's identity.
 pub fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
@@ -203,9 +196,9 @@ pub fn boot_id() -> String {
 }
 
 impl StartedRecord {
-    /// Whether the recorded process still exists (and is not another one with its number).
-    pub fn process_exists(&self) -> bool {
-        self.boot_id == boot_id() && process_start_ticks(self.pid) == Some(self.pid_start_ticks)
+    /// The recorded process, if it still exists.
+    pub fn process(&self) -> Option<Process> {
+        Process::started_at(self.pid, self.pid_start_ticks).filter(|_| self.boot_id == boot_id())
     }
 }
 

@@ -3,21 +3,20 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use rustix::process::{Pid, WaitOptions, kill_process, wait};
+use rustix::process::{WaitOptions, wait};
 
 use crate::cgroup::Cgroups;
 use crate::cri_log::{CriLog, Stream};
 use crate::hub::{Hub, Request};
-use crate::record::{
-    ContainerDir, ExitRecord, SOCKET, StartedRecord, SuperviseSpec, boot_id, process_start_ticks,
-};
+use crate::process::{Process, start_ticks};
+use crate::record::{ContainerDir, ExitRecord, SOCKET, StartedRecord, SuperviseSpec, boot_id};
 use crate::{fence, launch, mounts, staged};
 
 /// How long output may keep coming after the first process is gone (others may hold the pipes).
@@ -95,7 +94,7 @@ fn announce(word: &str) {
 struct Running {
     spec: SuperviseSpec,
     started: StartedRecord,
-    pidfd: OwnedFd,
+    process: Process,
     hub: Hub,
     log: CriLog,
     /// stdout and stderr, or the terminal's master alone.
@@ -122,11 +121,9 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     listener.set_nonblocking(true)?;
     let io = launch::create(spec)?;
     let pid = launch::read_pid()?;
-    let pidfd = rustix::process::pidfd_open(
-        rustix::process::Pid::from_raw(pid)
-            .ok_or_else(|| io::Error::other("the runtime wrote no pid"))?,
-        rustix::process::PidfdFlags::empty(),
-    )?;
+    // The runtime has exited, so the process is a child of this subreaper.
+    let process = Process::child(pid.cast_unsigned())
+        .ok_or_else(|| io::Error::other("cannot open the process that the runtime has created"))?;
     if spec.root_nodev {
         mounts::ensure_root_nodev(&dir.0, spec.users.as_ref(), pid)
             .map_err(|error| io::Error::other(format!("setting nodev on the root: {error}")))?;
@@ -138,7 +135,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     debug_assert_eq!(cgroups.oom_kills(&spec.cgroup_path), 0);
     let started = StartedRecord {
         pid,
-        pid_start_ticks: process_start_ticks(pid).unwrap_or(0),
+        pid_start_ticks: start_ticks(pid).unwrap_or(0),
         supervisor_pid: i32::try_from(std::process::id()).unwrap_or(0),
         boot_id: boot_id(),
         started_at: Timestamp::now(),
@@ -152,7 +149,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     Ok(Running {
         spec: spec.clone(),
         started,
-        pidfd,
+        process,
         hub: Hub::new(listener),
         log,
         outputs: io.outputs,
@@ -206,7 +203,7 @@ impl Running {
             }
         }
         if self.exited.is_none() {
-            fds.push(PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN));
+            fds.push(PollFd::new(self.process.as_fd(), PollFlags::POLLIN));
         }
         if let Some(stdin) = self.stdin.as_ref().filter(|_| !self.stdin_queue.is_empty()) {
             fds.push(PollFd::new(stdin.as_fd(), PollFlags::POLLOUT));
@@ -305,13 +302,8 @@ impl Running {
     }
 
     fn signal(&self, number: i32) {
-        // Our own child and not reaped yet: the pid cannot be another process's.
-        if let (None, Some(pid), Some(signal)) = (
-            self.exited,
-            Pid::from_raw(self.started.pid),
-            crate::protocol::signal(number),
-        ) {
-            let _ = kill_process(pid, signal);
+        if let Some(signal) = crate::protocol::signal(number) {
+            self.process.signal(signal);
         }
     }
 

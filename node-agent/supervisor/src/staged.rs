@@ -10,9 +10,11 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::libc;
-use nix::mount::{MsFlags, mount};
+use nix::mount::MsFlags;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use serde::{Deserialize, Serialize};
+
+use crate::mount_options;
 
 /// Where mounts are staged in the supervisor's mount namespace. The runtime reads them as the container's root user,
 /// who cannot enter the agent's directories. Nothing else under this path is needed to create a container.
@@ -88,8 +90,8 @@ pub(super) fn prepare(staged: &[Staged], users: Option<&Users>) -> io::Result<()
 /// exec.
 pub fn make_staging_dir() -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    let options = Some("size=1m,mode=755");
-    mount(Some("none"), STAGING_DIR, Some("tmpfs"), flags, options)?;
+    let target = Path::new(STAGING_DIR);
+    mount_options::mount("none", target, "tmpfs", flags, "size=1m,mode=755")?;
     std::fs::create_dir(ROOT)
 }
 

@@ -209,3 +209,47 @@ fn a_critical_pod_bypasses_only_the_resource_check() {
     let elsewhere = critical(json!({"nodeSelector": {"disk": "hdd"}}));
     assert_eq!(evaluate(&[&full], &elsewhere), "NodeAffinity");
 }
+
+#[test]
+fn the_metadata_of_a_pod_tells_whether_it_still_holds_resources() {
+    let metadata = |name: &str, uid: &str| json!({"namespace": "d", "name": name, "uid": uid});
+    let live: corten_client::PartialObject =
+        serde_json::from_value(json!({"metadata": metadata("a", "1")})).expect("metadata");
+    let bound = MetaCache::fixed_for(&Target::of::<Pod>(), [live], CacheOptions::without_labels());
+    for (name, uid, expected) in [("a", "1", true), ("a", "2", false), ("b", "3", false)] {
+        let other = pod_with(metadata(name, uid), json!({}));
+        assert_eq!(exists(&bound, &other), expected, "{name} {uid}");
+    }
+}
+
+#[test]
+fn host_ports_conflict_as_in_the_scheduler() {
+    let mut pods = Vec::new();
+    for (number, protocol) in [(80, "TCP"), (80, "UDP"), (81, "TCP")] {
+        for ip in ["", "192.0.2.1", "192.0.2.2"] {
+            let port = json!({"containerPort": 80, "hostPort": number, "protocol": protocol, "hostIP": ip});
+            pods.push(pod(json!({"containers": [{"name": "c", "ports": [port]}]})));
+        }
+    }
+    for ours in &pods {
+        for theirs in &pods {
+            let expected = host_port::of_pod(ours)[0].conflicts(&host_port::of_pod(theirs)[0]);
+            assert_eq!(check_ports(&[theirs], ours).is_err(), expected);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejection_waits_out_an_outage_but_only_a_few_failed_refreshes() {
+    let (outage, reads) = (10, std::cell::Cell::new(0));
+    let read = || {
+        reads.set(reads.get() + 1);
+        let node = match reads.get() <= outage {
+            true => Err(Error::timeout("a read")),
+            false => Ok(None),
+        };
+        std::future::ready((node, false))
+    };
+    assert!(read_live(read).await.is_err());
+    assert_eq!(reads.get(), outage + REFRESHES_MAX);
+}

@@ -6,13 +6,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use corten_base::tasks::{self, TaskKind};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Container, ExecOutput, OciRuntime, RuntimeError, pty};
+use crate::cgroup::Cgroups;
+use crate::supervisor::process::Process;
 use crate::traits::{StreamExit, StreamRequest, StreamSession, TerminalSize};
 
 /// What is kept of a synchronous command's output.
@@ -29,6 +29,8 @@ const OUTPUT_DRAIN: Duration = Duration::from_millis(500);
 struct ExecFiles {
     process: PathBuf,
     pid: PathBuf,
+    /// Where the process with that PID must be: the container's cgroup.
+    cgroup: (Cgroups, String),
 }
 
 impl Drop for ExecFiles {
@@ -38,10 +40,22 @@ impl Drop for ExecFiles {
     }
 }
 
-fn prepare(
+async fn prepare(
     runtime: &OciRuntime,
     container: &Container,
     command: &[String],
+    tty: bool,
+) -> Result<(Command, ExecFiles), RuntimeError> {
+    let (own, target, command) = (runtime.clone(), container.clone(), command.to_vec());
+    let work = move || describe(&own, &target, command, tty);
+    runtime.turns.run(container, work).await
+}
+
+/// Writes the process description, which has the container's whole environment. Blocking.
+fn describe(
+    runtime: &OciRuntime,
+    container: &Container,
+    command: Vec<String>,
     tty: bool,
 ) -> Result<(Command, ExecFiles), RuntimeError> {
     if container.dir.exit().is_some() || container.dir.started().is_none() {
@@ -53,9 +67,7 @@ fn prepare(
         .map_err(RuntimeError::io("reading the container directory"))?;
     let mut process = super::first_process(&container.dir)
         .map_err(RuntimeError::io("reading the container configuration"))?;
-    process
-        .set_args(Some(command.to_vec()))
-        .set_terminal(Some(tty));
+    process.set_args(Some(command)).set_terminal(Some(tty));
     let env = process.env_mut().get_or_insert_default();
     if tty && !env.iter().any(|variable| variable.starts_with("TERM=")) {
         env.push("TERM=xterm".to_owned());
@@ -64,6 +76,7 @@ fn prepare(
     let files = ExecFiles {
         process: container.dir.path(&format!("{stem}.json")),
         pid: container.dir.path(&format!("{stem}.pid")),
+        cgroup: (runtime.cgroups.clone(), spec.cgroup_path.clone()),
     };
     let bytes =
         serde_json::to_vec(&process).map_err(|error| RuntimeError::Failed(error.to_string()))?;
@@ -82,13 +95,13 @@ fn prepare(
     Ok((call, files))
 }
 
-/// Kills the exec'd process itself; the runtime then reports its end.
-fn kill_process(files: &ExecFiles) {
+/// Kills the exec'd process itself; the runtime then reports its end. The runtime can outlive the process, so its PID
+/// may have been reused.
+async fn kill_process(files: &ExecFiles) {
     let text = std::fs::read_to_string(&files.pid).unwrap_or_default();
-    if let Ok(pid) = text.trim().parse::<i32>()
-        && pid > 1
-    {
-        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    if let Ok(pid) = text.trim().parse::<i32>() {
+        let (cgroups, path) = files.cgroup.clone();
+        let _ = tasks::blocking(move || cgroups.kill(&path, pid)).await;
     }
 }
 
@@ -109,7 +122,7 @@ pub(super) async fn sync(
     command: &[String],
     timeout: Option<Duration>,
 ) -> Result<Option<ExecOutput>, RuntimeError> {
-    let (mut call, files) = prepare(runtime, container, command, false)?;
+    let (mut call, files) = prepare(runtime, container, command, false).await?;
     let mut child = call
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -154,7 +167,7 @@ pub(super) async fn sync(
             output: String::from_utf8_lossy(&output.unwrap_or_default()).into_owned(),
         })),
         Err(_elapsed) => {
-            kill_process(&files);
+            kill_process(&files).await;
             let _ = tokio::time::timeout(Duration::from_secs(2), child.wait()).await;
             Ok(None)
         }
@@ -180,7 +193,7 @@ pub(super) async fn stream(
     command: &[String],
     request: &StreamRequest,
 ) -> Result<StreamSession, RuntimeError> {
-    let (mut call, files) = prepare(runtime, container, command, request.tty)?;
+    let (mut call, files) = prepare(runtime, container, command, request.tty).await?;
     let (exit_sender, exit) = oneshot::channel();
     if request.tty {
         let (master, slave) =
@@ -250,7 +263,8 @@ fn follow_sizes(
     files: &ExecFiles,
 ) -> mpsc::Sender<TerminalSize> {
     let (resize, mut sizes) = mpsc::channel::<TerminalSize>(4);
-    let (sized, relay, pid_file) = (master.clone(), child.id(), files.pid.clone());
+    let (sized, pid_file) = (master.clone(), files.pid.clone());
+    let relay = child.id().and_then(Process::child);
     let description = files.process.clone();
     tasks::spawn("exec-resize", TaskKind::Connection, async move {
         while let Some(size) = sizes.recv().await {
@@ -259,7 +273,7 @@ fn follow_sizes(
             while description.exists() && !pid_file.exists() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            if let Some(relay) = relay
+            if let Some(relay) = &relay
                 && pid_file.exists()
                 && let Err(error) = pty::resize_relayed(relay, size)
             {
@@ -279,7 +293,7 @@ async fn finish(mut child: Child, files: ExecFiles, mut sender: oneshot::Sender<
             Err(error) => StreamExit::Failed(error.to_string()),
         },
         () = sender.closed() => {
-            kill_process(&files);
+            kill_process(&files).await;
             let _ = tokio::time::timeout(OUTPUT_DRAIN, child.wait()).await;
             return;
         }

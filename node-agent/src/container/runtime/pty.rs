@@ -7,10 +7,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::supervisor::process::Process;
 use crate::traits::TerminalSize;
 
 /// One handle on the master; clones share the descriptor.
@@ -19,15 +21,16 @@ pub struct PtyMaster(Arc<AsyncFd<File>>);
 
 /// Opens a terminal: the master for us, the slave for a child.
 pub fn open(size: TerminalSize) -> io::Result<(PtyMaster, OwnedFd)> {
-    let pair = nix::pty::openpty(None, None)?;
-    let master = File::from(pair.master);
+    // With CLOEXEC set any later, a process that another thread spawns could inherit the terminal.
+    let mode = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let master = File::from(openpt(mode)?);
+    unlockpt(&master)?;
+    let slave = ioctl_tiocgptpeer(&master, mode)?;
     let flags = rustix::fs::fcntl_getfl(master.as_fd())?;
     rustix::fs::fcntl_setfl(master.as_fd(), flags | rustix::fs::OFlags::NONBLOCK)?;
-    rustix::io::fcntl_setfd(master.as_fd(), rustix::io::FdFlags::CLOEXEC)?;
-    rustix::io::fcntl_setfd(pair.slave.as_fd(), rustix::io::FdFlags::CLOEXEC)?;
     let master = PtyMaster(Arc::new(register(master)?));
     master.resize(size)?;
-    Ok((master, pair.slave))
+    Ok((master, slave))
 }
 
 #[expect(
@@ -48,10 +51,8 @@ impl PtyMaster {
 }
 
 /// Resizes the terminals whose masters a runtime holds. crun 1.8 copies the size only once, and ignores SIGWINCH.
-pub(super) fn resize_relayed(runtime: u32, size: TerminalSize) -> io::Result<()> {
-    let pid = Pid::from_raw(runtime.cast_signed()).ok_or(io::ErrorKind::NotFound)?;
-    let process = pidfd_open(pid, PidfdFlags::empty())?;
-    for entry in std::fs::read_dir(format!("/proc/{runtime}/fd"))?.flatten() {
+pub(super) fn resize_relayed(runtime: &Process, size: TerminalSize) -> io::Result<()> {
+    for entry in std::fs::read_dir(format!("/proc/{}/fd", runtime.pid()))?.flatten() {
         if entry
             .path()
             .read_link()
@@ -59,7 +60,7 @@ pub(super) fn resize_relayed(runtime: u32, size: TerminalSize) -> io::Result<()>
             && let Ok(number) = entry.file_name().to_string_lossy().parse()
         {
             set_size(
-                pidfd_getfd(&process, number, PidfdGetfdFlags::empty())?,
+                pidfd_getfd(runtime, number, PidfdGetfdFlags::empty())?,
                 size,
             )?;
         }
@@ -123,5 +124,25 @@ impl AsyncWrite for PtyMaster {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::{FdFlags, fcntl_getfd};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn neither_side_of_a_terminal_is_inherited() {
+        let (master, slave) = open(TerminalSize {
+            width: 3,
+            height: 2,
+        })
+        .unwrap();
+        assert_eq!(rustix::termios::tcgetwinsize(&slave).unwrap().ws_col, 3);
+        for side in [master.0.get_ref().as_fd(), slave.as_fd()] {
+            assert!(fcntl_getfd(side).unwrap().contains(FdFlags::CLOEXEC));
+        }
     }
 }

@@ -17,6 +17,10 @@ use services::service_variables;
 
 pub use fields::{field_value, resource_value};
 
+/// What a variable costs beside its text, which bounds their number. Linux counts 10 bytes, and by default allows a
+/// third of the [`Budget`], so all that it would pass to a program still fits.
+const ENTRY_BYTES: usize = 30;
+
 /// Objects that variables come from; a missing entry means the object does not exist.
 #[derive(Clone, Debug, Default)]
 pub struct EnvSources {
@@ -119,7 +123,7 @@ pub(super) struct Environment {
 
 impl Environment {
     pub(super) fn set(&mut self, name: String, value: String) -> Result<(), SpecError> {
-        self.budget.spend(name.len() + value.len())?;
+        self.budget.spend(ENTRY_BYTES + name.len() + value.len())?;
         let next = self.variables.len();
         let place = *self.places.entry(name.clone()).or_insert(next);
         match self.variables.get_mut(place) {

@@ -18,7 +18,7 @@ fn secret(name: &str, uid: Option<&str>, password: &str) -> PullSecret {
 
 fn grant(secret: &PullSecret) -> Grant {
     let mut keyring = Keyring::new(REPOSITORY.to_owned());
-    keyring.add_secret("own", secret);
+    keyring.add_secret("own", &ParsedSecret::new(secret));
     Grant::Secret(keyring.logins.remove(0).credential.expect("a pod's login"))
 }
 
@@ -126,4 +126,28 @@ fn the_oldest_secret_gives_way() {
     }
     assert_eq!(access.0[REPOSITORY].len(), SECRETS_MAX);
     assert_eq!(access.0[REPOSITORY][..2], [Grant::Preloaded, numbered(1)]);
+}
+
+#[test]
+fn an_image_id_is_open_to_any_secret_for_any_of_its_repositories() {
+    let (right, wrong) = (
+        secret("s", Some("1"), "pass"),
+        secret("t", Some("2"), "guess"),
+    );
+    let mut access = Access::of(REPOSITORY.into(), grant(&right));
+    access.merge(Access::of("a.example/app".into(), grant(&right)));
+    let record = ImageRecord {
+        references: vec![format!("{REPOSITORY}:1"), format!("{REPOSITORY}:2")],
+        ..ImageRecord::default()
+    };
+    for (secrets, wanted) in [(vec![wrong.clone()], false), (vec![wrong, right], true)] {
+        let request = ImageRequest {
+            image: String::new(),
+            policy: PullPolicy::Never,
+            secrets,
+            pod: PodRef::of(&Default::default()),
+        };
+        let found = Verification::default().check(&request, None, &record, &access);
+        assert_eq!(found.is_some(), wanted);
+    }
 }

@@ -16,7 +16,8 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
-use crate::supervisor::record::{boot_id, process_start_ticks, read_json, write_json};
+use crate::supervisor::process::{self, start_ticks};
+use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::NetworkError;
 
 /// What is kept of stdout, and of stderr. A result has a few hundred bytes.
@@ -127,7 +128,7 @@ impl Programs {
             let process = Process {
                 boot_id: boot_id(),
                 pid,
-                start_ticks: process_start_ticks(pid),
+                start_ticks: start_ticks(pid),
             };
             let _ = write_json(file, &process);
         }
@@ -138,11 +139,15 @@ impl Programs {
                 // One that exits without reading says why in its output.
                 let _ = stdin.write_all(call.input.as_bytes()).await;
             }
-            Ok(())
+            Ok::<_, io::Error>(())
         };
-        let all = async { tokio::try_join!(write, head(stdout), head(stderr), child.wait()) };
+        // The child is reaped last, so that its process group ID cannot have been reused at a timeout.
+        let all = async {
+            let ((), stdout, stderr) = tokio::try_join!(write, head(stdout), head(stderr))?;
+            Ok::<_, io::Error>((child.wait().await?, stdout, stderr))
+        };
         match tokio::time::timeout(self.timeout, all).await {
-            Ok(ended) => ended.map(|((), stdout, stderr, status)| (status, stdout, stderr)),
+            Ok(ended) => ended,
             Err(_) => {
                 let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
                 // A process that hangs in the kernel does not end even now.
@@ -160,21 +165,21 @@ impl Programs {
         let Ok(Process {
             boot_id: boot,
             pid,
-            start_ticks,
+            start_ticks: ticks,
         }) = read_json(pid_file)
         else {
             return;
         };
-        let ended = async {
-            while boot == boot_id()
-                && start_ticks.is_some()
-                && process_start_ticks(pid) == start_ticks
-            {
-                tokio::time::sleep(POLL).await;
+        let ticks = ticks.filter(|_| boot == boot_id());
+        if let Some(plugin) = ticks.and_then(|it| process::Process::started_at(pid, it)) {
+            let ended = async {
+                while plugin.is_running() {
+                    tokio::time::sleep(POLL).await;
+                }
+            };
+            if tokio::time::timeout(self.timeout, ended).await.is_err() {
+                plugin.kill_group();
             }
-        };
-        if tokio::time::timeout(self.timeout, ended).await.is_err() {
-            let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
         }
         let _ = std::fs::remove_file(pid_file);
     }

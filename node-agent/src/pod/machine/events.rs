@@ -21,7 +21,10 @@ impl PodMachine {
     /// Terminates the pod on the node's initiative.
     fn end_for(&mut self, reason: &'static str, message: String) {
         self.report(EventKind::Warning, reason, message.clone(), None);
-        self.failed.get_or_insert((reason.to_owned(), message));
+        // An eviction replaces an earlier reason, because it shortens the grace period.
+        if self.failed.is_none() || reason == EVICTED && !self.is_evicted() {
+            self.failed = Some((reason.to_owned(), message));
+        }
     }
 
     pub(super) fn take(&mut self, event: Event, now: Now) {

@@ -102,3 +102,38 @@ fn a_final_phase_that_somebody_else_wrote_stays() {
     assert_eq!(outcome(&fixture), "Failed 0:Completed");
     assert_eq!(fixture.status().reason.as_deref(), Some("Lost"));
 }
+
+/// A pod that has just been sent SIGTERM for its deadline, and has 30 s left.
+fn past_its_deadline() -> Fixture {
+    let spec = json!({"activeDeadlineSeconds": 60, "containers": [{"name": "c", "image": "i"}]});
+    let mut fixture = Fixture::ready(spec);
+    fixture.sandbox();
+    fixture.run("c", 0);
+    assert_eq!(fixture.later(60), [terminate("c-0")]);
+    fixture
+}
+
+#[test]
+fn a_pod_is_not_terminal_while_a_container_runs() {
+    let mut fixture = past_its_deadline();
+    assert_eq!(outcome(&fixture), "Running running");
+    assert_eq!(fixture.status().reason, None);
+    let conditions = fixture.status().conditions.unwrap();
+    let ready = conditions.iter().find(|it| it.type_ == "Ready").unwrap();
+    assert_eq!(ready.status, "False");
+    fixture.exit("c", 0, 0);
+    assert_eq!(outcome(&fixture), "Failed 0:Completed");
+    assert_eq!(fixture.status().reason.as_deref(), Some("DeadlineExceeded"));
+}
+
+#[test]
+fn an_eviction_shortens_a_stop_in_flight() {
+    let mut deleted = with(&[], &["c"]);
+    deleted.run("c", 0);
+    deleted.delete(300);
+    for mut fixture in [deleted, past_its_deadline()] {
+        let message = "too much".to_owned();
+        assert_eq!(fixture.send(Event::OverLimit { message }), []);
+        assert_eq!(fixture.later(1), [kill("c-0")]);
+    }
+}

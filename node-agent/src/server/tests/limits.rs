@@ -13,7 +13,7 @@ async fn stalled_handshakes_of_one_client_do_not_delay_the_api_server() {
     setrlimit(Resource::Nofile, files).expect("the hard limit");
     let fixture = start(LOG).await;
     let mut stalled = Vec::new();
-    // More than all clients together may have in their handshake.
+    // Within the limit of one client, so none of them is closed.
     for _ in 0..520 {
         stalled.push(connect_from(2, fixture.addr).await);
     }

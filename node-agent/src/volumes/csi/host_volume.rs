@@ -9,7 +9,7 @@ use std::process::Command;
 use corten_api::rules::storage::volume;
 use k8s_openapi::api::core::v1::{PersistentVolume, Volume};
 
-use super::{ownership, request, run};
+use super::{mount_command, ownership, request, run};
 use crate::paths::{kubelet_pod_dir, volume_dir};
 use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::{PreparedVolume, VolumeRequest};
@@ -90,9 +90,7 @@ fn make(
         }
         std::fs::create_dir_all(&target)?;
         run(
-            Command::new("mount")
-                .args(["-o", &options.join(",")])
-                .args([&source, &target]),
+            mount_command(&options.join(","))?.args([&source, &target]),
             &[0],
         )?;
     }

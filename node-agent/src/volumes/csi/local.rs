@@ -91,7 +91,11 @@ async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVo
         let deleted = list
             .iter()
             .filter(|it| it.metadata.deletion_timestamp.is_some());
-        for volume in deleted.filter(|it| !local::is_being_copied(it, &list)) {
+        let due = {
+            let is_being_copied = local::being_copied(&list);
+            Vec::from_iter(deleted.filter(|it| !is_being_copied(it)))
+        };
+        for volume in due {
             if let Err(error) = reclaim(storage, driver, volume).await {
                 tracing::warn!(
                     volume = volume::name(volume),

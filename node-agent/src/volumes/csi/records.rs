@@ -13,14 +13,14 @@ use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 use corten_api::rules::storage::{claim_name, local};
-use k8s_openapi::api::core::v1::Volume;
+use k8s_openapi::api::core::v1::{Pod, Volume};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::config::Config;
 use crate::host::mounts::{self, ignore_absent};
 use crate::supervisor::record::{boot_id, read_json, write_json, write_json_durably};
-use crate::traits::{PreparedVolume, VolumeRequest};
+use crate::traits::PreparedVolume;
 
 const RECORD: &str = "vol_data.json";
 const STAGING: &str = "plugins/kubernetes.io/csi";
@@ -28,6 +28,9 @@ const POD_VOLUMES: &str = "volumes/kubernetes.io~csi";
 
 /// The kubelet directory.
 pub(super) struct Layout(pub(super) PathBuf);
+
+/// The records of one pod's volumes. They are read once for all entries of its `spec.volumes`.
+pub(super) struct PodRecords(Vec<(VolumeDir, Record)>);
 
 /// A directory with a record and a mount point.
 #[derive(Clone, Debug, PartialEq)]
@@ -145,20 +148,24 @@ impl Layout {
             .collect()
     }
 
+    pub(super) fn records(&self, uid: &str) -> PodRecords {
+        let dirs = self.of_pod(uid).into_iter();
+        PodRecords(
+            dirs.filter_map(|dir| dir.record().map(|it| (dir, it)))
+                .collect(),
+        )
+    }
+}
+
+impl PodRecords {
     /// A pod's volume, if it is mounted.
-    pub(super) fn published(
-        &self,
-        request: &VolumeRequest,
-        wanted: &Volume,
-    ) -> Option<(VolumeDir, Record)> {
-        let claim = claim_name(&request.pod, wanted);
-        self.of_pod(&request.pod_ref.uid)
-            .into_iter()
-            .find_map(|dir| {
-                let record = dir.record().filter(|it| it.claim == claim)?;
-                ((claim.is_some() || dir.path.ends_with(&wanted.name)) && dir.is_published())
-                    .then_some((dir, record))
-            })
+    pub(super) fn published(&self, pod: &Pod, wanted: &Volume) -> Option<&(VolumeDir, Record)> {
+        let claim = claim_name(pod, wanted);
+        self.0.iter().find(|(dir, record)| {
+            record.claim == claim
+                && (claim.is_some() || (wanted.csi.is_some() && dir.path.ends_with(&wanted.name)))
+                && dir.is_published()
+        })
     }
 }
 
@@ -243,4 +250,50 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
         .flatten()
         .map(|it| it.path())
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn one_reading_of_the_records_serves_all_volumes_of_a_pod() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout(root.path().to_owned());
+        let dir_of = |name: &str| VolumeDir::of_pod(layout.pod_volumes("u").join(name));
+        for (name, claim, is_complete) in [
+            ("pv", Some("data"), true),
+            ("inline", None, true),
+            ("begun", None, false),
+        ] {
+            let dir = dir_of(name);
+            let record = Record {
+                driver_name: local::DRIVER.to_owned(),
+                volume_handle: name.to_owned(),
+                claim: claim.map(str::to_owned),
+                attached: false,
+                block: false,
+                read_only: false,
+                republish: false,
+                published: is_complete.then(|| dir.observe()),
+            };
+            dir.write(&record).unwrap();
+        }
+        let records = layout.records("u");
+        let find = |volume: Value| {
+            let wanted: Volume = from_value(volume).unwrap();
+            let found = records.published(&Pod::default(), &wanted);
+            found.map(|(dir, _)| dir.clone())
+        };
+        for name in ["a", "b"] {
+            let volume = json!({"name": name, "persistentVolumeClaim": {"claimName": "data"}});
+            assert_eq!(find(volume), Some(dir_of("pv")));
+        }
+        let inline = |name: &str| json!({"name": name, "csi": {"driver": "d"}});
+        assert_eq!(find(inline("inline")), Some(dir_of("inline")));
+        assert_eq!(find(inline("begun")), None);
+        assert_eq!(find(inline("pv")), None);
+    }
 }

@@ -159,3 +159,31 @@ fn v2_counters_and_kills() {
     let killed = std::fs::read_to_string(group.join("cgroup.kill"));
     assert_eq!(killed.expect("written"), "1");
 }
+
+#[test]
+fn the_paths_of_other_mounts_need_not_be_utf8() {
+    let mountinfo = b"31 20 8:1 /caf\xe9 /mnt rw - ext4 /dev/vda rw\n\
+                      32 20 0:27 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n";
+    let cgroups = Cgroups::read_mountinfo(mountinfo.as_slice()).expect("a layout");
+    assert!(cgroups.is_v2());
+}
+
+#[test]
+fn only_a_member_of_the_cgroup_is_killed() {
+    use std::os::unix::process::ExitStatusExt;
+    let (dir, cgroups) = v2();
+    cgroups.create("/c").expect("made");
+    for (is_member, signal) in [(false, 15), (true, 9)] {
+        let sleeping = std::process::Command::new("sleep").arg("60").spawn();
+        let mut child = sleeping.expect("a process");
+        if is_member {
+            std::fs::write(dir.path().join("c/cgroup.procs"), child.id().to_string())
+                .expect("a file");
+        }
+        cgroups.kill("/c", child.id().cast_signed());
+        // The first fatal signal decides the status.
+        let process = Process::child(child.id()).expect("a child");
+        process.signal(rustix::process::Signal::TERM);
+        assert_eq!(child.wait().expect("a status").signal(), Some(signal));
+    }
+}

@@ -111,3 +111,11 @@ fn missing_objects_and_keys() {
         "couldn't find key k in ConfigMap shop/m"
     );
 }
+
+#[test]
+fn even_empty_variables_use_up_the_budget() {
+    let mut env = Environment::default();
+    let mut set = || env.set(String::new(), String::new());
+    assert!((0..200_000).all(|_| set().is_ok()));
+    assert!((0..200_000).any(|_| set().is_err()));
+}

@@ -24,7 +24,7 @@ use rustix::thread::CapabilitySet;
 use super::copy;
 use super::loop_device::LoopDevice;
 use crate::host::mounts::{self, ignore_absent};
-use crate::volumes::csi::run;
+use crate::volumes::csi::{mount_command, run};
 
 /// A new file reads as zeros, so nothing needs to be initialized. No blocks are kept for root.
 const MKFS: [&str; 10] = [
@@ -252,8 +252,7 @@ impl Volume {
         }
         if !mounts::is_mounted(target) {
             run(
-                Command::new("mount")
-                    .args(["-o", &format!("bind,{}", options.join(","))])
+                mount_command(&format!("bind,{}", options.join(",")))?
                     .arg(directory)
                     .arg(target),
                 &[0],
@@ -331,8 +330,8 @@ impl Volume {
             tracing::warn!(volume = self.name, %error, "the volume's space is not fully reserved");
         }
         run(
-            Command::new("mount")
-                .args(["-t", "ext4", "-o", &options])
+            mount_command(&options)?
+                .args(["-t", "ext4"])
                 .arg(&device.path)
                 .arg(target),
             &[0],

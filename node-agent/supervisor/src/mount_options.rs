@@ -1,0 +1,50 @@
+//! The one way in which the agent and the supervisor give options to mount(2). Bind mounts have none.
+//!
+//! Invariant: a file system gets its options whole, or is not mounted.
+
+use std::io;
+use std::path::Path;
+
+use nix::mount::MsFlags;
+
+/// mount(2) reads one page, including the final zero. No architecture has a smaller page than this.
+const PAGE_BYTES: usize = 4096;
+
+/// Fails if the options do not fit mount(2). Call it also for those that the program `mount` gets.
+pub fn check(options: &str) -> io::Result<()> {
+    if options.len() < PAGE_BYTES {
+        return Ok(());
+    }
+    let cause = format!("the mount options must be shorter than {PAGE_BYTES} bytes");
+    Err(io::Error::new(io::ErrorKind::InvalidInput, cause))
+}
+
+/// Mounts a file system of the type `kind`. With short arguments it allocates nothing, so it is safe between fork and
+/// exec.
+pub fn mount(
+    source: &str,
+    target: &Path,
+    kind: &str,
+    flags: MsFlags,
+    options: &str,
+) -> io::Result<()> {
+    check(options)?;
+    nix::mount::mount(Some(source), target, Some(kind), flags, Some(options))?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_that_do_not_fit_never_reach_the_kernel() {
+        let dir = tempfile::tempdir().unwrap();
+        let absent = dir.path().join("absent");
+        assert!(check(&"a".repeat(PAGE_BYTES - 1)).is_ok());
+        let options = "a".repeat(PAGE_BYTES);
+        let error = mount("none", &absent, "tmpfs", MsFlags::empty(), &options).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
+        assert_eq!(error.raw_os_error(), None);
+    }
+}

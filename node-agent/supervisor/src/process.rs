@@ -1,0 +1,143 @@
+//! A process that is known by its pidfd. The kernel reuses PIDs, so a number from a file or a list may mean any process.
+//!
+//! Invariant: the identity is verified after the pidfd is opened. If the PID is reused at any time, either the check
+//! fails or the pidfd is that of the ended process.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+
+/// A process whose identity is verified. It may have ended since.
+#[derive(Debug)]
+pub struct Process {
+    pid: i32,
+    pidfd: OwnedFd,
+}
+
+impl Process {
+    fn unverified(pid: i32) -> Option<Self> {
+        let number = Pid::from_raw(pid.max(0))?;
+        let pidfd = pidfd_open(number, PidfdFlags::empty()).ok()?;
+        Some(Self { pid, pidfd })
+    }
+
+    /// A child that the caller has not waited for yet. Its PID is not reused until then.
+    pub fn child(pid: u32) -> Option<Self> {
+        Self::unverified(pid.cast_signed())
+    }
+
+    /// The process with this PID, if it has these [`start_ticks`]. The caller knows that they are of this boot.
+    pub fn started_at(pid: i32, ticks: u64) -> Option<Self> {
+        Self::unverified(pid).filter(|_| start_ticks(pid) == Some(ticks))
+    }
+
+    /// The process with this PID, if it is in this process group. The group's leader must not have been reaped.
+    pub fn in_group(pid: i32, group: i32) -> Option<Self> {
+        let found = || nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(pid)));
+        Self::unverified(pid).filter(|_| found().is_ok_and(|it| it.as_raw() == group))
+    }
+
+    /// Those of `pids` that `members` lists once they are opened.
+    pub fn among(pids: &[i32], members: impl FnOnce() -> Vec<i32>) -> Vec<Self> {
+        let opened = pids.iter().copied().filter_map(Self::unverified);
+        let mut opened: Vec<Self> = opened.collect();
+        let members = BTreeSet::from_iter(members());
+        opened.retain(|it| members.contains(&it.pid));
+        opened
+    }
+
+    /// Its PID, for as long as it runs.
+    pub fn pid(&self) -> i32 {
+        self.pid
+    }
+
+    /// Whether it has not ended yet.
+    pub fn is_running(&self) -> bool {
+        let mut fds = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
+        // Only a poll that has found nothing is interrupted.
+        matches!(poll(&mut fds, PollTimeout::ZERO), Ok(0) | Err(Errno::EINTR))
+    }
+
+    /// Sends a signal. A process that has ended needs none.
+    pub fn signal(&self, signal: Signal) {
+        let _ = pidfd_send_signal(&self.pidfd, signal);
+    }
+
+    /// Sends SIGKILL.
+    pub fn kill(&self) {
+        self.signal(Signal::KILL);
+    }
+
+    /// Kills the process group that it leads, unless it has ended.
+    pub fn kill_group(&self) {
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|it| it.file_name().to_str()?.parse::<i32>().ok());
+        let members: Vec<Self> = pids.filter_map(|it| Self::in_group(it, self.pid)).collect();
+        if self.is_running() {
+            members.iter().for_each(Self::kill);
+        }
+    }
+
+    /// Opens an entry of its directory in /proc, such as `ns/pid`. Fails if it has ended.
+    pub fn open(&self, entry: &str) -> io::Result<File> {
+        let file = File::open(format!("/proc/{}/{entry}", self.pid))?;
+        match self.is_running() {
+            true => Ok(file),
+            false => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+}
+
+impl AsFd for Process {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.pidfd.as_fd()
+    }
+}
+
+/// The start time of a process in clock ticks since boot, or None when it is gone.
+pub fn start_ticks(pid: i32) -> Option<u64> {
+    let stat = crate::text::read(format!("/proc/{pid}/stat")).ok()?;
+    // The command name may hold spaces and parentheses: fields count from the last ')'.
+    let fields = stat.get(stat.rfind(')')? + 1..)?;
+    fields.split_whitespace().nth(19)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::{CommandExt, ExitStatusExt};
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_pid_counts_only_with_the_identity_that_was_expected() {
+        let mut command = Command::new("sleep");
+        let mut child = command.arg("60").process_group(0).spawn().unwrap();
+        let pid = child.id().cast_signed();
+        let ticks = start_ticks(pid).unwrap();
+        assert!(Process::started_at(pid, ticks + 1).is_none());
+        assert!(Process::in_group(pid, pid + 1).is_none());
+        assert!(Process::among(&[pid, 0, -1], || vec![0, -1]).is_empty());
+        assert_eq!(Process::among(&[pid], || vec![pid]).len(), 1);
+
+        let process = Process::started_at(pid, ticks).unwrap();
+        assert!(process.open("ns/pid").is_ok());
+        process.kill_group();
+        assert_eq!(child.wait().unwrap().signal(), Some(9));
+        assert!(!process.is_running() && process.open("ns/pid").is_err());
+    }
+
+    #[test]
+    fn the_name_of_a_process_need_not_be_utf8() {
+        let named = std::thread::spawn(|| {
+            nix::sys::prctl::set_name(c"caf\xe9").unwrap();
+            start_ticks(nix::unistd::gettid().as_raw())
+        });
+        assert!(named.join().unwrap().is_some());
+    }
+}
