@@ -7,6 +7,7 @@
 //! Invariant: what the kernel holds is the rule set of one moment; every change is one nft transaction.
 
 pub mod affinity;
+pub(crate) mod balancer;
 mod claims;
 pub mod conntrack;
 pub mod health;

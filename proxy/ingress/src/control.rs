@@ -43,6 +43,11 @@ pub struct Counters {
     pub lines_dropped: u64,
 }
 
+/// What a value adds to a message.
+pub fn encoded_bytes(value: &impl Serialize) -> usize {
+    serde_json::to_vec(value).map_or(0, |it| it.len())
+}
+
 pub fn send(
     mut stream: &UnixStream,
     message: &impl Serialize,

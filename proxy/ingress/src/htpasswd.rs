@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 
 /// About a second. All namespaces share the thread that verifies passwords.
 const BCRYPT_COST_MAX: u32 = 14;
-/// About a thousand users. Each route has a copy.
-pub const FILE_BYTES_MAX: usize = 64 << 10;
+/// About a thousand users.
+const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Hashes by user name.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Users(BTreeMap<String, Hash>);
 
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -49,19 +49,6 @@ impl Users {
             }
         }
         (users, error)
-    }
-
-    /// The size of the names and hashes.
-    pub fn bytes(&self) -> usize {
-        let of_hash = |hash: &Hash| match hash {
-            Hash::Bcrypt(text) | Hash::Plain(text) => text.len(),
-            Hash::Md5 { magic, salt, sum } => magic.len() + salt.len() + sum.len(),
-            Hash::Sha1 { salt, sum } => salt.len() + sum.len(),
-        };
-        self.0
-            .iter()
-            .map(|(user, hash)| user.len() + of_hash(hash))
-            .sum()
     }
 
     pub(crate) fn get(&self, user: &str) -> Option<&Hash> {

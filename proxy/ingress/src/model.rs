@@ -1,6 +1,8 @@
 //! What the proxy tells the ingress process: routes, endpoints and certificates, without Kubernetes objects.
 //!
 //! Both ends run the same executable, so these types can change freely.
+//!
+//! Invariant: the content of a Secret or ConfigMap is sent once and named by a key. Each reference to an `Arc` arrives as a copy.
 
 mod budget;
 mod route;
@@ -20,6 +22,7 @@ pub use self::route::{
     Mirror, Pattern, RateLimit, Route, Source, Target, Text,
 };
 pub use self::settings::Settings;
+use crate::htpasswd::Users;
 
 /// A frontend and a host pattern: an exact name, `*.x` for one more label, `.x` for one or more, or empty for any host.
 pub type HostKey = (Frontend, String);
@@ -27,6 +30,8 @@ pub type HostKey = (Frontend, String);
 pub type Ports = BTreeMap<u16, bool>;
 /// By `namespace/name` of the Secret.
 pub type Certificates = OrdMap<String, Arc<Certificate>>;
+/// The SHA-256 of a CA bundle, so that the backends that use it change with it.
+pub type BundleKey = [u8; 32];
 /// Changed entries; `None` removes one.
 pub type Delta<K, V> = Vec<(K, Option<Arc<V>>)>;
 
@@ -46,6 +51,10 @@ pub struct Config {
     pub hosts: OrdMap<HostKey, Arc<Host>>,
     pub backends: OrdMap<String, Arc<Backend>>,
     pub certificates: Certificates,
+    /// By `namespace/name` of the Secret.
+    pub users: OrdMap<String, Arc<Users>>,
+    /// In PEM.
+    pub ca_bundles: OrdMap<BundleKey, Arc<String>>,
 }
 
 /// The difference between two states.
@@ -58,6 +67,8 @@ pub struct Update {
     pub hosts: Delta<HostKey, Host>,
     pub backends: Delta<String, Backend>,
     pub certificates: Delta<String, Certificate>,
+    pub users: Delta<String, Users>,
+    pub ca_bundles: Delta<BundleKey, String>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -98,8 +109,8 @@ pub struct Endpoint {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Verification {
     pub server_name: String,
-    /// In PEM. `None` for those of the host.
-    pub roots: Option<String>,
+    /// `None` for those of the host.
+    pub roots: Option<Vec<BundleKey>>,
     /// DNS names and URIs, of which it must have one in place of `server_name`.
     pub names: Vec<String>,
 }
@@ -123,6 +134,8 @@ impl Config {
             hosts: delta(&old.hosts, &self.hosts),
             backends: delta(&old.backends, &self.backends),
             certificates: delta(&old.certificates, &self.certificates),
+            users: delta(&old.users, &self.users),
+            ca_bundles: delta(&old.ca_bundles, &self.ca_bundles),
         }
     }
 }
@@ -134,6 +147,8 @@ impl Update {
             && self.hosts.is_empty()
             && self.backends.is_empty()
             && self.certificates.is_empty()
+            && self.users.is_empty()
+            && self.ca_bundles.is_empty()
     }
 }
 

@@ -90,6 +90,8 @@ struct State {
     table: ArcSwap<Table>,
     /// One permit for each connection of a client.
     permits: Arc<Semaphore>,
+    /// One permit for each HTTP/2 stream beyond the first of its connection.
+    streams: Arc<Semaphore>,
     responses: [AtomicU64; 5],
     access_log: access_log::AccessLog,
     passwords: access::Passwords,
@@ -120,8 +122,8 @@ fn run(args: Args) -> Result<(), Failure> {
         .enable_all()
         .build()?;
     let _entered = runtime.enter();
-    // A client needs a second descriptor for its backend.
-    let connections = u32::try_from(files.saturating_sub(FILES_RESERVED) / 2).unwrap_or(u32::MAX);
+    // A client needs a second descriptor for its backend. The last third is for the backends of further HTTP/2 streams.
+    let connections = u32::try_from(files.saturating_sub(FILES_RESERVED) / 3).unwrap_or(u32::MAX);
     let server = Arc::new(Server::start(connections.clamp(1, CONNECTIONS_MAX)));
     let controlled = Arc::clone(&server);
     runtime.spawn_blocking(move || {
@@ -182,6 +184,7 @@ impl Server {
         let state = Arc::new(State {
             table: ArcSwap::default(),
             permits: Arc::new(Semaphore::new(connections_max as usize)),
+            streams: Arc::new(Semaphore::new(connections_max as usize)),
             responses: Default::default(),
             access_log: Default::default(),
             passwords: Default::default(),

@@ -1,5 +1,6 @@
 //! URLs and paths with variables of nginx, such as `https://$host/login?rd=$escaped_request_uri` and `/v1/$2`.
 
+use http::StatusCode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,8 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// Each can expand to a whole request target.
 const VARIABLES_MAX: usize = 16;
+/// What the variables may add to a text. That is as much as the whole head of a request may have.
+const GROWTH_BYTES_MAX: usize = 64 << 10;
 
 /// A text in which every variable is known.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,11 +46,12 @@ impl Template {
         &self.0
     }
 
-    pub(crate) fn expand(&self, values: &Values<'_>) -> String {
-        expand(&self.0, values).unwrap_or_default()
+    pub(crate) fn expand(&self, values: &Values<'_>) -> Result<String, StatusCode> {
+        expand(&self.0, values).ok_or(StatusCode::URI_TOO_LONG)
     }
 }
 
+/// `None` for an unknown variable, or if the result is too long.
 fn expand(text: &str, values: &Values<'_>) -> Option<String> {
     let mut pieces = text.split('$');
     let mut out = pieces.next()?.to_owned();
@@ -86,6 +90,31 @@ fn expand(text: &str, values: &Values<'_>) -> Option<String> {
             }
         }
         out += rest;
+        if out.len() > text.len() + GROWTH_BYTES_MAX {
+            return None;
+        }
     }
     Some(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_variables_add_to_a_text_has_a_limit() {
+        let target = "a".repeat(GROWTH_BYTES_MAX);
+        let values = Values {
+            target: &target,
+            ..Values::default()
+        };
+        let length = |text: &str| {
+            Template::parse(text)
+                .unwrap()
+                .expand(&values)
+                .map(|it| it.len())
+        };
+        assert_eq!(length("/$uri"), Ok(1 + GROWTH_BYTES_MAX));
+        assert_eq!(length("/$uri$uri"), Err(StatusCode::URI_TOO_LONG));
+    }
 }

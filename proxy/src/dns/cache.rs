@@ -77,6 +77,8 @@ impl Responses {
 fn key(request: &Message) -> Option<Key> {
     let mut options = request.edns.iter().flat_map(|it| it.options().as_ref());
     let is_plain = request.metadata.recursion_desired
+        && request.answers.is_empty()
+        && request.authorities.is_empty()
         && request.additionals.is_empty()
         && request.signature.is_none()
         && options.all(|(code, _)| matches!(code, EdnsCode::Cookie | EdnsCode::Padding));
@@ -87,4 +89,25 @@ fn key(request: &Message) -> Option<Key> {
         request.metadata.authentic_data,
     ];
     Some((request.queries.first().filter(|_| is_plain)?.clone(), bits))
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::rr::rdata::A;
+    use hickory_proto::rr::{Name, Record, RecordType};
+
+    use super::*;
+
+    #[test]
+    fn a_query_that_carries_records_shares_no_response() {
+        let mut plain = Message::query();
+        plain.metadata.recursion_desired = true;
+        plain.add_query(Query::query(Name::root(), RecordType::A));
+        let record = Record::from_rdata(Name::root(), 5, RData::A(A::new(192, 0, 2, 1)));
+        let (mut with_answer, mut with_authority) = (plain.clone(), plain.clone());
+        with_answer.answers.push(record.clone());
+        with_authority.authorities.push(record);
+        assert!(key(&plain).is_some());
+        assert!(key(&with_answer).is_none() && key(&with_authority).is_none());
+    }
 }

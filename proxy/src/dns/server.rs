@@ -37,6 +37,8 @@ const TCP_IDLE: Duration = Duration::from_secs(10);
 /// UDP answers without EDNS (RFC 1035), and the most that we send with it (the DNS flag day of 2020).
 const UDP_PLAIN_BYTES: u16 = 512;
 const UDP_EDNS_BYTES: u16 = 1_232;
+/// More records than fit a UDP answer, so it is still marked as truncated. One loop encodes the answers of all clients.
+const UDP_RECORDS_MAX: usize = 128;
 
 /// After a start, queries wait this long in the socket for the caches. Clients wait 5 s.
 const SYNC_WAIT: Duration = Duration::from_secs(3);
@@ -260,10 +262,10 @@ impl Server {
             ));
         };
         let mut aliases = Vec::new();
-        let mut name = query.name().clone();
+        let (mut name, limit) = (query.name().clone(), records_max(over_tcp));
         while aliases.len() <= ALIASES_MAX {
             let mut additionals = Vec::new();
-            let (code, mut records) = match self.lookup(&name, query.query_type()) {
+            let (code, mut records) = match self.lookup(&name, query.query_type(), limit) {
                 Answer::NotOurs => {
                     return Step::Forward(Box::new(Forward {
                         request,
@@ -289,6 +291,7 @@ impl Server {
             };
             // Most clients take the first record.
             records.shuffle(&mut rand::rng());
+            records.truncate(limit);
             let mut answer = reply(&request, code);
             answer.metadata.authoritative = true;
             if records.is_empty() {
@@ -304,7 +307,7 @@ impl Server {
     }
 
     /// The operator's names come before the cluster's.
-    fn lookup(&self, name: &Name, kind: RecordType) -> Answer {
+    fn lookup(&self, name: &Name, kind: RecordType, limit: usize) -> Answer {
         let settings = &self.current.read().0;
         if let Some(ips) = settings.hosts.get(name) {
             return Answer::Records(
@@ -316,7 +319,7 @@ impl Server {
         settings
             .rewrite(name)
             .and_then(|target| zone::alias(name, &target.to_ascii()))
-            .unwrap_or_else(|| self.zone.lookup(name, kind))
+            .unwrap_or_else(|| self.zone.lookup(name, kind, limit))
     }
 
     /// The response to a query for a name outside the cluster. `bytes` is the encoded `request`.
@@ -371,6 +374,14 @@ impl Server {
         answer.add_answers(forward.aliases.iter().cloned());
         answer.add_answers(found.answers);
         Some(answer)
+    }
+}
+
+fn records_max(over_tcp: bool) -> usize {
+    if over_tcp {
+        usize::MAX
+    } else {
+        UDP_RECORDS_MAX
     }
 }
 

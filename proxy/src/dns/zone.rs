@@ -14,6 +14,7 @@ use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
+use rand::seq::SliceRandom;
 
 use crate::services::sync::{BY_SERVICE, service_of};
 
@@ -82,8 +83,8 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// Answers one question.
-    pub fn lookup(&self, name: &Name, kind: RecordType) -> Answer {
+    /// Answers one question. Of a Service with more addresses or ports than `limit`, it takes so many at random.
+    pub fn lookup(&self, name: &Name, kind: RecordType, limit: usize) -> Answer {
         if !self.domain.zone_of(name) {
             return name.parse_arpa_name().map_or(Answer::NotOurs, |range| {
                 self.reverse_lookup(name, range, kind)
@@ -114,7 +115,8 @@ impl Zone {
             [_namespace, "svc" | "pod"] => Answer::Records(Vec::new()),
             [pod, _namespace, "pod"] => pod_address(name, pod, kind),
             [prefix @ .., service, namespace, "svc"] => {
-                self.service(name, prefix, &ObjectName::new(*namespace, *service), kind)
+                let of = ObjectName::new(*namespace, *service);
+                self.service(name, prefix, &of, kind, limit)
             }
             _ => Answer::NxDomain,
         }
@@ -151,7 +153,14 @@ impl Zone {
     }
 
     /// A Service's own name, or with the labels before it the name of a port (`_http._tcp`) or of an endpoint.
-    fn service(&self, name: &Name, prefix: &[&str], of: &ObjectName, kind: RecordType) -> Answer {
+    fn service(
+        &self,
+        name: &Name,
+        prefix: &[&str],
+        of: &ObjectName,
+        kind: RecordType,
+        limit: usize,
+    ) -> Answer {
         let Some(service) = self.services.get_named(of) else {
             return Answer::NxDomain;
         };
@@ -207,7 +216,7 @@ impl Zone {
             };
             ips.into_iter().map(target).collect()
         };
-        answer(name, targets, port.is_some(), kind)
+        answer(name, targets, port.is_some(), kind, limit)
     }
 
     /// Endpoints with this host name, or all: ready ones, or whatever is there with `publishNotReadyAddresses`.
@@ -357,32 +366,38 @@ fn host_of(endpoint: &Endpoint) -> Option<(IpAddr, String)> {
 }
 
 /// The answer from `targets`; if the query `names_a_port`, only from those that have it.
-fn answer(name: &Name, mut targets: Vec<Target>, names_a_port: bool, kind: RecordType) -> Answer {
+fn answer(
+    name: &Name,
+    mut targets: Vec<Target>,
+    names_a_port: bool,
+    kind: RecordType,
+    limit: usize,
+) -> Answer {
     if names_a_port {
         targets.retain(|target| !target.ports.is_empty());
     }
     if targets.is_empty() {
         return Answer::NxDomain;
     }
-    let records = records(name, &targets, kind);
+    let records = records(name, &targets, kind, limit);
     if kind != RecordType::SRV || records.is_empty() {
         return Answer::Records(records);
     }
     let addresses = targets
         .iter()
         .filter_map(|target| address(&target.name, target.ip, RecordType::ANY));
-    let mut addresses: Vec<Record> = addresses.collect();
+    let mut addresses: Vec<Record> = addresses.take(limit).collect();
     addresses.dedup();
     Answer::Srv { records, addresses }
 }
 
 /// The records of the wanted kind, each once: an endpoint may be in several slices, and have two ports of one number.
-fn records(name: &Name, targets: &[Target], kind: RecordType) -> Vec<Record> {
+fn records(name: &Name, targets: &[Target], kind: RecordType, limit: usize) -> Vec<Record> {
     let record = |data| Record::from_rdata(name.clone(), TTL_SECONDS, data);
     let ips: BTreeSet<IpAddr> = targets.iter().map(|target| target.ip).collect();
-    let mut found: Vec<Record> = ips
-        .into_iter()
+    let mut found: Vec<Record> = shuffled_if_over(Vec::from_iter(ips), limit)
         .filter_map(|ip| address(name, ip, kind))
+        .take(limit)
         .collect();
     if matches!(kind, RecordType::SRV | RecordType::ANY) {
         let mut seen = BTreeSet::new();
@@ -392,12 +407,22 @@ fn records(name: &Name, targets: &[Target], kind: RecordType) -> Vec<Record> {
         let ports: Vec<_> = ports.filter(|port| seen.insert(*port)).collect();
         let weight = u16::try_from(100 / ports.len().max(1)).map_or(1, |weight| weight.max(1));
         found.extend(
-            ports.into_iter().map(|(target, port)| {
-                record(RData::SRV(SRV::new(0, weight, port, target.clone())))
-            }),
+            shuffled_if_over(ports, limit)
+                .take(limit)
+                .map(|(target, port)| {
+                    record(RData::SRV(SRV::new(0, weight, port, target.clone())))
+                }),
         );
     }
     found
+}
+
+/// Each item has the same chance to be among the first `limit`.
+fn shuffled_if_over<T>(mut items: Vec<T>, limit: usize) -> std::vec::IntoIter<T> {
+    if items.len() > limit {
+        items.shuffle(&mut rand::rng());
+    }
+    items.into_iter()
 }
 
 /// The A or AAAA record of `ip`, if that is the wanted kind.

@@ -6,15 +6,18 @@ use std::sync::Arc;
 
 use corten_client::ObjectName;
 use corten_ingress::htpasswd::Users;
-use corten_ingress::model::{Certificates, Settings};
+use corten_ingress::model::{BundleKey, Certificates, Settings};
+use imbl::OrdMap;
+use sha2::{Digest, Sha256};
 
 #[derive(Default)]
 pub(super) struct Inputs {
     pub(super) settings: Arc<Settings>,
     pub(super) certificates: Certificates,
-    pub(super) users: BTreeMap<ObjectName, Arc<Users>>,
+    /// By `namespace/name` of the Secret.
+    pub(super) users: OrdMap<String, Arc<Users>>,
     /// In PEM.
-    pub(super) ca_bundles: BTreeMap<ObjectName, String>,
+    pub(super) ca_bundles: BTreeMap<ObjectName, (BundleKey, Arc<String>)>,
     /// The addresses of [`Settings::auth_hosts`].
     pub(super) auth_hosts: BTreeMap<String, Vec<IpAddr>>,
 }
@@ -25,4 +28,11 @@ pub(super) enum Content {
     KeyPair,
     Users,
     CaBundle,
+}
+
+impl Inputs {
+    pub(super) fn set_ca_bundle(&mut self, name: ObjectName, pem: String) {
+        let key: BundleKey = Sha256::digest(pem.as_bytes()).into();
+        self.ca_bundles.insert(name, (key, Arc::new(pem)));
+    }
 }

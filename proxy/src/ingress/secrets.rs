@@ -72,7 +72,7 @@ impl Secrets {
                 self.watched.remove(&key);
                 match key {
                     (Content::KeyPair, name) => drop(inputs.certificates.remove(&name.to_string())),
-                    (Content::Users, name) => drop(inputs.users.remove(&name)),
+                    (Content::Users, name) => drop(inputs.users.remove(&name.to_string())),
                     (Content::CaBundle, name) => drop(inputs.ca_bundles.remove(&name)),
                 }
                 self.clients.retain(|client| Arc::strong_count(client) > 1);
@@ -126,15 +126,13 @@ impl Secrets {
             Source::Secret(cache) => cache.is_synced().then(|| cache.get_named(name))?,
             Source::ConfigMap(cache) => {
                 let pem = cache.get_named(name).map(|it| ca_bundle(&it).to_owned());
-                inputs
-                    .ca_bundles
-                    .insert(name.clone(), pem.unwrap_or_default());
+                inputs.set_ca_bundle(name.clone(), pem.unwrap_or_default());
                 return None;
             }
         };
         match (content, secret) {
             (Content::Users, None) => {
-                inputs.users.remove(name);
+                inputs.users.remove(&name.to_string());
                 Some(format!(
                     "not found, or not Opaque with only the key {HTPASSWD_KEY}; all requests get 503"
                 ))
@@ -142,7 +140,7 @@ impl Secrets {
             (Content::Users, Some(secret)) => {
                 let file = secret.data.as_ref().and_then(|it| it.get(HTPASSWD_KEY));
                 let (users, error) = Users::parse(file.map_or(&[], |it| &it.0));
-                inputs.users.insert(name.clone(), Arc::new(users));
+                inputs.users.insert(name.to_string(), Arc::new(users));
                 error
             }
             (_, None) => Some(NO_KEY_PAIR.to_owned()),

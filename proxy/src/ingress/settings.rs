@@ -23,13 +23,24 @@ pub(super) fn parse(map: Option<&ConfigMap>) -> (Settings, Vec<String>) {
     for (key, value) in map.iter().flat_map(|it| it.data.iter().flatten()) {
         let lines = value.lines().filter_map(|it| it.split('#').next());
         let entries = lines.flat_map(|line| line.split(|it| it == ',' && key != "host-owners"));
-        for entry in entries.map(str::trim).filter(|it| !it.is_empty()) {
-            if let Err(why) = set(&mut settings, key, entry) {
+        let entries = entries.map(str::trim).filter(|it| !it.is_empty());
+        for entry in entries.flat_map(|it| split_hosts(key, it)) {
+            if let Err(why) = set(&mut settings, key, &entry) {
                 errors.push(format!("{key}: {entry:.100} is ignored: {why}"));
             }
         }
     }
     (settings, errors)
+}
+
+/// Makes an entry of each host in a line of `host-owners`, so that an invalid one does not leave the others open to all.
+fn split_hosts(key: &str, entry: &str) -> Vec<String> {
+    match entry.split_once(':') {
+        Some((hosts, namespaces)) if key == "host-owners" => names(hosts)
+            .map(|host| format!("{host}:{namespaces}"))
+            .collect(),
+        _ => vec![entry.to_owned()],
+    }
 }
 
 /// An address or a CIDR.
@@ -58,21 +69,19 @@ fn set(settings: &mut Settings, key: &str, entry: &str) -> Result<(), &'static s
                 .insert(name(entry.trim_end_matches(".cluster.local"))?),
         ),
         "host-owners" => {
-            let (hosts, namespaces) = entry
+            let (host, namespaces) = entry
                 .split_once(':')
                 .ok_or("it must be HOSTS: NAMESPACES")?;
-            for host in names(hosts) {
-                let pattern = match host.strip_prefix("*.") {
-                    Some(parent) => format!(".{}", name(parent)?),
-                    None if host == "*" => String::new(),
-                    None => name(host)?,
-                };
-                settings
-                    .host_owners
-                    .entry(pattern)
-                    .or_default()
-                    .extend(names(namespaces).map(str::to_owned));
-            }
+            let pattern = match host.strip_prefix("*.") {
+                Some(parent) => format!(".{}", name(parent)?),
+                None if host == "*" => String::new(),
+                None => name(host)?,
+            };
+            settings
+                .host_owners
+                .entry(pattern)
+                .or_default()
+                .extend(names(namespaces).map(str::to_owned));
         }
         _ => return Err("there is no such setting"),
     }

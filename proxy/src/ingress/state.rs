@@ -18,9 +18,10 @@ use k8s_openapi::api::core::v1::Service;
 use self::nodes::Nodes;
 use super::index::Index;
 use super::inputs::{Content, Inputs};
-use super::routes::backends::{PodNetwork, Use};
+use super::routes::backends::{PodNetwork, Use, is_too_large};
 use super::routes::{Need, PartKey, Routes, Warning};
 use super::sources::{Key, Sources};
+use crate::services::balancer;
 use crate::services::sync::BY_SERVICE;
 
 /// The only reason that differs between nodes, so each node records it.
@@ -119,6 +120,8 @@ impl State {
             hosts: self.routes.hosts.clone(),
             backends: self.backends.clone(),
             certificates: inputs.certificates.clone(),
+            users: inputs.users.clone(),
+            ca_bundles: inputs.ca_bundles.values().cloned().collect(),
             settings: Arc::clone(&inputs.settings),
         }
     }
@@ -206,10 +209,8 @@ impl State {
                 }
                 Key::Service(name) => {
                     let service = sources.services.get_named(&name);
-                    self.load_balancers.set(
-                        &name,
-                        service.as_deref().and_then(published).unwrap_or_default(),
-                    );
+                    self.load_balancers
+                        .set(&name, service.as_deref().map(published).unwrap_or_default());
                     backends.extend(self.backend_keys(&format!("{name}:")));
                 }
                 Key::Node(name) => ranges.extend(
@@ -256,11 +257,7 @@ impl State {
         };
         let (name, port) = (&reference.name, reference.port_name());
         let slices = view.sources.slices.by_index(BY_SERVICE, &name.to_string());
-        let endpoints = slices.iter().flat_map(|it| it.endpoints.iter().flatten());
-        self.addresses.set(
-            &key,
-            endpoints.filter_map(|it| meant_ip(it.addresses.first()?)),
-        );
+        let service = view.sources.services.get_named(name);
         let network = PodNetwork {
             own: &self.nodes.own_cidrs,
             all: &self.nodes.cidrs,
@@ -272,8 +269,14 @@ impl State {
                 name.name, SETTINGS.0, SETTINGS.1
             );
             (reference.resolve_host(view.inputs), problem)
+        } else if service
+            .as_deref()
+            .is_some_and(|it| is_too_large(it, &slices))
+        {
+            let problem = format!("Service {name} has too many ports times endpoints");
+            (None, problem)
         } else {
-            let backend = view.sources.services.get_named(name).and_then(|service| {
+            let backend = service.and_then(|service| {
                 let mut backend = reference.resolve(&service, &slices, &network)?;
                 let policies = view.sources.tls_policies.list_namespace(&name.namespace);
                 reference.apply_policy(&mut backend, &service, &policies, view.inputs);
@@ -284,6 +287,12 @@ impl State {
                 format!("Service {name} is missing, has no TCP port {port}, or is an ExternalName"),
             )
         };
+        let used = slices.iter().filter(|_| backend.is_some());
+        let endpoints = used.flat_map(|it| it.endpoints.iter().flatten());
+        self.addresses.set(
+            &key,
+            endpoints.filter_map(|it| meant_ip(it.addresses.first()?)),
+        );
         let message = backend.is_none().then_some(problem);
         if backend.is_some() || matches!(reference.used_by, Use::Ingress(_)) {
             self.backends
@@ -336,27 +345,14 @@ impl State {
 }
 
 /// The addresses and TCP ports of the Service's load balancer.
-fn published(service: &Service) -> Option<Vec<SocketAddr>> {
-    let entries = service
-        .status
-        .as_ref()?
-        .load_balancer
-        .as_ref()?
-        .ingress
-        .as_ref()?;
-    let ports = service
-        .spec
-        .as_ref()?
-        .ports
-        .iter()
-        .flatten()
-        .filter(|it| it.protocol.as_deref() == Some("TCP"))
-        .filter_map(|it| u16::try_from(it.port).ok());
-    let ips = entries
-        .iter()
-        .filter_map(|it| it.ip.as_ref()?.parse::<IpAddr>().ok());
-    Some(
-        ips.flat_map(|ip| ports.clone().map(move |port| SocketAddr::new(ip, port)))
-            .collect(),
-    )
+fn published(service: &Service) -> Vec<SocketAddr> {
+    let ports = service.spec.iter().flat_map(|it| it.ports.iter().flatten());
+    let tcp = ports.filter(|it| it.protocol.as_deref() == Some("TCP"));
+    let mut published = Vec::new();
+    for address in balancer::addresses(service) {
+        let served = tcp.clone().filter(|it| address.serves(it));
+        let numbers = served.filter_map(|it| u16::try_from(it.port).ok());
+        published.extend(numbers.map(|port| SocketAddr::new(address.ip, port)));
+    }
+    published
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::rules::ingress::{PORTS_ANNOTATION, open_ports};
+use corten_api::rules::ingress::{GATEWAY_PORT, PORTS_ANNOTATION, open_ports};
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::ticks;
@@ -18,7 +18,7 @@ use corten_client::cache::Cache;
 use corten_client::events::{EventKind, Recorder};
 use corten_client::options::Patch;
 use corten_client::{Client, ObjectName};
-use corten_ingress::model::Settings;
+use corten_ingress::model::{Ports, Settings};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
@@ -221,15 +221,11 @@ impl Sync {
             let names = before.keys().chain(self.inputs.auth_hosts.keys());
             keys.extend(names.map(|it| Key::Service(ObjectName::new("", it))));
         }
+        let admits = self.shared.policies.as_ref().map(|it| it.admits_ingress());
         let view = View {
             sources,
             inputs: &self.inputs,
-            admits: &|from, to| {
-                self.shared
-                    .policies
-                    .as_ref()
-                    .is_none_or(|it| it.admits_ingress(from, to))
-            },
+            admits: &|from, to| admits.as_ref().is_none_or(|it| it(from, to)),
         };
         let secrets = self.state.update(keys, &view);
         if let Err(error) = self.secrets.watch(secrets, &mut self.inputs) {
@@ -265,18 +261,28 @@ impl Sync {
         self.lines_dropped.inc_by(applied.counters.lines_dropped);
         self.connections.set(applied.counters.connections.into());
         let Shared { client, node, .. } = &self.shared;
-        if sources
-            .nodes
-            .get("", node)
-            .is_none_or(|node| open_ports(&node) == applied.open)
-        {
+        let Some(published) = sources.nodes.get("", node).map(|it| open_ports(&it)) else {
+            return true;
+        };
+        let ports = to_publish(&published, &self.state.ports(), &applied.open);
+        if ports == published {
             return true;
         }
-        if let Err(error) = annotate(client, node, &applied.open).await {
+        if let Err(error) = annotate(client, node, &ports).await {
             tracing::warn!(%error, "cannot report the ingress's ports");
         }
         false
     }
+}
+
+/// A published port stays for as long as it is wanted, also while the process fails or the port cannot be bound. A pending
+/// LoadBalancer Service would get a port that looks free for a moment, and keep it. No Service can get [`GATEWAY_PORT`],
+/// whose absence moves the addresses of Gateways to other nodes.
+fn to_publish(published: &BTreeSet<u16>, wanted: &Ports, open: &BTreeSet<u16>) -> BTreeSet<u16> {
+    let kept = published
+        .iter()
+        .filter(|port| **port != GATEWAY_PORT && wanted.contains_key(*port));
+    kept.chain(open).copied().collect()
 }
 
 /// Stops the process of an earlier proxy, and takes its ports off the Node.
@@ -301,4 +307,24 @@ async fn annotate(
     let patch = Patch::Merge(json!({"metadata": {"annotations": {PORTS_ANNOTATION: text}}}));
     let client = client.clone().with_timeout(PATCH_TIMEOUT);
     client.patch::<Node>("", node, &patch).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_published_port_stays_for_as_long_as_it_is_wanted() {
+        let wanted = Ports::from([(80, false), (81, false), (443, true)]);
+        let ports = to_publish(&[80, 8080].into(), &wanted, &[443].into());
+        assert_eq!(ports, BTreeSet::from([80, 443]));
+    }
+
+    #[test]
+    fn the_port_of_gateways_is_published_only_while_it_is_open() {
+        let wanted = Ports::from([(GATEWAY_PORT, true)]);
+        let port = BTreeSet::from([GATEWAY_PORT]);
+        assert_eq!(to_publish(&port, &wanted, &port), port);
+        assert!(to_publish(&port, &wanted, &BTreeSet::new()).is_empty());
+    }
 }

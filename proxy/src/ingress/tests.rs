@@ -139,6 +139,8 @@ impl Fixture {
             hosts: routes.hosts.clone(),
             backends: backends.collect(),
             certificates: self.inputs.certificates.clone(),
+            users: self.inputs.users.clone(),
+            ..Config::default()
         };
         let request = control::Request {
             ports: [(80, false), (443, true)].into(),

@@ -10,8 +10,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::rule::{self, Direction};
 
-/// Rules, ports, CIDRs and the terms of peers' selectors, which are matched against each pod that changes and each endpoint of
-/// the ingress. 1,000 policies with a peer each have about 5,000.
+/// Rules, ports, CIDRs, and the terms and values of all selectors, which are matched against each pod that changes and each
+/// endpoint of the ingress. 1,000 policies with a peer each have about 6,000.
 const ITEMS_MAX: usize = 20_000;
 /// A step is about one comparison of a label, so these take a second or two. 1,000 policies with a peer each need 60,000.
 const STEPS_MAX: usize = 50_000_000;
@@ -58,44 +58,58 @@ pub(super) fn empty_if_too_large(policies: &mut [Arc<NetworkPolicy>]) -> bool {
     if !is_too_large(policies) {
         return false;
     }
+    let selects_all = selects_all_pods(policies);
     for spec in policies
         .iter_mut()
         .filter_map(|it| Arc::make_mut(it).spec.as_mut())
     {
         (spec.ingress, spec.egress) = (None, None);
+        if selects_all {
+            spec.pod_selector = None;
+        }
     }
     true
 }
 
 /// Whether a namespace's policies have more than [`ITEMS_MAX`] items.
 pub(super) fn is_too_large(policies: &[Arc<NetworkPolicy>]) -> bool {
-    let mut items = 0;
-    for (policy, direction) in policies
+    let rules = policies
         .iter()
-        .flat_map(|it| Direction::ALL.map(|to| (it, to)))
-    {
-        for rule in rule::rules(policy, direction) {
-            items += 1 + rule.ports.len() + rule.peers.iter().map(peer_items).sum::<usize>();
-            if items > ITEMS_MAX {
-                return true;
-            }
-        }
-    }
-    false
+        .flat_map(|it| Direction::ALL.map(|to| rule::rules(it, to)))
+        .flatten();
+    let items = rules.map(|it| 1 + it.ports.len() + it.peers.iter().map(peer_items).sum::<usize>());
+    is_over_limit(pod_selector_items(policies).chain(items))
 }
 
-fn peer_items(peer: &NetworkPolicyPeer) -> usize {
-    let terms = |selector: &LabelSelector| {
-        let expressions = selector.match_expressions.iter().flatten();
-        let values = expressions.map(|it| 1 + it.values.as_ref().map_or(0, Vec::len) / 16);
-        1 + selector.match_labels.as_ref().map_or(0, |it| it.len()) + values.sum::<usize>()
-    };
+/// Whether their own pod selectors alone are too large to be matched. Each policy then isolates all pods of the namespace.
+pub(super) fn selects_all_pods(policies: &[Arc<NetworkPolicy>]) -> bool {
+    is_over_limit(pod_selector_items(policies))
+}
+
+fn is_over_limit(mut items: impl Iterator<Item = usize>) -> bool {
+    items.try_fold(ITEMS_MAX, usize::checked_sub).is_none()
+}
+
+fn pod_selector_items(policies: &[Arc<NetworkPolicy>]) -> impl Iterator<Item = usize> {
+    policies
+        .iter()
+        .filter_map(|it| it.spec.as_ref()?.pod_selector.as_ref())
+        .map(selector_items)
+}
+
+pub(super) fn selector_items(selector: &LabelSelector) -> usize {
+    let expressions = selector.match_expressions.iter().flatten();
+    let values = expressions.map(|it| 1 + it.values.as_ref().map_or(0, Vec::len));
+    selector.match_labels.as_ref().map_or(0, |it| it.len()) + values.sum::<usize>()
+}
+
+pub(super) fn peer_items(peer: &NetworkPolicyPeer) -> usize {
     let selectors = peer.pod_selector.iter().chain(&peer.namespace_selector);
     let cidrs = peer
         .ip_block
         .as_ref()
         .map_or(0, |it| 1 + it.except.as_ref().map_or(0, Vec::len));
-    (cidrs + selectors.map(terms).sum::<usize>()).max(1)
+    (cidrs + selectors.map(|it| 1 + selector_items(it)).sum::<usize>()).max(1)
 }
 
 #[cfg(test)]
@@ -111,6 +125,27 @@ mod tests {
             let spec = json!({"podSelector": {}, "ingress": [{"from": vec![&peer; count]}]});
             let policy: NetworkPolicy = serde_json::from_value(json!({"spec": spec})).unwrap();
             assert_eq!(is_too_large(&[Arc::new(policy)]), expected);
+        }
+    }
+
+    #[test]
+    fn each_value_of_any_selector_counts_as_an_item() {
+        let selector = |count: usize| {
+            let term = json!({"key": "a", "operator": "In", "values": vec!["b"; count]});
+            json!({"matchExpressions": [term]})
+        };
+        for (own, peer, expected) in [
+            (1, ITEMS_MAX / 2, (false, true)),
+            (ITEMS_MAX / 2, ITEMS_MAX / 2, (true, true)),
+            (ITEMS_MAX, 1, (true, false)),
+        ] {
+            let rule = json!({"from": [{"podSelector": selector(peer)}]});
+            let spec = json!({"podSelector": selector(own), "ingress": [rule]});
+            let policy: NetworkPolicy = serde_json::from_value(json!({"spec": spec})).unwrap();
+            let mut policies = [Arc::new(policy)];
+            let is_emptied = empty_if_too_large(&mut policies);
+            let has_selector = policies[0].spec.as_ref().unwrap().pod_selector.is_some();
+            assert_eq!((is_emptied, has_selector), expected);
         }
     }
 

@@ -7,8 +7,9 @@ use corten_api::rules::ip::Family;
 use corten_api::rules::selector::LabelMap;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 
+use super::budget::{is_too_large, selects_all_pods};
 use super::pod::PodInfo;
-use super::ranges::number;
+use super::ranges::{merge, number};
 use super::rule::{self, Direction, Rule};
 
 /// One end of a connection.
@@ -41,6 +42,9 @@ pub enum Verdict<'a> {
     /// These policies isolate the pod, and none of their rules matches.
     Refused(Vec<&'a NetworkPolicy>),
 }
+
+/// The TCP ports of a pod that admit one client, as sorted ranges that do not overlap.
+pub(super) struct OpenPorts(Vec<(u128, u128)>);
 
 impl Verdict<'_> {
     pub fn allows(&self) -> bool {
@@ -78,6 +82,48 @@ pub fn evaluate<'a>(
         Verdict::Unrestricted
     } else {
         Verdict::Refused(isolating)
+    }
+}
+
+impl OpenPorts {
+    /// What [`evaluate`] says of each port, for the cost of one. `policies` are all those of the pod's namespace.
+    pub(super) fn of(policies: &[Arc<NetworkPolicy>], from: Party<'_>, pod: &PodInfo) -> Self {
+        let all = || Self(vec![(0, u16::MAX.into())]);
+        let selects_all = selects_all_pods(policies);
+        let is_isolating = |it: &&Arc<NetworkPolicy>| match selects_all {
+            true => rule::restricts(it, Direction::Ingress),
+            false => rule::isolates(it, pod, Direction::Ingress),
+        };
+        let isolating = Vec::from_iter(policies.iter().filter(is_isolating));
+        if isolating.is_empty() {
+            return all();
+        }
+        // Such policies isolate and allow nothing.
+        if is_too_large(policies) {
+            return Self(Vec::new());
+        }
+        let rules = isolating
+            .into_iter()
+            .flat_map(|it| rule::rules(it, Direction::Ingress));
+        let is_client = |peer: &NetworkPolicyPeer| from.is(peer, pod.namespace());
+        let mut open = Vec::new();
+        for Rule { ports, .. } in
+            rules.filter(|it| it.peers.is_empty() || it.peers.iter().any(is_client))
+        {
+            if ports.is_empty() {
+                return all();
+            }
+            let resolved = ports.iter().filter_map(|it| rule::resolve(it, Some(pod)));
+            let tcp = resolved.filter(|it| it.protocol == "tcp");
+            open.extend(tcp.map(|it| (u128::from(it.first), u128::from(it.last))));
+        }
+        Self(merge(open))
+    }
+
+    pub(super) fn contains(&self, port: u16) -> bool {
+        let port = u128::from(port);
+        let at = self.0.partition_point(|range| range.1 < port);
+        self.0.get(at).is_some_and(|range| range.0 <= port)
     }
 }
 
@@ -126,6 +172,52 @@ impl Party<'_> {
             None => self
                 .pod
                 .is_some_and(|pod| rule::selects_peer(peer, namespace, pod, self.namespace_labels)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_open_ports_of_a_pod_agree_with_the_verdict_on_each() {
+        let pod: PodInfo = serde_json::from_value(json!({
+            "metadata": {"namespace": "a"},
+            "spec": {"nodeName": "n", "containers": [{"name": "c", "ports": [{"name": "web", "containerPort": 9}]}]},
+        }))
+        .unwrap();
+        let party = |last: u8, pod| Party {
+            ip: IpAddr::from([10, 0, 0, last]),
+            pod,
+            namespace_labels: None,
+        };
+        let (from, to) = (party(1, None), party(2, Some(&pod)));
+        let rules = [
+            json!({"ports": [{"port": 2, "endPort": 5}, {"port": 3}, {"port": 7, "protocol": "UDP"}]}),
+            json!({"from": [{"ipBlock": {"cidr": "10.0.1.0/24"}}]}),
+            json!({"from": [{"ipBlock": {"cidr": "10.0.0.0/24"}}], "ports": [{"port": "web"}]}),
+            json!({}),
+        ];
+        let policies = rules.map(|rule| {
+            let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [rule]});
+            let policy = json!({"metadata": {"namespace": "a"}, "spec": spec});
+            Arc::new(serde_json::from_value::<NetworkPolicy>(policy).unwrap())
+        });
+        for count in 0..=policies.len() {
+            let open = OpenPorts::of(&policies[..count], from, &pod);
+            for port in 1..=10 {
+                let connection = Connection {
+                    from,
+                    to,
+                    protocol: "tcp",
+                    port,
+                };
+                let verdict = evaluate(&policies[..count], &connection, Direction::Ingress);
+                assert_eq!(open.contains(port), verdict.allows(), "{count} {port}");
+            }
         }
     }
 }

@@ -13,14 +13,21 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 
-use super::budget::empty_if_too_large;
+use super::budget::{
+    Budget, ENTRY_STEPS, OverBudget, empty_if_too_large, peer_items, selector_items,
+};
 use super::pod::PodInfo;
 use super::rule::{self, Direction, Rule};
 
 /// Each selection is a watch, which may stay until its successor is listed. The API server allows 250 on a connection.
 const SELECTIONS_MAX: usize = 100;
+/// The selections of one namespace, or of all. Each has its own cache, so a pod with all their labels is held once for each.
+const KEYS_MAX: usize = 8;
 /// Keeps a selector far below the length that the API server refuses.
 const VALUES_MAX: usize = 100;
+/// For finding the selections of all namespaces, which grow with peers times selected namespaces. 1,000 policies with a peer
+/// each need 50,000.
+const SELECTION_STEPS_MAX: usize = 2_000_000;
 /// Index of namespaces by `key=value` of each label.
 const BY_LABEL: &str = "label";
 
@@ -108,6 +115,15 @@ impl Relevant {
         !pod.ips.is_empty() && (self.has_all || self.is_peer(pod))
     }
 
+    /// Drops the pods that [`Relevant::includes`] does not, unless that costs too much. They change no rule either way.
+    pub(super) fn retain_included(&self, pods: &mut Vec<Arc<PodInfo>>) {
+        let steps: usize = self.peers.iter().map(|(_, peer)| peer_items(peer)).sum();
+        let mut budget = Budget::FULL;
+        if budget.work(pods.len(), steps).is_ok() {
+            pods.retain(|pod| self.includes(pod));
+        }
+    }
+
     /// Whether other nodes can be peers: by their addresses, or as the ingress.
     pub(super) fn includes_nodes(&self) -> bool {
         self.has_blocks || self.is_peer(&PodInfo::ingress(Vec::new()))
@@ -124,24 +140,9 @@ impl Relevant {
 
     /// At most [`SELECTIONS_MAX`], which have at least the pods that [`Relevant::includes`].
     pub(super) fn selections(&self) -> BTreeSet<Selection> {
-        let mut all = Required::new();
-        if self.has_all {
-            all.entry(Default::default()).or_default();
-        }
-        for (own, peer) in &self.peers {
-            let names = match &peer.namespace_selector {
-                None => Some(vec![own.clone()]),
-                Some(selector) => selected(selector, &self.namespaces),
-            };
-            let (key, values) = required_label(peer).unwrap_or_default();
-            for namespace in names.unwrap_or_else(|| vec![String::new()]) {
-                let required = all.entry((namespace, key.clone())).or_default();
-                // One value too many already widens the selection, so more need not be copied for each namespace.
-                if required.len() <= VALUES_MAX {
-                    required.extend(values.iter().take(VALUES_MAX + 1).cloned());
-                }
-            }
-        }
+        let Ok(all) = self.required() else {
+            return [Selection::default()].into();
+        };
         let selection =
             |((namespace, key), values): ((String, String), BTreeSet<String>)| Selection {
                 namespace,
@@ -151,6 +152,31 @@ impl Relevant {
                 },
             };
         bounded(&all.into_iter().map(selection).collect())
+    }
+
+    fn required(&self) -> Result<Required, OverBudget> {
+        let mut budget = Budget {
+            steps: SELECTION_STEPS_MAX,
+            elements: 0,
+        };
+        let mut all = Required::new();
+        if self.has_all {
+            all.entry(Default::default()).or_default();
+        }
+        for (own, peer) in &self.peers {
+            let names = match &peer.namespace_selector {
+                None => Some(vec![own.clone()]),
+                Some(selector) => selected(selector, &self.namespaces, &mut budget)?,
+            };
+            let names = names.unwrap_or_else(|| vec![String::new()]);
+            let (key, values) = required_label(peer).unwrap_or_default();
+            budget.work(names.len(), ENTRY_STEPS * (1 + values.len()))?;
+            for namespace in names {
+                let required = all.entry((namespace, key.clone())).or_default();
+                required.extend(values.iter().cloned());
+            }
+        }
+        Ok(all)
     }
 }
 
@@ -168,7 +194,11 @@ fn required_label(peer: &NetworkPolicyPeer) -> Option<(String, BTreeSet<String>)
 }
 
 /// The names of the selected namespaces. `None` if no value of a label is required, which commonly selects most of them.
-fn selected(selector: &meta::LabelSelector, namespaces: &Cache<Namespace>) -> Option<Vec<String>> {
+fn selected(
+    selector: &meta::LabelSelector,
+    namespaces: &Cache<Namespace>,
+    budget: &mut Budget,
+) -> Result<Option<Vec<String>>, OverBudget> {
     let namespaces = namespaces.indexed(BY_LABEL, |it| {
         let labels = it.metadata.labels.iter().flatten();
         labels
@@ -181,13 +211,17 @@ fn selected(selector: &meta::LabelSelector, namespaces: &Cache<Namespace>) -> Op
         .iter()
         .filter(|it| it.operator == Operator::In)
         .map(|it| Vec::from_iter(it.values.iter().map(|value| format!("{}={value}", it.key))))
-        .min_by_key(|keys| keys.iter().map(count).sum::<usize>())?;
+        .min_by_key(|keys| keys.iter().map(count).sum::<usize>());
+    let Some(rarest) = rarest else {
+        return Ok(None);
+    };
+    budget.work(rarest.iter().map(count).sum(), selector_items(selector))?;
     let names = rarest
         .iter()
         .flat_map(|key| namespaces.by_index(BY_LABEL, key))
         .filter(|it| selects(selector, it.metadata.labels.as_ref()))
         .map(|it| it.metadata.name().to_owned());
-    Some(names.collect())
+    Ok(Some(names.collect()))
 }
 
 /// Widens selections until they are few enough: first to whole namespaces, then to the whole cluster.
@@ -196,6 +230,11 @@ fn bounded(exact: &BTreeSet<Selection>) -> BTreeSet<Selection> {
         namespace: it.namespace.clone(),
         labels: String::new(),
     };
+    let limit_keys = |it: &Selection| match exact.range(whole(it)..).nth(KEYS_MAX) {
+        Some(extra) if extra.namespace == it.namespace => whole(it),
+        _ => it.clone(),
+    };
+    let exact: BTreeSet<Selection> = exact.iter().map(limit_keys).collect();
     let is_covered = |it: &Selection| {
         let mut wider = [whole(it), Selection::default()].into_iter();
         wider.any(|wider| wider != *it && exact.contains(&wider))

@@ -60,13 +60,19 @@ pub(super) fn isolates(policy: &NetworkPolicy, pod: &PodInfo, direction: Directi
     let Some(spec) = &policy.spec else {
         return false;
     };
-    let mut types = spec.policy_types.iter().flatten();
     policy.metadata.namespace == pod.metadata.namespace
-        && types.any(|name| name.eq_ignore_ascii_case(direction.name()))
+        && restricts(policy, direction)
         && spec
             .pod_selector
             .iter()
             .all(|selector| selects(selector, pod.metadata.labels.as_ref()))
+}
+
+/// Whether the policy restricts this direction for the pods that it selects.
+pub(super) fn restricts(policy: &NetworkPolicy, direction: Direction) -> bool {
+    let specs = policy.spec.iter();
+    let mut types = specs.flat_map(|spec| spec.policy_types.iter().flatten());
+    types.any(|name| name.eq_ignore_ascii_case(direction.name()))
 }
 
 pub(super) fn rules<'a>(policy: &'a NetworkPolicy, direction: Direction) -> Vec<Rule<'a>> {

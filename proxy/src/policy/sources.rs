@@ -1,5 +1,6 @@
 //! The caches that policies are evaluated over. Pods, namespaces and nodes are watched only once a policy exists.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -18,10 +19,9 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use tokio::sync::Notify;
 
-use super::budget::is_too_large;
+use super::evaluate::OpenPorts;
 use super::relevant::Relevant;
-use super::rule::isolates;
-use super::{Connection, Direction, Party, PodInfo, Snapshot, evaluate};
+use super::{Party, PodInfo, Snapshot};
 
 /// Index of pods by address.
 const BY_ADDRESS: &str = "address";
@@ -76,38 +76,35 @@ impl Sources {
         }
     }
 
-    /// Whether the built-in ingress may open a TCP connection to a pod of its own node, which the kernel does not check.
-    pub fn admits_ingress(&self, from: IpAddr, to: SocketAddr) -> bool {
+    /// Tells whether the built-in ingress may open a TCP connection to a pod of its own node, which the kernel does not check.
+    /// It reads the policies once for each pod, however many ports are asked about, so it is good for one update only.
+    pub fn admits_ingress(&self) -> impl Fn(IpAddr, SocketAddr) -> bool {
+        let known = RefCell::new(BTreeMap::<(IpAddr, IpAddr), Vec<OpenPorts>>::new());
+        move |from: IpAddr, to: SocketAddr| {
+            let mut known = known.borrow_mut();
+            let pods = known
+                .entry((from, to.ip()))
+                .or_insert_with(|| self.open_ports(from, to.ip()));
+            pods.iter().all(|it| it.contains(to.port()))
+        }
+    }
+
+    /// Those of each local pod that has the address `to`.
+    fn open_ports(&self, from: IpAddr, to: IpAddr) -> Vec<OpenPorts> {
         if self.policies.is_empty() {
-            return true;
+            return Vec::new();
         }
         let (inputs, ingress) = (self.inputs(), PodInfo::ingress(vec![from]));
-        let pods = inputs.local.by_index(BY_ADDRESS, &to.ip().to_string());
         let namespace_labels = labels_of(&inputs.namespaces, ingress.namespace());
-        pods.iter().all(|pod| {
-            let connection = Connection {
-                from: Party {
-                    ip: from,
-                    pod: Some(&ingress),
-                    namespace_labels: namespace_labels.as_ref(),
-                },
-                to: Party {
-                    ip: to.ip(),
-                    pod: Some(pod),
-                    namespace_labels: None,
-                },
-                protocol: "tcp",
-                port: to.port(),
-            };
-            let policies = self.policies.list_namespace(pod.namespace());
-            // Such policies isolate and allow nothing. Taking their rules out would copy them for each endpoint.
-            if is_too_large(&policies) {
-                return !policies
-                    .iter()
-                    .any(|it| isolates(it, pod, Direction::Ingress));
-            }
-            evaluate(&policies, &connection, Direction::Ingress).allows()
-        })
+        let from = Party {
+            ip: from,
+            pod: Some(&ingress),
+            namespace_labels: namespace_labels.as_ref(),
+        };
+        let pods = inputs.local.by_index(BY_ADDRESS, &to.to_string());
+        pods.iter()
+            .map(|pod| OpenPorts::of(&self.policies.list_namespace(pod.namespace()), from, pod))
+            .collect()
     }
 
     pub(super) fn inputs(&self) -> &Inputs {
@@ -150,7 +147,8 @@ pub(super) fn snapshot(
 ) -> Snapshot {
     // Two watches may have a pod in different versions, of which the last counts. The node's own pods are those that the
     // policies were picked for.
-    peers.retain(|pod| pod.node != node && relevant.includes(pod));
+    peers.retain(|pod| pod.node != node);
+    relevant.retain_included(&mut peers);
     peers.sort_by_cached_key(|pod| Revision::of(&pod.metadata));
     let all = peers.into_iter().chain(relevant.local.iter().cloned());
     let by_name: BTreeMap<_, _> = all.map(|pod| (ObjectName::of(&*pod), pod)).collect();

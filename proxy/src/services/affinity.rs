@@ -5,13 +5,41 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 
+use corten_api::json::raw;
 use corten_base::command::run;
-use serde_json::Value;
+use serde::Deserialize;
 
 use super::ruleset::{Ruleset, Table};
 
+/// The entries that are restored. Clients create them, and all Services wait while nft loads them.
+const ENTRIES_MAX: usize = 200_000;
+
 /// Client addresses by set name, each with the seconds since its last connection.
 pub type AffinityEntries = BTreeMap<String, Vec<(IpAddr, u64)>>;
+
+/// An item of nft's output.
+#[derive(Deserialize)]
+struct Item {
+    set: Option<Set>,
+}
+
+#[derive(Deserialize)]
+struct Set {
+    name: String,
+    timeout: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct Element {
+    elem: Client,
+}
+
+#[derive(Deserialize)]
+struct Client {
+    val: IpAddr,
+    timeout: Option<u64>,
+    expires: u64,
+}
 
 /// The sets, with their time-out in seconds, that a change from `applied` (`None` when the table is built anew) empties.
 pub fn emptied(applied: Option<&Ruleset>, wanted: &Ruleset) -> BTreeMap<String, u32> {
@@ -42,7 +70,7 @@ pub async fn read(table: Table<'_>) -> AffinityEntries {
     )
     .await
     {
-        Ok(text) => parse(&text),
+        Ok(text) => parse(&text, ENTRIES_MAX),
         Err(error) => {
             tracing::debug!(%error, "no earlier table");
             AffinityEntries::new()
@@ -51,23 +79,28 @@ pub async fn read(table: Table<'_>) -> AffinityEntries {
 }
 
 /// Parses nft's JSON. Entries without an expiry were not made by this proxy and are skipped.
-fn parse(text: &str) -> AffinityEntries {
-    let all: Value = serde_json::from_str(text).unwrap_or_default();
-    let sets = all["nftables"].as_array().into_iter().flatten();
-    let named = sets.filter_map(|entry| Some((entry["set"]["name"].as_str()?, &entry["set"])));
-    named
-        .map(|(name, set)| {
-            let clients = set["elem"].as_array().into_iter().flatten();
-            let clients = clients.filter_map(|client| {
-                let client = &client["elem"];
-                // nft omits an element's timeout when it equals the set's.
-                let given = client["timeout"].as_u64().or(set["timeout"].as_u64())?;
-                let idle = given.saturating_sub(client["expires"].as_u64()?);
-                Some((client["val"].as_str()?.parse().ok()?, idle))
-            });
-            (name.to_owned(), clients.collect())
-        })
-        .collect()
+fn parse(text: &str, mut entries_left: usize) -> AffinityEntries {
+    let items = raw::items(text.as_bytes(), &["nftables"]).unwrap_or_default();
+    let mut sets = Vec::from_iter(items.into_iter().filter_map(|item| {
+        let set = serde_json::from_slice::<Item>(item).ok()?.set?;
+        // The elements stay text, because they may be millions.
+        Some((set, raw::items(item, &["set", "elem"]).unwrap_or_default()))
+    }));
+    // A flood must not cost other Services their entries.
+    sets.sort_by_key(|(_, elements)| elements.len());
+    let mut entries = AffinityEntries::new();
+    for (set, elements) in sets {
+        let clients = elements.into_iter().filter_map(|text| {
+            let client = serde_json::from_slice::<Element>(text).ok()?.elem;
+            // nft omits an element's timeout when it equals the set's.
+            let given = client.timeout.or(set.timeout)?;
+            Some((client.val, given.saturating_sub(client.expires)))
+        });
+        let clients = Vec::from_iter(clients.take(entries_left));
+        entries_left -= clients.len();
+        entries.insert(set.name, clients);
+    }
+    entries
 }
 
 /// The nft script that restores the unexpired entries of these sets.
@@ -125,10 +158,19 @@ mod tests {
                 "elem": [{"elem": {"val": "10.0.0.4", "timeout": 60, "expires": 9}}]}}]}"#;
         let sets = [("aff-1".to_owned(), 10_800), ("aff-2".to_owned(), 60)].into();
         assert_eq!(
-            restore(TABLE, &parse(text), &sets),
+            restore(TABLE, &parse(text, ENTRIES_MAX), &sets),
             "add element ip t aff-1 { 10.0.0.1 timeout 10800s expires 499s }\n\
              add element ip t aff-2 { 10.0.0.3 timeout 60s expires 50s }\n"
         );
-        assert_eq!(restore(TABLE, &parse("nonsense"), &sets), "");
+        assert_eq!(restore(TABLE, &parse("nonsense", ENTRIES_MAX), &sets), "");
+    }
+
+    #[test]
+    fn the_largest_set_loses_the_entries_that_are_over_the_limit() {
+        let client = serde_json::json!({"elem": {"val": "10.0.0.1", "timeout": 9, "expires": 5}});
+        let set = |name: &str, count: usize| serde_json::json!({"set": {"name": name, "elem": vec![&client; count]}});
+        let text = serde_json::json!({"nftables": [set("a", 9), set("b", 2)]}).to_string();
+        let entries = parse(&text, 5);
+        assert_eq!((entries["a"].len(), entries["b"].len()), (3, 2));
     }
 }

@@ -152,7 +152,10 @@ fn claims_of(port: &ServicePort) -> impl Iterator<Item = Claim> {
         .into_iter()
         .chain(&port.balancer_ips)
         .chain(&port.external_ips);
-    let node_ports = port.node_port.into_iter().chain(port.health_port);
+    let on_nodes = port.is_on_nodes.then_some(port.port);
+    let node_ports = [port.node_port, port.health_port, on_nodes]
+        .into_iter()
+        .flatten();
     addresses
         .copied()
         .map(Claim::Address)

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use corten_api::rules::ip::Family;
 use corten_net::conntrack::{self, Connection};
 
+use super::balancer::NodePorts;
 use super::model::{Model, PortName, Protocol, ServicePort};
 use super::ruleset::Scope;
 
@@ -116,10 +117,11 @@ impl<'a> Frontends<'a> {
                 let owner = is_current.then_some(port);
                 frontends.addresses.entry(address).or_insert(owner);
             }
-            for (_, port) in udp(model) {
+            let node_ports = NodePorts::of(model);
+            for (name, port) in udp(model) {
                 let owner = is_current.then_some(port);
-                for ip in port
-                    .balancer_ips
+                for ip in node_ports
+                    .balancer_ips(name, port)
                     .iter()
                     .chain(&port.external_ips)
                     .filter(|ip| scope.admits(**ip))

@@ -195,6 +195,7 @@ mod tests {
                 cluster_ip: IpAddr::from([10, 96, 0, 9]),
                 port: number,
                 balancer_ips: Vec::new(),
+                is_on_nodes: false,
                 is_gateway: false,
                 external_ips: Vec::new(),
                 node_port: None,

@@ -15,6 +15,8 @@ use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
 use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::balancer;
+
 /// Labels that make node proxies skip a Service or EndpointSlice: it is served by another proxy, or headless.
 const SKIP_LABELS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", LABEL_HEADLESS];
 
@@ -46,7 +48,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    fn parse(text: Option<&str>) -> Self {
+    pub(super) fn parse(text: Option<&str>) -> Self {
         match text {
             Some("UDP") => Self::Udp,
             Some("SCTP") => Self::Sctp,
@@ -109,8 +111,10 @@ pub struct ServicePort {
     pub cluster_ip: IpAddr,
     /// The port at the cluster address.
     pub port: u16,
-    /// Load balancer addresses at which packets arrive untranslated: all but those with `ipMode: Proxy`.
+    /// Load balancer addresses that serve this port, except those with `ipMode: Proxy`.
     pub balancer_ips: Vec<IpAddr>,
+    /// Whether `balancer_ips` are the nodes' own addresses, which also have the node ports.
+    pub is_on_nodes: bool,
     /// Whether `balancer_ips` are a Gateway's, so that the ingress gets their connections.
     pub is_gateway: bool,
     /// `spec.externalIPs`.
@@ -206,11 +210,11 @@ pub fn service_ports(
     });
     let given = |port: Option<i32>| port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0);
     let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
-    let (balancer_ips, source_ranges) = (
-        balancer_ips(service, family),
-        source_ranges(service, family),
-    );
-    let addresses = external_ips.len() + balancer_ips.len();
+    let mut balancers = balancer::addresses(service);
+    balancers.retain(|it| Family::of(it.ip) == family);
+    let is_on_nodes = balancer::is_on_nodes(service);
+    let source_ranges = source_ranges(service, family);
+    let addresses = external_ips.len() + balancers.len();
     let ranges = source_ranges.as_ref().map_or(0, Vec::len);
     if is_too_large(service, addresses, ranges, slices, family) {
         return Vec::new();
@@ -227,7 +231,8 @@ pub fn service_ports(
             protocol,
             cluster_ip,
             port: u16::try_from(port.port).ok()?,
-            balancer_ips: balancer_ips.clone(),
+            balancer_ips: balancer::serving(&balancers, port),
+            is_on_nodes,
             is_gateway: service.metadata.label(GATEWAY_LABEL).is_some(),
             external_ips: external_ips.clone(),
             node_port: given(port.node_port),
@@ -304,17 +309,6 @@ fn entries(ports: usize, addresses: usize, ranges: usize, endpoints: usize) -> u
 
 /// Upstream's default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
 const AFFINITY_DEFAULT_SECONDS: u32 = 10_800;
-
-fn balancer_ips(service: &Service, family: Family) -> Vec<IpAddr> {
-    let ingress = service
-        .status
-        .iter()
-        .filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-    let direct = ingress
-        .flatten()
-        .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
-    of_family(direct.filter_map(|ingress| ingress.ip.as_ref()), family)
-}
 
 fn of_family<'a>(texts: impl Iterator<Item = &'a String>, family: Family) -> Vec<IpAddr> {
     let mut ips: Vec<IpAddr> = texts
@@ -438,6 +432,8 @@ mod tests {
             (12, 0, 5_000, true),
             (13, 0, 5_000, false),
             (10_000, 0, 1, true),
+            // The most that the LoadBalancer controller grants.
+            (12_000, 0, 1, true),
             (13_000, 0, 1, false),
             (1_000, 0, 5, true),
             (1_300, 0, 2, false),

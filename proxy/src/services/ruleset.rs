@@ -18,6 +18,7 @@ use corten_api::rules::ip::Family;
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
 
+use super::balancer::NodePorts;
 use super::model::{Endpoint, Model, PortName, Protocol, ServicePort};
 
 pub use render::{Table, diff, full};
@@ -87,11 +88,11 @@ pub struct Ruleset {
 impl Ruleset {
     /// Closes the other ports of load balancer addresses, where the host's own servers would answer. Those of the node's `own`
     /// addresses stay open.
-    pub fn close_announced(&mut self, model: &Model, scope: &Scope, own: &BTreeSet<IpAddr>) {
-        let ips = model.values().flat_map(|port| &port.balancer_ips);
-        self.announced.extend(
-            ips.filter(|ip| scope.admits(**ip) && !own.contains(ip) && Some(**ip) != scope.api_ip),
-        );
+    pub fn close_announced(&mut self, ips: &[IpAddr], scope: &Scope, own: &BTreeSet<IpAddr>) {
+        self.announced
+            .extend(ips.iter().filter(|ip| {
+                scope.admits(**ip) && !own.contains(ip) && Some(**ip) != scope.api_ip
+            }));
     }
 }
 
@@ -101,18 +102,20 @@ pub fn compute(model: &Model, scope: &Scope) -> Ruleset {
     let ports: Vec<_> = model
         .iter()
         .filter(|(_, port)| !scope.node_local.contains(&port.cluster_ip))
-        .map(|(name, port)| (chain_id(name, port.protocol), port))
+        .map(|(name, port)| (chain_id(name, port.protocol), name, port))
         .collect();
     // Cluster IPs are unique, external IPs are not: these are added last and never replace an entry.
-    for (id, port) in &ports {
+    for (id, _, port) in &ports {
         rules.addresses.insert(port.cluster_ip);
         add_cluster(&mut rules, id, port, scope);
     }
-    for (id, port) in &ports {
-        add_external(&mut rules, id, port, scope);
+    let node_ports = NodePorts::of(model);
+    for (id, name, port) in &ports {
+        let balancer_ips = node_ports.balancer_ips(name, port);
+        add_external(&mut rules, id, port, balancer_ips, scope);
     }
     // After load balancer addresses, so that an external IP cannot take one over or lift its source ranges.
-    for (id, port) in &ports {
+    for (id, _, port) in &ports {
         add_addresses(
             &mut rules,
             &port.external_ips,
@@ -176,15 +179,21 @@ fn add_addresses(
 }
 
 /// The chain for traffic from outside, the node port and the load balancer addresses.
-fn add_external(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope) {
+fn add_external(
+    rules: &mut Ruleset,
+    id: &str,
+    port: &ServicePort,
+    balancer_ips: &[IpAddr],
+    scope: &Scope,
+) {
     let node_key = port.node_port.map(|node_port| (port.protocol, node_port));
-    if port.balancer_ips.is_empty() && port.external_ips.is_empty() && node_key.is_none() {
+    if balancer_ips.is_empty() && port.external_ips.is_empty() && node_key.is_none() {
         return;
     }
     let chain = format!("ext-{id}");
     if port.cluster().is_empty() && !port.is_gateway {
         rules.closed_nodeports.extend(node_key);
-        return add_addresses(rules, &port.balancer_ips, port, scope, &chain);
+        return add_addresses(rules, balancer_ips, port, scope, &chain);
     }
     let body = if port.is_gateway {
         // Nodes that do not hold the address route to the one that does.
@@ -203,7 +212,7 @@ fn add_external(rules: &mut Ruleset, id: &str, port: &ServicePort, scope: &Scope
         rules.nodeports.insert(key, chain.clone());
     }
     let guarded = guard(rules, id, port, chain);
-    add_addresses(rules, &port.balancer_ips, port, scope, &guarded);
+    add_addresses(rules, balancer_ips, port, scope, &guarded);
 }
 
 /// externalTrafficPolicy Local: external traffic keeps its source address and goes to a local endpoint. Without one it

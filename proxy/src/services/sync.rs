@@ -23,12 +23,14 @@ use tokio::time::Interval;
 use super::claims::{IndexedModel, Part};
 use super::health::{self, Health, HealthPorts};
 use super::model::{Model, is_skipped, service_ports};
-use super::ruleset::{Scope, Table, compute, diff, full};
-use super::{affinity, conntrack};
+use super::ruleset::{Ruleset, Scope, Table, compute, diff, full};
+use super::{affinity, balancer, conntrack};
 use crate::{host, nft};
 
 /// Index of slices by their Service, as `namespace/name`.
 pub const BY_SERVICE: &str = "service";
+/// Index of Services by the load balancer addresses to guard.
+const BY_BALANCER_IP: &str = "balancer-ip";
 /// Changes within this time make one transaction.
 const SETTLE: Duration = Duration::from_millis(5);
 /// Interval of full rebuilds. Rules are never read back, so this is what repairs external edits.
@@ -84,9 +86,6 @@ pub struct Durations {
     pub programming: Histogram,
 }
 
-/// The addresses that belong to the host itself; `None` while its Node lists none.
-type OwnAddresses = Option<BTreeSet<IpAddr>>;
-
 #[derive(Default)]
 struct State {
     tables: BTreeMap<Family, TableState>,
@@ -101,8 +100,8 @@ struct TableState {
     model: IndexedModel,
     /// Whether the kernel holds the model's rules. If not, the table is built anew.
     is_applied: bool,
-    /// The host's own addresses as the rules know them; `None` until a Service has had a load balancer address.
-    own: Option<OwnAddresses>,
+    /// [`Ruleset::announced`] as last applied. It does not follow from the model, which leaves some Services out.
+    announced: BTreeSet<IpAddr>,
     pages: BTreeMap<u16, Health>,
     /// The UDP ports at the last conntrack cleanup; `None` forces a cleanup.
     followed: Option<Model>,
@@ -234,32 +233,22 @@ impl Sync {
             family: scope.family(),
             name: &self.table,
         };
-        if state.own.is_some()
-            || part
-                .after
-                .values()
-                .any(|port| !port.balancer_ips.is_empty())
-        {
-            let own = self.own_addresses();
-            // They concern the rules of other Services too, and hardly ever change.
-            state.is_applied &= state
-                .own
-                .replace(own.clone())
-                .is_none_or(|before| before == own);
-        }
-        let rules = |model| {
-            let mut rules = compute(model, scope);
-            if let Some(Some(own)) = &state.own {
-                rules.close_announced(model, scope, own);
-            }
-            rules
-        };
-        let applied = state.is_applied.then(|| rules(&part.before));
-        let wanted = rules(if state.is_applied {
+        let applied = state.is_applied.then(|| Ruleset {
+            announced: state.announced.clone(),
+            ..compute(&part.before, scope)
+        });
+        let model = if state.is_applied {
             &part.after
         } else {
             state.model.ports()
-        });
+        };
+        let mut wanted = compute(model, scope);
+        let ips = self.balancer_ips(scope.family());
+        if !ips.is_empty()
+            && let Some(own) = self.own_addresses()
+        {
+            wanted.close_announced(&ips, scope, &own);
+        }
         let mut script = match &applied {
             Some(applied) => diff(table, applied, &wanted),
             None => full(table, &wanted, scope),
@@ -277,6 +266,7 @@ impl Sync {
             return false;
         }
         state.is_applied = true;
+        state.announced.clone_from(&wanted.announced);
         // Flows can become stale without a change of rules.
         let [before, after] = [&part.before, &part.after].map(conntrack::udp_ports);
         if applied.is_some()
@@ -319,7 +309,15 @@ impl Sync {
         theirs.flat_map(|service| cluster_ips(service)).collect()
     }
 
-    fn own_addresses(&self) -> OwnAddresses {
+    fn balancer_ips(&self, family: Family) -> Vec<IpAddr> {
+        let services = self.services.indexed(BY_BALANCER_IP, balancer::guarded);
+        let keys = services.index_keys(BY_BALANCER_IP);
+        let ips = keys.iter().filter_map(|key| key.parse::<IpAddr>().ok());
+        ips.filter(|ip| Family::of(*ip) == family).collect()
+    }
+
+    /// The addresses that belong to the host itself; `None` while its Node lists none.
+    fn own_addresses(&self) -> Option<BTreeSet<IpAddr>> {
         let node = self.nodes.get("", &self.node)?;
         let listed = node.status.as_ref()?.addresses.as_ref()?.iter();
         Some(

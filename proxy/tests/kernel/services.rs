@@ -311,7 +311,7 @@ async fn apply_balancer(family: Family, ip: impl Fn(u8, u8) -> IpAddr, client: I
         ..scope()
     };
     let mut rules = compute(&model, &scope);
-    rules.close_announced(&model, &scope, &[ip(3, 1)].into());
+    rules.close_announced(&[ip(3, 1), ip(3, 9)], &scope, &[ip(3, 1)].into());
     nft::apply(&full(Table { family, ..TABLE }, &rules, &scope))
         .await
         .expect("nft takes the script");

@@ -10,7 +10,6 @@ use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::Budget;
-use crate::htpasswd::Users;
 use crate::template::Template;
 
 /// The first match compiles an expression, so each is charged for this many more bytes of input.
@@ -94,7 +93,8 @@ pub struct BasicAuth {
     /// Namespaces take turns at hashing passwords.
     pub namespace: String,
     pub realm: String,
-    pub users: Arc<Users>,
+    /// A key of [`Config::users`](super::Config::users).
+    pub users: String,
 }
 
 /// A subrequest whose status decides, as with nginx's `auth_request`.

@@ -15,8 +15,9 @@ use tokio::sync::Semaphore;
 
 use super::external_auth;
 use super::forward::Reply;
+use super::headers::is_like_dash;
 use super::origin::{Origin, is_within};
-use crate::htpasswd::Hash;
+use crate::htpasswd::{Hash, Users};
 use crate::model::{Access, BasicAuth};
 
 /// Correct passwords that need no hashing again.
@@ -70,14 +71,11 @@ pub(super) async fn check(
     let (mut is_admitted, mut granted, mut refusal) =
         (by_address(access, origin)?, HeaderMap::new(), None);
     if let Some(basic) = access.basic.as_ref().filter(|_| !is_admitted) {
-        match origin
-            .client
-            .port
-            .state
-            .passwords
-            .check(basic, &head.headers)
-            .await
-        {
+        let state = &origin.client.port.state;
+        // The table may be newer than the route.
+        let users = state.table.load().users.get(&basic.users).cloned();
+        let users = users.ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        match state.passwords.check(basic, &users, &head.headers).await {
             Ok(()) => is_admitted = access.satisfy_any,
             Err(reply) if access.satisfy_any && access.external.is_some() => refusal = Some(reply),
             Err(reply) => return Err(reply),
@@ -116,7 +114,12 @@ pub(super) async fn check(
 }
 
 impl Passwords {
-    async fn check(&self, basic: &BasicAuth, headers: &HeaderMap) -> Result<(), Reply> {
+    async fn check(
+        &self,
+        basic: &BasicAuth,
+        users: &Users,
+        headers: &HeaderMap,
+    ) -> Result<(), Reply> {
         let challenge = || {
             let value = HeaderValue::try_from(format!("Basic realm={:?}", basic.realm));
             Reply(
@@ -125,7 +128,7 @@ impl Passwords {
             )
         };
         let (user, password) = credentials(headers).ok_or_else(challenge)?;
-        let hash = basic.users.get(&user).ok_or_else(challenge)?.clone();
+        let hash = users.get(&user).ok_or_else(challenge)?.clone();
         let key = (hash.clone(), digest(&SHA256, &password).as_ref().to_vec());
         if self.verified.get(&key).is_some() {
             return Ok(());
@@ -154,10 +157,10 @@ impl Passwords {
     }
 }
 
-/// Compares header names in lower case. Some servers do not tell `_` from `-`.
+/// Compares header names in lower case.
 fn is_same_name(a: &str, b: &str) -> bool {
-    let dashed = |byte: u8| if byte == b'_' { b'-' } else { byte };
-    a.len() == b.len() && a.bytes().map(dashed).eq(b.bytes().map(dashed))
+    let dashed = |it: char| if is_like_dash(it) { '-' } else { it };
+    a.len() == b.len() && a.chars().map(dashed).eq(b.chars().map(dashed))
 }
 
 fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
@@ -182,9 +185,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_underscore_in_a_header_name_counts_as_a_dash() {
+    fn punctuation_in_a_header_name_counts_as_a_dash() {
         assert!(is_same_name("x-auth_user", "x_auth-user"));
-        assert!(!is_same_name("x-user", "x.user"));
+        assert!(is_same_name("x-user", "x.user"));
         assert!(!is_same_name("x-user", "x-users"));
     }
 }

@@ -53,6 +53,8 @@ struct Endpoint {
     spec: model::Endpoint,
     protocol: Protocol,
     verification: Option<Arc<Verification>>,
+    /// The CA bundles that `verification` names.
+    roots: Vec<Arc<String>>,
     /// Idle HTTP/1.1 connections, or all HTTP/2 connections, with the time of their last use.
     pool: Mutex<Vec<(Instant, Sender)>>,
     denied: Shutdown,
@@ -72,7 +74,7 @@ pub(super) struct Lease {
 
 impl Backend {
     /// Keeps the connections to the endpoints that `old` has too.
-    pub(super) fn new(spec: &model::Backend, old: Option<&Self>) -> Self {
+    pub(super) fn new(spec: &model::Backend, roots: Vec<Arc<String>>, old: Option<&Self>) -> Self {
         let mut known = HashMap::new();
         for endpoint in old.iter().flat_map(|old| &old.endpoints) {
             if spec.denied.contains(&endpoint.spec.address) {
@@ -89,6 +91,7 @@ impl Backend {
                     spec,
                     protocol,
                     verification: verification.clone(),
+                    roots: roots.clone(),
                     pool: Mutex::default(),
                     denied: Shutdown::new(),
                 })
@@ -246,11 +249,14 @@ impl Endpoint {
         if !self.protocol.tls {
             return Ok(Box::new(stream));
         }
+        let lines = self.roots.iter().flat_map(|pem| [pem.as_str(), "\n"]);
+        let pem = String::from_iter(lines);
         let (trust, name, names) = match &self.verification {
             Some(it) => (
-                it.roots
-                    .clone()
-                    .map_or(Trust::System, |pem| Trust::Bundle(pem.into())),
+                match it.roots {
+                    Some(_) => Trust::Bundle(pem.into_bytes()),
+                    None => Trust::System,
+                },
                 ServerName::try_from(it.server_name.clone())?,
                 &it.names[..],
             ),

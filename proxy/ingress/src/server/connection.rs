@@ -22,7 +22,7 @@ use rustix::net::sockopt;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, TryAcquireError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::server::StartHandshake;
@@ -90,6 +90,8 @@ pub(super) struct InFlight {
     pub(super) client: Arc<Client>,
     pub(super) entry: Option<Box<Entry>>,
     pub(super) slot: Option<Slot>,
+    /// For its backend's socket. `None` if the connection's own permit covers that.
+    pub(super) permit: Option<Result<OwnedSemaphorePermit, TryAcquireError>>,
     is_blocked: bool,
 }
 
@@ -307,15 +309,17 @@ async fn handshake(
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: Client) {
     let client = Arc::new(client);
     let service = service_fn(|request: http::Request<_>| {
-        client.started.fetch_add(1, Relaxed);
-        client
-            .is_http2
-            .store(request.version() == http::Version::HTTP_2, Relaxed);
+        let earlier = client.started.fetch_add(1, Relaxed);
+        let is_http2 = request.version() == http::Version::HTTP_2;
+        client.is_http2.store(is_http2, Relaxed);
+        let permit = (is_http2 && earlier > client.finished.load(Relaxed))
+            .then(|| Arc::clone(&client.port.state.streams).try_acquire_owned());
         forward::respond(
             InFlight {
                 client: Arc::clone(&client),
                 entry: None,
                 slot: None,
+                permit,
                 is_blocked: false,
             },
             request,

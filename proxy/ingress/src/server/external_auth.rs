@@ -12,6 +12,7 @@ use super::backend::Backend;
 use super::body::RequestBody;
 use super::exchange::request_for;
 use super::forward::{MISCONFIGURED, Reply, pick, rewrite};
+use super::headers::is_like_dash;
 use super::origin::Origin;
 use crate::model::{Action, AuthBackend, Budget, ExternalAuth, Limits};
 use crate::path;
@@ -48,7 +49,7 @@ pub(super) async fn check(
             .flat_map(all)
             .collect()),
         (StatusCode::UNAUTHORIZED, Some(url)) => {
-            Err(Reply::redirect(302, url.expand(&origin.values(head))))
+            Err(Reply::redirect(302, url.expand(&origin.values(head))?))
         }
         (status @ StatusCode::UNAUTHORIZED, None) => {
             Err(Reply(status, all(WWW_AUTHENTICATE).collect()))
@@ -65,10 +66,11 @@ fn subrequest(
 ) -> Option<(Arc<Backend>, Request<RequestBody>)> {
     let (values, mut head) = (origin.values(original), original.clone());
     head.method = auth.method.parse().ok()?;
-    head.uri = auth.target.expand(&values).parse().ok()?;
+    head.uri = auth.target.expand(&values).ok()?.parse().ok()?;
     head.headers.remove(CONTENT_LENGTH);
     let url = format!("{}://{}{}", values.scheme, values.authority, values.target);
     let redirect = auth.request_redirect.as_ref().map(|it| it.expand(&values));
+    let redirect = redirect.transpose().ok()?;
     for (name, value) in [
         ("x-original-url", url.as_str()),
         ("x-original-uri", values.target),
@@ -86,7 +88,7 @@ fn subrequest(
     for name in original
         .headers
         .keys()
-        .filter(|it| it.as_str().contains('_'))
+        .filter(|it| it.as_str().contains(is_like_dash))
     {
         head.headers.remove(name);
     }

@@ -86,6 +86,9 @@ async fn serve(
     if head.method == Method::CONNECT {
         return Err(StatusCode::METHOD_NOT_ALLOWED.into());
     }
+    if matches!(in_flight.permit, Some(Err(_))) {
+        return Err(StatusCode::SERVICE_UNAVAILABLE.into());
+    }
     let authority = headers::authority(&head).ok_or(MALFORMED)?;
     let (client, host) = (
         Arc::clone(&in_flight.client),
@@ -98,7 +101,7 @@ async fn serve(
         Action::Location(status, url) => {
             return Err(Reply::redirect(
                 *status,
-                expand(url, &route, &origin, &head),
+                expand(url, &route, &origin, &head)?,
             ));
         }
         Action::Refuse(status) => return Err(status_code(*status).into()),
@@ -300,14 +303,14 @@ pub(super) fn rewrite(
     head: &mut Parts,
 ) -> Result<(), StatusCode> {
     if let Some(template) = &forward.forwarded_prefix {
-        let prefix = expand(template, route, origin, head).try_into();
+        let prefix = expand(template, route, origin, head)?.try_into();
         head.headers
             .insert("x-forwarded-prefix", prefix.map_err(|_| MALFORMED)?);
     }
     let Some(template) = &forward.rewrite else {
         return Ok(());
     };
-    let mut target = expand(template, route, origin, head);
+    let mut target = expand(template, route, origin, head)?;
     if template.as_str().ends_with('?') {
         target.pop();
     } else if let Some(query) = head.uri.query() {
@@ -323,7 +326,12 @@ pub(super) fn rewrite(
     Ok(())
 }
 
-fn expand(template: &Template, route: &Route, origin: &Origin<'_>, head: &Parts) -> String {
+fn expand(
+    template: &Template,
+    route: &Route,
+    origin: &Origin<'_>,
+    head: &Parts,
+) -> Result<String, StatusCode> {
     let mut values = origin.values(head);
     if let Some(regex) = route.matches.regex.as_ref().and_then(|it| it.compiled()) {
         values.groups = path::groups(head.uri.path(), regex);

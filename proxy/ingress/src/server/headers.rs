@@ -92,9 +92,8 @@ pub(super) fn forward_request(request: &mut Parts, origin: &Origin<'_>) {
     // gRPC servers insist on this one.
     let takes_trailers = tokens(headers, TE).any(|token| token.eq_ignore_ascii_case("trailers"));
     remove_hop_by_hop(headers, |name| {
-        // Some servers do not tell `_` from `-`.
-        let name = if name.contains('_') {
-            name.replace('_', "-").into()
+        let name = if name.contains(is_like_dash) {
+            name.replace(is_like_dash, "-").into()
         } else {
             Cow::from(name)
         };
@@ -147,6 +146,11 @@ pub(super) fn forward_request(request: &mut Parts, origin: &Origin<'_>) {
         const { HeaderName::from_static("x-forwarded-proto") },
         scheme,
     );
+}
+
+/// Whether some servers cannot tell this other character of a header name from `-`, as with `_` and `.`.
+pub(super) fn is_like_dash(character: char) -> bool {
+    character != '-' && !character.is_ascii_alphanumeric()
 }
 
 pub(super) fn forward_response(headers: &mut HeaderMap) {

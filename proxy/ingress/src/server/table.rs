@@ -1,5 +1,6 @@
 //! The route table that requests read. Invariant: it is immutable; an update makes a new one that shares the rest.
 
+use std::hash::Hash;
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -8,7 +9,8 @@ use imbl::HashMap;
 
 use super::backend::Backend;
 use super::tls::KeyPair;
-use crate::model::{Action, Budget, Frontend, Host, Match, Route, Settings, Update};
+use crate::htpasswd::Users;
+use crate::model::{Action, Budget, BundleKey, Frontend, Host, Match, Route, Settings, Update};
 use crate::path::parameter;
 
 /// The default limit of nginx for the request line. Here the query does not count.
@@ -22,6 +24,8 @@ pub(super) struct Table {
     frontends: imbl::OrdMap<Frontend, Hosts>,
     pub(super) backends: HashMap<String, Arc<Backend>>,
     certificates: HashMap<String, Arc<KeyPair>>,
+    pub(super) users: HashMap<String, Arc<Users>>,
+    ca_bundles: HashMap<BundleKey, Arc<String>>,
 }
 
 #[derive(Clone, Default)]
@@ -52,10 +56,22 @@ impl Table {
         if let Some(settings) = update.settings {
             new.settings = settings;
         }
+        for (key, users) in update.users {
+            set(&mut new.users, key, users);
+        }
+        for (key, pem) in update.ca_bundles {
+            set(&mut new.ca_bundles, key, pem);
+        }
         for (key, spec) in update.backends {
             let backend = spec.map(|spec| {
+                let keys = spec
+                    .verification
+                    .iter()
+                    .flat_map(|it| it.roots.iter().flatten());
                 Arc::new(Backend::new(
                     &spec,
+                    keys.filter_map(|it| new.ca_bundles.get(it).cloned())
+                        .collect(),
                     self.backends.get(&key).map(Arc::as_ref),
                 ))
             });
@@ -228,7 +244,7 @@ fn holds(matches: &Match, path: &[u8], request: &Parts, budget: &mut Budget) -> 
         })
 }
 
-fn set<V: Clone>(map: &mut HashMap<String, V>, key: String, value: Option<V>) {
+fn set<K: Clone + Eq + Hash, V: Clone>(map: &mut HashMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),

@@ -77,7 +77,7 @@ async fn ask(addr: SocketAddr, question: &[u8]) -> Message {
 
 #[tokio::test]
 async fn a_large_answer_is_truncated_over_udp_and_whole_over_tcp() {
-    let (addr, shutdown) = start(zone(100), Vec::new()).await;
+    let (addr, shutdown) = start(zone(200), Vec::new()).await;
     let question = question("big.d.svc.cluster.local.");
     let short = ask(addr, &question).await;
     assert!(short.metadata.truncation && short.metadata.id == 77);
@@ -88,7 +88,7 @@ async fn a_large_answer_is_truncated_over_udp_and_whole_over_tcp() {
         "each answer is shuffled"
     );
     let mut stream = TcpStream::connect(addr).await.expect("connect");
-    assert_eq!(ask_tcp(&mut stream, &question).await.answers.len(), 100);
+    assert_eq!(ask_tcp(&mut stream, &question).await.answers.len(), 200);
     shutdown.trigger();
 }
 

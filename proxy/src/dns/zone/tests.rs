@@ -99,7 +99,7 @@ fn ask(name: &str, kind: RecordType) -> String {
 }
 
 fn ask_of(zone: &Zone, name: &str, kind: RecordType) -> String {
-    match zone.lookup(&Name::from_ascii(name).expect("name"), kind) {
+    match zone.lookup(&Name::from_ascii(name).expect("name"), kind, usize::MAX) {
         Answer::NotReady => "not ready".to_owned(),
         Answer::Alias { record, .. } => record.data.to_string(),
         Answer::NxDomain => "nxdomain".to_owned(),
@@ -248,7 +248,7 @@ async fn names_resolve_in_both_families() {
     ] {
         assert_eq!(ask_of(&zone, &full(name), kind), expected, "{name} {kind}");
     }
-    let answer = zone.lookup(&Name::from_ascii(full("db-0.db")).unwrap(), SRV);
+    let answer = zone.lookup(&Name::from_ascii(full("db-0.db")).unwrap(), SRV, usize::MAX);
     assert!(
         matches!(answer, Answer::Srv { records, addresses } if (records.len(), addresses.len()) == (1, 2))
     );
@@ -314,4 +314,15 @@ fn endpoints_times_ports_of_one_answer_have_a_limit() {
     let targets = zone.endpoints(&service, &of, None, |_| true);
     assert_eq!(targets.len(), 100);
     assert!(targets.iter().map(|it| it.ports.len()).sum::<usize>() <= PORTS_MAX + 100);
+}
+
+#[test]
+fn a_lookup_makes_no_more_records_than_its_limit() {
+    let name = Name::from_ascii("db.default.svc.cluster.local.").expect("name");
+    let answer = zone().lookup(&name, RecordType::A, 1);
+    assert!(matches!(answer, Answer::Records(records) if records.len() == 1));
+    let answer = zone().lookup(&name, RecordType::SRV, 1);
+    assert!(
+        matches!(answer, Answer::Srv { records, addresses } if (records.len(), addresses.len()) == (1, 1))
+    );
 }

@@ -1,7 +1,6 @@
 //! The annotations of ingress-nginx that decide who may send a request.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use corten_api::rules::gateway::route::is_framing;
 use corten_client::ObjectName;
@@ -53,6 +52,9 @@ impl AccessAnnotations {
         let ranges = || items(value).map(range).collect::<Option<Vec<_>>>();
         let rate = &mut self.plain.rate;
         match name {
+            // As in ingress-nginx, the new name wins. It is set first.
+            "whitelist-source-range" if self.plain.allowed.iter().any(|it| !it.is_empty()) => {}
+            "limit-whitelist" if !rate.exempt.is_empty() => {}
             "whitelist-source-range" | "allowlist-source-range" => {
                 self.plain.allowed = Some(ranges()?)
             }
@@ -120,7 +122,8 @@ impl AccessAnnotations {
     pub(super) fn build(&self, part: &mut Part, owner: &Owner, inputs: &Inputs) -> Option<Access> {
         let mut access = self.without_auth();
         if self.is_basic {
-            let users = Arc::clone(inputs.users.get(self.secret.as_ref()?)?);
+            let users = self.secret.as_ref()?.to_string();
+            inputs.users.get(&users)?;
             access.basic = Some(BasicAuth {
                 namespace: owner.namespace.clone().unwrap_or_default(),
                 realm: self.realm.clone(),
@@ -217,6 +220,19 @@ pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_allowlist_wins_over_a_whitelist() {
+        let mut parsed = AccessAnnotations::default();
+        for name in ["allowlist-source-range", "limit-allowlist"] {
+            parsed.set(name, "192.0.2.0/24");
+        }
+        let before = parsed.without_auth();
+        for name in ["whitelist-source-range", "limit-whitelist"] {
+            assert_eq!(parsed.set(name, "198.51.100.0/24"), Some(true));
+        }
+        assert_eq!(parsed.without_auth(), before);
+    }
 
     #[test]
     fn auth_response_headers_are_distinct_and_limited() {

@@ -9,10 +9,11 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::gateway::objects::CorsFilter;
 use corten_api::rules::ingress::{htpasswd_secret, regex};
 use corten_client::ObjectName;
-use corten_ingress::htpasswd;
+use corten_ingress::control::encoded_bytes;
 use corten_ingress::model::{Canary, Filters, Limits, Pattern, Protocol, Text};
 use corten_ingress::template::Template;
 use http::uri::Authority;
+use ipnet::IpNet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::access::{AccessAnnotations, items};
@@ -21,7 +22,7 @@ use super::guards::is_guard;
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Lists keys, separated by commas, that are to have no effect.
 const IGNORE: &str = "ingress.corten.dev/ignore-annotations";
-/// Each route has a copy of its annotations and users, on every node.
+/// Each route has a copy of its annotations, on every node.
 const COPIED_BYTES_MAX: usize = 16 << 20;
 /// The memory for an item of a list beside its text: a `String` and its smallest allocation.
 const ITEM_BYTES: usize = 56;
@@ -97,10 +98,8 @@ impl Annotations {
                 None => parsed.errors.push(format!("{key} has an invalid value")),
             }
         }
-        if routes * (bytes + usize::from(parsed.access.is_basic) * htpasswd::FILE_BYTES_MAX)
-            > COPIED_BYTES_MAX
-        {
-            let errors = vec!["its annotations and users are too large for so many paths, so all requests get 503; split it".to_owned()];
+        if routes * bytes > COPIED_BYTES_MAX {
+            let errors = vec!["its annotations are too large for so many paths, so all requests get 503; split it".to_owned()];
             return Self {
                 is_closed: true,
                 is_canary: parsed.is_canary,
@@ -225,12 +224,15 @@ pub(super) fn protocol(name: &str) -> Option<Protocol> {
     Some(Protocol { http2, tls })
 }
 
-/// The memory for one copy of a known annotation's value.
+/// What one copy of a known annotation's value takes, in the message to the ingress process or in memory.
 fn parsed_bytes(key: &str, value: &str) -> usize {
+    let (text, count) = (encoded_bytes(&value), items(value).count());
     if key.contains("/cors-") || key.ends_with("/auth-response-headers") {
-        value.len() + items(value).count() * ITEM_BYTES
+        text + count * ITEM_BYTES
+    } else if key.ends_with("-source-range") || key.contains("/limit-") {
+        text.max(count * size_of::<IpNet>())
     } else {
-        value.len()
+        text
     }
 }
 

@@ -21,6 +21,10 @@ use super::annotations::protocol;
 use crate::ingress::index::Index;
 use crate::ingress::inputs::Inputs;
 
+/// The ports times the endpoints of a Service, since each port can be a backend with its own copy of them. A Service that has
+/// nftables rules is well below it.
+const ENDPOINTS_MAX: usize = 200_000;
+
 /// A port of a Service, as a route uses it.
 pub(crate) struct ServiceRef {
     pub(crate) name: ObjectName,
@@ -162,7 +166,7 @@ impl ServiceRef {
             .config_maps()
             .flatten()
             .filter_map(bundle)
-            .flat_map(|pem| [pem, "\n"]);
+            .map(|(key, _)| *key);
         let names = policy.spec.validation.subject_alt_names.iter();
         backend.protocol.tls = true;
         backend.verification = Some(Verification {
@@ -221,6 +225,13 @@ impl PodNetwork<'_> {
     }
 }
 
+/// Whether the Service may have no backend. It does not depend on the routes, so that one more of them changes no other.
+pub(in crate::ingress) fn is_too_large(service: &Service, slices: &[Arc<EndpointSlice>]) -> bool {
+    let ports = service.spec.as_ref().and_then(|it| it.ports.as_ref());
+    let endpoints = slices.iter().flat_map(|it| &it.endpoints).map(Vec::len);
+    ports.map_or(0, Vec::len) * endpoints.sum::<usize>() > ENDPOINTS_MAX
+}
+
 fn candidates(
     slices: &[Arc<EndpointSlice>],
     port_name: &str,
@@ -240,4 +251,41 @@ fn candidates(
         }));
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn ports_times_endpoints_of_a_backend_service_have_a_limit() {
+        let ports = vec![json!({"port": 80}); 200];
+        let service: Service = from_value(json!({"spec": {"ports": ports}})).unwrap();
+        let endpoints = vec![json!({"addresses": ["10.0.0.2"]}); 100];
+        let slice = json!({"addressType": "IPv4", "endpoints": endpoints});
+        let slice = Arc::new(from_value::<EndpointSlice>(slice).unwrap());
+        let slices = vec![slice; 11];
+        assert!(!is_too_large(&service, &slices[..10]));
+        assert!(is_too_large(&service, &slices));
+    }
+
+    #[test]
+    fn a_backend_names_its_ca_bundle_by_a_key_that_changes_with_it() {
+        let policy = json!({"metadata": {"namespace": "n", "name": "p"}, "spec": {
+            "targetRefs": [{"group": "", "kind": "Service", "name": "a"}],
+            "validation": {"hostname": "a.test", "caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]},
+        }});
+        let policies = [Arc::new(from_value::<BackendTlsPolicy>(policy).unwrap())];
+        let used_by = Use::Route(RouteKind::Http);
+        let reference = ServiceRef::numbered(ObjectName::new("n", "a"), Some(80), used_by);
+        let [old, new] = ["old", "new"].map(|pem| {
+            let (mut inputs, mut backend) = (Inputs::default(), Backend::default());
+            inputs.set_ca_bundle(ObjectName::new("n", "ca"), pem.to_owned());
+            reference.apply_policy(&mut backend, &Service::default(), &policies, &inputs);
+            backend.verification.unwrap().roots.unwrap()
+        });
+        assert!(old.len() == 1 && old != new);
+    }
 }

@@ -11,13 +11,17 @@ use corten_api::rules::gateway::{Resolved, ResolvedListener, covers};
 use corten_api::rules::ingress::HTTPS_PORT;
 use corten_client::ObjectName;
 use corten_client::object::reference;
+use corten_ingress::control::encoded_bytes;
 use corten_ingress::model::{Action, Frontend, Match, Route, Settings, Source};
 
 use super::backends::Use;
 use super::rules::{self, Builder};
-use super::{Need, Part, RANK_DEFAULT, rank, source_of};
+use super::{Need, Owner, Part, RANK_DEFAULT, rank, source_of};
 use crate::ingress::inputs::Content;
 use crate::ingress::sources::Sources;
+
+/// What one route may add to a message to the ingress process, which gets each match once for each host and frontend.
+const ROUTE_BYTES_MAX: usize = 16 << 20;
 
 /// All that routes depend on in a Gateway: its UID, generation and addresses, and whether each listener is served.
 pub(super) type Version = (Option<String>, Option<i64>, Vec<Option<IpAddr>>, Vec<bool>);
@@ -171,6 +175,23 @@ pub(super) fn route(
                 }
             }
         }
+    }
+    within_limit(part, &owner)
+}
+
+fn within_limit(mut part: Part, owner: &Owner) -> Part {
+    let hosts = part.hosts.values().flat_map(BTreeMap::values);
+    let mut bytes = 0;
+    let is_too_large = hosts.flat_map(|(_, routes)| routes).any(|(_, route)| {
+        bytes += encoded_bytes(route);
+        bytes > ROUTE_BYTES_MAX
+    });
+    if is_too_large {
+        part.hosts.clear();
+        part.services.clear();
+        part.needs.clear();
+        let why = "the route is not served: its rules are too large for so many hosts and listeners; split it";
+        part.warn(owner, "RouteTooLarge", why.to_owned());
     }
     part
 }

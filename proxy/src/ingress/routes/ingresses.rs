@@ -24,13 +24,15 @@ use crate::ingress::inputs::{Content, Inputs};
 const ACME_PATH: &str = "/.well-known/acme-challenge";
 /// The rules and TLS hosts of one Ingress. Each host is merged by itself, so the work grows with their square.
 const HOSTS_MAX: usize = 2000;
+/// The different TLS Secrets of one Ingress. Each is a watch from every node, even if it is absent.
+const SECRETS_MAX: usize = 100;
 /// The paths of one Ingress. A request tries those of its host one by one.
 const PATHS_MAX: usize = 5000;
 /// The length of one path, which is that of the longest URLs in common use.
 const PATH_BYTES_MAX: usize = 2048;
 /// The regular expressions of one Ingress. Each merge compiles them, and the server keeps up to 256 KiB for each.
 const REGEXES_MAX: usize = 1000;
-/// The annotations and users of a default backend that is copied into the hosts of all other Ingresses.
+/// The annotations of a default backend that is copied into the hosts of all other Ingresses.
 const DEFAULT_BYTES_MAX: usize = 8 << 10;
 const HTTP: Frontend = Frontend {
     address: None,
@@ -108,9 +110,9 @@ pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
         );
         part.has_default = source.spec().default_backend.is_some()
             && inputs.settings.allows("", &source.name.namespace);
-        if part.has_default && !source.is_small(inputs) {
+        if part.has_default && !source.is_small() {
             let why = format!(
-                "the default backend does not serve the hosts of other Ingresses: its annotations and users have more than {DEFAULT_BYTES_MAX} bytes"
+                "the default backend does not serve the hosts of other Ingresses: its annotations have more than {DEFAULT_BYTES_MAX} bytes"
             );
             part.warn(owner, "DefaultBackendTooLarge", why);
         }
@@ -243,8 +245,10 @@ impl Source {
             .iter()
             .filter(|it| has_pattern || paths::has_operator(it) || self.annotations.uses_regex(it));
         let hosts = self.hosts().count().max(secured);
+        let secrets = BTreeSet::from_iter(secrets_of(&self.ingress)).len();
         let limits = [
             (hosts, HOSTS_MAX, "TooManyHosts", "rules or TLS hosts"),
+            (secrets, SECRETS_MAX, "TooManySecrets", "TLS Secrets"),
             (all.len(), PATHS_MAX, "TooManyPaths", "paths"),
             (longest, PATH_BYTES_MAX, "PathTooLong", "bytes in a path"),
             (
@@ -259,10 +263,8 @@ impl Source {
     }
 
     /// Whether any number of hosts may have a copy of its default backend.
-    fn is_small(&self, inputs: &Inputs) -> bool {
-        let secret = self.annotations.access.secret.as_ref();
-        let users = secret.and_then(|name| inputs.users.get(name));
-        self.annotations.bytes + users.map_or(0, |it| it.bytes()) <= DEFAULT_BYTES_MAX
+    fn is_small(&self) -> bool {
+        self.annotations.bytes <= DEFAULT_BYTES_MAX
     }
 
     fn secret(&self, tls: &IngressTLS) -> Option<String> {
@@ -356,10 +358,10 @@ impl<'a> Merge<'a> {
                     continue;
                 }
             };
-            let literal = Match::path(written, entry.path_type == "Exact");
+            // A regular expression counts as it is written: normalized, it could name a path that it does not match.
             let winner = *self
                 .taken
-                .entry((literal.path, literal.is_exact))
+                .entry((matches.path.clone(), entry.path_type == "Exact"))
                 .or_insert(&source.name);
             if *winner == source.name {
                 let canary = self.canary(source, entry);
@@ -374,6 +376,10 @@ impl<'a> Merge<'a> {
             } else {
                 let why = format!("{host}{written} is served by the older Ingress {winner}");
                 self.part.warn(&source.owner, "PathConflict", why);
+                // The winner may match less. This route ranks directly below it, and keeps the rest from open routes.
+                if annotations.is_restricted() {
+                    self.add_route(source, rank(host), matches, Action::Refuse(503));
+                }
             }
         }
     }
@@ -401,8 +407,7 @@ impl<'a> Merge<'a> {
                 .copied()
                 .filter(|it| it.hosts().any(|it| it == host))
         };
-        let oldest = oldest
-            .filter(|it| host.is_empty() || own().next().is_some() && it.is_small(self.inputs));
+        let oldest = oldest.filter(|it| host.is_empty() || own().next().is_some() && it.is_small());
         let offer = own()
             .find(|it| it.spec().default_backend.is_some())
             .or(oldest);

@@ -81,6 +81,14 @@ async fn an_owned_host_gets_no_route_of_another_namespace() {
 }
 
 #[tokio::test]
+async fn an_invalid_host_leaves_the_others_of_its_line_owned() {
+    let mut fixture = Fixture::new([ingress("other", &["shop.test / Prefix b"], &[])]);
+    let errors = fixture.configure(json!({"host-owners": "a_b.test, shop.test: shop"}));
+    assert_eq!(errors.len(), 1);
+    assert_eq!(warnings(&mut fixture), ["other HostNotAllowed"]);
+}
+
+#[tokio::test]
 async fn authentication_that_cannot_be_done_admits_nobody() {
     let guarded = |host: &str, annotations: &[_]| {
         ingress(host, &[&format!("{host} / Prefix a")], annotations)
@@ -233,10 +241,25 @@ fn a_default_backend_follows_its_users() {
                 .is_some(),
             has_users
         );
-        inputs.users.insert(
-            corten_client::ObjectName::new("default", "i"),
-            Arc::default(),
-        );
+        inputs.users.insert("default/i".to_owned(), Arc::default());
+    }
+}
+
+#[tokio::test]
+async fn users_are_sent_once_however_many_routes_they_guard() {
+    let basic = [("auth-type", "basic"), ("auth-secret", "users")];
+    let mut fixture = Fixture::new([ingress("i", &["x / Prefix a", "y / Prefix a"], &basic)]);
+    for (file, expected) in [("ann:{PLAIN}a", "a /"), ("ann:{PLAIN}b", "401")] {
+        let users = corten_ingress::htpasswd::Users::parse(file.as_bytes()).0;
+        fixture
+            .inputs
+            .users
+            .insert("default/users".to_owned(), Arc::new(users));
+        fixture.apply();
+        let message = json!(fixture.sent.as_ref().unwrap().since(None)).to_string();
+        assert_eq!(message.matches("\"ann\"").count(), 1);
+        let request = "GET / HTTP/1.0\r\nHost: x\r\nAuthorization: Basic YW5uOmE=\r\n\r\n";
+        assert_eq!(outcome(&fixture.raw(request).await), expected);
     }
 }
 

@@ -295,3 +295,15 @@ fn a_delta_has_exactly_the_changed_entries_of_a_large_table() {
         );
     }
 }
+
+#[test]
+fn the_ingress_yields_a_port_only_to_a_load_balancer_that_was_granted_it() {
+    for (granted, is_open) in [(81, true), (80, false)] {
+        let (mut cluster, mut state) = (Cluster::new(1), State::new("n0", true));
+        let service = cluster.objects.get_mut(&("Service", 0)).unwrap();
+        service["status"]["loadBalancer"]["ingress"] =
+            json!([{"ip": "192.0.2.0", "ports": [{"port": granted, "protocol": "TCP"}]}]);
+        cluster.sync(&mut state);
+        assert_eq!(state.ports().contains_key(&80), is_open);
+    }
+}

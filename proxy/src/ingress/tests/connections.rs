@@ -67,6 +67,7 @@ async fn forwarding_headers_are_set_anew_and_hop_by_hop_headers_are_removed() {
         "X-Forwarded-For: 192.0.2.1",
         "X-Scheme: https",
         "X_Real_IP: 192.0.2.1",
+        "X.Forwarded.For: 192.0.2.1",
         "Forwarded: for=192.0.2.1",
         "Kept: 1",
         "\r\n",
@@ -311,4 +312,21 @@ async fn too_many_headers_get_431() {
     fixture(&[])
         .check(&format!("GET x / {} -> 431", ["A:1"; 101].join(" ")))
         .await;
+}
+
+#[tokio::test]
+async fn further_streams_of_a_connection_share_a_limit() {
+    let (mut fixture, silent) = (fixture(&[]), bind());
+    let endpoint = (silent.local_addr().unwrap(), json!({}));
+    fixture.services.insert("a", vec![endpoint]);
+    let old = std::mem::replace(&mut fixture.server, Server::start(1));
+    old.drain();
+    fixture.sent = None;
+    fixture.apply();
+    let mut sender = http2(fixture.connect().await).await;
+    let [_first, _second, third] = [(); 3].map(|()| {
+        let request = Request::get("http://x/").body(Full::default());
+        sender.send_request(request.unwrap())
+    });
+    assert_eq!(soon(third).await.unwrap().status(), 503);
 }

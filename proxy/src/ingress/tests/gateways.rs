@@ -313,3 +313,20 @@ async fn a_port_passes_some_names_through_and_terminates_others() {
         assert_eq!(outcome(&exchange(stream, &request).await), expected);
     }
 }
+
+#[tokio::test]
+async fn a_route_is_charged_for_each_copy_that_the_ingress_process_gets() {
+    let header = |it: u8| json!({"name": format!("h{it}"), "value": "v".repeat(4000)});
+    let headers = Vec::from_iter((0..5).map(header));
+    let mut large = rule(prefix("/"), "a");
+    large["matches"] = json!(vec![prefix("/"); 64]);
+    large["filters"] =
+        json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": headers}}]);
+    let names = Vec::from_iter((0..16).map(|it| format!("h{it}")));
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    for (count, expected) in [(1, "a /"), (16, "404")] {
+        gateway(&[""], [route("r", "", &names[..count], json!([large]))])
+            .check(&format!("GET h0 / -> {expected}"))
+            .await;
+    }
+}

@@ -57,6 +57,21 @@ async fn an_ingress_with_too_many_hosts_is_not_served_and_others_are() {
 }
 
 #[tokio::test]
+async fn one_ingress_causes_a_bounded_number_of_watches() {
+    for (secrets, watches, expected) in [(100, 100, None), (101, 0, Some("i TooManySecrets"))] {
+        let mut large = ingress("i", &["x / Prefix a"], &[]);
+        let entry = |it: usize| json!({"secretName": format!("s{}", it % secrets)});
+        large["spec"]["tls"] = (0..200).map(entry).collect();
+        let mut fixture = Fixture::new([large]);
+        assert_eq!(warnings(&mut fixture).first().map(String::as_str), expected);
+        let needs = fixture.apply().needs;
+        let all = needs.by_value().keys();
+        let watched = all.filter(|it| matches!(it, Need::Content(..)));
+        assert_eq!(watched.count(), watches);
+    }
+}
+
+#[tokio::test]
 async fn an_ingress_over_a_limit_is_not_served_and_stays_closed_if_it_is_restricted() {
     let long = format!("/admin/{}", "x".repeat(2042));
     let restricted = [("allowlist-source-range", "127.0.0.1")];
@@ -118,6 +133,33 @@ async fn the_older_ingress_wins_a_conflict_and_gives_the_default_backend() {
         GET plain / -> c /
         GET unknown / -> c /";
     fixture.check(cases).await;
+}
+
+#[tokio::test]
+async fn an_older_path_takes_from_a_restricted_one_only_what_it_matches() {
+    let restricted = [("allowlist-source-range", "10.0.0.0/8")];
+    for (path, use_regex, cases) in [
+        ("/%61dmin", "true", "GET x /admin -> 403"),
+        ("/admin/", "true", "GET x /admin -> 403"),
+        (
+            "/admin",
+            "false",
+            "GET x /admin -> c /admin\nGET x /admin.html -> 403",
+        ),
+    ] {
+        let rule = format!("x {path} ImplementationSpecific c");
+        // Objects of one age go by their names.
+        let all = [
+            ingress("a-old", &[&rule], &[("use-regex", use_regex)]),
+            ingress(
+                "guarded",
+                &["x /admin ImplementationSpecific a"],
+                &restricted,
+            ),
+            ingress("open", &["x / Prefix a"], &[]),
+        ];
+        Fixture::new(all).check(cases).await;
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,5 @@
 //! Annotations beside the directives that they stand for, in a real nginx: both get the same requests and backends.
 
-use corten_client::ObjectName;
 use corten_ingress::htpasswd::Users;
 use tokio::net::UnixStream;
 
@@ -22,7 +21,7 @@ async fn annotations_have_the_effect_of_their_directives() {
         let annotations = Vec::from_iter(lines("annotation ").filter_map(|it| it.split_once(' ')));
         let mut fixture = Fixture::new([ingress("i", &[&rule], &annotations)]);
         fixture.inputs.users.insert(
-            ObjectName::new("default", "users"),
+            "default/users".to_owned(),
             Arc::new(Users::parse(USERS.as_bytes()).0),
         );
         fixture.configure(json!({"trusted-proxies": "127.0.0.1, 10.0.0.0/8"}));

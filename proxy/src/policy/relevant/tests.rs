@@ -145,12 +145,47 @@ fn many_peers_and_values_neither_repeat_a_pod_nor_make_a_selector_too_long() {
 }
 
 #[test]
+fn peers_with_many_label_keys_share_one_watch() {
+    for (namespaces, pods) in [(Value::Null, 6), (json!({}), 12)] {
+        let peer = |it: usize| json!({"namespaceSelector": namespaces, "podSelector": expression(&format!("k{it}"), "In", &["v"])});
+        for (count, expected) in [(KEYS_MAX, [KEYS_MAX, 0]), (KEYS_MAX + 1, [1, pods])] {
+            let peers: Value = (0..count).map(peer).collect();
+            assert_eq!(assert_same_rules(2, &peers, &json!(80))[..2], expected);
+        }
+    }
+}
+
+#[test]
 fn a_peer_with_too_many_values_selects_the_whole_namespace() {
     for (count, pods) in [(VALUES_MAX, 0), (VALUES_MAX + 2, 6)] {
         let values = Vec::from_iter((0..count).map(|it| format!("v{it}")));
         let values = Vec::from_iter(values.iter().map(String::as_str));
         let peers = json!([{"podSelector": expression("app", "In", &values)}]);
         assert_eq!(assert_same_rules(2, &peers, &json!(80))[..2], [1, pods]);
+    }
+}
+
+#[test]
+fn peers_that_cost_too_much_to_look_up_select_all_pods() {
+    for (count, pods) in [(10, 6), (1000, 12)] {
+        let namespaces = expression("team", "In", &vec!["t1"; count]);
+        let peers = json!([{"namespaceSelector": namespaces}, {"namespaceSelector": namespaces}]);
+        assert_eq!(assert_same_rules(2, &peers, &json!(80))[..2], [1, pods]);
+    }
+}
+
+#[test]
+fn pods_that_cost_too_much_to_match_are_all_kept() {
+    let peer = json!({"podSelector": expression("app", "In", &vec!["absent"; 10_000])});
+    let spec =
+        json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"from": [peer]}]});
+    let policy = json!({"metadata": {"namespace": "t0", "name": "p"}, "spec": spec});
+    let (policies, namespaces) = (cache([policy].into_iter()), cache([].into_iter()));
+    let relevant = Relevant::of(vec![pod(0)], &policies, &namespaces);
+    for (count, left) in [(10, 0), (10_000, 10_000)] {
+        let mut pods = Vec::from_iter(std::iter::repeat_n(pod(2), count));
+        relevant.retain_included(&mut pods);
+        assert_eq!(pods.len(), left);
     }
 }
 

@@ -35,6 +35,7 @@ fn port(last: u8, endpoints: &[u8]) -> ServicePort {
         cluster_ip: IpAddr::from([10, 96, 0, last]),
         port: 80,
         balancer_ips: Vec::new(),
+        is_on_nodes: false,
         is_gateway: false,
         external_ips: Vec::new(),
         node_port: None,
@@ -370,12 +371,13 @@ fn affinity_sets_are_limited_for_each_namespace() {
 }
 
 proptest! {
-    /// The Services contest three addresses.
+    /// The Services contest three addresses, and the node ports.
     #[test]
-    fn diffs_of_the_affected_part_lead_where_building_anew_does(steps in proptest::collection::vec((any_port(), any::<[u8; 3]>()), 1..20)) {
+    fn diffs_of_the_affected_part_lead_where_building_anew_does(steps in proptest::collection::vec((any_port(), any::<[u8; 4]>()), 1..20)) {
         let (mut kernel, mut model) = (Ruleset::default(), IndexedModel::default());
         let addresses = |pick: u8| Vec::from_iter((pick % 6 < 3).then(|| IpAddr::from([192, 0, 2, pick % 6])));
-        for ((id, mut port), [balancer, external, stays]) in steps {
+        for ((id, mut port), [balancer, external, stays, number]) in steps {
+            (port.port, port.is_on_nodes) = (30_001 + u16::from(number % 3), number > 60);
             (port.balancer_ips, port.external_ips) = (addresses(balancer), addresses(external));
             let service = format!("s{id}");
             let part = model.update(&only(&service), Model::from_iter((stays > 60).then(|| (name(&service), port))));
@@ -415,7 +417,34 @@ fn no_load_balancer_address_closes_loopback_or_the_apis_virtual_ip() {
         ..scope()
     };
     let mut rules = compute(&model, &scope);
-    rules.close_announced(&model, &scope, &BTreeSet::new());
+    rules.close_announced(&[loopback, api, other], &scope, &BTreeSet::new());
     assert_eq!(rules.announced, BTreeSet::from([other]));
     assert!(rules.services.keys().all(|key| key.0 != loopback));
+}
+
+#[test]
+fn the_node_port_of_another_service_wins_on_the_nodes_addresses() {
+    let key = (IpAddr::from([192, 0, 2, 7]), Protocol::Tcp, 30080);
+    let (mut node_port, mut health) = (port(6, &[]), port(6, &[1]));
+    (node_port.node_port, health.health_port) = (Some(key.2), Some(key.2));
+    for (other, is_on_nodes, is_served) in [
+        (&node_port, true, false),
+        (&health, true, false),
+        (&node_port, false, true),
+    ] {
+        let balancer = ServicePort {
+            port: key.2,
+            balancer_ips: vec![key.0],
+            is_on_nodes,
+            ..port(5, &[2])
+        };
+        let mut model = IndexedModel::default();
+        model.update(&only("a"), [(name("a"), balancer)].into());
+        let part = model.update(&only("b"), [(name("b"), other.clone())].into());
+        let serves = |model: &Model| compute(model, &scope()).services.contains_key(&key);
+        assert_eq!(serves(model.ports()), is_served);
+        // The change reaches the load balancer's rules only if it takes the port.
+        assert_eq!(serves(&part.before), !is_served);
+        assert!(!serves(&part.after));
+    }
 }

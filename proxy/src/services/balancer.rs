@@ -1,0 +1,167 @@
+//! Which ports of a Service its load balancer addresses serve. Pure.
+//!
+//! Invariant: the status decides. The Service's author can edit the spec to any port, and the status stays meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use corten_api::rules::load_balancer::{CONDITION, NODE_ADDRESSES};
+use corten_api::validation::addresses::meant_ip;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, ServicePort};
+
+use super::model::{self, Model, PortName, Protocol};
+
+/// An address at which packets arrive untranslated.
+pub(crate) struct Address {
+    pub(crate) ip: IpAddr,
+    /// `None` for all ports.
+    granted: Option<BTreeSet<(i32, Protocol)>>,
+}
+
+/// The owners of the node ports in a model, health check node ports included.
+pub(super) struct NodePorts<'a>(BTreeMap<(Protocol, u16), &'a PortName>);
+
+/// Those in the Service's status, except with `ipMode: Proxy`. Sorted.
+pub(crate) fn addresses(service: &Service) -> Vec<Address> {
+    let status = service.status.iter();
+    let entries = status.filter_map(|it| it.load_balancer.as_ref()?.ingress.as_ref());
+    let mut addresses = Vec::from_iter(entries.flatten().filter_map(Address::of));
+    addresses.sort_by_key(|it| it.ip);
+    addresses
+}
+
+/// The addresses that serve the port.
+pub(super) fn serving(addresses: &[Address], port: &ServicePort) -> Vec<IpAddr> {
+    let mut ips = Vec::from_iter(
+        addresses
+            .iter()
+            .filter(|it| it.serves(port))
+            .map(|it| it.ip),
+    );
+    ips.dedup();
+    ips
+}
+
+/// The addresses whose other ports must be closed, as keys of an index. Nodes announce what the built-in controller assigns,
+/// whether or not the Service has rules. Another controller's address for another proxy is left alone.
+pub(super) fn guarded(service: &Service) -> Vec<String> {
+    if model::is_skipped(&service.metadata) && reason(service).is_none() {
+        return Vec::new();
+    }
+    addresses(service)
+        .iter()
+        .map(|it| it.ip.to_string())
+        .collect()
+}
+
+/// Whether the built-in controller has given the Service the nodes' own addresses.
+pub(super) fn is_on_nodes(service: &Service) -> bool {
+    reason(service) == Some(NODE_ADDRESSES)
+}
+
+/// The reason in the built-in controller's condition.
+fn reason(service: &Service) -> Option<&str> {
+    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+    let condition = conditions.iter().find(|it| it.type_ == CONDITION)?;
+    Some(condition.reason.as_str())
+}
+
+impl<'a> NodePorts<'a> {
+    pub(super) fn of(model: &'a Model) -> Self {
+        let mut owners = BTreeMap::new();
+        for (name, port) in model {
+            owners.extend(port.node_port.map(|it| ((port.protocol, it), name)));
+            owners.extend(port.health_port.map(|it| ((Protocol::Tcp, it), name)));
+        }
+        Self(owners)
+    }
+
+    /// The load balancer addresses that serve the port. On the nodes' addresses the node port of another Service wins, since
+    /// the controller withdraws the grant only later, and its write can fail.
+    pub(super) fn balancer_ips<'p>(
+        &self,
+        name: &PortName,
+        port: &'p model::ServicePort,
+    ) -> &'p [IpAddr] {
+        let owner = self.0.get(&(port.protocol, port.port));
+        let is_taken =
+            owner.is_some_and(|it| it.namespace != name.namespace || it.service != name.service);
+        if port.is_on_nodes && is_taken {
+            return &[];
+        }
+        &port.balancer_ips
+    }
+}
+
+impl Address {
+    fn of(entry: &LoadBalancerIngress) -> Option<Self> {
+        if entry.ip_mode.as_deref() == Some("Proxy") {
+            return None;
+        }
+        let ports = entry.ports.as_deref().unwrap_or_default();
+        // The built-in controller lists all that it grants. Others may list no ports, or only those that have failed.
+        let is_complete = ports.iter().any(|it| it.error.is_none());
+        let key = |it: &PortStatus| (it.port, Protocol::parse(Some(it.protocol.as_str())));
+        Some(Self {
+            ip: meant_ip(entry.ip.as_deref()?)?,
+            granted: is_complete.then(|| ports.iter().map(key).collect()),
+        })
+    }
+
+    pub(crate) fn serves(&self, port: &ServicePort) -> bool {
+        let key = (port.port, Protocol::parse(port.protocol.as_deref()));
+        self.granted.as_ref().is_none_or(|it| it.contains(&key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_api::rules::ip::Family;
+    use serde_json::json;
+
+    use super::*;
+    use crate::services::model::service_ports;
+
+    #[test]
+    fn an_address_serves_only_the_ports_that_its_status_grants() {
+        let ips = [IpAddr::from([192, 0, 2, 1])];
+        let failed = json!({"port": 81, "protocol": "TCP", "error": "example.com/Failed"});
+        for (listed, is_served) in [
+            (json!([{"port": 82, "protocol": "TCP"}]), true),
+            (json!([{"port": 81, "protocol": "TCP"}]), false),
+            (json!([{"port": 82, "protocol": "UDP"}]), false),
+            (json!([failed]), true),
+            (json!(null), true),
+        ] {
+            let service: Service = serde_json::from_value(json!({
+                "spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 82}]},
+                "status": {"loadBalancer": {"ingress": [{"ip": ips[0], "ports": listed}]}},
+            }))
+            .unwrap();
+            let ports = service_ports(&service, &[], "n1", Family::V4);
+            assert_eq!(ports[0].1.balancer_ips == ips, is_served, "{listed}");
+            assert_eq!(guarded(&service), ["192.0.2.1"], "{listed}");
+        }
+    }
+
+    #[test]
+    fn an_assigned_address_is_guarded_although_its_service_has_no_rules() {
+        for (type_, reason, expected) in [
+            (CONDITION, "PoolAddresses", (1, false)),
+            (CONDITION, NODE_ADDRESSES, (1, true)),
+            ("Other", NODE_ADDRESSES, (0, false)),
+        ] {
+            let condition = json!({
+                "type": type_, "status": "True", "reason": reason, "message": "", "lastTransitionTime": "2024-01-01T00:00:00Z",
+            });
+            let service: Service = serde_json::from_value(json!({
+                "metadata": {"labels": {"service.kubernetes.io/service-proxy-name": "other"}},
+                "spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 82}]},
+                "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}, "conditions": [condition]},
+            }))
+            .unwrap();
+            assert!(service_ports(&service, &[], "n1", Family::V4).is_empty());
+            assert_eq!((guarded(&service).len(), is_on_nodes(&service)), expected);
+        }
+    }
+}
