@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs Corten from a copy of `dist/`, and then runs `corten` with the remaining arguments, if there are any.
-# usage: install.sh [--key FILE_OR_TEXT | --allow-unsigned] [--archive] DIRECTORY_OR_URL [init --no-taint]
+# usage: install.sh [--key FILE_OR_TEXT | --allow-unsigned] [--version X.Y.Z] [--archive] DIRECTORY_OR_URL [init --no-taint]
 # A first installation needs the builder's public key, and later ones use the keys that the host trusts. A key is never taken
 # from where the packages are. This script cannot vouch for itself: get it from a place that you trust.
 set -eu
@@ -38,6 +38,14 @@ verify_sums() {
         fail "no trusted key has signed $source/SHA256SUMS: get the packages and the key again from their builder"
 }
 
+# Signatures do not expire, so whoever serves the packages could offer an older release with its valid signature.
+check_version() {
+    offered="$(echo "$package" | sed 's/^corten-\([0-9.]*\).*/\1/')"
+    [ "${version:-$offered}" = "$offered" ] || fail "$source has release $offered, not $version"
+    newest="$({ echo "$offered"; printf '%s\n' /opt/corten/*/bin/corten | sed -n 's|.*/\([0-9.]*\)/bin/corten$|\1|p'; } | sort -V | tail -n 1)"
+    [ "$newest" = "$offered" ] || fail "$source has release $offered, and this host has $newest: to add an older one, use 'corten stage'"
+}
+
 # `corten stage` checks that the release runs here, and never overwrites one.
 install_archive() {
     tar --zstd -xf "$1" -C "$work" --exclude='*/bin/corten-*' || fail "cannot unpack $package; it needs zstd"
@@ -51,10 +59,11 @@ install_archive() {
 
 # All is in functions, so that a script which was cut off in transit does nothing.
 main() {
-    key='' unsigned='' archive=''
+    key='' version='' unsigned='' archive=''
     while :; do
         case "${1:-}" in
             --key) key="${2:?--key needs a file or a public key}"; shift ;;
+            --version) version="${2:?--version needs a release number}"; shift ;;
             --allow-unsigned) unsigned=yes ;;
             --archive) archive=yes ;;
             *) break ;;
@@ -74,6 +83,7 @@ main() {
     if [ -z "$archive" ] && command -v apt-get > /dev/null; then package="$(listed "_$architecture.deb")"; fi
     package="${package:-$(listed "-$architecture-glibc[0-9.]*tar.zst")}"
     [ -n "$package" ] || fail "$source has no package for $architecture: build it with 'make package ARCH=$architecture'"
+    check_version
     fetch "$package"
     (cd "$work" && grep -F "  $package" SHA256SUMS | sha256sum --status -c) || fail "$package is damaged: its checksum differs"
     case "$package" in

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use corten_store::{Config, Refounding};
 use corten_store_backup::Location;
@@ -67,10 +67,11 @@ impl Restore {
             mark_compacted: self.begin.mark_compacted || !self.begin.keep_history,
         };
         let (location, name) = self.find().await?;
+        // A file that was only found in a directory could be replaced by a link before it is opened.
+        let is_read_in_place = matches!(secret, corten_store_backup::Secret::None)
+            && !Path::new(&self.backup).is_dir();
         let file = match &location {
-            Location::Directory(dir) if matches!(secret, corten_store_backup::Secret::None) => {
-                Fetched::Here(dir.join(&name))
-            }
+            Location::Directory(dir) if is_read_in_place => Fetched::Here(dir.join(&name)),
             // A private copy, so that what is restored is what was verified.
             Location::Directory(_) | Location::S3(_) => {
                 let mut path = config.data_dir.clone().into_os_string();
@@ -122,10 +123,27 @@ impl Restore {
             let name = newest(&location).await?;
             return Ok((location, name));
         }
+        let target = resolve(Path::new(text))?;
+        let text = target.as_deref().and_then(Path::to_str).unwrap_or(text);
         let (dir, name) = text.rsplit_once('/').unwrap_or((".", text));
         let dir = if dir.is_empty() { "/" } else { dir };
         Ok((self.bucket.location(dir)?, name.to_owned()))
     }
+}
+
+/// A location follows no links, but the operator's path may have some. The file's name must stay, since it says which backup
+/// is meant and whether it has a manifest.
+fn resolve(path: &Path) -> Result<Option<PathBuf>> {
+    let Ok(target) = std::fs::canonicalize(path) else {
+        return Ok(None);
+    };
+    ensure!(
+        target.file_name() == path.file_name(),
+        "{} is a link to {}; name that file if it is the backup that you want",
+        path.display(),
+        target.display()
+    );
+    Ok(Some(target))
 }
 
 /// A backup on this host.
@@ -159,4 +177,20 @@ pub(super) fn member_config(
 ) -> Result<Config> {
     let file: Config = corten_base::config::load(file)?;
     Ok(Config::merge(file, flags, given)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_does_not_change_the_name_of_the_backup() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        std::fs::write(at("old.corten"), "").unwrap();
+        std::os::unix::fs::symlink("old.corten", at("new.corten")).unwrap();
+        std::os::unix::fs::symlink(".", at("here")).unwrap();
+        assert!(resolve(&at("new.corten")).is_err());
+        assert!(resolve(&at("here/old.corten")).unwrap().is_some());
+    }
 }

@@ -208,11 +208,15 @@ async fn until_due(job: &Job, period: Duration, figures: &Figures) -> Duration {
     let Ok(found) = corten_store_backup::list(&job.location).await else {
         return Duration::ZERO;
     };
-    let newest = found.iter().find(|kept| kept.good);
+    // A date in the future would silence the alert on the age of backups.
+    let now = Timestamp::now();
+    let newest = found
+        .iter()
+        .find(|kept| kept.good && kept.manifest.taken_at <= now);
     newest.map_or(Duration::ZERO, |kept| {
         // Otherwise the gauge reads 0 after a restart, and an alert on the age of backups fires.
         figures.last_success.set(kept.manifest.taken_at.as_second());
-        rest_of(period, kept.manifest.taken_at, Timestamp::now())
+        rest_of(period, kept.manifest.taken_at, now)
     })
 }
 

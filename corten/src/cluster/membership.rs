@@ -14,7 +14,9 @@ use corten_proto::etcd::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest, MemberUpdateRequest,
     MoveLeaderRequest, StatusRequest, StatusResponse,
 };
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
 use crate::cluster;
 
@@ -44,13 +46,14 @@ impl StoreAdmin {
         let read = |path: &std::path::Path| {
             std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))
         };
-        let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(read(&self.tls.ca)?))
-            .identity(Identity::from_pem(
-                read(&self.tls.cert)?,
-                read(&self.tls.key)?,
-            ));
-        let endpoint = Endpoint::from_shared(endpoint.to_owned())?.tls_config(tls)?;
+        let (pem, mut roots) = (read(&self.tls.ca)?, rustls::RootCertStore::empty());
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+        let tls = ClientTlsConfig::new().identity(Identity::from_pem(
+            read(&self.tls.cert)?,
+            read(&self.tls.key)?,
+        ));
+        let endpoint = Endpoint::from_shared(endpoint.to_owned())?
+            .tls_config_with_verifier(tls, corten_base::tls::server_verifier(roots))?;
         Ok(endpoint.connect_timeout(PROBE_TIMEOUT).connect_lazy())
     }
 

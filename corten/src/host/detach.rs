@@ -184,7 +184,8 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     quiet("nft", &[&corten_proxy::policy::Tables::removal()]);
     release_volumes(&paths.data_dir.join("node"))?;
     // Bind mounts keep the pods' network namespaces alive; unmounting them also removes the veth pairs.
-    unmount_below(&[&paths.run_dir.join("node"), &paths.data_dir.join("node")])?;
+    unmount_below(&[&paths.run_dir.join("node")])?;
+    unmount_contents(&paths.data_dir.join("node"))?;
     for link in links(paths, node) {
         quiet("ip", &["link", "delete", &link]);
     }
@@ -276,6 +277,14 @@ fn links(paths: &Paths, node: &str) -> Vec<String> {
 pub(crate) fn unmount_below(dirs: &[&Path]) -> Result<()> {
     for dir in dirs.iter().filter_map(|dir| dir.canonicalize().ok()) {
         corten_node_agent::host::mounts::unmount_tree(&dir)?;
+    }
+    Ok(())
+}
+
+/// Unmounts everything in a directory, which may be absent. A mount on the directory itself is an operator's disk, and stays.
+fn unmount_contents(dir: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        corten_node_agent::host::mounts::unmount_tree(&entry.path())?;
     }
     Ok(())
 }
@@ -408,6 +417,20 @@ mod tests {
             volumes.map(|it| nix::mount::umount(&it).is_ok()),
             [false, true]
         );
+    }
+
+    #[test]
+    fn a_disk_at_the_agents_directory_stays_mounted() {
+        let temp = tempfile::tempdir().unwrap();
+        let points = ["node", "node/pods"].map(|it| temp.path().join(it));
+        for point in &points {
+            std::fs::create_dir(point).unwrap();
+            let flags = nix::mount::MsFlags::empty();
+            nix::mount::mount(Some("none"), point, Some("tmpfs"), flags, Some("")).unwrap();
+        }
+        unmount_contents(&points[0]).unwrap();
+        assert!(nix::mount::umount(&points[1]).is_err());
+        nix::mount::umount(&points[0]).unwrap();
     }
 
     // Under systemd mounts are shared, so one below a bind mount is listed twice and goes with one call.

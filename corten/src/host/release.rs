@@ -20,6 +20,8 @@ pub use stage::{Checks, stage};
 
 /// The most that a release's files may take: over ten times those of an optimized build.
 pub(crate) const BYTES_MAX: u64 = 4 << 30;
+/// A new release leaves this much of the disk free, for the store's reserve of 256 MiB and for pods.
+const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// A release number, `MAJOR.MINOR.PATCH`. Its text is always safe as a directory name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -107,6 +109,18 @@ pub fn remove(layout: &Layout, version: Version) -> Result<()> {
     Ok(super::remove_path(
         &layout.accepted_file(&version.to_string()),
     )?)
+}
+
+/// Fails unless `file` can grow by `bytes` without filling its disk.
+fn require_space(file: &std::fs::File, bytes: u64) -> Result<()> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    let needed = bytes.saturating_add(FREE_BYTES_MIN);
+    ensure!(
+        disk.f_bavail.saturating_mul(disk.f_frsize) >= needed,
+        "the disk needs {} MiB of free space: `corten release remove` deletes old releases",
+        needed >> 20
+    );
+    Ok(())
 }
 
 /// The command is that of the newest release that may run, as with the Debian packages.

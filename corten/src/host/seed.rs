@@ -145,6 +145,21 @@ pub(crate) fn grant(metadata: &Value, rule: &Value, kind: &str, subject: &str) -
     [role, binding]
 }
 
+/// Applies a ValidatingAdmissionPolicy, and a binding of the same name that enforces it.
+pub(crate) async fn apply_policy(client: &Client, name: &str, spec: Value) -> Result<()> {
+    for (kind, spec) in [
+        ("ValidatingAdmissionPolicy", spec),
+        (
+            "ValidatingAdmissionPolicyBinding",
+            json!({"policyName": name, "validationActions": ["Deny"]}),
+        ),
+    ] {
+        let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec});
+        apply_object(client, object).await?;
+    }
+    Ok(())
+}
+
 /// Server-side apply of one object of a built-in kind.
 pub(crate) async fn apply_object(client: &Client, object: Value) -> Result<()> {
     let text = |pointer| {

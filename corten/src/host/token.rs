@@ -175,19 +175,26 @@ pub async fn create(
     let ca_pem = std::fs::read_to_string(installation.pki().path("ca.crt"))?;
     let token = JoinToken::generate(servers, &ca_pem, kind);
     let secret = token.register(&client, ttl, node).await?;
-    if kind == Kind::Server {
+    let steps = async {
         // After the token is stored, so that of it and a rotation that starts now, at least one sees the other.
-        if client
-            .get_opt::<ConfigMap>(NAMESPACE, seed::ROTATION_CONFIG_MAP)
-            .await?
-            .is_some()
-        {
-            delete(&client, &token.id).await?;
-            bail!(
-                "the CAs are being replaced; finish that with `corten certificates rotate` before a server joins"
-            );
+        let rotation = client.get_opt::<ConfigMap>(NAMESPACE, seed::ROTATION_CONFIG_MAP);
+        if rotation.await?.is_some() {
+            let Some(name) = node else {
+                bail!(
+                    "the CAs are being replaced; finish that with `corten certificates rotate` before a server joins, or give --name for a worker"
+                );
+            };
+            super::registration::admit(&client, &token.id, name).await?;
         }
-        keys::publish(&client, installation, &token, &secret).await?;
+        if kind == Kind::Server {
+            keys::publish(&client, installation, &token, &secret).await?;
+        }
+        anyhow::Ok(())
+    };
+    if let Err(error) = Box::pin(steps).await {
+        // Nobody has seen the token, so it does no harm if this fails too.
+        let _ = delete(&client, &token.id).await;
+        return Err(error);
     }
     Ok(token)
 }

@@ -95,8 +95,9 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
             progress("secrets", &format!("{count} with {}", census.primary));
             ensure!(
                 census.secrets.is_empty(),
-                "the keys of these Secrets are missing: {:?}",
-                census.secrets
+                "some Secrets have a key that is missing, or are too large to be encrypted again: {:?}; the log of {} names the large ones",
+                census.secrets,
+                first.name
             );
             census.history.remove(&census.primary);
             for (key, count) in &census.history {

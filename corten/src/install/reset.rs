@@ -7,9 +7,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use corten_api::rules::ip::Family;
 use corten_base::command;
+use corten_node_agent::host::mounts;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 
@@ -280,13 +281,25 @@ fn remove_state(layout: &Layout) -> Result<()> {
     let node_dir = layout.data_dir().join("node");
     for pod in corten_node_agent::worker::stored_pods(&node_dir) {
         corten_node_agent::paths::kubelet_pod_dir(&pod)
-            .map(|it| corten_node_agent::host::mounts::remove_tree(&it))
+            .map(|it| mounts::remove_tree(&it))
             .transpose()?;
     }
     let volume_dir = std::fs::read_link(node_dir.join("volume-dir")).unwrap_or_default();
     let holds_volumes = |path: &Path| match path == node_dir {
         true => volume_dir.starts_with(path),
         false => has_volume_files(path),
+    };
+    // Only a disk for the store or the agent is ours to empty. Any other mount may lead to an operator's data.
+    let store_dir = layout.data_dir().join("store");
+    if let Some(point) = mounts::below(&store_dir).first() {
+        bail!(
+            "{} is a mount point among the store's data; unmount it",
+            point.display()
+        );
+    }
+    let has_mount = |path: &Path| {
+        (path != store_dir && path != node_dir && mounts::is_mounted(path))
+            || !mounts::below(path).is_empty()
     };
     // host.toml goes last, as it marks the reset as unfinished.
     let settings = [
@@ -301,6 +314,7 @@ fn remove_state(layout: &Layout) -> Result<()> {
     for path in state
         .filter(|path| {
             ![layout.backup_dir(), layout.data_dir().join("images")].contains(path)
+                && !has_mount(path)
                 && !holds_volumes(path)
         })
         .chain(settings)
@@ -349,6 +363,33 @@ mod tests {
             files.map(|file| file.exists()),
             [true, true, false, false, true]
         );
+    }
+
+    #[test]
+    fn of_all_mounts_only_the_disks_of_store_and_agent_are_emptied() {
+        use nix::mount::{MsFlags, mount};
+
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let files = ["store", "node", "share", "disks/one"].map(|name| {
+            let point = layout.data_dir().join(name);
+            corten_base::pki::write_public(&point.join("a"), "").unwrap();
+            mount(
+                Some(&point),
+                &point,
+                None::<&str>,
+                MsFlags::MS_BIND,
+                None::<&str>,
+            )
+            .expect("needs root");
+            point.join("a")
+        });
+        let removed = remove_state(&layout);
+        mounts::unmount_tree(dir.path()).unwrap();
+        removed.unwrap();
+        assert_eq!(files.map(|file| file.exists()), [false, false, true, true]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 mod objects;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -22,8 +22,8 @@ use crate::cluster::backup::parse_period;
 use crate::cluster::identities::CA;
 use crate::cluster::membership;
 use crate::host::config::Installation;
-use crate::host::is_node_up;
 use crate::host::seed::{self, NAMESPACE, ROTATION_CONFIG_MAP};
+use crate::host::{is_node_up, registration};
 use crate::rotation::Journal;
 use crate::rotation::keys::NewKeys;
 use crate::rotation::record::{KEY, Phase, Report, Rotation};
@@ -46,6 +46,13 @@ pub struct Options {
     /// How long to wait for the hosts of one step.
     #[arg(long, value_name = "TIME", value_parser = parse_period, default_value = "10m")]
     timeout: Duration,
+}
+
+/// The hosts that take a phase.
+#[derive(Clone, Copy)]
+enum Scope {
+    Servers,
+    All,
 }
 
 struct Driver<'a> {
@@ -185,23 +192,28 @@ impl<'a> Driver<'a> {
         .await?;
         encryption::refuse_joining_servers(self.installation, &membership::addresses(&members))
             .await?;
+        let mut names = BTreeSet::from_iter(self.servers.iter().cloned());
+        names.extend(
+            self.nodes
+                .list()
+                .iter()
+                .map(|it| it.metadata.name().to_owned()),
+        );
+        registration::restrict(&self.client, &names).await?;
         objects::revoke(&self.client, &self.rotation.revoked).await?;
         self.send_keys().await?;
         if self.rotation.phase == Phase::Trust {
-            self.phase(Phase::Trust, "trust").await?;
+            self.phase(Phase::Trust, Scope::All, "trust").await?;
             objects::delete_join_tokens(&self.client, self.progress).await?;
             tokio::time::sleep(RELOAD_DELAY).await;
             // Again, because only by now do all API servers apply the policy and refuse the tokens.
-            retry(STEP_TIMEOUT, async || {
-                objects::remove_revoked(&self.client, &self.rotation.revoked).await
-            })
-            .await?;
+            objects::remove_revoked(&self.client, &self.rotation.revoked).await?;
         }
         if self.rotation.phase <= Phase::Sign {
-            self.phase(Phase::Sign, "sign").await?;
+            self.phase(Phase::Sign, Scope::Servers, "sign").await?;
         }
         if self.rotation.phase <= Phase::Renew {
-            self.phase(Phase::Renew, "renew").await?;
+            self.phase(Phase::Renew, Scope::All, "renew").await?;
             let seconds = self.options.grace.as_secs();
             (self.progress)(
                 "grace",
@@ -211,13 +223,17 @@ impl<'a> Driver<'a> {
                 ),
             );
             tokio::time::sleep(self.options.grace.max(RELOAD_DELAY)).await;
-            // A token works only while it is in its Secret, so old and new cannot overlap.
+            // Not later, because the first server that retires refuses the old tokens.
             objects::renew_token_secrets(&self.client, self.progress).await?;
         }
-        self.phase(Phase::Retire, "retire").await?;
+        self.phase(Phase::Retire, Scope::Servers, "retire").await?;
+        if are_tokens_exposed(&self.rotation, &self.servers) {
+            objects::renew_token_secrets(&self.client, self.progress).await?;
+        }
+        self.phase(Phase::Retire, Scope::All, "retire").await?;
         // A worker that joins with a token of the last minutes would trust the old CA as well.
         objects::delete_join_tokens(&self.client, self.progress).await?;
-        self.phase(Phase::Retire, "retire").await
+        self.phase(Phase::Retire, Scope::All, "retire").await
     }
 
     async fn send_keys(&mut self) -> Result<()> {
@@ -250,15 +266,18 @@ impl<'a> Driver<'a> {
     }
 
     /// Returns when no host is left, including those that have joined meanwhile.
-    async fn phase(&mut self, phase: Phase, name: &str) -> Result<()> {
+    async fn phase(&mut self, phase: Phase, scope: Scope, name: &str) -> Result<()> {
+        // A worker that takes its report back gets no second turn, or the phase would never end.
+        let mut finished = BTreeSet::<String>::new();
         loop {
             let is_due = |host: &String| self.report(host).done < Some(phase);
-            let workers = if phase == Phase::Sign {
-                Vec::new()
-            } else {
-                self.workers()
+            let mut workers = match scope {
+                Scope::Servers => Vec::new(),
+                Scope::All => self.workers(),
             };
             let batch = (workers.len() / 10).clamp(1, BATCH_MAX);
+            finished.extend(workers.iter().filter(|it| !is_due(it)).cloned());
+            workers.retain(|it| !finished.contains(it));
             // After an interruption a server may be in the middle of its restarts, and no other one may begin.
             let unfinished =
                 self.rotation.hosts.iter().find(|it| {
@@ -266,7 +285,7 @@ impl<'a> Driver<'a> {
                 });
             let hosts = match unfinished.or_else(|| self.servers.iter().find(|it| is_due(it))) {
                 Some(server) => vec![server.clone()],
-                None => workers.into_iter().filter(is_due).take(batch).collect(),
+                None => workers.into_iter().take(batch).collect(),
             };
             if hosts.is_empty() {
                 return Ok(());
@@ -364,6 +383,14 @@ impl<'a> Driver<'a> {
     }
 }
 
+/// Whether tokens in Secrets must be replaced again after the servers have retired. Until then a revoked worker could read
+/// the Secrets of a pod that has outlived its Node. If a worker has had its turn, an earlier run has replaced them.
+fn are_tokens_exposed(rotation: &Rotation, servers: &[String]) -> bool {
+    let is_done =
+        rotation.phase == Phase::Retire && rotation.hosts.iter().any(|it| !servers.contains(it));
+    !rotation.revoked.is_empty() && !is_done
+}
+
 /// The rotation in the API, or else the one in this server's journal, or else a new one.
 fn resume_or_begin(
     installation: &Installation,
@@ -384,6 +411,7 @@ fn resume_or_begin(
         }
         (stored, own) => stored.or(own),
     };
+    let mut revoked = BTreeSet::new();
     if let Some(rotation) = latest {
         if let Some(keys) = NewKeys::of(&rotation, &pki, &installation.host.name) {
             return Ok((keys, rotation));
@@ -393,6 +421,52 @@ fn resume_or_begin(
             "this server lacks the keys of the rotation {}; continue it on another",
             rotation.id
         );
+        // Its keys were lost with the run that made them. Its revocations still hold.
+        if !rotation.is_complete_for(&trusted) {
+            revoked = rotation.revoked;
+        }
     }
-    NewKeys::generate(&pki, Timestamp::now())
+    let (keys, rotation) = NewKeys::generate(&pki, Timestamp::now())?;
+    Ok((
+        keys,
+        Rotation {
+            revoked,
+            ..rotation
+        },
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::pki::Pki;
+
+    #[test]
+    fn tokens_are_replaced_a_second_time_only_after_a_revocation() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = Installation::example(dir.path());
+        Pki::ensure(&installation.layout.pki_dir()).unwrap();
+        let (_, mut rotation) = resume_or_begin(&installation, None).unwrap();
+        let servers = ["s1".to_owned()];
+        (rotation.phase, rotation.hosts) = (Phase::Retire, servers.to_vec());
+        assert!(!are_tokens_exposed(&rotation, &servers));
+        rotation.revoked.insert("w1".to_owned());
+        assert!(are_tokens_exposed(&rotation, &servers));
+        rotation.hosts = vec!["w2".to_owned()];
+        assert!(!are_tokens_exposed(&rotation, &servers));
+    }
+
+    #[test]
+    fn a_rotation_that_has_lost_its_keys_keeps_its_revocations() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = Installation::example(dir.path());
+        Pki::ensure(&installation.layout.pki_dir()).unwrap();
+        let (keys, mut first) = resume_or_begin(&installation, None).unwrap();
+        first.revoked.insert("w1".to_owned());
+        let record = json!(keys.sign(&first).unwrap()).to_string();
+        let map: ConfigMap = serde_json::from_value(json!({"data": {KEY: record}})).unwrap();
+        let (_, second) = resume_or_begin(&installation, Some(&map)).unwrap();
+        assert_ne!(second.certificates, first.certificates);
+        assert_eq!(second.revoked, first.revoked);
+    }
 }

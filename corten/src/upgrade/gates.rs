@@ -6,22 +6,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use corten_client::Target;
 use corten_client::options::ListOptions;
 use corten_proto::etcd::etcdserverpb::Member;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod, PodStatus};
 use tokio::time::{Instant, sleep};
 
 use super::state::Step;
 use crate::cluster::roles::Role;
 use crate::host::config::Installation;
-use crate::host::probe;
 use crate::host::release::Version;
 use crate::host::seed::NAMESPACE;
 use crate::host::units::Unit;
+use crate::host::{listing, probe};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const API_TIMEOUT: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Further terms of a field selector. A tenant can bind any number of pods to a node, but the agent limits how many run.
+const RUNNING: &str = ",status.phase=Running";
+const ANY_PHASE: &str = "";
 /// Checks that may find no process, about 8 s: a release that crashes fails well before the ready timeout.
 const ABSENCES_MAX: u32 = 40;
 /// Raft entries by which a member that counts as caught up may lag.
@@ -44,7 +49,7 @@ pub(super) async fn before(
             Unit::Role(Role::Store) => may_stop_member(installation)
                 .await
                 .map(|()| Containers::new()),
-            Unit::Role(Role::NodeAgent) => containers(installation, is_stable).await,
+            Unit::Role(Role::NodeAgent) => containers(installation, RUNNING, is_stable).await,
             _ => Ok(Containers::new()),
         };
         if checked.is_ok() || Instant::now() >= deadline {
@@ -82,7 +87,12 @@ pub(super) async fn after(
     if survivors.is_empty() {
         return Ok(());
     }
-    check_survivors(survivors, &containers(installation, |_| true).await?)
+    // A pod whose containers do not start again may be pending, so the others are left out only if they are too many.
+    let mut now = containers(installation, ANY_PHASE, |_| true).await;
+    if now.is_err() {
+        now = containers(installation, RUNNING, |_| true).await;
+    }
+    check_survivors(survivors, &now?)
 }
 
 /// Whoever may create pods can have them exit at any moment. So restarts count against the agent only in `kube-system`, or in
@@ -286,29 +296,47 @@ async fn check_node(installation: &Installation, version: Version) -> Result<()>
 
 async fn containers(
     installation: &Installation,
+    phase: &str,
     wanted: fn(&ContainerStatus) -> bool,
 ) -> Result<Containers> {
-    let client = installation.client()?.with_timeout(API_TIMEOUT);
-    let here = ListOptions::default().fields(&format!("spec.nodeName={}", installation.host.name));
+    let client = installation.client()?;
+    let here = format!("spec.nodeName={}{phase}", installation.host.name);
+    let select = ListOptions::default().fields(&here);
+    let pods = listing::list(
+        &client,
+        Target::of::<Pod>(),
+        select,
+        strip_pod,
+        LIST_TIMEOUT,
+    )
+    .await?;
     let mut found = Containers::new();
-    for Pod {
-        metadata, status, ..
-    } in client.list_readable::<Pod>(&here).await?
-    {
-        if metadata.deletion_timestamp.is_some() {
+    for pod in pods {
+        if pod.metadata.deletion_timestamp.is_some() {
             continue;
         }
-        let [namespace, pod, uid] =
-            [metadata.namespace, metadata.name, metadata.uid].map(Option::unwrap_or_default);
-        let statuses = status
-            .and_then(|status| status.container_statuses)
-            .unwrap_or_default();
-        for container in statuses.into_iter().filter(wanted) {
-            let name = format!("{namespace}/{pod}/{} ({uid})", container.name);
-            found.insert(name, container.container_id.unwrap_or_default());
+        let metadata = &pod.metadata;
+        let [namespace, pod_name, uid] = [&metadata.namespace, &metadata.name, &metadata.uid]
+            .map(|it| it.as_deref().unwrap_or_default());
+        let statuses = pod
+            .status
+            .iter()
+            .flat_map(|it| it.container_statuses.iter().flatten());
+        for container in statuses.filter(|it| wanted(it)) {
+            let name = format!("{namespace}/{pod_name}/{} ({uid})", container.name);
+            found.insert(name, container.container_id.clone().unwrap_or_default());
         }
     }
     Ok(found)
+}
+
+fn strip_pod(pod: &mut Pod) {
+    listing::strip_metadata(&mut pod.metadata);
+    pod.spec = None;
+    pod.status = pod.status.take().map(|it| PodStatus {
+        container_statuses: it.container_statuses,
+        ..PodStatus::default()
+    });
 }
 
 fn is_stable(container: &ContainerStatus) -> bool {

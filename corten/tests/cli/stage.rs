@@ -90,3 +90,23 @@ fn a_bad_file_is_refused_and_leaves_nothing_behind() {
         assert_eq!(left.map_or(0, Iterator::count), 0, "{reason}");
     }
 }
+
+#[test]
+fn an_unverified_archive_gets_bounded_memory_and_disk_space() {
+    for (name, size, reason) in [
+        // A long name is read, so it gets as far as the check of its content.
+        ("a".repeat(200), 0, "exactly one"),
+        ("a/".repeat(200) + "a", 0, "too long"),
+        ("a".to_owned(), 1 << 60, "free space"),
+    ] {
+        let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+        header.set_size(size);
+        archive
+            .append_data(&mut header, name, std::io::empty())
+            .unwrap();
+        let content = zstd::encode_all(&archive.into_inner().unwrap()[..], 0).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        let error = stage(root.path(), &content, &[]).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+}

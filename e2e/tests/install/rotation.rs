@@ -26,9 +26,14 @@ fn a_rotation_that_is_killed_continues_and_leaves_no_old_key_working() -> Result
         "are being replaced",
     )?;
     old.check(&cluster, true)?;
-    step(&cluster.corten("h1", &ROTATE)?);
+    only_admitted_nodes_register(&cluster)?;
+    ensure!(
+        finish_counting_renewals(&cluster)? == [1, 0],
+        "a Secret must get one new token, before a server refuses the old one"
+    );
     old.check(&cluster, false)?;
-    old.are_replaced(&cluster, &["h1", "h2"])
+    old.are_replaced(&cluster, &["h1", "h2"])?;
+    eventually("any node can register again", || register(&cluster, "w8")).map(drop)
 }
 
 #[test]
@@ -84,7 +89,10 @@ fn a_rotation_fails_no_request_and_locks_out_removed_hosts() -> Result<()> {
         "trust   h1",
     )?;
     load.finish()?;
-    step(&cluster.corten("h1", &ROTATE)?);
+    ensure!(
+        finish_counting_renewals(&cluster)? == [1, 1],
+        "a Secret must get another token when revoked workers cannot read it any more"
+    );
     old.check(&cluster, false)?;
     old.are_replaced(&cluster, &["h1", "h2", "h3", "h4"])?;
     ensure!(kubectl(&cluster, "get nodes -o jsonpath={.items[*].metadata.name}")? == "h1 h2 h3 h4");
@@ -107,6 +115,38 @@ fn a_rotation_fails_no_request_and_locks_out_removed_hosts() -> Result<()> {
     voters_are(&cluster, "h6", &["h1", "h2", "h3", "h6"])?;
     ensure!(status(&cluster, &old.dir, "h6", 6443, "/version", &[])? == "200");
     kubectl(&cluster, "get --raw /api/v1/nodes/h5/proxy/pods").map(drop)
+}
+
+/// Finishes the rotation. Returns how often a Secret got a new token before and after the server h1 retired.
+fn finish_counting_renewals(cluster: &Cluster) -> Result<[usize; 2]> {
+    let said = cluster.corten("h1", &ROTATE)?;
+    step(&said);
+    let (before, after) = said.split_once("retire  h1").context("h1 did not retire")?;
+    Ok([before, after].map(|it| it.matches("legacy has a new token").count()))
+}
+
+fn only_admitted_nodes_register(cluster: &Cluster) -> Result<()> {
+    eventually("a new name is refused", || {
+        refused(register(cluster, "w8"), "this Node is new")
+    })?;
+    refused(cluster.token("h1", "node"), "give --name")?;
+    eventually("a token for one name", || cluster.token_for("h1", "w9"))?;
+    eventually("that name is admitted", || register(cluster, "w9")).map(drop)
+}
+
+/// Creates a Node with that node's identity, as a dry run.
+fn register(cluster: &Cluster, node: &str) -> Result<String> {
+    let user = format!("--as=system:node:{node}");
+    let create = [
+        "create",
+        "-f-",
+        "--dry-run=server",
+        "--validate=false",
+        &user,
+        "--as-group=system:nodes",
+    ];
+    let object = format!("---\n{{apiVersion: v1, kind: Node, metadata: {{name: {node}}}}}");
+    cluster.kubectl_with(&create, &object)
 }
 
 fn resist_removal(cluster: &Cluster, node: &str) -> Result<()> {

@@ -117,3 +117,14 @@ fn an_owner_takes_its_dependents_of_any_depth() {
         "dbs.example.com/a#1 Nothing, statefulsets.apps/a#1 Nothing, persistentvolumeclaims/a#1 Nothing"
     );
 }
+
+#[test]
+fn an_owner_takes_no_dependent_of_another_namespace() {
+    let mut all = history(
+        "Delete ann configmaps/a#1, Delete system secrets/own#1 configmaps/a#1, Delete system secrets/foreign#1 configmaps/a#1",
+    );
+    all[0].metadata.namespace = "other".to_owned();
+    let found = taken(&all[2], &all);
+    let uids = Vec::from_iter(found.iter().map(|(it, _)| it.object.uid.as_str()));
+    assert_eq!(uids, ["configmaps/a#1", "secrets/own#1"]);
+}

@@ -37,7 +37,7 @@ pub use key::{Secret, SecretError};
 pub use location::s3::{Credentials, S3, S3Error, S3Options};
 pub use location::{Item, Location, LocationError};
 pub use manifest::{Manifest, ManifestError};
-pub use retention::{Retained, StoredBackup, list, retain};
+pub use retention::{Retained, StoredBackup, list, list_all, retain};
 pub use seal::SealError;
 pub use take::{
     Login, Source, SourceError, TakeError, TakeOptions, Taken, VerifyError, fetch, take, verify,

@@ -71,6 +71,9 @@ pub enum ManifestError {
     /// The format version is unknown.
     #[error("the manifest is of format {0}, this version knows {FORMAT}")]
     Format(u32),
+    /// A name or hash in it is not printable ASCII.
+    #[error("the manifest has text that cannot be printed")]
+    Text,
     /// The HMAC does not match: the manifest was changed or belongs to another backup.
     #[error("the manifest does not belong to this backup: it was changed, or the backup was")]
     Code,
@@ -94,11 +97,19 @@ impl Manifest {
     /// Parses a manifest and checks its format version.
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         let manifest: Self = serde_json::from_slice(bytes).map_err(ManifestError::Damaged)?;
-        if manifest.format == FORMAT {
-            Ok(manifest)
-        } else {
-            Err(ManifestError::Format(manifest.format))
+        if manifest.format != FORMAT {
+            return Err(ManifestError::Format(manifest.format));
         }
+        // These are shown before anything has authenticated them.
+        let shown = [
+            &manifest.file,
+            &manifest.cluster_id,
+            &manifest.stored_sha256,
+        ];
+        if !shown.into_iter().all(|it| is_printable(it)) {
+            return Err(ManifestError::Text);
+        }
+        Ok(manifest)
     }
 
     /// The bytes as they are stored.
@@ -168,5 +179,9 @@ pub(crate) fn file_of(name: &str) -> Option<&str> {
 
 /// Whether `name` has the prefix and suffix of a backup.
 pub(crate) fn is_backup(name: &str) -> bool {
-    name.starts_with(FILE_PREFIX) && name.ends_with(FILE_SUFFIX)
+    name.starts_with(FILE_PREFIX) && name.ends_with(FILE_SUFFIX) && is_printable(name)
+}
+
+fn is_printable(text: &str) -> bool {
+    text.bytes().all(|it| matches!(it, b' '..=b'~'))
 }

@@ -32,8 +32,21 @@ pub struct Retained {
     pub good: usize,
 }
 
-/// Lists the backups of a location, newest first by the time in the manifest, never by name.
+/// Lists the backups of a location, newest first by the time in the manifest, never by name. Skips those whose manifest
+/// cannot be fetched.
 pub fn list(location: &Location) -> BoxFuture<'_, Result<Vec<StoredBackup>, LocationError>> {
+    read_manifests(location, false)
+}
+
+/// Like [`list`], but fails if a manifest cannot be fetched, so that a transient fault does not select an older backup.
+pub fn list_all(location: &Location) -> BoxFuture<'_, Result<Vec<StoredBackup>, LocationError>> {
+    read_manifests(location, true)
+}
+
+fn read_manifests(
+    location: &Location,
+    needs_all: bool,
+) -> BoxFuture<'_, Result<Vec<StoredBackup>, LocationError>> {
     Box::pin(async move {
         let items = location.list().await?;
         let mut kept = Vec::new();
@@ -41,7 +54,14 @@ pub fn list(location: &Location) -> BoxFuture<'_, Result<Vec<StoredBackup>, Loca
             let Some(file) = manifest::file_of(&item.name) else {
                 continue;
             };
-            let bytes = location.get(&item.name, manifest::BYTES_MAX).await?;
+            let bytes = match location.get(&item.name, manifest::BYTES_MAX).await {
+                Ok(bytes) => bytes,
+                Err(error) if needs_all => return Err(error),
+                Err(error) => {
+                    tracing::warn!(name = %item.name, %error, "ignoring an unreadable manifest");
+                    continue;
+                }
+            };
             match Manifest::decode(&bytes) {
                 Ok(manifest) if manifest.file == file => {
                     let is_it =
@@ -100,24 +120,18 @@ fn newer(a: &Manifest, b: &Manifest) -> std::cmp::Ordering {
 }
 
 fn superfluous(kept: &[StoredBackup], keep: usize, newest: &Manifest) -> Vec<String> {
+    // A later date is of a clock that was wrong, or forged. Such a backup stays, but must not displace a real one.
     let mut good: Vec<&Manifest> = kept
         .iter()
         .filter(|kept| kept.good && kept.manifest.cluster_id == newest.cluster_id)
         .map(|kept| &kept.manifest)
+        .filter(|manifest| manifest.taken_at <= newest.taken_at)
         .collect();
-    good.sort_by(|a, b| newer(b, a));
-    // After a clock step the new backup may look old, but it is the only one just verified.
-    let just_made = |manifest: &&Manifest| manifest.file == newest.file;
-    let others = good.iter().filter(|manifest| !just_made(manifest));
-    let keep_others = if good.iter().any(&just_made) {
-        keep.saturating_sub(1)
-    } else {
-        keep
-    };
-    let newest_stays = usize::from(good.first().is_some_and(|first| !just_made(first)));
-    let keep_others = keep_others.max(newest_stays);
-    others
-        .skip(keep_others)
+    // The backup just taken is the only one just verified, so it comes first among those of its time.
+    let just_made = |manifest: &Manifest| manifest.file == newest.file;
+    good.sort_by(|a, b| just_made(b).cmp(&just_made(a)).then(newer(b, a)));
+    good.iter()
+        .skip(keep.max(1))
         .map(|manifest| manifest.file.clone())
         .collect()
 }

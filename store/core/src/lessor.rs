@@ -21,8 +21,8 @@ use crate::{
 /// Elapsed time since some fixed moment of this process; monotonic.
 pub type Elapsed = Duration;
 
-/// Revocations in one command: keeps one round of applying short.
-pub const EXPIRED_MAX: usize = 256;
+/// Revocations in one command. Applying it loads all their values, and an API server attaches up to 16 MiB to a lease.
+pub const EXPIRED_MAX: usize = 16;
 /// Checkpoints in one command; they are cheaper than revocations.
 pub const CHECKPOINTS_MAX: usize = 1000;
 /// After being reported, an expired lease is reported again if no revocation has come by then.

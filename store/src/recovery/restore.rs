@@ -278,3 +278,19 @@ fn remove(dir: &Path) -> io::Result<()> {
         _ => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn the_directory_is_private_before_the_first_row_is_written() {
+        let parent = tempfile::tempdir().unwrap();
+        let mode = build(&parent.path().join("data"), |dir| {
+            Ok(std::fs::metadata(dir).unwrap().permissions().mode())
+        });
+        assert_eq!(mode.unwrap() & 0o777, 0o700);
+    }
+}

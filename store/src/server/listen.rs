@@ -3,6 +3,7 @@
 //! Knows nothing of what is served. Invariant: a slow TLS handshake holds up nobody else.
 
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -85,7 +86,10 @@ fn bind_unix(path: &std::path::Path) -> io::Result<UnixListener> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    UnixListener::bind(path)
+    let listener = UnixListener::bind(path)?;
+    // Its clients need no certificate, so the umask must not decide who may connect.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
 }
 
 pub(super) fn client_tls(files: &ServerFiles) -> Result<Arc<rustls::ServerConfig>, StoreError> {
@@ -140,7 +144,13 @@ pub(super) fn serve_bound(
             tls: true,
         } => {
             let config = tls.ok_or_else(|| io::Error::other("an https URL without TLS files"))?;
-            let listener = TlsListener::start(listener, config, stop.clone())?;
+            let listener = match &wire {
+                Protocol::Clients(_) => TlsListener::start(listener, config, stop.clone())?,
+                // Anybody can begin a handshake, and this thread sends the heartbeats.
+                Protocol::Members(_) => {
+                    TlsListener::start_yielding(listener, config, stop.clone())?
+                }
+            };
             serving.spawn("serve-tls", serve(tls_incoming(listener), wire, stop));
         }
         BoundSocket::Unix { listener, path } => {
@@ -206,5 +216,18 @@ where
     let wait = async move { stop.wait().await };
     if let Err(error) = server.serve_with_incoming_shutdown(incoming, wait).await {
         tracing::error!(%error, "listener failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_its_owner_can_connect_to_a_unix_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("store.sock");
+        let _listener = bind_unix(&path).unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     }
 }

@@ -240,11 +240,12 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     fn page(&mut self, id: u64, depth: u32) -> Result<()> {
-        let (Some(left), Some(depth)) = (self.left.checked_sub(1), depth.checked_sub(1)) else {
+        let page = self.bolt.read(id)?;
+        let run = page.len() as u64 / self.bolt.page_bytes;
+        let (Some(left), Some(depth)) = (self.left.checked_sub(run), depth.checked_sub(1)) else {
             return Err(BoltError::Damaged("its pages go in circles"));
         };
         self.left = left;
-        let page = self.bolt.read(id)?;
         self.content(&page, depth)
     }
 

@@ -147,6 +147,30 @@ fn the_install_script_refuses_a_damaged_foreign_or_unsigned_package() {
 }
 
 #[test]
+fn the_install_script_refuses_an_older_release_and_one_that_was_not_asked_for() {
+    let dir = binaries();
+    package(dir.path(), "0.9.0");
+    // The packages are damaged, so that a release which passes is not installed on the test's host.
+    sh(
+        dir.path(),
+        "truncate -s -1 *.deb *.tar.zst; sed -i \"s|/opt/corten/|$PWD/releases/|g\" install.sh",
+    );
+    for (present, flags, why) in [
+        ("0.8.0", "--version 0.9.1", "has release 0.9.0, not 0.9.1"),
+        ("0.9.0", "--version 0.9.0", "is damaged"),
+        ("0.10.0", "", "this host has 0.10.0"),
+        ("0.10.0", "--archive", "this host has 0.10.0"),
+    ] {
+        let script = format!(
+            "mkdir -p releases/{present}/bin; touch releases/{present}/bin/corten
+             ! sh install.sh --key key.pub {flags} . 2>&1"
+        );
+        let said = sh(dir.path(), &script);
+        assert!(said.contains(why), "{present}, {flags}: {said}");
+    }
+}
+
+#[test]
 fn ssh_keygen_and_sha256sum_verify_every_file_of_both_packages() {
     let dir = binaries();
     package(dir.path(), "0.9.0");

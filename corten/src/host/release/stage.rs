@@ -19,6 +19,8 @@ use crate::host::layout::Layout;
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// A release has about a hundred files and directories.
 const ENTRIES_MAX: usize = 10_000;
+/// The longest path in an archive, with its final NUL. Those of a release have less than half of it.
+const PATH_BYTES_MAX: u64 = 256;
 
 /// What [`stage`] asks of a file.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -92,21 +94,33 @@ fn unpack(file: &Path, scratch: &Path, allow_unsigned: bool) -> Result<(Version,
 /// The archive is not verified yet, so it chooses no links, devices, owners or modes, and its size has a limit.
 fn extract(file: &Path, scratch: &Path) -> Result<()> {
     let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(file)?)?.take(BYTES_MAX));
-    for (index, entry) in archive.entries()?.enumerate() {
+    let mut long_name: Option<String> = None;
+    // Without `raw` the library reads an extension header of any size into memory.
+    for (index, entry) in archive.entries()?.raw(true).enumerate() {
         let mut entry = entry?;
         ensure!(index < ENTRIES_MAX, "it has too many files");
         let kind = entry.header().entry_type();
+        if kind.is_gnu_longname() {
+            ensure!(entry.size() <= PATH_BYTES_MAX, "a name in it is too long");
+            let text = std::io::read_to_string(&mut entry)?;
+            long_name = Some(text.trim_end_matches('\0').to_owned());
+            continue;
+        }
+        let name = long_name
+            .take()
+            .unwrap_or_else(|| String::from_utf8_lossy(&entry.path_bytes()).into_owned());
         if kind.is_dir() {
             continue;
         }
-        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         ensure!(
             kind.is_file() && manifest::is_plain_path(&name),
             "{name:?} is not a regular file with a plain name"
         );
         let path = scratch.join(name);
         fs::create_dir_all(path.parent().unwrap_or(scratch))?;
-        std::io::copy(&mut entry, &mut File::create(path)?)?;
+        let mut created = File::create(path)?;
+        super::require_space(&created, entry.size())?;
+        std::io::copy(&mut entry, &mut created)?;
     }
     // zstd's checksum comes after the end of the tar.
     std::io::copy(&mut archive.into_inner(), &mut std::io::sink())?;

@@ -22,8 +22,6 @@ use crate::host::remove_path;
 
 /// The most that one response has. Both ends hold it in memory, and a manifest must fit.
 const CHUNK_BYTES: u64 = 4 << 20;
-/// A copy leaves this much of the disk free, for the store's reserve of 256 MiB and for pods.
-const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// Requests a URL's path from an offset on, from one server.
 pub(crate) type Get<'a> = dyn FnMut(&str, u64) -> Result<Response<Bytes>> + 'a;
@@ -125,13 +123,7 @@ fn download(get: &mut Get<'_>, url: &str, path: &Path, budget: u64) -> Result<u6
             (1..=size - offset).contains(&(body.len() as u64)),
             "the server sent another range"
         );
-        let disk = rustix::fs::fstatvfs(&file)?;
-        let needed = size - offset + FREE_BYTES_MIN;
-        ensure!(
-            disk.f_bavail.saturating_mul(disk.f_frsize) >= needed,
-            "the disk needs {} MiB of free space: `corten release remove` deletes old releases",
-            needed >> 20
-        );
+        super::require_space(&file, size - offset)?;
         file.write_all(&body)?;
         offset += body.len() as u64;
         if offset == size {

@@ -4,6 +4,7 @@
 //! is unsigned, or its key was withdrawn. Invariant: nothing in the API, and nothing in the release at hand, adds to the trust.
 
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -17,6 +18,8 @@ use crate::host::releases;
 
 /// Below a release's directory: the keys that it trusts for the releases after it.
 const SHIPPED_KEYS: &str = "share/release-keys";
+/// A manifest and its signature are read into memory before they are verified. They have some kilobytes.
+const READ_BYTES_MAX: u64 = 4 << 20;
 
 /// Why a release may run.
 #[derive(Debug)]
@@ -78,7 +81,11 @@ pub(super) fn check_signed(
         "release {version} is not signed: use a signed one, or for a development build run \
          `corten stage --allow-unsigned FILE` on each host"
     );
-    let read = |name| fs::read_to_string(dir.join(name)).context(name);
+    let read = |name: &'static str| {
+        fs::File::open(dir.join(name))
+            .and_then(|file| std::io::read_to_string(file.take(READ_BYTES_MAX)))
+            .context(name)
+    };
     let (key, listed) = signed_manifest(layout, version, &read(MANIFEST)?, &read(SIGNATURE)?)?;
     listed.check(found).with_context(|| {
         format!("release {version} differs from what was signed (get it again from its builder)")

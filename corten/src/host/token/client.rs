@@ -47,7 +47,8 @@ impl BootstrapClient {
             "the token's CA certificate is damaged; copy the token again"
         );
         let tls = rustls::ClientConfig::builder()
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(corten_base::tls::server_verifier(roots))
             .with_no_client_auth();
         Ok(Self {
             token: token.clone(),

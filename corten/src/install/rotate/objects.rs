@@ -1,22 +1,27 @@
 //! The API objects, other than certificates, through which old keys would go on working after a rotation.
+//!
+//! Invariant: no object of a tenant, whatever its size or content, makes a step fail.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::Result;
 use corten_api::rules::MetaExt;
 use corten_client::options::{ListOptions, Patch};
-use corten_client::{Client, Object, Target};
+use corten_client::{Client, Error, Object, ObjectName, PartialObject, Target};
 use k8s_openapi::api::admissionregistration::v1::{
     ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
-use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use k8s_openapi::api::certificates::v1::{
+    CertificateSigningRequest, CertificateSigningRequestSpec,
+};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret};
 use serde_json::json;
 
 use crate::cluster::certificates::split;
 use crate::cluster::identities::{self, CA};
 use crate::host::seed::{self, NAMESPACE, ROTATION_CONFIG_MAP};
-use crate::host::token;
+use crate::host::{listing, registration, token};
 use crate::install::{Progress, STEP_TIMEOUT, delete, retry};
 use crate::rotation::record::Rotation;
 
@@ -24,6 +29,8 @@ use crate::rotation::record::Rotation;
 const POLICY: &str = "corten-revoked-nodes";
 /// Aggregated API servers trust the CAs in this ConfigMap. API servers only ever add to it.
 const AUTHENTICATION: &str = "extension-apiserver-authentication";
+/// Enough to read a full store.
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Keeps these workers from registering again and from requesting certificates.
 pub(super) async fn revoke(client: &Client, nodes: &BTreeSet<String>) -> Result<()> {
@@ -34,19 +41,8 @@ pub(super) async fn revoke(client: &Client, nodes: &BTreeSet<String>) -> Result<
     let rule = json!({"apiGroups": ["", "certificates.k8s.io"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"],
         "resources": ["nodes", "nodes/status", "certificatesigningrequests", "serviceaccounts/token", "podcertificaterequests"]});
     let validation = json!({"expression": format!("!(request.userInfo.username in {})", json!(users)), "message": "this node was revoked"});
-    for (kind, spec) in [
-        (
-            "ValidatingAdmissionPolicy",
-            json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]}),
-        ),
-        (
-            "ValidatingAdmissionPolicyBinding",
-            json!({"policyName": POLICY, "validationActions": ["Deny"]}),
-        ),
-    ] {
-        let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": POLICY}, "spec": spec});
-        seed::apply_object(client, object).await?;
-    }
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    seed::apply_policy(client, POLICY, spec).await?;
     remove_revoked(client, nodes).await
 }
 
@@ -62,21 +58,40 @@ fn users_of(nodes: &BTreeSet<String>) -> Vec<String> {
 /// CA would otherwise sign those that are still open.
 pub(super) async fn remove_revoked(client: &Client, nodes: &BTreeSet<String>) -> Result<()> {
     for node in nodes {
-        purge::<Node>(client, node).await?;
+        retry(STEP_TIMEOUT, async || purge::<Node>(client, node).await).await?;
     }
     let users = users_of(nodes);
-    let options = ListOptions::default();
-    for request in client
-        .list_readable::<CertificateSigningRequest>(&options)
-        .await?
-    {
-        let user = request.spec.username.unwrap_or_default();
-        let is_issued = request.status.is_some_and(|it| it.certificate.is_some());
-        if !is_issued && (users.contains(&user) || user.starts_with("system:bootstrap:")) {
-            purge::<CertificateSigningRequest>(client, request.metadata.name()).await?;
+    let target = Target::of::<CertificateSigningRequest>();
+    let all = ListOptions::default();
+    for request in listing::list(client, target, all, strip_request, LIST_TIMEOUT).await? {
+        if is_open_for(&request, &users) {
+            let name = request.metadata.name();
+            retry(STEP_TIMEOUT, async || {
+                purge::<CertificateSigningRequest>(client, name).await
+            })
+            .await?;
         }
     }
     Ok(())
+}
+
+/// Keeps what [`is_open_for`] reads.
+fn strip_request(request: &mut CertificateSigningRequest) {
+    listing::strip_metadata(&mut request.metadata);
+    request.spec = CertificateSigningRequestSpec {
+        username: request.spec.username.take(),
+        ..CertificateSigningRequestSpec::default()
+    };
+}
+
+/// Whether it has no certificate yet, and is of one of these users or of a join token.
+fn is_open_for(request: &CertificateSigningRequest, users: &[String]) -> bool {
+    let is_issued = request
+        .status
+        .as_ref()
+        .is_some_and(|it| it.certificate.is_some());
+    let is_refused = |user: &String| users.contains(user) || user.starts_with("system:bootstrap:");
+    !is_issued && request.spec.username.as_ref().is_some_and(is_refused)
 }
 
 /// Deletes a cluster-wide object, whatever finalizers its author gave it. They are removed before, because the object may be
@@ -108,36 +123,38 @@ pub(super) async fn delete_join_tokens(client: &Client, progress: Progress<'_>) 
 pub(super) async fn renew_token_secrets(client: &Client, progress: Progress<'_>) -> Result<()> {
     let select =
         ListOptions::default().fields(&format!("type={}", corten_api::account_token::SECRET_TYPE));
-    let secrets = retry(STEP_TIMEOUT, async || {
-        Ok(client.list_readable::<Secret>(&select).await?)
-    })
-    .await?;
-    for secret in secrets {
-        let name = corten_client::ObjectName::of(&secret);
-        if secret.immutable == Some(true) {
-            progress(
-                "tokens",
-                &format!(
-                    "the Secret {name} is immutable, and its token will stop working: create it again"
-                ),
-            );
-            continue;
-        }
-        let patch = Patch::Merge(json!({"data": {"token": null}}));
+    let strip: fn(&mut PartialObject) = |it| listing::strip_metadata(&mut it.metadata);
+    let patch = Patch::Merge(json!({"data": {"token": null}}));
+    for secret in listing::list(client, Target::of::<Secret>(), select, strip, LIST_TIMEOUT).await?
+    {
+        let name = ObjectName::from_meta(&secret.metadata);
         let target = Target::of::<Secret>()
             .in_namespace(&name.namespace)
             .named(&name.name);
-        let clear = async || match client.patch_raw(&target, &patch).await {
-            Err(error) if !error.is_not_found() => Err(error.into()),
-            _ => Ok(()),
-        };
-        retry(STEP_TIMEOUT, clear).await?;
-        progress(
-            "tokens",
-            &format!("the Secret {name} has a new token: replace its copies"),
-        );
+        let clear = async || renewal_outcome(client.patch_raw(&target, &patch).await.err());
+        if let Some(outcome) = retry(STEP_TIMEOUT, clear).await? {
+            progress("tokens", &format!("the Secret {name} {outcome}"));
+        }
     }
     Ok(())
+}
+
+/// What to tell the operator about one Secret. It fails only for errors that the Secret's owner cannot have caused.
+fn renewal_outcome(error: Option<Error>) -> Result<Option<String>> {
+    match error {
+        None => Ok(Some("has a new token: replace its copies".to_owned())),
+        Some(Error::NotFound(_)) => Ok(None),
+        Some(
+            error @ (Error::Unavailable(_)
+            | Error::Timeout(_)
+            | Error::TooManyRequests(_)
+            | Error::Unauthorized(_)),
+        ) => Err(error.into()),
+        Some(error) => Ok(Some(format!(
+            "keeps its old token: create it again ({})",
+            corten_why::printable(&error.to_string())
+        ))),
+    }
 }
 
 /// Withdraws the old CAs from aggregated API servers, and deletes the rotation's objects.
@@ -167,7 +184,46 @@ pub(super) async fn finish(
     for node in &rotation.revoked {
         purge::<Node>(client, node).await?;
     }
-    delete::<ValidatingAdmissionPolicyBinding>(client, "", POLICY).await?;
-    delete::<ValidatingAdmissionPolicy>(client, "", POLICY).await?;
+    for policy in [POLICY, registration::POLICY] {
+        delete::<ValidatingAdmissionPolicyBinding>(client, "", policy).await?;
+        delete::<ValidatingAdmissionPolicy>(client, "", policy).await?;
+    }
     delete::<ConfigMap>(client, NAMESPACE, ROTATION_CONFIG_MAP).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_that_cannot_be_changed_does_not_stop_a_rotation() {
+        for refusal in [
+            Error::Invalid,
+            Error::Conflict,
+            Error::Forbidden,
+            Error::Other,
+        ] {
+            let outcome = renewal_outcome(Some(refusal(Box::default()))).unwrap();
+            assert!(outcome.unwrap().contains("create it again"));
+        }
+        assert!(renewal_outcome(Some(Error::Unavailable(Box::default()))).is_err());
+    }
+
+    #[test]
+    fn a_signing_request_is_judged_without_what_its_author_can_enlarge() {
+        let users = ["system:node:w1".to_owned()];
+        for (user, status, is_deleted) in [
+            ("system:node:w1", json!({}), true),
+            ("system:bootstrap:abcdef", json!({}), true),
+            ("system:node:w1", json!({"certificate": "YQ=="}), false),
+            ("system:node:w2", json!({}), false),
+        ] {
+            let request = json!({"metadata": {"name": "a", "finalizers": ["example.com/hold"]},
+                "spec": {"request": "YQ==", "signerName": "example.com/a", "username": user}, "status": status});
+            let mut request: CertificateSigningRequest = serde_json::from_value(request).unwrap();
+            strip_request(&mut request);
+            assert!(request.metadata.finalizers.is_none() && request.spec.request.0.is_empty());
+            assert_eq!(is_open_for(&request, &users), is_deleted, "{user}");
+        }
+    }
 }

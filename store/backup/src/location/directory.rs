@@ -1,13 +1,15 @@
 //! Backups in a local directory.
 //!
 //! Invariant: a file is synced, renamed, and then its directory is synced. A crash or power loss therefore leaves no
-//! partial file under a final name, and loses nothing that was reported as written.
+//! partial file under a final name, and loses nothing that was reported as written. Others may be able to
+//! write to the directory, so no symbolic link in it is followed.
 
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use rustix::fs::{Mode, OFlags};
 
 use super::{Item, LocationError};
 
@@ -47,7 +49,9 @@ pub(super) fn adopt(dir: &Path, file: &Path, name: &str) -> Result<(), LocationE
 pub(super) fn put(dir: &Path, name: &str, content: &[u8]) -> Result<(), LocationError> {
     let new = dir.join(format!(".{name}.new"));
     let write = || {
-        let mut file = File::create(&new)?;
+        // If something stays under that name, the exclusive creation fails.
+        let _ = std::fs::remove_file(&new);
+        let mut file = File::create_new(&new)?;
         file.write_all(content)?;
         file.sync_all()
     };
@@ -57,10 +61,20 @@ pub(super) fn put(dir: &Path, name: &str, content: &[u8]) -> Result<(), Location
 
 pub(super) fn open(dir: &Path, name: &str) -> Result<impl Read + Send + use<>, LocationError> {
     let path = dir.join(name);
-    let file = File::open(&path).map_err(failed("open", path))?;
+    let file = open_regular(&path).map_err(failed("open", path))?;
     // Drop the page cache, so that verification reads from the disk. Best effort.
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
     Ok(file)
+}
+
+/// Opens a regular file for reading. It follows no symbolic link, and does not wait for the writer of a FIFO.
+pub(super) fn open_regular(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    match file.metadata()?.is_file() {
+        true => Ok(file),
+        false => Err(io::Error::other("it is not a regular file")),
+    }
 }
 
 pub(super) fn remove(dir: &Path, name: &str) -> Result<(), LocationError> {
@@ -73,4 +87,24 @@ pub(super) fn remove(dir: &Path, name: &str) -> Result<(), LocationError> {
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_regular_files_of_the_directory_are_written_and_read() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        std::fs::write(dir.join("other"), "kept").unwrap();
+        for link in [".a.new", "b"] {
+            std::os::unix::fs::symlink("other", dir.join(link)).unwrap();
+        }
+        std::fs::create_dir(dir.join("c")).unwrap();
+        put(dir, "a", b"new").unwrap();
+        assert_eq!(io::read_to_string(open(dir, "a").unwrap()).unwrap(), "new");
+        assert_eq!(std::fs::read_to_string(dir.join("other")).unwrap(), "kept");
+        assert!(open(dir, "b").is_err() && open(dir, "c").is_err());
+    }
 }

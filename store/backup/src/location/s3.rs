@@ -196,15 +196,18 @@ impl S3 {
 
     pub(super) async fn put_file(&self, file: &Path, name: &str) -> Result<(), S3Error> {
         let unreadable = |error| S3Error::File(file.to_owned(), error);
-        let len = tokio::fs::metadata(file).await.map_err(unreadable)?.len();
+        let opened = super::directory::open_regular(file).map_err(unreadable)?;
+        let len = opened.metadata().map_err(unreadable)?.len();
+        let mut opened = tokio::fs::File::from_std(opened);
         if len <= PART_BYTES {
-            let body = tokio::fs::read(file).await.map_err(unreadable)?;
+            let mut body = vec![0; len as usize];
+            opened.read_exact(&mut body).await.map_err(unreadable)?;
             return self.put(name, body.into()).await;
         }
         let key = self.key(name)?;
         let upload = self.client.put_multipart(&key).await;
         let mut upload = upload.map_err(failed("begin the upload of", key.as_ref()))?;
-        let result = upload_parts(upload.as_mut(), file, len, key.as_ref()).await;
+        let result = upload_parts(upload.as_mut(), opened, file, len, key.as_ref()).await;
         if result.is_err()
             && let Err(error) = upload.abort().await
         {
@@ -257,12 +260,12 @@ fn endpoint(bucket: &str, options: &S3Options) -> Result<String, S3Error> {
 /// Uploads the `len` bytes of a file one part after the other, and completes the upload.
 async fn upload_parts(
     upload: &mut dyn MultipartUpload,
+    mut file: tokio::fs::File,
     path: &Path,
     len: u64,
     key: &str,
 ) -> Result<(), S3Error> {
     let unreadable = |error| S3Error::File(path.to_owned(), error);
-    let mut file = tokio::fs::File::open(path).await.map_err(unreadable)?;
     let part_bytes = PART_BYTES.max(len.div_ceil(PARTS_MAX));
     for number in 0..len.div_ceil(part_bytes) {
         let size = usize::try_from(part_bytes.min(len - number * part_bytes));

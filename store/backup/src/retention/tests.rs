@@ -36,6 +36,13 @@ fn kept(file: &str, at: i64, good: bool) -> StoredBackup {
 }
 
 #[test]
+fn a_manifest_with_control_characters_is_refused() {
+    let decode =
+        |cluster: &str| Manifest::decode(&manifest("corten-1.corten", 1, cluster).encode());
+    assert!(decode("a").is_ok() && decode("a\nb").is_err());
+}
+
+#[test]
 fn the_newest_is_found_by_time_and_not_by_name() {
     // By name 9 comes after 10.
     let all = [
@@ -70,12 +77,19 @@ fn a_clock_that_stepped_back_costs_no_backup_that_is_needed() {
         kept("older", 900, true),
         kept("just made", 10, true),
     ];
-    let gone = superfluous(&all, 1, &all[2].manifest);
-    assert_eq!(
-        gone,
-        ["older"],
-        "neither the newest by time nor the one just made"
-    );
+    assert!(superfluous(&all, 1, &all[2].manifest).is_empty());
+}
+
+#[test]
+fn manifests_dated_in_the_future_displace_no_backup() {
+    let all = [
+        kept("oldest", 1, true),
+        kept("older", 2, true),
+        kept("just made", 3, true),
+        kept("future", 1000, true),
+        kept("future too", 1001, true),
+    ];
+    assert_eq!(superfluous(&all, 2, &all[2].manifest), ["oldest"]);
 }
 
 #[test]
@@ -124,6 +138,7 @@ proptest! {
         prop_assert!(!gone.contains(&newest.file));
         let good = all.iter().filter(|kept| kept.good).count();
         prop_assert!(all.iter().filter(stays).count() >= good.min(keep));
-        prop_assert!(all.iter().filter(stays).count() <= keep.max(1) + 1);
+        let counted = all.iter().filter(stays).filter(|kept| kept.manifest.taken_at <= newest.taken_at);
+        prop_assert!(counted.count() <= keep.max(1));
     }
 }

@@ -14,10 +14,13 @@ use corten_proto::etcd::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 use hyper_util::rt::TokioIo;
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status, Streaming};
 
 use crate::rows;
@@ -173,23 +176,27 @@ impl Source {
         }
         let mut endpoint = tune(Endpoint::from_shared(address.to_owned()).map_err(bad)?);
         if address.starts_with("https://") {
-            endpoint = endpoint.tls_config(self.tls()?).map_err(bad)?;
+            let (config, roots) = self.tls()?;
+            let verifier = corten_base::tls::server_verifier(roots);
+            endpoint = endpoint
+                .tls_config_with_verifier(config, verifier)
+                .map_err(bad)?;
         }
         Ok(endpoint.connect_lazy())
     }
 
-    fn tls(&self) -> Result<ClientTlsConfig, SourceError> {
-        corten_base::tls::install_provider();
+    fn tls(&self) -> Result<(ClientTlsConfig, RootCertStore), SourceError> {
         let read = |path: &PathBuf| {
             std::fs::read(path).map_err(|error| SourceError::File(path.clone(), error))
         };
-        let mut config = ClientTlsConfig::new();
+        let (mut config, mut roots) = (ClientTlsConfig::new(), RootCertStore::empty());
         if let Some(path) = &self.ca_file {
-            config = config.ca_certificate(Certificate::from_pem(read(path)?));
+            let pem = read(path)?;
+            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
         }
         if let (Some(cert), Some(key)) = (&self.cert_file, &self.key_file) {
             config = config.identity(Identity::from_pem(read(cert)?, read(key)?));
         }
-        Ok(config)
+        Ok((config, roots))
     }
 }

@@ -171,3 +171,17 @@ fn a_page_cycle_is_an_error() {
     let ended = bolt.each(&bucket, |_, _| Ok::<_, BoltError>(()));
     assert!(matches!(ended, Err(BoltError::Damaged(_))));
 }
+
+#[test]
+fn overflow_pages_count_as_read() {
+    let bytes = Bytes::from(file(&[("key", pairs(2, 2 * PAGE))]));
+    let bolt = Bolt::open(&bytes).expect("opened");
+    let mut walk = Walk {
+        bolt: &bolt,
+        take: &mut |_, _, _| Ok(()),
+        left: 3,
+    };
+    // The first leaf follows the meta pages and the root.
+    walk.page(3, DEPTH_MAX).expect("read");
+    assert_eq!(walk.left, 0);
+}

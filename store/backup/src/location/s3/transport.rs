@@ -39,7 +39,8 @@ impl Transport {
             false => rustls::RootCertStore::empty(),
         };
         let tls = rustls::ClientConfig::builder()
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(corten_base::tls::server_verifier(roots))
             .with_no_client_auth();
         reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
