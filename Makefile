@@ -74,7 +74,8 @@ fuzz: setup-build ## Feed mutated input to every decoder of the store and the AP
 
 soak: root setup-build ## Two hours of load and random faults on six hosts; fails if a role grows. MINUTES=, SEED=
 	@xtask/setup/packages.sh run python; xtask/setup/tools.sh kubectl
-	@$(ENV); optimize_rocksdb; step "building (release)"; cargo build --release --locked --workspace --bin corten; \
+	@$(ENV); optimize_rocksdb; step "building (release)"; \
+	  cargo build --release --locked --workspace --bin=corten{,-{store,apiserver,scheduler,controllers,node-agent,proxy}}; \
 	  examples/demo/image.sh "$$CORTEN_CACHE/demo.tar"; step "running the soak"; \
 	  python3 -B e2e/soak/soak.py --corten "$$CARGO_TARGET_DIR/release/corten" --image "$$CORTEN_CACHE/demo.tar" \
 	  --out "$$CARGO_TARGET_DIR/release/soak" --minutes "$(or $(MINUTES),120)" --seed "$(or $(SEED),1)"

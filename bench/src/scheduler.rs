@@ -75,6 +75,8 @@ impl Load {
 
 /// Pods are deleted in this many requests, so that none of them times out.
 const PARTS: usize = 100;
+/// With 10,000 pods in gangs, kube-scheduler computes for minutes before its first write.
+const START_MAX: Duration = Duration::from_secs(1_800);
 /// Selects the pods of a turn that have a node.
 const BOUND: &str = "labelSelector=app%3Da&fieldSelector=spec.nodeName!%3D";
 
@@ -243,7 +245,7 @@ async fn turn(
     let mut bindings = bed.admin.open(bound).await?.into_body();
     let plane_cpu = || anyhow::Ok(bed.plane.api.cpu_seconds()? + bed.plane.store.cpu_seconds()?);
     let (launched, scheduler) = (Instant::now(), start(bed, side, load)?);
-    let first = tokio::time::timeout(Duration::from_secs(120), writes.frame()).await;
+    let first = tokio::time::timeout(START_MAX, writes.frame()).await;
     ensure!(
         matches!(first, Ok(Some(Ok(_)))),
         "the scheduler wrote nothing:\n{}",

@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import random
+import shutil
 import signal
 import ssl
 import statistics
@@ -25,6 +26,7 @@ import workload
 
 NAME = "soak"
 SERVERS, WORKERS, SPARED = ["h1", "h2", "h3"], ["h4", "h5", "h6"], ["h1", "h4"]
+ROLES = ["store", "apiserver", "scheduler", "controllers", "node-agent", "proxy"]
 SAMPLE_SECONDS, ROUND_SECONDS, WRITE_SECONDS = 20, 15, 0.1
 # Their defaults take a day or more to fill. The store and the caches keep theirs.
 APISERVER = 'history_window = "10m"\n[security]\naudit_log_maxsize = 2\naudit_log_maxbackup = 1\n'
@@ -46,7 +48,17 @@ class Lab:
             raise OSError(f"{' '.join(map(str, args[:3]))}: {done.stderr.strip()}")
         return done.stdout
 
+    def install(self):
+        """Gives each host the roles' own executables, as a package does. `corten` alone would run them with another allocator."""
+        version = subprocess.run([self.corten, "--version"], capture_output=True, text=True, check=True).stdout.split()[1]
+        for host in SERVERS + WORKERS:
+            directory = self.dir / host / "opt/corten" / version / "bin"
+            directory.mkdir(parents=True)
+            for name in ["corten", *(f"corten-{role}" for role in ROLES)]:
+                shutil.copy(self.corten.with_name(name), directory)
+
     def start(self, image):
+        self.install()
         files = {"h1/etc/corten/cluster.toml": '[certificates]\nlifetime = "10m"\n'}
         for path, text in (files | {f"{it}/etc/corten/roles/apiserver.toml": APISERVER for it in SERVERS}).items():
             (self.dir / path).parent.mkdir(parents=True, exist_ok=True)
@@ -296,7 +308,7 @@ class Soak:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--corten", required=True, type=Path, help="the executable")
+    parser.add_argument("--corten", required=True, type=Path, help="the executable, with those of the roles beside it")
     parser.add_argument("--image", required=True, type=Path, help="the archive of corten/demo:1")
     parser.add_argument("--out", required=True, type=Path, help="directory for the samples and the logs")
     parser.add_argument("--minutes", type=float, default=120)
