@@ -67,7 +67,7 @@ fn a_rotation_fails_no_request_and_locks_out_removed_hosts() -> Result<()> {
         cluster.lab().daemon_pid("h3")?.context("no daemon")?,
     )?;
     refused(
-        cluster.corten("h2", &[&ROTATE[..], &["--timeout=10s"]].concat()),
+        cluster.corten("h2", &[&ROTATE[..], &["--timeout=40s"]].concat()),
         "h3: it has not finished in time",
     )?;
     cluster.corten("h3", &["host", "start"])?;
