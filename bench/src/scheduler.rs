@@ -75,7 +75,7 @@ impl Load {
 
 /// Pods are deleted in this many requests, so that none of them times out.
 const PARTS: usize = 100;
-/// With 10,000 pods in gangs, kube-scheduler computes for minutes before its first write.
+/// A scheduler may need over two minutes before its first write.
 const START_MAX: Duration = Duration::from_secs(1_800);
 /// Selects the pods of a turn that have a node.
 const BOUND: &str = "labelSelector=app%3Da&fieldSelector=spec.nodeName!%3D";
