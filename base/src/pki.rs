@@ -198,7 +198,7 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, request.valid_for);
         let cert = params.signed_by(&key, &self.issuer).map_err(fail)?;
-        let name = subject::encode(&request.common_name, &request.organizations);
+        let name = subject::Name::new(&request.common_name, &request.organizations);
         Ok(Issued {
             cert_pem: subject::replace(&cert, &name, self.issuer.key()).map_err(fail)?,
             key_pem: key.serialize_pem(),

@@ -11,13 +11,15 @@ use rcgen::{
 use x509_parser::prelude::{
     AttributeTypeAndValue, FromDer, GeneralName, ParsedExtension, X509CertificationRequest,
 };
+use x509_parser::time::ASN1Time;
 
-use super::{Authority, PkiError, common_name_only, set_validity, subject};
+use super::subject::{self, Name};
+use super::{Authority, BACKDATE, PkiError, common_name_only, set_validity};
 
 /// A request whose signature has been verified.
 pub struct SigningRequest {
-    /// The whole subject, in DER.
-    name: Vec<u8>,
+    /// The subject to be signed.
+    name: Name,
     common_name: String,
     organizations: Vec<String>,
     alternative_names: Vec<SanType>,
@@ -42,8 +44,8 @@ pub struct Subject {
 }
 
 impl SigningRequest {
-    /// Reads a request in DER. Of its extensions only the alternative names count. Fails if the subject has several
-    /// common names, or a name or group in another encoding than ASCII or UTF-8: readers would disagree about the user.
+    /// Reads a request in DER. Of its extensions only the alternative names count. Fails if the subject is not strict DER, or
+    /// has several common names, or a name or group that is not ASCII or UTF-8: readers would disagree about the user.
     pub fn from_der(der: &[u8]) -> Result<Self, PkiError> {
         Self::read(der).map_err(|source| {
             let name = "out of a request".to_owned();
@@ -58,7 +60,15 @@ impl SigningRequest {
         let verified = request.verify_signature();
         verified.map_err(|_| Error::InvalidCertificationRequestSignature)?;
         let info = &request.certification_request_info;
-        let mut common_names = texts(info.subject.iter_common_name())?;
+        let malformed = || Error::X509("the subject is not a name in DER".to_owned());
+        let name = Name::of_parsed(&info.subject).ok_or_else(malformed)?;
+        // Approvers must judge the user and the groups that will be signed.
+        let (mut common_names, organizations) = {
+            let signed = name.parse().ok_or_else(malformed)?;
+            let common_names = texts(signed.iter_common_name())?;
+            let organizations = texts(signed.iter_organization())?;
+            (common_names, organizations)
+        };
         if common_names.len() > 1 {
             return Err(Error::X509(
                 "the subject has several common names".to_owned(),
@@ -73,9 +83,9 @@ impl SigningRequest {
             }
         }
         Ok(Self {
-            name: info.subject.as_raw().to_vec(),
+            name,
             common_name: common_names.pop().unwrap_or_default(),
-            organizations: texts(info.subject.iter_organization())?,
+            organizations,
             alternative_names,
             key: SubjectPublicKeyInfo::from_der(info.subject_pki.raw)?,
         })
@@ -166,6 +176,11 @@ fn add_usage(params: &mut CertificateParams, name: &str) {
     params.extended_key_usages.extend(extended);
 }
 
+fn not_after(cert_pem: &str) -> Option<ASN1Time> {
+    let (_, pem) = x509_parser::pem::parse_x509_pem(cert_pem.as_bytes()).ok()?;
+    Some(pem.parse_x509().ok()?.validity().not_after)
+}
+
 impl Authority {
     /// Reads an authority from the files of its certificate and its key.
     pub fn read(cert: &Path, key: &Path) -> Result<Self, PkiError> {
@@ -174,19 +189,17 @@ impl Authority {
     }
 
     /// Issues a PEM certificate with the request's subject, SANs and public key, and only the given usages. Usages and
-    /// the CA flag in the request are ignored.
+    /// the CA flag in the request are ignored. As upstream, it expires no later than the CA, and an expired CA fails.
     pub fn sign(
         &self,
         request: SigningRequest,
         usages: &[String],
         valid_for: Duration,
     ) -> Result<String, PkiError> {
-        /// An empty sequence.
-        const NO_SUBJECT: [u8; 2] = [0x30, 0];
         let name = request.common_name;
         let mut params = CertificateParams::default();
         // Without a subject, rcgen marks the alternative names as critical.
-        params.distinguished_name = match request.name == NO_SUBJECT {
+        params.distinguished_name = match request.name.is_empty() {
             true => DistinguishedName::new(),
             false => common_name_only(&name),
         };
@@ -197,6 +210,13 @@ impl Authority {
             add_usage(&mut params, usage);
         }
         set_validity(&mut params, valid_for);
+        if let Some(expiry) = not_after(&self.cert_pem).map(|it| it.to_datetime()) {
+            if expiry <= params.not_before + BACKDATE {
+                let source = Error::X509("the signer has expired".to_owned());
+                return Err(PkiError::Make { name, source });
+            }
+            params.not_after = params.not_after.min(expiry);
+        }
         let signed = params.signed_by(&request.key, &self.issuer);
         signed
             .and_then(|signed| subject::replace(&signed, &request.name, self.issuer.key()))
@@ -253,6 +273,24 @@ mod tests {
         let seconds = certificate.validity().not_after.timestamp()
             - certificate.validity().not_before.timestamp();
         assert_eq!(seconds, 3600 + 300);
+    }
+
+    #[test]
+    fn a_signed_certificate_does_not_outlive_its_ca() {
+        let sign = |ca_expires_in_year: i32| {
+            let key = KeyPair::generate().expect("a key");
+            let mut params = CertificateParams::default();
+            let asked = params.serialize_request(&key).expect("a request");
+            let request = SigningRequest::from_der(asked.der()).expect("it is read");
+            params.not_after = rcgen::date_time_ymd(ca_expires_in_year, 1, 1);
+            let cert_pem = params.self_signed(&key).expect("a certificate").pem();
+            let ca = Authority::from_pem("ca".to_owned(), cert_pem, key.serialize_pem());
+            let ca = ca.expect("a CA");
+            ca.sign(request, &[], 200 * crate::pki::YEAR)
+        };
+        let expiry = not_after(&sign(2100).expect("it signs")).expect("a certificate");
+        assert_eq!(expiry.to_datetime(), rcgen::date_time_ymd(2100, 1, 1));
+        assert!(sign(2001).is_err());
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Subjects with repeated attributes, such as one organization per group. rcgen keeps one value per attribute type.
 //!
-//! Invariant: of the certificate that rcgen has made, only the subject and the signature change.
+//! Invariant: of the certificate that rcgen has made, only the subject and the signature change. So a subject is always
+//! encoded here, and never copied from a request: a wrong length in it would change how the rest is read.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{Certificate, Error, SigningKey};
 use x509_parser::asn1_rs::{Any, FromDer};
+use x509_parser::prelude::X509Name;
 
 const BIT_STRING: u8 = 0x03;
 const OBJECT_IDENTIFIER: u8 = 0x06;
@@ -15,29 +17,70 @@ const SET: u8 = 0x31;
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 /// 2.5.4.10
 const ORGANIZATION: &[u8] = &[0x55, 4, 10];
+/// The types below 2.5.4 that upstream's signer keeps: CN, serialNumber, C, L, ST, street, O, OU and postalCode.
+const SIGNED_TYPES: [u8; 9] = [3, 5, 6, 7, 8, 9, 10, 11, 17];
+/// NumericString, PrintableString, TeletexString, IA5String, BMPString and UTF8String: those that Go reads in a name.
+const STRINGS: [u8; 6] = [0x12, 0x13, 0x14, 0x16, 0x1e, UTF8_STRING];
 /// The subject's position in a TBSCertificate (RFC 5280, section 4.1).
 const SUBJECT: usize = 5;
 const PEM_LINE: usize = 64;
 
 /// A distinguished name in DER.
-pub(super) fn encode(common_name: &str, organizations: &[String]) -> Vec<u8> {
-    let attribute = |oid, text: &str| {
-        let (oid, text) = (
-            der(OBJECT_IDENTIFIER, oid),
-            der(UTF8_STRING, text.as_bytes()),
-        );
-        der(SET, &der(SEQUENCE, &[oid, text].concat()))
-    };
-    let groups = organizations.iter();
-    let mut name: Vec<u8> = groups.flat_map(|it| attribute(ORGANIZATION, it)).collect();
-    name.extend(attribute(COMMON_NAME, common_name));
-    der(SEQUENCE, &name)
+pub(super) struct Name(Vec<u8>);
+
+impl Name {
+    pub(super) fn new(common_name: &str, organizations: &[String]) -> Self {
+        let alone = |oid, text: &str| der(SET, &attribute(oid, UTF8_STRING, text.as_bytes()));
+        let groups = organizations.iter();
+        let mut name: Vec<u8> = groups.flat_map(|it| alone(ORGANIZATION, it)).collect();
+        name.extend(alone(COMMON_NAME, common_name));
+        Self(der(SEQUENCE, &name))
+    }
+
+    /// The attributes that are strings of the [`SIGNED_TYPES`]. `None` unless the name consists of exactly its parsed
+    /// attributes.
+    pub(super) fn of_parsed(parsed: &X509Name<'_>) -> Option<Self> {
+        let (mut whole, mut name) = (Vec::new(), Vec::new());
+        for set in parsed.iter_rdn() {
+            let (mut all, mut kept) = (Vec::new(), Vec::new());
+            for it in set.iter() {
+                let (oid, value) = (it.attr_type().as_bytes(), it.attr_value());
+                let &[tag] = value.header.raw_tag()? else {
+                    return None;
+                };
+                let encoded = attribute(oid, tag, value.data);
+                let is_signed = matches!(oid, [0x55, 4, last] if SIGNED_TYPES.contains(last));
+                if is_signed && STRINGS.contains(&tag) {
+                    kept.extend_from_slice(&encoded);
+                }
+                all.extend_from_slice(&encoded);
+            }
+            whole.extend(der(SET, &all));
+            if !kept.is_empty() {
+                name.extend(der(SET, &kept));
+            }
+        }
+        (der(SEQUENCE, &whole) == parsed.as_raw()).then(|| Self(der(SEQUENCE, &name)))
+    }
+
+    pub(super) fn parse(&self) -> Option<X509Name<'_>> {
+        X509Name::from_der(&self.0).ok().map(|(_, name)| name)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0 == [SEQUENCE, 0]
+    }
 }
 
-/// The certificate with another subject, given in DER, and signed again by the issuer's key. In PEM.
+fn attribute(oid: &[u8], tag: u8, value: &[u8]) -> Vec<u8> {
+    let parts = [der(OBJECT_IDENTIFIER, oid), der(tag, value)];
+    der(SEQUENCE, &parts.concat())
+}
+
+/// The certificate with another subject, and signed again by the issuer's key. In PEM.
 pub(super) fn replace(
     certificate: &Certificate,
-    subject: &[u8],
+    subject: &Name,
     key: &impl SigningKey,
 ) -> Result<String, Error> {
     let [body, algorithm, _] = elements(certificate.der())?[..] else {
@@ -46,7 +89,7 @@ pub(super) fn replace(
     let mut fields = elements(body)?;
     *fields
         .get_mut(SUBJECT)
-        .ok_or(Error::CouldNotParseCertificate)? = subject;
+        .ok_or(Error::CouldNotParseCertificate)? = &subject.0;
     let body = der(SEQUENCE, &fields.concat());
     // A bit string starts with its number of unused bits.
     let signature = der(BIT_STRING, &[&[0], &key.sign(&body)?[..]].concat());
@@ -83,5 +126,41 @@ fn der(tag: u8, content: &[u8]) -> Vec<u8> {
             let octets = u8::try_from(length.len()).expect("a usize has few bytes");
             [&[tag, 0x80 | octets], &length[..], content].concat()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_signed_only_if_it_is_exactly_its_attributes() {
+        let user = attribute(COMMON_NAME, UTF8_STRING, b"jane");
+        let group = attribute(ORGANIZATION, 0x13, b"devs");
+        let null = der(0x05, &[]);
+        let set = |parts: &[&[u8]]| der(SET, &parts.concat());
+        for (content, is_signed) in [
+            (Vec::new(), true),
+            ([set(&[&group]), set(&[&user])].concat(), true),
+            (set(&[&user, &group]), true),
+            ([set(&[&user]), null.clone()].concat(), false),
+            (set(&[&user, &null]), false),
+        ] {
+            let name = der(SEQUENCE, &content);
+            let parsed = X509Name::from_der(&name).ok();
+            let signed = parsed.and_then(|(_, parsed)| Name::of_parsed(&parsed));
+            assert_eq!(signed.map(|it| it.0), is_signed.then_some(name));
+        }
+    }
+
+    #[test]
+    fn only_strings_of_the_known_types_are_signed() {
+        let user = attribute(COMMON_NAME, UTF8_STRING, b"jane");
+        let title = attribute(&[0x55, 4, 12], UTF8_STRING, b"chef");
+        let octets = attribute(ORGANIZATION, 0x04, b"devs");
+        let sets = [der(SET, &octets), der(SET, &[user, title].concat())];
+        let asked = Name(der(SEQUENCE, &sets.concat()));
+        let signed = Name::of_parsed(&asked.parse().expect("a name"));
+        assert_eq!(signed.map(|it| it.0), Some(Name::new("jane", &[]).0));
     }
 }

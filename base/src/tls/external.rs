@@ -4,24 +4,30 @@
 
 mod extensions;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
+};
 use rustls::server::ParsedCertificate;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use x509_parser::certificate::{BasicExtension, X509Certificate};
+use x509_parser::certificate::{BasicExtension, Validity, X509Certificate};
 use x509_parser::extensions::{ExtendedKeyUsage, GeneralName};
 use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
 use x509_parser::x509::X509Version;
 
 use super::chain::candidates;
 use super::{TlsFiles, certified_key};
 use extensions::{Originals, Unmasking};
+
+/// WebPKI cannot use a larger certificate.
+const CERTIFICATE_BYTES_MAX: usize = 65 << 10;
 
 /// Read at first use; most clusters never need them.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
@@ -58,9 +64,39 @@ pub enum Identity {
     Files(TlsFiles),
 }
 
-/// A client configuration that offers HTTP/1.1. The error says which certificate or key is unusable.
-pub fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
-    config_for_names(trust, identity, &[])
+/// The certificates of a CA bundle. It may be large, so configurations can share it, and no handshake parses it again.
+#[derive(Debug)]
+pub struct Bundle {
+    certificates: Vec<CertificateDer<'static>>,
+    /// Those that may vouch for servers, from the first handshake on.
+    anchors: OnceLock<Vec<(Validity, TrustAnchor<'static>)>>,
+}
+
+impl Bundle {
+    /// Skips what is not a usable certificate. An empty bundle trusts nothing.
+    pub fn parse(pem: &[u8]) -> Self {
+        let mut certificates = certificates(pem);
+        certificates.retain(|der| {
+            der.len() <= CERTIFICATE_BYTES_MAX && parse_x509_certificate(der).is_ok()
+        });
+        Self {
+            certificates,
+            anchors: OnceLock::new(),
+        }
+    }
+
+    fn anchors_at(&self, now: ASN1Time) -> impl Iterator<Item = &TrustAnchor<'static>> {
+        let all = self.anchors.get_or_init(|| {
+            Vec::from_iter(self.certificates.iter().filter_map(|der| {
+                let (validity, mut store) = (authority_validity(der)?, RootCertStore::empty());
+                store.add(Originals::default().mask(der, false)).ok()?;
+                Some((validity, store.roots.pop()?))
+            }))
+        });
+        all.iter()
+            .filter(move |(validity, _)| validity.is_valid_at(now))
+            .map(|(_, anchor)| anchor)
+    }
 }
 
 /// Reads the host's root certificates now, for a process that is about to lose access to their files.
@@ -68,39 +104,39 @@ pub fn load_system_roots() {
     LazyLock::force(&SYSTEM_ROOTS);
 }
 
-/// As [`config`]. If there are `names`, the server's certificate must have one of these DNS names or URIs, whatever the SNI.
-pub fn config_for_names(
-    trust: &Trust,
-    identity: Option<&Identity>,
-    names: &[String],
-) -> Result<ClientConfig, String> {
+/// A client configuration that trusts `bundles`, and the host's roots if `system` is set. If there are `names`, the
+/// server's certificate must have one of these DNS names or URIs, whatever the SNI.
+pub fn verifying(bundles: Vec<Arc<Bundle>>, system: bool, names: &[String]) -> ClientConfig {
     super::install_provider();
-    let verifying = |bundle| {
-        let builder = ClientConfig::builder();
-        let algorithms = builder.crypto_provider().signature_verification_algorithms;
-        let verifier = Arc::new(Verifier {
-            bundle,
-            system: !matches!(trust, Trust::Bundle(_)),
-            names: names.to_vec(),
-            algorithms,
-        });
-        builder
-            .dangerous()
-            .with_custom_certificate_verifier(verifier)
-            .with_no_client_auth()
-    };
+    let builder = ClientConfig::builder();
+    let algorithms = builder.crypto_provider().signature_verification_algorithms;
+    let verifier = Arc::new(Verifier {
+        bundles,
+        system,
+        names: names.to_vec(),
+        algorithms,
+    });
+    builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth()
+}
+
+/// A client configuration that offers HTTP/1.1. The error says which certificate or key is unusable.
+pub fn config(trust: &Trust, identity: Option<&Identity>) -> Result<ClientConfig, String> {
+    super::install_provider();
     let mut config = match trust {
-        Trust::System => verifying(Vec::new()),
+        Trust::System => verifying(Vec::new(), true, &[]),
         Trust::Bundle(pem) | Trust::SystemAnd(pem) => {
-            let mut bundle = certificates(pem);
-            bundle.retain(|der| parse_x509_certificate(der).is_ok());
-            if bundle.is_empty() {
+            let bundle = Bundle::parse(pem);
+            if bundle.certificates.is_empty() {
                 return Err(
                     "unable to load root certificates: unable to parse bytes as PEM block"
                         .to_owned(),
                 );
             }
-            verifying(bundle)
+            let system = matches!(trust, Trust::SystemAnd(_));
+            verifying(vec![Arc::new(bundle)], system, &[])
         }
         Trust::Any => {
             Arc::unwrap_or_clone(super::unverified_client_config().map_err(|e| e.to_string())?)
@@ -135,22 +171,22 @@ fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
         .collect()
 }
 
-/// Whether a certificate is valid now, and its extended key usage allows servers.
+/// Whether a certificate's extended key usage allows servers.
 fn is_for_servers(certificate: &X509Certificate<'_>) -> bool {
     let allows = |usage: Option<BasicExtension<&ExtendedKeyUsage<'_>>>| {
         usage.is_none_or(|it| it.value.any || it.value.server_auth)
     };
-    certificate.validity().is_valid() && certificate.extended_key_usage().is_ok_and(allows)
+    certificate.extended_key_usage().is_ok_and(allows)
 }
 
-/// Whether a certificate may sign those of servers. WebPKI checks nothing of a root, and no intermediate's key usage.
-fn is_authority(der: &[u8]) -> bool {
-    parse_x509_certificate(der).is_ok_and(|(_, certificate)| {
-        let usage = certificate.key_usage();
-        (certificate.version() == X509Version::V1 || certificate.is_ca())
-            && usage.is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
-            && is_for_servers(&certificate)
-    })
+/// When a certificate may sign those of servers, if ever. WebPKI checks nothing of a root, and no intermediate's key usage.
+fn authority_validity(der: &[u8]) -> Option<Validity> {
+    let (_, certificate) = parse_x509_certificate(der).ok()?;
+    let usage = certificate.key_usage();
+    let is_authority = (certificate.version() == X509Version::V1 || certificate.is_ca())
+        && usage.is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
+        && is_for_servers(&certificate);
+    is_authority.then(|| certificate.validity().clone())
 }
 
 /// Whether a subject alternative name is exactly this URI or DNS name, which may be a wildcard.
@@ -169,8 +205,8 @@ fn has_name(der: &[u8], name: &str) -> bool {
 /// Verifies like Go, where WebPKI alone refuses certificates that webhooks use, or trusts too much.
 #[derive(Debug)]
 struct Verifier {
-    /// A server's certificate is also trusted if it is itself in the bundle.
-    bundle: Vec<CertificateDer<'static>>,
+    /// A server's certificate is also trusted if it is itself in a bundle.
+    bundles: Vec<Arc<Bundle>>,
     /// Whether the system's roots count too.
     system: bool,
     /// They replace the name that was dialled.
@@ -184,9 +220,9 @@ impl Verifier {
             true => Arc::clone(&SYSTEM_ROOTS),
             false => Arc::new(RootCertStore::empty()),
         };
-        for root in self.bundle.iter().filter(|der| is_authority(der)) {
-            Arc::make_mut(&mut roots)
-                .add_parsable_certificates([Originals::default().mask(root, false)]);
+        let now = ASN1Time::now();
+        for anchor in self.bundles.iter().flat_map(|it| it.anchors_at(now)) {
+            Arc::make_mut(&mut roots).roots.push(anchor.clone());
         }
         roots
     }
@@ -201,15 +237,19 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let pinned = self.bundle.iter().any(|known| known[..] == leaf[..])
-            && parse_x509_certificate(leaf).is_ok_and(|(_, parsed)| is_for_servers(&parsed));
+        let mut known = self.bundles.iter().flat_map(|it| &it.certificates);
+        let pinned = known.any(|known| known[..] == leaf[..])
+            && parse_x509_certificate(leaf)
+                .is_ok_and(|(_, parsed)| parsed.validity().is_valid() && is_for_servers(&parsed));
         let has_literal_name = self.names.iter().any(|it| has_name(leaf, it));
         let mut originals = Originals::default();
         let masked = originals.mask(leaf, true);
         let leaf = ParsedCertificate::try_from(&masked)?;
         if !pinned {
             let roots = self.roots();
-            let chain = chain.iter().filter(|der| is_authority(der));
+            let chain = chain
+                .iter()
+                .filter(|der| authority_validity(der).is_some_and(|it| it.is_valid()));
             let chain: Vec<_> = chain.map(|der| originals.mask(der, false)).collect();
             let chain = candidates(&masked, &chain)?;
             let originals = &originals;

@@ -113,11 +113,12 @@ async fn accept_loop<L: Accept>(
             }
         };
         let entry = pending.insert(peer.ip());
+        let address_permit = Arc::clone(&entry.address_permit);
         let (acceptor, sender, permits) = (acceptor.clone(), sender.clone(), permits.clone());
         spawn("tls-handshake", TaskKind::Connection, async move {
             let handshake = async {
                 let accepting = pin!(acceptor.accept(stream));
-                let accepting = throttled(permits.as_deref(), accepting);
+                let accepting = throttled(&address_permit, permits.as_deref(), accepting);
                 let timely = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepting).await;
                 match timely.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed))) {
                     // A closed queue means that the server has stopped.
@@ -136,17 +137,22 @@ async fn accept_loop<L: Accept>(
 }
 
 /// Awaits `work`. With `permits`, each poll takes one and first yields to the runtime. None is held while `work` waits.
-async fn throttled<F: Future + Unpin>(permits: Option<&Semaphore>, mut work: F) -> F::Output {
+async fn throttled<F: Future + Unpin>(
+    address_permit: &Semaphore,
+    permits: Option<&Semaphore>,
+    mut work: F,
+) -> F::Output {
     let Some(permits) = permits else {
         return work.await;
     };
     loop {
-        let permit = permits.acquire().await;
+        // Only one handshake of each address is in the queue for `permits`, so the addresses alternate.
+        let held = (address_permit.acquire().await, permits.acquire().await);
         tokio::task::yield_now().await;
         if let Poll::Ready(output) = futures::poll!(&mut work) {
             return output;
         }
-        drop(permit);
+        drop(held);
         // The poll above has registered this task's waker.
         futures::pending!();
     }
@@ -154,23 +160,39 @@ async fn throttled<F: Future + Unpin>(permits: Option<&Semaphore>, mut work: F) 
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::cell::{Cell, RefCell};
+    use std::net::IpAddr;
 
     use super::*;
 
     #[tokio::test]
     async fn handshakes_yield_before_each_step_and_hold_no_permit_while_they_wait() {
-        let (permits, steps) = (Semaphore::new(1), Cell::new(0));
+        let (address_permit, permits, steps) = (Semaphore::new(1), Semaphore::new(1), Cell::new(0));
         let mut handshakes = [(); 2].map(|()| {
             let work = std::future::poll_fn(|_| {
                 steps.set(steps.get() + 1);
                 Poll::<()>::Pending
             });
-            Box::pin(throttled(Some(&permits), work))
+            Box::pin(throttled(&address_permit, Some(&permits), work))
         });
         for (polled, expected) in [(0_usize, 0), (1, 0), (1, 0), (0, 1), (1, 1), (1, 2)] {
             assert!(futures::poll!(&mut handshakes[polled]).is_pending());
             assert_eq!(steps.get(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn the_handshakes_of_different_addresses_alternate() {
+        let (permits, order) = (&Semaphore::new(1), &RefCell::new(Vec::new()));
+        let mut pending = Pending::new(PENDING, PENDING_PER_CLIENT);
+        let entries =
+            [1_u8, 1, 1, 2, 2].map(|it| (it, pending.insert(IpAddr::from([192, 0, 2, it]))));
+        let mut handshakes = Vec::new();
+        for (client, entry) in &entries {
+            let work = futures::future::lazy(move |_| order.borrow_mut().push(*client));
+            handshakes.push(throttled(&entry.address_permit, Some(permits), work));
+        }
+        futures::future::join_all(handshakes).await;
+        assert_eq!(order.take(), [1, 2, 1, 2, 1]);
     }
 }

@@ -14,6 +14,8 @@ const IDENTIFIER_PREFIX: [u8; 4] = [0x06, 0x03, 0x55, 0x1d];
 const UNASSIGNED: u8 = 0x7f;
 /// The DER of the flag `critical`, if it is set.
 const CRITICAL: [u8; 3] = [0x01, 0x01, 0xff];
+/// What precedes an extension's value at most: the identifier, that flag, a tag and a length.
+const HEAD_BYTES_MAX: usize = 5 + 3 + 1 + 4;
 
 /// The signed parts of the certificates that were changed: each as WebPKI sees it, and as it was signed.
 #[derive(Debug, Default)]
@@ -32,11 +34,7 @@ impl Originals {
             .iter()
             .filter(|it| is_accepted(it, is_leaf))
         {
-            let before = &der[..offset(extension.value)];
-            let Some(at) = before
-                .windows(4)
-                .rposition(|bytes| bytes == IDENTIFIER_PREFIX)
-            else {
+            let Some(at) = identifier_at(&der[..offset(extension.value)]) else {
                 continue;
             };
             masked[at + 4] = UNASSIGNED;
@@ -51,6 +49,15 @@ impl Originals {
         }
         masked.into()
     }
+}
+
+/// The offset of the identifier of the extension whose value follows `before`. The search is bounded, to keep masking linear.
+pub(super) fn identifier_at(before: &[u8]) -> Option<usize> {
+    let start = before.len().saturating_sub(HEAD_BYTES_MAX);
+    let at = before[start..]
+        .windows(4)
+        .rposition(|bytes| bytes == IDENTIFIER_PREFIX)?;
+    Some(start + at)
 }
 
 /// Whether Go's verifier accepts an extension whatever else the chain has. No policy is ever required of a server.

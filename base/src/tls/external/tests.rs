@@ -146,3 +146,31 @@ async fn only_a_valid_authority_for_servers_vouches_for_others() {
         }
     }
 }
+
+#[test]
+fn a_root_that_was_parsed_once_counts_only_while_it_is_valid() {
+    let (_, root) = server_below(
+        |it| {
+            it.not_before = rcgen::date_time_ymd(2001, 1, 1);
+            it.not_after = rcgen::date_time_ymd(2002, 1, 1);
+        },
+        |_| {},
+        |_| {},
+    );
+    let bundle = Bundle::parse(root.as_bytes());
+    let counts = [2000, 2001, 2002].map(|year| {
+        let now = rcgen::date_time_ymd(year, 6, 1).unix_timestamp();
+        bundle
+            .anchors_at(ASN1Time::from_timestamp(now).unwrap())
+            .count()
+    });
+    assert_eq!(counts, [0, 1, 0]);
+}
+
+#[test]
+fn an_identifier_is_looked_for_only_just_before_its_value() {
+    let mut before = vec![0x30, 0x0f, 6, 3, 0x55, 0x1d, 0x13, 1, 1, 0xff, 4, 5];
+    assert_eq!(extensions::identifier_at(&before), Some(2));
+    before.extend([0; 8]);
+    assert_eq!(extensions::identifier_at(&before), None);
+}

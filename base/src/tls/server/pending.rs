@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 /// A bounded set of connections.
 pub(super) struct Pending {
@@ -25,10 +25,12 @@ pub(super) struct Entry {
     address: IpAddr,
     id: u64,
     evicted: oneshot::Receiver<()>,
+    /// One permit, which all connections of the address share.
+    pub(super) address_permit: Arc<Semaphore>,
 }
 
 /// One client's connections, oldest first. Dropping a sender evicts its connection.
-type Connections = BTreeMap<u64, oneshot::Sender<()>>;
+type Connections = BTreeMap<u64, (oneshot::Sender<()>, Arc<Semaphore>)>;
 
 #[derive(Default)]
 struct Table {
@@ -54,7 +56,13 @@ impl Pending {
         let (id, (sender, evicted)) = (self.next_id, oneshot::channel());
         self.next_id += 1;
         let mut table = self.table.lock();
-        let count = table.update(address, |own| drop(own.insert(id, sender)));
+        let own = table.clients.get(&address);
+        let address_permit = match own.and_then(|own| own.values().next()) {
+            Some((_, permit)) => Arc::clone(permit),
+            None => Arc::new(Semaphore::new(1)),
+        };
+        let connection = (sender, Arc::clone(&address_permit));
+        let count = table.update(address, |own| drop(own.insert(id, connection)));
         if count > self.per_client_max {
             table.evict_oldest(address);
         } else if table.total > self.total_max
@@ -67,6 +75,7 @@ impl Pending {
             address,
             id,
             evicted,
+            address_permit,
         }
     }
 }
