@@ -22,6 +22,12 @@ fn documents() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
+    fn a_float_keeps_its_value_when_it_is_printed_and_read(number in 0.0..1.0_f64) {
+        let read: Value = serde_json::from_str(&format!("{number:?}")).unwrap();
+        prop_assert_eq!(read.as_f64().map(f64::to_bits), Some(number.to_bits()));
+    }
+
+    #[test]
     fn documents_read_and_print_as_with_serde_json(text in documents(), pointer in "a?(/(a|b|0|1|00|\\+1|~0|~1)?){0,2}") {
         let mut ours = Value::parse(text.as_bytes())?;
         let theirs: serde_json::Value = serde_json::from_str(&text)?;

@@ -155,8 +155,10 @@ macro_rules! compile_where_used {
     )*};
 }
 
-// The kinds that only tests use as types.
+// The kinds that only tests or `corten why` use as types.
 compile_where_used![
+    admissionregistration::v1::MutatingWebhookConfiguration,
+    admissionregistration::v1::ValidatingWebhookConfiguration,
     apiextensions::v1::CustomResourceDefinition,
     authentication::v1::SelfSubjectReview,
     authentication::v1::TokenReview,

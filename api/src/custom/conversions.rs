@@ -53,10 +53,12 @@ impl Conversions {
 
     /// The object in another version, with that version's schema.
     pub(crate) fn get(&self, object: &Value, api_version: &str) -> Option<(&Schema, Value)> {
-        let (versions, (_, name)) = (
-            &self.kind.definition().versions,
-            api_version.split_once('/')?,
-        );
+        let definition = self.kind.definition();
+        let versions = &definition.versions;
+        // Clients can write any group into managedFields, and no conversion would ever have it.
+        let name = api_version
+            .strip_prefix(definition.group.as_str())?
+            .strip_prefix('/')?;
         let index = versions.iter().position(|version| version.name == name)?;
         let found = self
             .known
@@ -71,5 +73,64 @@ impl Conversions {
             missing.push((object.clone(), index));
         }
         Some((versions[index].schema(), found?.1.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use corten_json::json;
+
+    use super::*;
+    use crate::custom::Definition;
+    use crate::managed::{self, Managers, ObjectType, Operation, Writer};
+
+    /// The conversions that an apply in `a.b/v1` needs, if the object has one manager in each of these versions.
+    fn conversions_for(versions: &[&str]) -> usize {
+        let schema = json!({"openAPIV3Schema": {"type": "object"}});
+        let version = |name: &str| json!({"name": name, "served": true, "schema": schema.clone()});
+        let definition = json!({"metadata": {}, "spec": {
+            "group": "a.b", "scope": "Cluster", "names": {"plural": "ks", "kind": "K"},
+            "conversion": {"webhook": {"clientConfig": {"url": "https://a.b"}}},
+            "versions": [version("v1"), version("v2")],
+        }});
+        let definition = Arc::new(Definition::parse(&definition.to_string().into()).unwrap());
+        let kind = definition.kinds().find(|it| it.version().name == "v1");
+        let mut conversions = Conversions::new(&kind.unwrap()).unwrap();
+        let config = json!({"apiVersion": "a.b/v1", "kind": "K", "metadata": {"name": "k"}});
+        let (mut live, mut entries) = (config.clone(), Vec::new());
+        for (number, version) in versions.iter().copied().enumerate() {
+            let (name, mut fields) = (format!("m{number}"), json!({}));
+            live[name.as_str()] = json!(1);
+            fields[format!("f:{name}").as_str()] = json!({});
+            entries.push(json!({"manager": name, "operation": "Apply", "apiVersion": version, "fieldsV1": fields}));
+        }
+        let managers = Managers::read(&Value::Array(entries)).unwrap();
+        let writer = Writer {
+            manager: "new".to_owned(),
+            operation: Operation::Apply,
+            api_version: "a.b/v1".to_owned(),
+            subresource: String::new(),
+        };
+        for _ in 0..4 {
+            let ty = ObjectType::Converted(&conversions);
+            managed::apply(ty, &live, &config, managers.clone(), &writer, false, "").unwrap();
+            for (object, to) in conversions.take_missing() {
+                let mut converted = object.clone();
+                converted["apiVersion"] = format!("a.b/{}", to.version().name).into();
+                conversions.add(object, converted);
+            }
+        }
+        conversions.known.len()
+    }
+
+    #[test]
+    fn an_apply_converts_per_version_and_not_per_manager() {
+        assert_eq!(
+            conversions_for(&["a.b/v2"; 5]),
+            conversions_for(&["a.b/v2"])
+        );
+        assert_eq!(conversions_for(&["c.d/v2"]), 0);
     }
 }

@@ -5,7 +5,7 @@
 use corten_json::{Map, Value};
 
 use super::compare::compare;
-use super::entries::{Entry, Managers, Operation, Writer};
+use super::entries::{Managers, Operation, Writer};
 use super::set::Set;
 use super::versions::{VersionedChanges, owned_of};
 use super::walk::{View, fields_of, with_parents, without};
@@ -72,11 +72,10 @@ pub fn apply<'a>(
     }
     let applied_fields = without_untracked(fields_of(view, config));
     let merged = merge::merge(view, live.clone(), config);
-    let owned = |entry: &Entry| owned_of(ty, &merged, &writer.api_version, entry);
-    let last = managers.entry_of(writer).map(owned).unwrap_or_default();
+    let last = owned_of(ty, &merged, &writer.api_version, managers.entry_of(writer));
     let first = last.is_empty();
     managers.replace(writer, &applied_fields, now);
-    let all = Set::union_of(managers.entries().map(owned).collect());
+    let all = owned_of(ty, &merged, &writer.api_version, managers.entries());
     let object = prune(view, &merged, &last, &all);
 
     let seen = VersionedChanges::new(ty, (live, &object), &managers, writer);

@@ -2,6 +2,8 @@
 //!
 //! Invariant: there is one entry per writer, and no entry is empty.
 
+use std::collections::BTreeMap;
+
 use corten_json::{Map, Text, Value, json};
 
 use super::set::Set;
@@ -44,12 +46,19 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Whether both share an entry. For Apply the API version is ignored.
+    /// Whether both share an entry.
     fn is(&self, other: &Self) -> bool {
-        self.manager == other.manager
-            && self.operation == other.operation
-            && self.subresource == other.subresource
-            && (self.operation == Operation::Apply || self.api_version == other.api_version)
+        self.key() == other.key()
+    }
+
+    /// What identifies an entry. For Apply the API version is ignored.
+    fn key(&self) -> (&str, Operation, &str, &str) {
+        let version = match self.operation {
+            Operation::Apply => "",
+            Operation::Update => self.api_version.as_str(),
+        };
+        let (manager, subresource) = (self.manager.as_str(), self.subresource.as_str());
+        (manager, self.operation, subresource, version)
     }
 
     /// The name used in conflict messages.
@@ -247,10 +256,14 @@ impl Managers {
 
     /// Whether both know the same managers with the same fields, whenever they wrote.
     pub fn owns_the_same(&self, other: &Self) -> bool {
+        let mut theirs = BTreeMap::new();
+        for entry in &other.entries {
+            theirs.entry(entry.writer.key()).or_insert(entry);
+        }
         self.entries.len() == other.entries.len()
             && self.entries.iter().all(|entry| {
-                other
-                    .entry_of(&entry.writer)
+                theirs
+                    .get(&entry.writer.key())
                     .is_some_and(|it| it.fields == entry.fields || it.set() == entry.set())
             })
     }

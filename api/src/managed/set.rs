@@ -139,13 +139,21 @@ impl SetBuilder {
 
     pub(super) fn build(mut self) -> Set {
         self.0.sort_by(|a, b| a.element.cmp(&b.element));
+        let count = self.0.len();
         self.0.dedup_by(|later, first| {
             let is_same = later.element == first.element;
             if is_same {
-                first.add(later);
+                first.member |= later.member;
+                first.below.nodes.append(&mut later.below.nodes);
             }
             is_same
         });
+        // What is below repeated elements is sorted once, because a union for each takes quadratic time.
+        if self.0.len() < count {
+            for node in &mut self.0 {
+                node.below = Self(std::mem::take(&mut node.below.nodes)).build();
+            }
+        }
         Set { nodes: self.0 }
     }
 }

@@ -4,7 +4,7 @@
 //! Objects are converted through the storage version; field sets are never rewritten. Invariant: nothing is converted
 //! when all managers use one version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corten_json::Value;
 
@@ -54,8 +54,8 @@ impl VersionedChanges {
         let own = FieldChanges::of(compare(ty, old, new));
         let mut others = BTreeMap::new();
         let versions = managers.entries().map(|entry| &entry.writer.api_version);
-        for version in versions.filter(|version| **version != writer.api_version) {
-            if !others.contains_key(version)
+        for version in BTreeSet::from_iter(versions) {
+            if *version != writer.api_version
                 && let Some((theirs, new)) = converted(ty, new, version)
             {
                 // A new object has no previous state in any version.
@@ -79,25 +79,44 @@ impl VersionedChanges {
     }
 }
 
-/// An entry's fields translated to the object's version, found by removing them and comparing.
-pub(super) fn owned_of(ty: ObjectType<'_>, object: &Value, version: &str, entry: &Entry) -> Set {
+/// The fields of these entries in the object's version. A translation costs as much as the object, so the entries of
+/// each version are joined first, as upstream.
+pub(super) fn owned_of<'a>(
+    ty: ObjectType<'_>,
+    object: &Value,
+    version: &str,
+    entries: impl IntoIterator<Item = &'a Entry>,
+) -> Set {
+    let mut by_version: BTreeMap<&str, Vec<Set>> = BTreeMap::new();
+    for entry in entries {
+        let sets = by_version.entry(entry.writer.api_version.as_str());
+        sets.or_default().push(entry.set());
+    }
+    let owned = by_version
+        .into_iter()
+        .map(|(from, sets)| translated(ty, object, (from, version), Set::union_of(sets)));
+    Set::union_of(owned.collect())
+}
+
+/// Fields of the version `from` in the object's version `to`, found by removing them and comparing.
+fn translated(ty: ObjectType<'_>, object: &Value, (from, to): (&str, &str), set: Set) -> Set {
     let without_theirs = || {
-        let (theirs, converted_object) = converted(ty, object, &entry.writer.api_version)?;
+        let (theirs, converted_object) = converted(ty, object, from)?;
         let view = View::of(theirs);
-        let mut rest = without(view, &converted_object, &entry.set())?;
+        let mut rest = without(view, &converted_object, &set)?;
         // Keep the fields that identify the object, which conversion needs.
         for name in ["apiVersion", "kind", "metadata"] {
             if rest.get(name).is_none() {
                 rest[name] = converted_object[name].clone();
             }
         }
-        converted(ty, &rest, version)
+        converted(ty, &rest, to)
     };
-    if entry.writer.api_version == version {
-        return entry.set();
+    if from == to {
+        return set;
     }
     let Some((_, rest)) = without_theirs() else {
-        return entry.set();
+        return set;
     };
     let changes = compare(ty, &rest, object);
     changes.added.union(&changes.modified)

@@ -24,6 +24,8 @@ use crate::validation::names::subdomain;
 
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
+/// The start of [`service_name`].
+pub const SERVICE_PREFIX: &str = "gateway-";
 
 /// Why a condition is false.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +43,8 @@ pub struct Resolved<'a> {
     pub gateway: &'a Gateway,
     /// The pool of its own address. `None` if it shares the addresses of the nodes.
     pub pool: Option<String>,
+    /// One `None` for the addresses of the nodes. With a pool it is empty until the proxy adds those of its Service.
+    pub addresses: Vec<Option<IpAddr>>,
     /// An error if the Gateway is refused as a whole.
     pub accepted: Result<(), Rejection>,
     /// In the order of the spec.
@@ -72,6 +76,11 @@ pub fn check_class(class: &GatewayClass) -> Option<Result<(), Rejection>> {
         Some(_) => reject("InvalidParameters", "parametersRef is not supported"),
         None => Ok(()),
     })
+}
+
+/// The Service that holds a Gateway's own address. The Gateway's name may have dots, or be too long for a Service.
+pub fn service_name(gateway: &Gateway) -> String {
+    format!("{SERVICE_PREFIX}{}", gateway.metadata.uid())
 }
 
 /// Checks the Gateways of accepted classes. Returns them oldest first.
@@ -108,6 +117,7 @@ pub fn resolve<'a>(
         let listeners = listeners.collect();
         resolved.push(Resolved {
             gateway,
+            addresses: Vec::from_iter(pool.is_none().then_some(None)),
             pool,
             accepted,
             listeners,
@@ -120,20 +130,6 @@ impl<'a> Resolved<'a> {
     /// The port of the nodes that receives the listener's connections.
     pub fn node_port(&self, listener: &Listener) -> u16 {
         self.pool.as_ref().map_or(listener.port, |_| GATEWAY_PORT)
-    }
-
-    /// The addresses in its status if they are its own; else one `None`.
-    pub fn addresses(&self) -> Vec<Option<IpAddr>> {
-        if self.pool.is_none() {
-            return vec![None];
-        }
-        let all = self.gateway.status["addresses"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        all.filter_map(|it| it["value"].as_str()?.parse().ok())
-            .map(Some)
-            .collect()
     }
 
     /// Namespace and name of each Secret that the ingress needs, and may read, for this Gateway.

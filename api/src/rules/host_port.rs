@@ -1,8 +1,11 @@
 //! The host ports that a pod occupies, and when two of them conflict.
 
+use std::collections::{BTreeMap, HashMap};
+
 use k8s_openapi::api::core::v1::Pod;
 
 use super::pod::long_running_containers;
+use crate::validation::addresses::meant_ip;
 
 /// A port of the node that is forwarded to a container.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -17,13 +20,51 @@ pub struct HostPort {
     pub container_port: i32,
 }
 
-impl HostPort {
-    /// Whether the two cannot be used on the same node.
+/// A multiset of host ports, indexed so that a check does not scan them. Pods that bypass the scheduler may share a port.
+#[derive(Clone, Debug, Default)]
+pub struct UsedPorts(BTreeMap<String, BTreeMap<i32, Addresses>>);
+
+/// How often each address is used; never empty. `None` stands for all addresses.
+type Addresses = HashMap<Option<String>, usize>;
+
+impl UsedPorts {
+    /// Adds the ports of a pod.
+    pub fn add(&mut self, ports: &[HostPort]) {
+        for port in ports {
+            let numbers = self.0.entry(port.protocol.clone()).or_default();
+            let addresses = numbers.entry(port.port).or_default();
+            *addresses.entry(port.ip.clone()).or_default() += 1;
+        }
+    }
+
+    /// Removes ports that were added.
+    pub fn remove(&mut self, ports: &[HostPort]) {
+        for port in ports {
+            if let Some(numbers) = self.0.get_mut(&port.protocol)
+                && let Some(addresses) = numbers.get_mut(&port.port)
+                && let Some(count) = addresses.get_mut(&port.ip)
+            {
+                *count -= 1;
+                if *count == 0 {
+                    addresses.remove(&port.ip);
+                }
+                if addresses.is_empty() {
+                    numbers.remove(&port.port);
+                }
+            }
+        }
+    }
+
+    /// Whether one of `wanted` is taken.
     #[inline]
-    pub fn conflicts(&self, other: &Self) -> bool {
-        self.port == other.port
-            && self.protocol == other.protocol
-            && (self.ip.is_none() || other.ip.is_none() || self.ip == other.ip)
+    pub fn conflicts(&self, wanted: &[HostPort]) -> bool {
+        wanted.iter().any(|port| {
+            let numbers = self.0.get(&port.protocol);
+            let addresses = numbers.and_then(|numbers| numbers.get(&port.port));
+            addresses.is_some_and(|used| {
+                port.ip.is_none() || used.contains_key(&None) || used.contains_key(&port.ip)
+            })
+        })
     }
 }
 
@@ -32,12 +73,14 @@ pub fn of_pod(pod: &Pod) -> Vec<HostPort> {
     let containers = pod.spec.iter().flat_map(long_running_containers);
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
     let is_specific = |ip: &String| !ip.is_empty() && ip != "0.0.0.0";
+    let canonical =
+        |text: &String| meant_ip(text).map_or_else(|| text.clone(), |ip| ip.to_string());
     ports
         .filter_map(|port| {
             Some(HostPort {
                 port: port.host_port.filter(|number| *number > 0)?,
                 protocol: port.protocol.as_deref().unwrap_or("TCP").to_owned(),
-                ip: port.host_ip.clone().filter(is_specific),
+                ip: port.host_ip.as_ref().map(canonical).filter(is_specific),
                 container_port: port.container_port,
             })
         })
@@ -67,6 +110,7 @@ mod tests {
             ("TCP", "192.0.2.1", 80, true),
             ("TCP", "", 80, true),
             ("TCP", "0.0.0.0", 80, true),
+            ("TCP", "::ffff:192.0.2.1", 80, true),
             ("TCP", "192.0.2.2", 80, false),
             // The scheduler used to place this pod, and the node agent to reject it.
             ("TCP", "::", 80, false),
@@ -77,8 +121,17 @@ mod tests {
                 {"hostIP": "192.0.2.1", "hostPort": 80},
                 {"protocol": protocol, "hostIP": ip, "hostPort": number},
             ]}]}})));
-            assert_eq!(ports[0].conflicts(&ports[1]), expected, "{ports:?}");
-            assert_eq!(ports[1].conflicts(&ports[0]), expected, "{ports:?}");
+            let (first, second) = ports.split_at(1);
+            for (held, wanted) in [(first, second), (second, first)] {
+                let mut used = UsedPorts::default();
+                used.add(held);
+                used.add(held);
+                // A port conflicts until its last user is removed.
+                used.remove(held);
+                assert_eq!(used.conflicts(wanted), expected, "{ports:?}");
+                used.remove(held);
+                assert!(!used.conflicts(&ports), "{ports:?}");
+            }
         }
     }
 }

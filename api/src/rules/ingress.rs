@@ -172,7 +172,12 @@ pub fn is_labelled(node: &Node) -> bool {
         .any(|labels| labels.contains_key(NODE_LABEL))
 }
 
-/// The TCP ports on which the node's ingress listens.
+/// Whether a node runs the ingress. `is_confined` tells whether any node has [`NODE_LABEL`].
+pub fn runs_on(is_labelled: bool, is_confined: bool) -> bool {
+    is_labelled || !is_confined
+}
+
+/// The TCP ports on which the node says that its ingress listens. They count only where [`runs_on`] holds.
 pub fn open_ports(node: &Node) -> BTreeSet<u16> {
     let text = node
         .metadata

@@ -229,6 +229,8 @@ pub fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     let texts = service
         .spec
         .iter()
+        // An ExternalName Service may name an address, but none is allocated to it.
+        .filter(|spec| spec.type_.as_deref() != Some("ExternalName"))
         .flat_map(|spec| plural_or(&spec.cluster_ips, &spec.cluster_ip));
     texts.filter_map(|text| meant_ip(text)).collect()
 }
@@ -280,6 +282,14 @@ mod tests {
         }
         for text in ["", "10.0.0.0/8,", "fd00::/64,fd01::/64", "10.0.0.1"] {
             assert!(text.parse::<PerFamily<IpNet>>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_external_name_service_has_no_cluster_ip() {
+        for (kind, count) in [("ClusterIP", 1), ("ExternalName", 0)] {
+            let service = typed(&json!({"spec": {"type": kind, "clusterIP": "10.96.0.9"}}));
+            assert_eq!(cluster_ips(&service).len(), count, "{kind}");
         }
     }
 

@@ -1,6 +1,9 @@
 //! The Leases of load balancer addresses. The controller creates one for each address that it takes from a pool, and
 //! the nodes' proxies compete for it. Invariant: only the controller writes a Lease's metadata.
 
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
 /// The namespace of the Leases.
 pub const LEASE_NAMESPACE: &str = "kube-system";
 /// The start of their names; the address follows.
@@ -23,3 +26,16 @@ pub const GATEWAY_LABEL: &str = "corten.dev/gateway";
 pub const CONDITION: &str = "corten.dev/LoadBalancerReady";
 /// Its reason if those are the nodes' own addresses.
 pub const NODE_ADDRESSES: &str = "NodeAddresses";
+/// Its reason if they are from a pool.
+pub const POOL_ADDRESSES: &str = "PoolAddresses";
+
+/// The Service's [`CONDITION`].
+pub fn condition(service: &Service) -> Option<&Condition> {
+    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|it| it.type_ == CONDITION)
+}
+
+/// Whether the controller has given the Service the nodes' own addresses.
+pub fn is_on_nodes(service: &Service) -> bool {
+    condition(service).is_some_and(|it| it.reason == NODE_ADDRESSES)
+}

@@ -51,7 +51,7 @@ pub fn external_addresses(node: &Node) -> Vec<IpAddr> {
 
 /// Whether SSH or one of Corten's components uses this TCP port of a node. No API object may take it.
 pub fn is_reserved_port(port: u16) -> bool {
-    matches!(port, 22 | 2379..=2381 | 6443 | 10248..=10264)
+    matches!(port, 22 | 2379..=2381 | 6443 | 10248..=10265)
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ const POD_SPEC: [Limit; 3] = [
     },
 ];
 
-/// Checks a prepared object. `old` is null for a create.
+/// Checks an object. `old` is null for a create.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
     let pod_spec = match new.text("kind") {
         "Pod" => "spec",

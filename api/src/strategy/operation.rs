@@ -64,14 +64,26 @@ impl<'a> Operation<'a> {
         }
     }
 
+    /// The errors of lists that are too long, which is the first step of [`Self::validate_at`]. `new` need not be prepared.
+    pub fn validate_list_limits(
+        self,
+        level: ApiLevel,
+        strategy: &dyn Strategy,
+        new: &Value,
+    ) -> Errors {
+        let mut errors = Errors::at(level);
+        if strategy.properties().metadata == MetadataRule::BuiltIn {
+            list_limits::validate(new, self.old().unwrap_or(&Value::Null), &mut errors);
+        }
+        errors
+    }
+
     /// All errors of a prepared object, in upstream's order, and the warnings that validation gives.
     pub fn validate_at(self, level: ApiLevel, strategy: &dyn Strategy, new: &Value) -> Errors {
-        let (properties, mut errors) = (strategy.properties(), Errors::at(level));
-        if properties.metadata == MetadataRule::BuiltIn {
-            list_limits::validate(new, self.old().unwrap_or(&Value::Null), &mut errors);
-            if !errors.is_empty() {
-                return errors;
-            }
+        let properties = strategy.properties();
+        let mut errors = self.validate_list_limits(level, strategy, new);
+        if !errors.is_empty() {
+            return errors;
         }
         if matches!(self, Self::Create | Self::Update(_)) {
             strategy.validate_first(new, self.old(), &mut errors);

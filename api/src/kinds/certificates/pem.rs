@@ -71,7 +71,8 @@ pub(crate) fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
 fn read_block<'a>(label: &'a str, lines: &mut std::str::Lines<'a>) -> Option<Block<'a>> {
     let mut has_headers = false;
     let mut data = String::new();
-    for line in lines {
+    // A block that is still open at the next BEGIN line is broken. Reading on would take quadratic time.
+    for line in lines.take_while(|line| !line.starts_with(BEGIN)) {
         let line = line.trim();
         if let Some(end) = line.strip_prefix(END) {
             let bytes = STANDARD.decode(data).ok()?;
@@ -104,5 +105,12 @@ mod tests {
             .collect();
         assert_eq!(found, [("A", false, vec![1, 2]), ("C", true, vec![3])]);
         assert!(blocks("").next().is_none());
+    }
+
+    #[test]
+    fn a_block_is_not_read_beyond_the_next_begin_line() {
+        let mut lines = "-----BEGIN B-----\nAw==\n-----END B-----".lines();
+        assert!(read_block("A", &mut lines).is_none());
+        assert_eq!(lines.next(), Some("Aw=="));
     }
 }

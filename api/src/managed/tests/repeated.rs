@@ -115,3 +115,11 @@ fn applied_configurations_must_have_unique_keys() {
     );
     assert!(repeated(deployment(), &web(json!([container("c", "a")]))).is_empty());
 }
+
+#[test]
+fn the_spellings_of_one_element_are_joined() {
+    let given =
+        json!({"i:1": {"f:b": {"f:x": {}}}, "i:01": {"f:a": {}, "f:b": {"f:y": {}}}, "i:001": {}});
+    let paths = Set::from_json(&given).expect("a set").paths();
+    assert_eq!(paths, ["[1]", "[1].a", "[1].b.x", "[1].b.y"]);
+}

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim,
 };
 
-use super::{annotation, claim};
+use super::{annotation, claim, local};
 use crate::rules::MetaExt;
 use crate::rules::keys::STORAGE_CLASS_BETA;
 use crate::rules::node_affinity::NodeTerm;
@@ -15,28 +15,36 @@ use crate::selector::Labels;
 
 /// The nodes from which a volume can be used, compiled once to be checked against many.
 #[derive(Clone, Debug)]
-pub struct NodeAffinity(Option<Vec<NodeTerm>>);
+pub struct NodeAffinity {
+    terms: Option<Vec<NodeTerm>>,
+    /// The node of a local volume. Its terms have only the hostname label, which any node can give itself.
+    node: Option<String>,
+}
 
 impl NodeAffinity {
-    /// Compiles `spec.nodeAffinity`. Without one, every node matches.
+    /// Compiles `spec.nodeAffinity`. Without one, every node matches. A local volume matches only its own node.
     pub fn of(volume: &PersistentVolume) -> Self {
         let required = volume
             .spec
             .as_ref()
             .and_then(|s| s.node_affinity.as_ref()?.required.as_ref());
-        Self(required.map(|it| {
+        let terms = required.map(|it| {
             it.node_selector_terms
                 .iter()
                 .map(NodeTerm::compile)
                 .collect()
-        }))
+        });
+        let node = local::node_of(volume).map(str::to_owned);
+        Self { terms, node }
     }
 
     /// Whether a node with this name and these labels can use the volume.
     pub fn matches(&self, name: &str, labels: &impl Labels) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
+        self.node.as_deref().is_none_or(|node| node == name)
+            && self
+                .terms
+                .as_ref()
+                .is_none_or(|terms| terms.iter().any(|term| term.matches(name, labels)))
     }
 }
 
@@ -190,5 +198,21 @@ mod tests {
         let shared = volume("1Gi", &["ReadWriteOnce", "ReadWriteMany"]);
         assert!(rank_immediate(&large, &claim) < rank_immediate(&shared, &claim));
         assert!(rank(&shared, &claim) < rank(&large, &claim));
+    }
+
+    #[test]
+    fn a_local_volume_excludes_another_node_with_the_same_hostname_label() {
+        let labels = selector::LabelMap::from([("hostname".to_owned(), "a".to_owned())]);
+        for (driver, is_shared) in [(local::DRIVER, false), ("example.com", true)] {
+            let term = json!({"matchExpressions": [{"key": "hostname", "operator": "In", "values": ["a"]}]});
+            let volume = json!({"metadata": {"labels": {local::NODE_LABEL: "a"}}, "spec": {
+                "csi": {"driver": driver, "volumeHandle": "v"},
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+            }});
+            let volume: PersistentVolume = from_value(volume).expect("a volume");
+            let affinity = NodeAffinity::of(&volume);
+            assert!(affinity.matches("a", &labels));
+            assert_eq!(affinity.matches("b", &labels), is_shared);
+        }
     }
 }

@@ -189,6 +189,18 @@ fn classes_move_from_the_annotation_to_the_field() {
 }
 
 #[test]
+fn an_empty_annotation_cannot_take_a_claim_out_of_its_class() {
+    let emptied = |claim: Value| {
+        let annotations = json!({crate::rules::keys::STORAGE_CLASS_BETA: ""});
+        with(claim, "/metadata/annotations", annotations)
+    };
+    for (old, errors) in [(bound(), 1), (emptied(bound()), 0), (claim(), 0)] {
+        let found = update(&PersistentVolumeClaim, emptied(old.clone()), old);
+        assert_eq!(found.len(), errors, "{found:?}");
+    }
+}
+
+#[test]
 fn applied_attributes_stay_named() {
     let mut old = bound();
     old["spec"]["volumeAttributesClassName"] = json!("fast");

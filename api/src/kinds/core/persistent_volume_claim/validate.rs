@@ -8,6 +8,7 @@ use crate::kinds::core::persistent_volume::{validate_access_modes, validate_volu
 use crate::kinds::selectors::validate_label_selector;
 use crate::quantity::Quantity;
 use crate::rules::keys::STORAGE_CLASS_BETA;
+use crate::rules::storage;
 use crate::schema::same_field;
 use crate::strategy::immutable;
 use crate::strategy::object_meta::validate_bare_template;
@@ -162,11 +163,13 @@ fn mask_class(masked: &mut Value, new: &Value, old: &Value, errors: &mut Errors)
         remove(masked, CLASS);
         return;
     }
+    // An empty annotation hides the field, and so would take the claim out of its class's quota.
+    let hides_class = after.as_deref() == Some("") && !storage::class(old).is_empty();
     let (after, before_text) = (
         after.unwrap_or_default(),
         before.as_deref().unwrap_or_default(),
     );
-    if after != before_text {
+    if after != before_text || hides_class {
         let path = Path::new("metadata.annotations");
         errors.invalid(&path.child(STORAGE_CLASS_BETA), after, "field is immutable");
     }

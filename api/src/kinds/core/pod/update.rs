@@ -326,6 +326,7 @@ pub(super) fn validate_ephemeral(new: &Value, old: &Value, errors: &mut Errors) 
         return;
     }
     changed_spec(new.at("spec"), old.at("spec"), errors);
+    super::validate::validate_devices_of_pod(new.at("spec"), &Path::new("spec"), errors);
     annotations::validate_change(new, old, errors);
     let path = Path::new("spec.ephemeralContainers");
     let after = by_name(new.at("spec").list("ephemeralContainers"));

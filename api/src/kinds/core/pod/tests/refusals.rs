@@ -78,6 +78,12 @@ fn an_ephemeral_container_has_no_sub_path_restart_policy_or_mirror_pod() {
         let found = add(&old, with(plain.clone(), pointer, value));
         assert_eq!(found, format!("spec.ephemeralContainers[0].{field}"));
     }
+    old["spec"]["hostUsers"] = false.into();
+    let claim = json!({"name": "d", "persistentVolumeClaim": {"claimName": "d"}});
+    let mut old = with(old, "/spec/volumes/1", claim);
+    let devices = json!([{"name": "d", "devicePath": "/dev/d"}]);
+    let found = add(&old, with(plain.clone(), "/volumeDevices", devices));
+    assert_eq!(found, "spec.ephemeralContainers[0].volumeDevices");
     old["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "a"});
     assert_eq!(add(&old, plain), "[]");
 }

@@ -61,6 +61,15 @@ fn pods_that_upstream_rejects_are_rejected() {
 }
 
 #[test]
+fn a_windows_pod_cannot_set_optional_linux_fields_even_to_false() {
+    let fields = json!({"os": {"name": "windows"}, "hostUsers": false, "hostPID": false, "shareProcessNamespace": false});
+    assert_eq!(
+        complained(fields),
+        ["spec.hostUsers", "spec.shareProcessNamespace"]
+    );
+}
+
+#[test]
 fn unusable_pod_settings_are_rejected() {
     let container = |key: &str, value: Value| json!([{"name": "c", "image": "i", key: value}]);
     let cases = [

@@ -64,7 +64,7 @@ pub(crate) fn devices_of_pod(spec: &Value, path: &Path<'_>, errors: &mut Errors)
     if spec.at("hostUsers").as_bool() != Some(false) {
         return;
     }
-    for key in ["initContainers", "containers"] {
+    for key in ["initContainers", "containers", "ephemeralContainers"] {
         let list = path.child(key);
         for (i, container) in spec.list(key).iter().enumerate() {
             if !container.is_empty_at("volumeDevices") {

@@ -57,7 +57,7 @@ pub(super) fn system(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
             for key in unknown.iter().filter(|key| context.has(key)) {
                 errors.forbidden(&at.child(key), WINDOWS);
             }
-            for key in POD.iter().filter(|key| of_pod && is_set(spec.at(key))) {
+            for key in POD.iter().filter(|key| of_pod && is_set(spec, key)) {
                 errors.forbidden(&path.child(key), WINDOWS);
             }
         }
@@ -69,9 +69,12 @@ pub(super) fn system(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
     windows_users(spec, path, errors);
 }
 
-/// Whether a field has a non-default value.
-fn is_set(value: &Value) -> bool {
-    !matches!(value, Value::Null | Value::Bool(false))
+/// Upstream tells `false` from unset only in fields that are pointers.
+fn is_set(spec: &Value, key: &str) -> bool {
+    match key {
+        "hostPID" | "hostIPC" => spec.flag(key),
+        _ => spec.has(key),
+    }
 }
 
 fn windows_users(spec: &Value, path: &Path<'_>, errors: &mut Errors) {
