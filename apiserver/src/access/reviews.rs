@@ -12,7 +12,7 @@ use corten_api::kinds::registry;
 use corten_api::meta::{self, GroupKind};
 use corten_api::status::Status;
 use corten_api::strategy::Operation;
-use corten_json::{Value, json};
+use corten_json::{Map, Value, json};
 use k8s_openapi::api::authentication::v1::{TokenReviewStatus, UserInfo};
 use k8s_openapi::api::authorization::v1::{SubjectAccessReviewSpec, SubjectAccessReviewStatus};
 use serde::Deserialize;
@@ -86,6 +86,8 @@ impl Reviewer<'_> {
         review["apiVersion"] = format!("{group}/v1").into();
         let metadata = meta::metadata_mut(&mut review);
         if kind == "SelfSubjectReview" {
+            // As upstream, it returns nothing of what the client sent.
+            *metadata = Map::new();
             metadata.insert(
                 "creationTimestamp",
                 meta::format_time(jiff::Timestamp::now()).into(),

@@ -74,9 +74,7 @@ impl ReviewWebhook {
             }
         };
         let mut cache = self.cache.lock();
-        if cache.len() >= CACHE_ENTRIES_MAX {
-            cache.clear();
-        }
+        make_room(&mut cache);
         cache.insert(
             key,
             Cached {
@@ -100,6 +98,20 @@ impl ReviewWebhook {
             .get("status")
             .ok_or("the response is not a review")?
             .clone())
+    }
+}
+
+/// Evicts refusals and expired entries from a full cache first, because anybody can cause refusals.
+fn make_room(cache: &mut HashMap<[u8; 32], Cached>) {
+    if cache.len() < CACHE_ENTRIES_MAX {
+        return;
+    }
+    let now = Instant::now();
+    let grants = |status: &Value| status.flag("authenticated") || status.flag("allowed");
+    cache.retain(|_, cached| cached.expires > now && grants(&cached.status));
+    // With little room left, nearly every call would scan the cache.
+    if cache.len() > CACHE_ENTRIES_MAX / 8 * 7 {
+        cache.clear();
     }
 }
 
@@ -162,4 +174,27 @@ fn entry<'a>(config: &'a Value, kind: &str, name: &Value) -> &'a Value {
     entries
         .find(|entry| *entry.at("name") == *name)
         .map_or(&Value::Null, |entry| &entry[kind])
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn refusals_do_not_evict_valid_answers() {
+        for (valid, kept) in [(10, 10), (CACHE_ENTRIES_MAX, 0)] {
+            let mut cache = HashMap::new();
+            for number in 0..CACHE_ENTRIES_MAX {
+                let is_valid = number < valid;
+                let status = Arc::new(json!({"authenticated": is_valid}));
+                let key: [u8; 32] = Sha256::digest(number.to_le_bytes()).into();
+                let expires = Instant::now() + TIMEOUT;
+                cache.insert(key, Cached { status, expires });
+            }
+            make_room(&mut cache);
+            assert_eq!(cache.len(), kept);
+        }
+    }
 }

@@ -180,7 +180,6 @@ const ROLES: &[Role] = &[
     Role { name: "corten:secret-history-reader", aggregates_to: Some("admin"), collects: false, rules: "get | history.corten.dev | changes/secrets" },
     role("corten:ingress", INGRESS),
     role("corten:controllers", CONTROLLERS),
-    role("corten:proxy", PROXY),
 ];
 
 /// ClusterRoleBindings: role (also the binding's name), then the subjects as `User x` or `Group x`, or
@@ -216,7 +215,6 @@ const BINDINGS: &[(&str, &[&str])] = &[
         "corten:controllers",
         &["User system:kube-controller-manager"],
     ),
-    ("corten:proxy", &["User system:kube-proxy"]),
 ];
 
 /// What a node's proxy reads to build the ingress's routes. For Secrets, see `access/authz/ingress.rs`.
@@ -296,17 +294,10 @@ create patch update | core,events.k8s.io | events
 list watch | discovery.k8s.io | endpointslices
 list watch | networking.k8s.io | servicecidrs";
 
-/// What the data plane needs beyond Services: policies select pods and namespaces, DNS names pods, ingress needs its objects.
-const PROXY: &str = "\
-get list watch | core | pods pods/network namespaces services endpoints
-get list watch | discovery.k8s.io | endpointslices
-get list watch | networking.k8s.io | networkpolicies ingresses ingressclasses
-patch update | networking.k8s.io | ingresses/status
-create get list patch update watch | coordination.k8s.io | leases";
-
 const SCHEDULER: &str = "\
 create patch update | core,events.k8s.io | events
-create get list patch update watch | coordination.k8s.io | leases
+create | coordination.k8s.io | leases
+get list update watch | coordination.k8s.io | leases | kube-scheduler
 create delete deletecollection get list patch update watch | coordination.k8s.io | leasecandidates
 get list watch | core | nodes namespaces
 delete get list watch | core | pods

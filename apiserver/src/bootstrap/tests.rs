@@ -201,7 +201,7 @@ const DEFAULT_PERMISSIONS: &[Permission] = &[
         "coordination.k8s.io",
         "leases",
         "",
-        true,
+        false,
     ),
     ("system:kube-scheduler", "get", "", "secrets", "", false),
     (
@@ -236,7 +236,7 @@ const DEFAULT_PERMISSIONS: &[Permission] = &[
         "",
         true,
     ),
-    ("system:kube-proxy", "watch", "", "pods", "", true),
+    ("system:kube-proxy", "watch", "", "pods", "", false),
     ("system:kube-proxy", "get", "", "secrets", "", false),
 ];
 
@@ -265,6 +265,11 @@ async fn default_roles_grant_the_expected_permissions() {
             "{name} {verb} {resource}/{subresource}"
         );
     }
+    let scheduler = user("system:kube-scheduler");
+    let renewal = Attributes::resource(&scheduler, "update", "coordination.k8s.io", "leases")
+        .in_namespace("ns")
+        .named("kube-scheduler");
+    assert!(live.authorize(&renewal).is_allowed());
     let anonymous = User::anonymous();
     for (path, expected) in [
         ("/version", true),

@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use super::unstored;
 use crate::http::accept::{Accept, Range};
 use crate::http::request::Body;
-use crate::http::respond::{self, not_modified};
+use crate::http::respond::{self, Buffering, not_modified};
 
 /// A document that is ready to be sent.
 pub(super) struct Encoded {
@@ -126,6 +126,7 @@ pub(super) fn send(request: &Request<Body>, document: &Encoded, form: Form) -> R
         return not_modified(&document.etag);
     }
     let mut response = respond::json_bytes(document.bytes.clone());
+    response.extensions_mut().insert(Buffering::Shared);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, content_type);
     headers.insert(ETAG, document.etag.clone());

@@ -23,7 +23,7 @@ use crate::handlers::discovery::matches_etag;
 use crate::http::accept::Accept;
 use crate::http::compress::{accepts_gzip, gzip};
 use crate::http::request::{Body, empty, full, query_value};
-use crate::http::respond::{self, not_modified};
+use crate::http::respond::{self, Buffering, not_modified};
 
 /// One document in one form, plain and compressed.
 pub(super) struct Document {
@@ -199,7 +199,9 @@ pub(super) fn send(request: &Request<Body>, document: &Document) -> Response<Bod
             false => document.plain.clone(),
         })
     };
-    send_body(request, &document.etag, &document.media_type, body)
+    let mut response = send_body(request, &document.etag, &document.media_type, body);
+    response.extensions_mut().insert(Buffering::Shared);
+    response
 }
 
 /// Responds with `body`, which is told whether to return gzip, unless the client has this `etag`.

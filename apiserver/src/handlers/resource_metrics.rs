@@ -135,7 +135,7 @@ impl ResourceMetrics {
             let summary = summaries.get(node_of(item))?.as_ref()?;
             let mut object = match kind {
                 "NodeMetrics" => summary.node()?,
-                _ => summary.pod(&item.uid)?,
+                _ => summary.pod(&item.uid, &item.value()["spec"])?,
             };
             object["metadata"] = metadata(item, &object["timestamp"]);
             Some(object)

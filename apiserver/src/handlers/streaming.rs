@@ -1,7 +1,8 @@
 //! Forwards pods/log, exec, attach and portforward to the pod's node agent. `proxy` has the proxy subresources.
 //!
 //! The agent implements WebSocket and SPDY; this module only copies bytes. An upgrade additionally requires the
-//! `create` permission. Invariant: the agent sees the server's client certificate and none of the caller's credentials.
+//! `create` permission. Invariant: the agent sees the server's client certificate and none of the caller's credentials, and
+//! the caller sees only those of the agent's headers that an upgrade needs.
 
 pub(crate) mod admission;
 mod agent;
@@ -20,8 +21,9 @@ use corten_api::meta::GroupResource;
 use corten_api::status::{Reason, Status};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_json::Value;
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
-use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use http::header::{TRANSFER_ENCODING, UPGRADE, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 
@@ -158,6 +160,16 @@ const DROPPED: [&str; 7] = [
     "accept-encoding",
 ];
 
+/// The response headers of the WebSocket and SPDY handshakes.
+const HANDSHAKE: [&str; 6] = [
+    "connection",
+    "upgrade",
+    "sec-websocket-accept",
+    "sec-websocket-extensions",
+    "sec-websocket-protocol",
+    "x-stream-protocol-version",
+];
+
 fn copied_headers(from: &HeaderMap, upgrade: bool) -> HeaderMap {
     let hop: [HeaderName; 4] = [CONNECTION, UPGRADE, TRANSFER_ENCODING, HOST];
     let mut headers = HeaderMap::new();
@@ -201,10 +213,13 @@ async fn forward(
             TaskKind::Connection,
             pipe(client_side, agent_side),
         );
-        let (head, _) = reply.into_parts();
         let mut response = Response::new(empty());
-        *response.status_mut() = head.status;
-        *response.headers_mut() = head.headers;
+        *response.status_mut() = reply.status();
+        for (name, value) in reply.headers() {
+            if HANDSHAKE.contains(&name.as_str()) {
+                response.headers_mut().append(name.clone(), value.clone());
+            }
+        }
         return Ok(response);
     }
     if upgrade {
@@ -212,14 +227,14 @@ async fn forward(
     } else if !reply.status().is_success() {
         return Err(refusal(reply).await);
     }
-    let (mut head, body) = reply.into_parts();
-    for name in [CONNECTION, TRANSFER_ENCODING] {
-        head.headers.remove(name);
-    }
-    Ok(Response::from_parts(
-        head,
-        body.map_err(Into::into).boxed_unsync(),
-    ))
+    // With its own headers, a node could serve pages and set cookies in the API server's origin.
+    let (head, body) = reply.into_parts();
+    let mut response: Response<Body> = Response::new(body.map_err(Into::into).boxed_unsync());
+    *response.status_mut() = head.status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    Ok(response)
 }
 
 /// Checks the response to an upgrade that has not happened. A client would follow a redirect with its own credentials.

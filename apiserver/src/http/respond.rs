@@ -24,6 +24,24 @@ const GRPC_MESSAGE_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 /// The most that a Status takes in headers. Clients close a connection whose headers exceed 16 KiB, which fails all its calls.
 const GRPC_STATUS_BYTES_MAX: usize = 8_000;
 
+/// A response extension that tells flow control which memory the body keeps while the client does not read.
+/// Without it, the size of the body's first frame decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Buffering {
+    /// None of its own: it is a cached document.
+    Shared,
+    /// One chunk at a time.
+    Streamed,
+    /// All of its content, although it is sent in chunks.
+    Private,
+}
+
+/// A refusal of the filter chain. It may quote the request, and is cut so that it never counts as a large response.
+pub(crate) fn refusal(mut refusal: Status) -> Response<Body> {
+    shorten(&mut refusal, 2048);
+    status(&refusal)
+}
+
 /// A Status as a REST response.
 pub fn status(status: &Status) -> Response<Body> {
     let mut response = json_bytes(status.to_json().to_string().into());

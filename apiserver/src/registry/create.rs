@@ -34,6 +34,9 @@ impl Registry {
         }
         // Webhooks judge the object, and the path says which pod is bound or evicted.
         if !target.subresource.is_empty() {
+            if target.name.is_empty() {
+                return Err(Status::bad_request("name must be provided"));
+            }
             super::identity::check_namespace(target, &object)?;
         }
         let attributes = Attributes::new(context, target, Operation::Create);

@@ -413,11 +413,10 @@ fn plan_deletion(
             };
         };
         let end = meta::parse_time(meta::deletion_timestamp(old)).unwrap_or(now);
-        meta::set_deletion(
-            &mut new,
-            end - SignedDuration::from_secs(running - wanted),
-            wanted,
-        );
+        let end = end - SignedDuration::from_secs(running - wanted);
+        // A period that is over stays graceful, so that the node still confirms the deletion.
+        let grace = if end < now { wanted.min(1) } else { wanted };
+        meta::set_deletion(&mut new, end.max(now), grace);
         return if is_released(descriptor, &new) {
             Deletion::Remove
         } else {

@@ -39,16 +39,13 @@ impl Registry {
         target: &Target,
         mut binding: Value,
     ) -> Result<Reply, Status> {
-        let named = meta::name(&binding);
-        let name = match target.name.as_str() {
-            "" => named,
-            name if named.is_empty() || named == name => name,
-            _ => {
-                return Err(Status::bad_request(
-                    "name in URL does not match name in Binding object",
-                ));
-            }
-        };
+        let name = meta::name(&binding);
+        // The path of the resource `bindings` names no pod.
+        if !target.subresource.is_empty() && name != target.name {
+            return Err(Status::bad_request(
+                "name in URL does not match name in Binding object",
+            ));
+        }
         let node = binding.at("target").text("name");
         let kind = binding["target"]["kind"].as_str().unwrap_or("Node");
         if node.is_empty() || !matches!(kind, "" | "Node") {
@@ -101,8 +98,7 @@ impl Registry {
         target: &Target,
         eviction: &Value,
     ) -> Result<Reply, Status> {
-        let name = meta::name(eviction);
-        if !name.is_empty() && name != target.name {
+        if meta::name(eviction) != target.name {
             return Err(Status::bad_request(
                 "name in URL does not match name in Eviction object",
             ));

@@ -105,6 +105,7 @@ impl Write<'_> {
         }
 
         self.check_managed_fields(given.as_ref())?;
+        self.check_list_limits(&object, level)?;
         let mut is_unlabelled = old.is_none() && meta::labels(&object).is_none_or(Map::is_empty);
 
         // Defaulting, so that all later steps see a complete object.
@@ -300,6 +301,18 @@ impl Write<'_> {
         } else {
             Err(self.invalid(&errors))
         }
+    }
+
+    /// Defaulting and admission add to each item of a list, so its length is checked before them. Validation checks it again.
+    fn check_list_limits(&self, object: &Value, level: ApiLevel) -> Result<(), Status> {
+        let strategy = self.target.descriptor.strategy();
+        let errors = self
+            .operation()
+            .validate_list_limits(level, strategy, object);
+        errors
+            .into_result()
+            .map(drop)
+            .map_err(|errors| self.invalid(&errors))
     }
 
     /// The new `managedFields`. `given` is the value that the object arrived with.

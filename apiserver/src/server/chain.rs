@@ -266,10 +266,10 @@ impl FilterChain {
         });
         let mut response = result.unwrap_or_else(|status| match record.grpc {
             true => respond::grpc_status(&status),
-            false => respond::status(&status),
+            false => respond::refusal(status),
         });
         if let Some(permit) = record.permit.take() {
-            response = permit.attach_to(response);
+            response = permit.attach_to(response, record.is_long_running());
         }
         unread_body.read().await;
         if let Ok(id) = HeaderValue::from_str(&record.audit.request.id) {

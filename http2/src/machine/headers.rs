@@ -185,10 +185,15 @@ impl HeaderFields {
             b"POST" => Method::POST,
             other => Method::from_bytes(other).ok()?,
         };
-        let announced = match self.headers.get(header::CONTENT_LENGTH) {
-            Some(len) => Some(len.to_str().ok()?.parse::<u64>().ok()?),
-            None => None,
-        };
+        let mut announced = None;
+        for len in self.headers.get_all(header::CONTENT_LENGTH) {
+            // Only digits are allowed, and repeated fields must agree (RFC 9110, section 8.6).
+            let digits = len.to_str().ok().filter(|text| !text.starts_with('+'))?;
+            let len = digits.parse::<u64>().ok()?;
+            if announced.replace(len).is_some_and(|other| other != len) {
+                return None;
+            }
+        }
         if ended && announced.is_some_and(|len| len > 0) {
             return None;
         }

@@ -262,6 +262,26 @@ fn a_stream_error_resets_only_that_stream() {
     check_cases(cases);
 }
 
+#[test]
+fn a_content_length_is_one_number_in_digits() {
+    let with_lengths = |lengths: &[&[u8; 2]]| {
+        // A literal field with the name at index 28 of the static table.
+        let fields = lengths.iter().flat_map(|it| [0x0f, 13, 2, it[0], it[1]]);
+        let block: Vec<u8> = POST.into_iter().chain(fields).collect();
+        head(frame::END_HEADERS, 1, &block)
+    };
+    let cases: [Case; 3] = [
+        (
+            "equal",
+            with_lengths(&[b"10", b"10"]),
+            &["1 POST b\"/x\" false"],
+        ),
+        ("different", with_lengths(&[b"10", b"11"]), &[]),
+        ("signed", with_lengths(&[b"+5"]), &[]),
+    ];
+    check_cases(cases);
+}
+
 /// Regression: etcdctl 3.4 puts a whole URL into `:authority`, which general servers refuse; others leave it empty.
 #[test]
 fn an_authority_may_be_anything() {

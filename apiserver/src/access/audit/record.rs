@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use corten_api::decode::{self, Encoding};
+use corten_api::decode;
 use corten_api::json::Get;
 use corten_json::{Map, Value, json};
 use jiff::Timestamp;
@@ -108,7 +108,8 @@ pub fn request_object(object: &Value) {
 /// Adds a patch or DeleteOptions, given as JSON or YAML.
 pub fn request_text(text: &[u8]) {
     at_level(Level::Request, |state| {
-        let parsed = serde_json::from_slice(text).or_else(|_| decode::parse(text, Encoding::Yaml));
+        // With a stricter parser than the registry's, a patch could be applied and not be logged.
+        let parsed = decode::parse_patch(text).map(|(value, _)| value);
         state.request_object = state.trimmed(parsed.unwrap_or_default());
     });
 }

@@ -165,3 +165,18 @@ async fn rules_token_and_self_subject_reviews_are_evaluated() {
         json!({"username": "jane", "groups": ["system:authenticated"]})
     );
 }
+
+#[tokio::test]
+async fn a_self_subject_review_returns_none_of_the_clients_metadata() {
+    let fixture = Fixture::new();
+    let reviewer = Reviewer {
+        authenticator: &fixture.authenticator,
+        authorizer: &fixture.authorizer,
+    };
+    let jane = User::authenticated("jane", Vec::<String>::new());
+    let sent = json!({"metadata": {"name": "mine"}});
+    let review = reviewer
+        .evaluate("SelfSubjectReview", &jane, "", sent)
+        .await;
+    assert_eq!(meta::name(&review.expect("answered")), "");
+}

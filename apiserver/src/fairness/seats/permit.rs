@@ -1,8 +1,11 @@
 //! The request permit, which holds a request's seats until the response no longer needs them.
 //!
-//! A buffered response releases them immediately. A streamed list or watch keeps them until its body ends or first has
-//! nothing to send. A stalled or very slow response loses its seats and continues without, so that it blocks no other
-//! client. Invariant: seats never outlive the request and its response.
+//! A small or shared buffer releases them immediately. A large response keeps them until it is sent, and fails after the
+//! request timeout, as upstream: so the seats limit the memory of clients that do not read.
+//!
+//! A streamed list or watch keeps them until its body ends or first has nothing to send. If it is stalled or very slow, it
+//! loses its seats and continues without, so that it blocks no other client.
+//! Invariant: seats never outlive the request and its response.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,23 +16,31 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::status::Status;
+use futures::FutureExt;
+use futures::task::AtomicWaker;
 use http::Response;
-use http_body::{Body as HttpBody, Frame, SizeHint};
+use http::header::CONTENT_LENGTH;
+use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::task::unconstrained;
 use tokio::time::Instant;
 
 use super::metrics::Route;
 use super::work::{self, WorkEstimate};
 use super::{Seat, Seats};
 use crate::access::user::User;
+use crate::http::REQUEST_TIMEOUT;
 use crate::http::request::{Body, BoxError, RequestInfo};
+use crate::http::respond::Buffering;
 
 /// A response that makes no progress for this interval loses its seats.
 pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum time that a response holds seats; beyond it the client is the bottleneck.
+/// Maximum time that a streamed response holds seats; beyond it the client is the bottleneck.
 const HOLD_MAX: Duration = Duration::from_secs(10);
+/// A buffer of more than this is large, and is sent in pieces of this size.
+pub(super) const PIECE_BYTES: usize = 64 << 10;
 
 /// A request's claim on seats. Clones share it; gRPC methods find it in the request's extensions.
 #[derive(Clone)]
@@ -42,6 +53,10 @@ struct Inner {
     seat: Mutex<Option<Seat>>,
     /// Whether the body has produced data since the last stall check.
     progressed: AtomicBool,
+    /// What remains of a large buffer, and the body that it came from. They are here so that the stall check can free them.
+    unsent: Mutex<Option<(Bytes, Body)>>,
+    /// The task that sends it. A freed body no longer wakes that task.
+    sender: AtomicWaker,
 }
 
 impl RequestPermit {
@@ -53,6 +68,8 @@ impl RequestPermit {
             route: OnceLock::new(),
             seat: Mutex::new(None),
             progressed: AtomicBool::new(false),
+            unsent: Mutex::new(None),
+            sender: AtomicWaker::new(),
         }))
     }
 
@@ -77,19 +94,57 @@ impl RequestPermit {
         Ok(())
     }
 
-    /// Adds the flow control headers, and releases the seats now or ties them to the streamed body.
-    pub(crate) fn attach_to(&self, mut response: Response<Body>) -> Response<Body> {
+    /// Adds the flow control headers, and releases the seats now or ties them to the body.
+    pub(crate) fn attach_to(
+        &self,
+        mut response: Response<Body>,
+        is_long_running: bool,
+    ) -> Response<Body> {
         if let Some(route) = self.0.route.get() {
             route.label(response.headers_mut());
         }
         let body = response.body();
-        if body.is_end_stream() || body.size_hint().exact().is_some() || !self.0.holds() {
+        let length = body.size_hint().exact();
+        let is_small = length.is_some_and(|length| length <= PIECE_BYTES as u64);
+        let buffering = match is_long_running {
+            true => Some(Buffering::Streamed),
+            false => response.extensions().get::<Buffering>().copied(),
+        };
+        let is_shared = buffering == Some(Buffering::Shared);
+        if body.is_end_stream() || is_small || is_shared || !self.0.holds() {
             self.0.release();
             return response;
         }
+        if let Some(length) = length {
+            response.headers_mut().insert(CONTENT_LENGTH, length.into());
+        }
+        let response = response.map(|body| self.wrap(body, buffering));
         self.0.seats.open_responses.add(&self.0);
+        response
+    }
+
+    fn wrap(&self, mut body: Body, buffering: Option<Buffering>) -> Body {
+        // A compressed buffer and a gRPC message have no size hint, so only the first frame shows their size.
+        let first = match buffering {
+            Some(_) => None,
+            None => unconstrained(body.frame()).now_or_never(),
+        };
+        let data = match &first {
+            Some(Some(Ok(frame))) => frame.data_ref().cloned().unwrap_or_default(),
+            _ => Bytes::new(),
+        };
         let permit = self.clone();
-        response.map(|body| PermitBody { body, permit }.boxed_unsync())
+        if data.len() > PIECE_BYTES || buffering == Some(Buffering::Private) {
+            *self.0.unsent.lock() = Some((data, body));
+            return LargeBody(permit).boxed_unsync();
+        }
+        let first = first.map_or(Poll::Pending, Poll::Ready);
+        PermitBody {
+            first,
+            body,
+            permit,
+        }
+        .boxed_unsync()
     }
 }
 
@@ -105,8 +160,39 @@ impl Inner {
     }
 }
 
+/// A response body that sends what its permit has in [`Inner::unsent`], and holds the seats until it is dropped.
+struct LargeBody(RequestPermit);
+
+impl HttpBody for LargeBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let RequestPermit(permit) = &self.0;
+        permit.sender.register(context.waker());
+        let mut unsent = permit.unsent.lock();
+        let Some((data, rest)) = unsent.as_mut() else {
+            return Poll::Ready(Some(Err(
+                "the client did not read the response in time".into()
+            )));
+        };
+        if data.is_empty() {
+            return Pin::new(rest).poll_frame(context);
+        }
+        // A slice in the connection's send buffer would keep the whole allocation.
+        let length = data.len().min(PIECE_BYTES);
+        let piece = Bytes::copy_from_slice(&data.split_to(length));
+        Poll::Ready(Some(Ok(Frame::data(piece))))
+    }
+}
+
 /// A streamed response body that holds a permit.
 struct PermitBody {
+    /// The result of polling `body` early, until it is passed on.
+    first: Poll<Option<Result<Frame<Bytes>, BoxError>>>,
     body: Body,
     permit: RequestPermit,
 }
@@ -119,7 +205,10 @@ impl HttpBody for PermitBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
+        let mut polled = std::mem::replace(&mut self.first, Poll::Pending);
+        if polled.is_pending() {
+            polled = Pin::new(&mut self.body).poll_frame(context);
+        }
         match &polled {
             Poll::Ready(Some(Ok(_))) => self.permit.0.progressed.store(true, Ordering::Relaxed),
             Poll::Pending | Poll::Ready(None | Some(Err(_))) => self.permit.0.release(),
@@ -128,11 +217,7 @@ impl HttpBody for PermitBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.first.is_pending() && self.body.is_end_stream()
     }
 }
 
@@ -166,7 +251,7 @@ impl OpenResponses {
         }
     }
 
-    /// Releases the seats of responses that have stalled or exceeded [`HOLD_MAX`].
+    /// Releases the seats of streamed responses that have stalled or exceeded [`HOLD_MAX`], and fails large ones that are late.
     pub(super) fn release_stalled(&self) {
         let now = Instant::now();
         let due = {
@@ -180,7 +265,15 @@ impl OpenResponses {
                 continue;
             };
             let progressed = permit.progressed.swap(false, Ordering::Relaxed);
-            if !progressed || now.duration_since(response.since) >= HOLD_MAX {
+            let age = now.duration_since(response.since);
+            let is_large = permit.unsent.lock().is_some();
+            let has_expired = match is_large {
+                true => age >= REQUEST_TIMEOUT,
+                false => !progressed || age >= HOLD_MAX,
+            };
+            if has_expired {
+                *permit.unsent.lock() = None;
+                permit.sender.wake();
                 permit.release();
                 continue;
             }

@@ -10,13 +10,15 @@ use futures::{FutureExt, StreamExt};
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, StreamBody};
 
+use super::permit::PIECE_BYTES;
 use super::*;
 use crate::access::authn::Peer;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::Caller;
 use crate::bootstrap;
 use crate::http::request::{Body, BoxError, empty};
-use crate::http::respond;
+use crate::http::respond::Buffering;
+use crate::http::{compress, respond};
 use crate::objects::fake::Fake;
 use crate::objects::{Change, Resource};
 use crate::server::chain::{FilterChain, FlowControl, Handler, Parts, fixture};
@@ -43,6 +45,17 @@ fn chunks(count: usize, ends: bool) -> Response<Body> {
     })
 }
 
+/// A buffered response that stays large when it is compressed.
+fn large() -> Response<Body> {
+    let numbers = (0..4 * PIECE_BYTES).flat_map(usize::to_le_bytes);
+    respond::json_bytes(numbers.collect())
+}
+
+fn marked(mut response: Response<Body>, buffering: Buffering) -> Response<Body> {
+    response.extensions_mut().insert(buffering);
+    response
+}
+
 /// A handler that takes [`WORK`] per request, and never finishes for the name `stuck`.
 fn worker() -> Handler {
     Arc::new(|caller: Caller, _| {
@@ -50,6 +63,11 @@ fn worker() -> Handler {
             let info = caller.info;
             match (info.verb.as_str(), info.name.as_str()) {
                 (_, "stuck") => std::future::pending().await,
+                (_, "large") => return large(),
+                (_, "compressed") => return compress::apply(large()),
+                (_, "shared") => return marked(large(), Buffering::Shared),
+                (_, "streamed") => return marked(large(), Buffering::Streamed),
+                (_, "private") => return marked(chunks(3, false), Buffering::Private),
                 ("watch", _) => return chunks(2, false),
                 ("list", _) => return chunks(3, true),
                 _ => tokio::time::sleep(WORK).await,
@@ -252,6 +270,54 @@ async fn a_slow_reader_does_not_block_others() {
     assert_eq!(list.to_bytes().len(), 15);
     assert_eq!(usage(&chain), (0, 0));
     shutdown.trigger();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_response_keeps_its_seat_until_it_is_sent_or_times_out() {
+    let chain = narrow(1, 5);
+    let check_after = async |time: Duration| {
+        tokio::time::sleep(time).await;
+        seats_of(&chain).open_responses.release_stalled();
+        usage(&chain)
+    };
+    for (name, expected) in [("large", large()), ("compressed", compress::apply(large()))] {
+        let path = format!("{PODS}/{name}");
+        let (head, body) = send(&chain, user("slow"), &path).await.into_parts();
+        assert_eq!(head.headers.contains_key("content-length"), name == "large");
+        assert_eq!(check_after(REQUEST_TIMEOUT / 2).await, (1, 0));
+        let expected = expected.into_body().collect().await.expect("a body");
+        assert!(body.collect().await.expect("a body").to_bytes() == expected.to_bytes());
+        assert_eq!(usage(&chain), (0, 0));
+
+        let mut body = send(&chain, user("slow"), &path).await.into_body();
+        assert!(body.frame().await.expect("a piece").is_ok());
+        assert_eq!(check_after(REQUEST_TIMEOUT).await, (0, 0));
+        assert!(body.frame().await.expect("an error").is_err());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_response_with_its_own_memory_keeps_its_seat() {
+    let chain = narrow(1, 5);
+    for (name, seats) in [("shared", 0), ("streamed", 0), ("private", 1)] {
+        let response = send(&chain, user("slow"), &format!("{PODS}/{name}")).await;
+        for (time, expected) in [(STALL_CHECK_INTERVAL, seats), (REQUEST_TIMEOUT, 0)] {
+            tokio::time::sleep(time).await;
+            seats_of(&chain).open_responses.release_stalled();
+            assert_eq!(usage(&chain), (expected, 0), "{name}");
+        }
+        let body = response.into_body().collect().await;
+        assert_eq!(body.is_ok(), seats == 0, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_is_small_whatever_it_quotes() {
+    let name = "n".repeat(PIECE_BYTES);
+    let response = send(&narrow(1, 5), user(&name), "/metrics").await;
+    assert_eq!(response.status(), 403);
+    let body = response.into_body().collect().await.expect("a body");
+    assert!(body.to_bytes().len() < PIECE_BYTES);
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ use super::Aggregator;
 use crate::access::authn::front_proxy;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
 use crate::handlers::streaming::{forwarded_headers, pipe};
-use crate::http::request::{Body, BoxError, decode, empty};
+use crate::http::request::{Body, BoxError, decode, empty, query_pairs};
 use crate::http::respond::JSON;
 use crate::outbound::{self, Client, Destination, Identity, Options, Trust};
 
@@ -28,6 +28,8 @@ use crate::outbound::{self, Client, Destination, Identity, Options, Trust};
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Limit on a discovery or OpenAPI document. Metrics adapters list thousands of resources.
 const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+/// Limit on the parameters of a forwarded query. A server may ignore a query that has too many.
+const QUERY_PAIRS_MAX: usize = 1000;
 
 pub(crate) struct Backend {
     pub(super) group: String,
@@ -177,7 +179,7 @@ fn outgoing(
     }
     let uri = match head.uri.query() {
         // An outdated `hash` would be answered with a redirect.
-        Some(query) if !path.starts_with("/openapi/") => format!("{path}?{query}"),
+        Some(query) if !path.starts_with("/openapi/") => format!("{path}?{}", reencode(query)?),
         _ => path.to_owned(),
     };
     let mut headers = forwarded_headers(&head.headers, upgrade);
@@ -198,4 +200,26 @@ fn outgoing(
     let mut request = request.map_err(Status::internal)?;
     *request.headers_mut() = headers;
     Ok(request)
+}
+
+/// Parsers differ on unusual queries, and the other server must read the selectors that were authorized here.
+fn reencode(query: &str) -> Result<String, Status> {
+    if query_pairs(query).count() > QUERY_PAIRS_MAX {
+        return Err(Status::bad_request("the query has too many parameters"));
+    }
+    let mut encoded = form_urlencoded::Serializer::new(String::new());
+    Ok(encoded.extend_pairs(query_pairs(query)).finish())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forwarded_query_is_encoded_from_its_parsed_pairs() {
+        assert_eq!(reencode("b=c=d%20e&&a").unwrap(), "b=c%3Dd+e&a=");
+        assert!(reencode(&"a=b&".repeat(QUERY_PAIRS_MAX)).is_ok());
+        let refused = reencode(&"a=b&".repeat(QUERY_PAIRS_MAX + 1));
+        assert_eq!(refused.unwrap_err().code(), 400);
+    }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use corten_api::openapi::{self, V2_PROTOBUF};
@@ -15,12 +16,16 @@ use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::{Aggregator, Routes, discovery};
 use crate::handlers::discovery::matches_etag;
 use crate::handlers::openapi::{Form, V2_FORMS, accepted};
 use crate::http::request::Body;
 use crate::http::{compress, respond};
+
+/// How long a document is kept that lacks a backend's part. Some backends have none, so not every request may try again.
+const INCOMPLETE_TTL: Duration = Duration::from_secs(60);
 
 /// The last merged document for each media type. The locks make concurrent requests share one merge.
 #[derive(Default)]
@@ -36,6 +41,8 @@ struct Merged {
     sources: (Option<HeaderValue>, u64),
     bytes: Bytes,
     etag: HeaderValue,
+    /// Set if a backend's part is missing.
+    expires: Option<Instant>,
 }
 
 /// A request that waits for the local document.
@@ -125,6 +132,8 @@ impl Merge<'_> {
         headers.insert(ETAG, merged.etag);
         if compress::accepts_gzip(&self.headers) {
             response = compress::apply(response);
+        } else {
+            response.extensions_mut().insert(respond::Buffering::Shared);
         }
         response
             .headers_mut()
@@ -151,6 +160,7 @@ impl Merge<'_> {
         if let Some(known) = cache
             .get(media_type)
             .filter(|known| known.sources == sources)
+            .filter(|known| known.expires.is_none_or(|at| Instant::now() < at))
         {
             return Ok(known.clone());
         }
@@ -165,6 +175,7 @@ impl Merge<'_> {
             Document::V2 { .. } => fetch_v2(&routes).await,
             _ => Vec::new(),
         };
+        let expires = expiry(&remote, Instant::now());
         let bytes = tokio::task::spawn_blocking(move || merge(&document, &local, &routes, &remote));
         let bytes = Bytes::from(
             bytes
@@ -177,6 +188,7 @@ impl Merge<'_> {
             sources,
             bytes,
             etag: etag.try_into().map_err(Status::internal)?,
+            expires,
         };
         cache.insert(media_type.clone(), merged.clone());
         Ok(merged)
@@ -197,6 +209,11 @@ async fn fetch_v2(routes: &Routes) -> Vec<(String, Bytes)> {
         }
     }
     futures::future::join_all(fetches).await
+}
+
+fn expiry(remote: &[(String, Bytes)], now: Instant) -> Option<Instant> {
+    let is_incomplete = remote.iter().any(|(_, json)| json.is_empty());
+    is_incomplete.then(|| now + INCOMPLETE_TTL)
 }
 
 fn merge(
@@ -251,5 +268,18 @@ fn merge_v2(document: &mut Value, path_prefix: &str, remote: &Value) {
                 document[section][name] = value.clone();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_document_that_lacks_a_backends_part_expires() {
+        let now = Instant::now();
+        let remote = ["{}", ""].map(|json| (String::new(), Bytes::from(json)));
+        assert_eq!(expiry(&remote[..1], now), None);
+        assert_eq!(expiry(&remote, now), Some(now + INCOMPLETE_TTL));
     }
 }

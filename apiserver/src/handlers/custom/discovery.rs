@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::Published;
 use crate::handlers::discovery::{Encoded, Form, built_in, documents, send, wanted};
 use crate::http::request::Body;
+use crate::http::respond::Buffering;
 use crate::storage::cache::Catalog;
 
 /// `/apis` in each form and at each level, with the catalog that it was built from.
@@ -75,7 +76,10 @@ pub(super) fn serve_group(
     } else {
         add_versions(&mut document, group, &kinds[group]);
     }
-    send(request, &Encoded::of(&document), Form::Classic)
+    let mut response = send(request, &Encoded::of(&document), Form::Classic);
+    // The document is built for this request alone.
+    response.extensions_mut().remove::<Buffering>();
+    response
 }
 
 fn root(form: Form, kinds: &Published, level: ApiLevel) -> Value {
@@ -141,4 +145,19 @@ fn entry(list: &mut Vec<Value>, matches: impl Fn(&Value) -> bool) -> &mut Value 
         list.len() - 1
     });
     &mut list[index]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::request::empty;
+
+    #[test]
+    fn a_document_built_for_one_request_is_not_marked_as_shared() {
+        let versions = BTreeMap::from([("v1".to_owned(), Vec::new())]);
+        let kinds = Published::from([("a.example".to_owned(), versions)]);
+        let request = Request::new(empty());
+        let response = serve_group(&request, &kinds, "a.example", None, ApiLevel::LATEST);
+        assert_eq!(response.extensions().get::<Buffering>(), None);
+    }
 }

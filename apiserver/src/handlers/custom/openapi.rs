@@ -23,7 +23,14 @@ use crate::handlers::openapi::{
 };
 use crate::http::gzip::{Deflated, Deflater, Stream};
 use crate::http::request::Body;
+use crate::http::respond::Buffering;
 use crate::storage::cache::Catalog;
+
+/// The most of a document that a response keeps while its client does not read.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// A part of a document, in chunks of at most [`CHUNK_BYTES`] before compression.
+type Part = Arc<[Deflated]>;
 
 /// The parts that clients have asked for.
 #[derive(Default)]
@@ -33,7 +40,7 @@ pub(super) struct Documents {
     /// The level of the current request.
     level: ApiLevel,
     /// By the hash of the kinds that they describe; the hash of no kinds stands for the built-in ones.
-    parts: HashMap<(String, Dialect, Form), Arc<[Deflated]>>,
+    parts: HashMap<(String, Dialect, Form), Arc<[Part]>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -60,7 +67,12 @@ impl Documents {
             .collect();
         let path = request.uri().path().trim_matches('/');
         let (dialect, form, protobuf) = match path {
-            "openapi/v3" => return Ok(send(request, &Document::of(&index(kinds, level)))),
+            "openapi/v3" => {
+                let mut response = send(request, &Document::of(&index(kinds, level)));
+                // The index is built for this request alone.
+                response.extensions_mut().remove::<Buffering>();
+                return Ok(response);
+            }
             "openapi/v2" => (Dialect::V2, accepted(request, &V2_FORMS)?, V2_PROTOBUF),
             _ => (Dialect::V3, accepted(request, &V3_FORMS)?, V3_PROTOBUF),
         };
@@ -79,14 +91,18 @@ impl Documents {
             };
             splice(sources, compressed)
         };
-        let respond = || send_body(request, &etag, &media_type, body);
+        let respond = || {
+            let mut response = send_body(request, &etag, &media_type, body);
+            response.extensions_mut().insert(Buffering::Streamed);
+            response
+        };
         Ok(match path.strip_prefix("openapi/v3/") {
             Some(name) => send_hashed(request, name, &hash, respond),
             None => respond(),
         })
     }
 
-    fn v3(&mut self, kinds: &[CustomKind], form: Form) -> Arc<[Deflated]> {
+    fn v3(&mut self, kinds: &[CustomKind], form: Form) -> Arc<[Part]> {
         let level = self.level;
         self.parts(kinds, Dialect::V3, form, || {
             let gvk = kinds[0].gvk();
@@ -98,7 +114,7 @@ impl Documents {
         })
     }
 
-    fn v2(&mut self, kinds: &[CustomKind], form: Form) -> Vec<Arc<[Deflated]>> {
+    fn v2(&mut self, kinds: &[CustomKind], form: Form) -> Vec<Arc<[Part]>> {
         let level = self.level;
         let sources = [&[][..]].into_iter().chain(kinds.chunks(1));
         sources
@@ -112,16 +128,17 @@ impl Documents {
         dialect: Dialect,
         form: Form,
         build: impl FnOnce() -> Vec<Vec<u8>>,
-    ) -> Arc<[Deflated]> {
+    ) -> Arc<[Part]> {
         let parts = self
             .parts
             .entry((hash(kinds, self.level), dialect, form))
             .or_insert_with(|| {
                 let mut deflater = Deflater::default();
-                build()
-                    .iter()
-                    .map(|part| deflater.deflate(&[part]))
-                    .collect()
+                let deflate = |part: Vec<u8>| -> Part {
+                    let chunks = part.chunks(CHUNK_BYTES);
+                    chunks.map(|chunk| deflater.deflate(&[chunk])).collect()
+                };
+                build().into_iter().map(deflate).collect()
             });
         Arc::clone(parts)
     }
@@ -205,24 +222,42 @@ fn v2_parts(kind: &[CustomKind], form: Form, level: ApiLevel) -> Vec<Vec<u8>> {
     parts.into_iter().map(String::into_bytes).collect()
 }
 
-/// The first part of every source, then their second parts, and so on. One part is made at a time, as the client reads:
+/// The first part of every source, then their second parts, and so on. One chunk is made at a time, as the client reads:
 /// the document of a thousand large kinds has tens of megabytes.
-fn splice(sources: Vec<Arc<[Deflated]>>, compressed: bool) -> Body {
+fn splice(sources: Vec<Arc<[Part]>>, compressed: bool) -> Body {
     let (count, mut gzip) = (sources.len(), compressed.then(Stream::start));
     let total = count * sources[0].len();
-    let chunks = (0..=total).filter_map(move |at| {
-        if at == total {
+    let parts = (0..total).filter_map(move |at| sources[at % count].get(at / count).cloned());
+    let chunks = parts.flat_map(|part: Part| (0..part.len()).map(move |at| (part.clone(), at)));
+    let chunks = chunks.map(Some).chain([None]).filter_map(move |chunk| {
+        let Some((part, at)) = chunk else {
             return gzip.take().map(Stream::finish);
-        }
-        let part = sources[at % count].get(at / count)?;
+        };
         Some(match &mut gzip {
             Some(gzip) => {
-                gzip.insert(part);
+                gzip.insert(&part[at]);
                 gzip.take()
             }
-            None => part.inflate(),
+            None => part[at].inflate(),
         })
     });
     let frames = chunks.map(|chunk| Ok(Frame::data(chunk.into())));
     StreamBody::new(futures::stream::iter(frames)).boxed_unsync()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_spliced_document_is_sent_in_bounded_chunks() {
+        let build = || vec![vec![b'a'; CHUNK_BYTES + 1], vec![b'b'; 2]];
+        let source = Documents::default().parts(&[], Dialect::V2, Form::Json, build);
+        let mut body = splice(vec![source.clone(), source], false);
+        let mut lengths = Vec::new();
+        while let Some(frame) = body.frame().await {
+            lengths.push(frame.unwrap().data_ref().unwrap().len());
+        }
+        assert_eq!(lengths, [CHUNK_BYTES, 1, CHUNK_BYTES, 1, 2, 2]);
+    }
 }

@@ -18,6 +18,7 @@ use super::Resources;
 use crate::access::audit;
 use crate::fairness::seats::RequestPermit;
 use crate::http::metrics::{Metrics, RequestLabels};
+use crate::http::respond::grpc_message_and_json;
 
 /// Bounds the work that one stream starts.
 const CREATES_MAX: usize = 64;
@@ -85,6 +86,7 @@ impl Resources {
                 started.elapsed(),
             );
         }
-        failure.map_or_else(Bytes::new, |status| status.to_json().to_vec().into())
+        // The reply holds no seat while it is sent, so each failure is as short as that of a single call.
+        failure.map_or_else(Bytes::new, |status| grpc_message_and_json(status).1.into())
     }
 }

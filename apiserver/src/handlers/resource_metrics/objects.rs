@@ -1,5 +1,7 @@
 //! Turns a node agent's `/stats/summary` into NodeMetrics and PodMetrics, and those into a Table. Pure.
 
+use std::collections::BTreeSet;
+
 use corten_api::json::Get;
 use corten_api::quantity::{Format, Quantity};
 use corten_json::{Value, json};
@@ -60,18 +62,24 @@ impl Summary {
     }
 
     /// PodMetrics without metadata; `None` until each running container has a CPU rate, as a partial sum is too low.
-    pub(super) fn pod(&self, uid: &str) -> Option<Value> {
-        let containers = &self
+    /// The node chooses the names, so only those of `spec` count, each once.
+    pub(super) fn pod(&self, uid: &str, spec: &Value) -> Option<Value> {
+        let reported = &self
             .pods
             .iter()
             .find(|pod| pod.pod_ref.uid == uid)?
             .containers;
-        let longest = containers
+        let lists = ["containers", "initContainers", "ephemeralContainers"];
+        let declared = lists.into_iter().flat_map(|list| spec.list(list));
+        let mut names = BTreeSet::from_iter(declared.map(|it| it.text("name")));
+        let containers =
+            Vec::from_iter(reported.iter().filter(|it| names.remove(it.name.as_str())));
+        let longest = *containers
             .iter()
             .max_by_key(|stats| stats.cpu.window_millis)?;
         let entry = |stats: &Stats| Some(json!({"name": stats.name, "usage": stats.usage()?}));
         let mut object = longest.header("PodMetrics");
-        object["containers"] = containers.iter().map(entry).collect::<Option<_>>()?;
+        object["containers"] = containers.into_iter().map(entry).collect::<Option<_>>()?;
         Some(object)
     }
 }
@@ -128,23 +136,44 @@ mod tests {
 
     #[test]
     fn a_pod_has_metrics_once_all_of_its_containers_have_a_rate() {
-        let stats = |rate: Option<u64>| {
+        let stats = |name: &str, rate: Option<u64>| {
             let cpu = json!({"time": "2026-01-01T00:00:00Z", "usageNanoCores": rate, "windowMillis": 12_500});
-            json!({"name": "c", "cpu": cpu, "memory": {"workingSetBytes": 1 << 20}})
+            json!({"name": name, "cpu": cpu, "memory": {"workingSetBytes": 1 << 20}})
         };
-        let summary = json!({"node": stats(None), "pods": [
-            {"podRef": {"uid": "a"}, "containers": [stats(Some(5_000_000)), stats(Some(0))]},
-            {"podRef": {"uid": "b"}, "containers": [stats(Some(1)), stats(None)]},
+        let summary = json!({"node": stats("", None), "pods": [
+            {"podRef": {"uid": "a"}, "containers": [stats("c", Some(5_000_000)), stats("d", Some(0))]},
+            {"podRef": {"uid": "b"}, "containers": [stats("c", Some(1)), stats("d", None)]},
         ]});
         let summary: Summary = serde_json::from_slice(&summary.to_vec()).unwrap();
+        let spec = json!({"containers": [{"name": "c"}], "initContainers": [{"name": "d"}]});
         assert_eq!(
-            [summary.node(), summary.pod("b"), summary.pod("c")],
+            [
+                summary.node(),
+                summary.pod("b", &spec),
+                summary.pod("c", &spec)
+            ],
             [None, None, None]
         );
-        let table = table(summary.pod("a").into_iter());
+        let table = table(summary.pod("a", &spec).into_iter());
         assert_eq!(
             table["rows"][0]["cells"],
             json!([null, "5m", "2Mi", "12.5s"])
         );
+    }
+
+    #[test]
+    fn only_containers_of_the_spec_have_metrics_and_each_once() {
+        let stats = |name: &str| {
+            let cpu = json!({"time": "2026-01-01T00:00:00Z", "usageNanoCores": 1});
+            json!({"name": name, "cpu": cpu, "memory": {"workingSetBytes": 1}})
+        };
+        let pod =
+            json!({"podRef": {"uid": "a"}, "containers": [stats("other"), stats("c"), stats("c")]});
+        let summary = json!({"node": stats(""), "pods": [pod]});
+        let summary: Summary = serde_json::from_slice(&summary.to_vec()).unwrap();
+        let spec = json!({"containers": [{"name": "c"}]});
+        let metrics = summary.pod("a", &spec).unwrap();
+        let names = metrics.list("containers").iter().map(|it| it.text("name"));
+        assert_eq!(Vec::from_iter(names), ["c"]);
     }
 }

@@ -1,4 +1,8 @@
 //! Serializes a whole response as compact or indented JSON, YAML or protobuf.
+//!
+//! Invariant: indentation makes a response only a few times larger. Beyond that it is compact JSON, which is also YAML.
+
+use std::io;
 
 use bytes::Bytes;
 use corten_api::status::Status;
@@ -7,19 +11,69 @@ use corten_json::Value;
 use super::binary;
 use super::negotiate::Format;
 
+/// Indented text may take this multiple of the compact JSON, plus `EXTRA_BYTES`. Usual objects take about twice as much.
+const GROWTH_MAX: usize = 3;
+const EXTRA_BYTES: usize = 1 << 20;
+
 /// Serializes a value in the given format.
 pub(super) fn write(value: &Value, format: Format, pretty: bool) -> Result<Bytes, Status> {
-    let bytes = match (format, pretty) {
-        (Format::Json, false) => serde_json::to_vec(value).map_err(Status::internal)?,
-        (Format::Json, true) => {
-            let mut bytes = serde_json::to_vec_pretty(value).map_err(Status::internal)?;
-            bytes.push(b'\n');
-            bytes
-        }
-        (Format::Yaml, _) => serde_saphyr::to_string(value)
-            .map_err(Status::internal)?
-            .into_bytes(),
-        (Format::Protobuf, _) => return Ok(binary::object(value)),
+    if format == Format::Protobuf {
+        return Ok(binary::object(value));
+    }
+    let compact = serde_json::to_vec(value).map_err(Status::internal)?;
+    if format == Format::Json && !pretty {
+        return Ok(compact.into());
+    }
+    let mut indented = LimitedWriter {
+        bytes: Vec::new(),
+        bytes_max: GROWTH_MAX * compact.len() + EXTRA_BYTES,
     };
-    Ok(bytes.into())
+    let fits = if format == Format::Yaml {
+        serde_saphyr::to_io_writer(&mut indented, value).is_ok()
+    } else {
+        let fits = serde_json::to_writer_pretty(&mut indented, value).is_ok();
+        indented.bytes.push(b'\n');
+        fits
+    };
+    Ok(Bytes::from(if fits { indented.bytes } else { compact }))
+}
+
+struct LimitedWriter {
+    bytes: Vec<u8>,
+    bytes_max: usize,
+}
+
+impl io::Write for LimitedWriter {
+    fn write(&mut self, more: &[u8]) -> io::Result<usize> {
+        if self.bytes.len() + more.len() > self.bytes_max {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.bytes.extend_from_slice(more);
+        Ok(more.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_response_is_compact_if_indentation_would_multiply_its_size() {
+        for (count, is_compact) in [(10, false), (50_000, true)] {
+            let mut value = Value::Array(vec![json!(0); count]);
+            for _ in 0..20 {
+                value = json!({"a": value});
+            }
+            for format in [Format::Json, Format::Yaml] {
+                let written = write(&value, format, true).unwrap();
+                assert_eq!(written == value.to_vec(), is_compact, "{count}");
+            }
+        }
+    }
 }

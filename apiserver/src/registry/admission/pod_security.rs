@@ -1,7 +1,9 @@
-//! Pod Security admission, configured by the namespace labels `pod-security.kubernetes.io/{enforce,warn}`.
+//! Pod Security admission, configured by the namespace labels `pod-security.kubernetes.io/{enforce,audit,warn}`.
 //!
-//! Workload templates only cause warnings; their pods are rejected on creation. Every
-//! version is checked by the latest, strictest rules. Invariant: an invalid label counts as `restricted`.
+//! Workload templates only cause warnings; their pods are rejected on creation. Every version is checked by the latest
+//! rules, except that versions before v1.35 relax nothing for user namespaces.
+//!
+//! Invariant: enforcement fails closed. An invalid `enforce` label counts as `restricted`, and an unknown namespace is an error.
 
 mod baseline;
 mod containers;
@@ -79,7 +81,13 @@ pub(super) fn validate(
     if !is_pod(review) || !is_significant(review, object, old) {
         return Ok(());
     }
-    let reason = match check_policy(registry, review, "enforce", object) {
+    // A new namespace is in the cache by now, because `require_active` has waited for it.
+    let Some(labels) = namespace_labels(registry, review) else {
+        let name = &review.target.namespace;
+        let why = format!("failed to lookup namespace {name:?}");
+        return Err(Status::internal(why));
+    };
+    let reason = match check_policy(registry, &labels, "enforce", object) {
         Ok(None) => return Ok(()),
         Ok(Some(verdict)) => format!("violates PodSecurity {verdict}"),
         Err(error) => format!("PodSecurity cannot read the pod: {error}"),
@@ -94,63 +102,100 @@ pub(super) fn warnings(
     object: &Value,
     old: Option<&Value>,
 ) -> Vec<String> {
-    let template = object.at("spec").at("template");
-    let view = if is_pod(review) && is_significant(review, object, old) {
-        object
-    } else if template.is_object() && review.target.subresource.is_empty() {
-        template
+    let view = if is_pod(review) {
+        is_significant(review, object, old).then_some(object)
     } else {
-        return Vec::new();
+        template(review, object)
     };
-    // The `template` of a custom kind need not be a pod's.
-    if let Ok(Some(verdict)) = check_policy(registry, review, "audit", view) {
+    let Some(view) = view else { return Vec::new() };
+    let labels = namespace_labels(registry, review).unwrap_or_default();
+    if let Ok(Some(verdict)) = check_policy(registry, &labels, "audit", view) {
         let key = "pod-security.kubernetes.io/audit-violations";
         crate::access::audit::annotate(key, &format!("would violate PodSecurity {verdict}"));
     }
-    let verdict = check_policy(registry, review, "warn", view).unwrap_or_default();
+    // An admitted pod has already passed the enforced policy.
+    if is_pod(review) && policy(&labels, "warn") == policy(&labels, "enforce") {
+        return Vec::new();
+    }
+    let verdict = check_policy(registry, &labels, "warn", view).unwrap_or_default();
     let warning = verdict.map(|verdict| format!("would violate PodSecurity {verdict}"));
     warning.into_iter().collect()
+}
+
+/// The pod template of a built-in kind that has one.
+fn template<'a>(review: &Review<'_>, object: &'a Value) -> Option<&'a Value> {
+    let target = review.target;
+    let parent = match (target.descriptor.group(), target.descriptor.resource()) {
+        _ if !target.subresource.is_empty() => return None,
+        ("", "podtemplates") => object,
+        ("", "replicationcontrollers")
+        | ("apps", "daemonsets" | "deployments" | "replicasets" | "statefulsets")
+        | ("batch", "jobs") => object.at("spec"),
+        ("batch", "cronjobs") => object.at("spec").at("jobTemplate").at("spec"),
+        _ => return None,
+    };
+    parent.opt("template")
+}
+
+/// `None` if the cache does not hold the namespace.
+fn namespace_labels(registry: &Registry, review: &Review<'_>) -> Option<Value> {
+    let namespaces = registry.caches().builtin("", "namespaces").snapshot();
+    let namespace = namespaces.get("", &review.target.namespace)?.value();
+    Some(namespace.at("metadata").at("labels").clone())
 }
 
 /// The violated policy and how, or none. `"restricted:latest": what (where), ...`
 fn check_policy(
     registry: &Registry,
-    review: &Review<'_>,
+    labels: &Value,
     mode: &str,
     pod: &Value,
 ) -> serde_json::Result<Option<String>> {
-    let namespaces = registry.caches().builtin("", "namespaces").snapshot();
-    let namespace = namespaces.get("", &review.target.namespace);
-    let found = namespace.map(|it| policy(it.value().at("metadata").at("labels"), mode));
-    let Some((level, version)) = found.filter(|(level, _)| *level != Level::Privileged) else {
+    let (level, version) = policy(labels, mode);
+    if level == Level::Privileged {
         return Ok(None);
-    };
-    let violations = evaluate(level, &Pod::read(pod)?, registry.caches().level());
+    }
+    let violations = evaluate(level, &version, &Pod::read(pod)?, registry.caches().level());
     Ok((!violations.is_empty())
         .then(|| format!("\"{}:{version}\": {}", level.name(), describe(&violations))))
 }
 
+/// The level and version of a mode, as in upstream's `PolicyToEvaluate`.
 fn policy(labels: &Value, mode: &str) -> (Level, String) {
     let label = |name: &str| labels[format!("{PREFIX}{name}")].as_str();
-    let level = label(mode).map_or(Level::Privileged, |text| {
-        Level::parse(text).unwrap_or(Level::Restricted)
-    });
-    let version = label(&format!("{mode}-version"));
-    (level, version.unwrap_or("latest").to_owned())
+    let mut version = label(&format!("{mode}-version"));
+    let level = match (mode, label(mode)) {
+        ("enforce", Some(text)) => Level::parse(text).or(Some(Level::Restricted)),
+        ("warn", None) => {
+            version = version.or_else(|| label("enforce-version"));
+            label("enforce").and_then(Level::parse)
+        }
+        (_, text) => text.and_then(Level::parse),
+    };
+    let version = version.filter(|text| is_version(text)).unwrap_or("latest");
+    (level.unwrap_or(Level::Privileged), version.to_owned())
 }
 
 /// All violations, in upstream's order: baseline's by name, then restricted's.
-fn evaluate(level: Level, pod: &Pod, api_level: ApiLevel) -> Vec<Violation> {
+fn evaluate(level: Level, version: &str, pod: &Pod, api_level: ApiLevel) -> Vec<Violation> {
+    // Root in a user namespace is unprivileged on the host, which the standards allow for since v1.35.
+    let minor = version
+        .strip_prefix("v1.")
+        .and_then(|it| it.parse::<u32>().ok());
+    let is_relaxed = pod.spec.host_users == Some(false) && minor.is_none_or(|minor| minor >= 35);
     match level {
         Level::Privileged => Vec::new(),
         Level::Baseline => {
             let mut found = baseline::shared(pod, api_level);
             found.extend(baseline::replaced_by_restricted(pod));
+            if is_relaxed {
+                found.remove("procMount");
+            }
             found.into_values().collect()
         }
         Level::Restricted => baseline::shared(pod, api_level)
             .into_values()
-            .chain(restricted::all_of(pod))
+            .chain(restricted::all_of(pod, is_relaxed))
             .collect(),
     }
 }

@@ -25,6 +25,8 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 /// Lifetime of a projected token. As upstream, the odd value identifies tokens that this plugin requested.
 const TOKEN_SECONDS: i64 = 3607;
+/// Validation refuses a longer name later. Until then it must not be copied into each container.
+const VOLUME_NAME_BYTES_MAX: usize = 63;
 /// Upstream looks for `default` ten times, 100 to 200 ms apart.
 const DEFAULT_RETRIES: u32 = 9;
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
@@ -191,7 +193,9 @@ async fn look_up(registry: &Registry, target: &Target) -> Result<Arc<Item>, Stat
 fn mount_token(pod: &mut Value) {
     let volumes = pod.at("spec").at("volumes").as_array();
     let present = volumes.into_iter().flatten().find_map(|volume| {
-        let name = volume.opt_text("name")?;
+        let name = volume
+            .opt_text("name")
+            .filter(|name| name.len() <= VOLUME_NAME_BYTES_MAX)?;
         (name.starts_with("kube-api-access-") && volume.at("projected").is_object())
             .then(|| name.to_owned())
     });
@@ -263,6 +267,18 @@ fn suffix() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_token_volume_with_a_name_of_valid_length_is_reused() {
+        for (length, is_reused) in [(63, true), (64, false)] {
+            let name = format!("{:a<length$}", "kube-api-access-");
+            let volume = json!({"name": name.as_str(), "projected": {}});
+            let mut pod = json!({"spec": {"volumes": [volume], "containers": [{"name": "c"}]}});
+            mount_token(&mut pod);
+            let mount = &pod["spec"]["containers"][0]["volumeMounts"][0];
+            assert_eq!(mount.text("name") == name, is_reused);
+        }
+    }
 
     #[test]
     fn a_mirror_pod_has_no_account_secret_or_token() {

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 
 use super::addresses::{IP_PREFIX, is_ours};
 use super::{PORT_PREFIX, keys_of, value_of};
-use crate::storage::{Committed, Error, Store, Txn};
+use crate::storage::{Committed, Error, Guard, Store, Stored, Txn};
 
 /// As often as upstream repairs its bitmaps.
 const EVERY: Duration = Duration::from_secs(180);
@@ -44,22 +44,22 @@ async fn repair_once(store: &Store) -> Result<(), Error> {
             present.insert(stored.key, (stored.mod_revision, ours));
         }
     }
-    let mut wanted: BTreeMap<String, String> = BTreeMap::new();
+    let mut wanted: BTreeMap<String, &Stored> = BTreeMap::new();
     let services = store.range_all(SERVICES).await?;
     if let Some(unreadable) = services.unreadable.into_iter().next() {
         // An unreadable Service may use values that look leaked, so release nothing.
         return Err(unreadable.into());
     }
-    for stored in services.items {
+    for stored in &services.items {
         let Ok(service) = serde_json::from_slice::<Value>(&stored.value) else {
             continue;
         };
         for key in keys_of(&service) {
-            if let Some(other) = wanted.insert(key.clone(), stored.key.clone()) {
+            if let Some(other) = wanted.insert(key.clone(), stored) {
                 tracing::error!(
                     key,
                     service = stored.key,
-                    other,
+                    other = other.key,
                     "two Services use the same cluster IP or node port"
                 );
             }
@@ -73,18 +73,41 @@ async fn repair_once(store: &Store) -> Result<(), Error> {
         }
     }
     for (key, service) in wanted.iter().filter(|(key, _)| !present.contains_key(*key)) {
-        let value = value_of(
-            key,
-            service.strip_prefix(SERVICES).unwrap_or(service),
-            Timestamp::now(),
-        );
-        if let Committed::Applied(_) = store.commit(&Txn::create(key, value, None)).await? {
+        if let Committed::Applied(_) = store.commit(&restoration(key, service)).await? {
             tracing::warn!(
                 key,
-                service,
+                service = service.key,
                 "restored a missing cluster IP or node port allocation"
             );
         }
     }
     Ok(())
+}
+
+/// Creates a missing key, unless its Service has changed or been deleted since it was read.
+fn restoration(key: &str, service: &Stored) -> Txn {
+    let name = service.key.strip_prefix(SERVICES).unwrap_or(&service.key);
+    let mut txn = Txn::create(key, value_of(key, name, Timestamp::now()), None);
+    txn.guards
+        .push(Guard::Unchanged(service.key.clone(), service.mod_revision));
+    txn
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::Endpoints;
+
+    #[tokio::test]
+    async fn a_key_is_restored_only_while_its_service_exists() {
+        let store = Store::new(Endpoints::in_process(corten_store::memory::channel()), None);
+        let applies =
+            async |txn: Txn| matches!(store.commit(&txn).await.unwrap(), Committed::Applied(_));
+        let key = format!("{SERVICES}default/a");
+        assert!(applies(Txn::create(&key, "{}".into(), None)).await);
+        let service = store.get(&key).await.unwrap().unwrap();
+        assert!(applies(restoration(&format!("{PORT_PREFIX}30000"), &service)).await);
+        assert!(applies(Txn::delete(&key, service.mod_revision)).await);
+        assert!(!applies(restoration(&format!("{PORT_PREFIX}30001"), &service)).await);
+    }
 }

@@ -114,6 +114,27 @@ fn a_pods_grace_period_can_be_shortened() {
 }
 
 #[test]
+fn a_shortened_grace_period_does_not_end_in_the_past() {
+    // The deletion began 20 s ago.
+    let going = pod(&json!({
+        "deletionTimestamp": "2026-01-01T00:00:10Z",
+        "deletionGracePeriodSeconds": 30,
+        "finalizers": ["x/y"],
+    }));
+    for (wanted, grace) in [(20, 20), (5, 1), (0, 0)] {
+        let options = json!({"gracePeriodSeconds": wanted});
+        let Deletion::Mark(marked) = decide(("", "pods"), &going, &options) else {
+            panic!()
+        };
+        assert_eq!(meta::deletion_grace_seconds(&marked), Some(grace));
+        assert_eq!(
+            marked["metadata"]["deletionTimestamp"],
+            "2026-01-01T00:00:00Z"
+        );
+    }
+}
+
+#[test]
 fn namespaces_wait_for_their_content() {
     let namespace = json!({
         "metadata": {"name": "a"},

@@ -78,7 +78,7 @@ async fn a_gated_pod_cannot_be_bound() {
         subresource: "binding".to_owned(),
         ..Target::of("", "pods", "default", "a").unwrap()
     };
-    let to = json!({"metadata": {}, "target": {"kind": "Node", "name": "n1"}});
+    let to = json!({"metadata": {"name": "a"}, "target": {"kind": "Node", "name": "n1"}});
     let refused = api
         .registry
         .create(&Context::internal(), &binding, to)

@@ -70,10 +70,12 @@ async fn a_page_ends_at_its_byte_budget_and_the_next_goes_on() {
 }
 
 #[tokio::test]
-async fn a_pod_over_a_limit_is_refused_without_further_validation() {
+async fn a_pod_over_a_limit_is_refused_without_admission_or_further_validation() {
     let api = TestApi::start().await;
     let (context, mut pod) = (Context::internal(), pod("a"));
     pod["spec"]["volumes"] = Value::Array(vec![json!({"name": "same"}); 1_001]);
+    // Admission would refuse this with 403.
+    pod["spec"]["serviceAccountName"] = "missing".into();
     let pods = Target::of("", "pods", "default", "").unwrap();
     let refused = api.registry.create(&context, &pods, pod).await.unwrap_err();
     assert_eq!(refused.code(), 422);

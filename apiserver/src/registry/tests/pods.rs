@@ -11,7 +11,7 @@ fn target(name: &str, subresource: &str) -> Target {
 }
 
 fn binding(node: &str) -> Value {
-    json!({"metadata": {}, "target": {"kind": "Node", "name": node}})
+    json!({"metadata": {"name": "a"}, "target": {"kind": "Node", "name": node}})
 }
 
 #[tokio::test]
@@ -88,6 +88,24 @@ async fn a_node_may_read_what_a_pod_needs_exactly_while_the_cache_shows_it_bound
         .await
         .unwrap();
     assert_eq!(may_read("n1", "default").await, [false; 4]);
+}
+
+#[tokio::test]
+async fn a_binding_or_an_eviction_names_its_pod_in_both_path_and_body() {
+    let api = TestApi::start().await;
+    api.create("", "pods", "default", pod("a")).await;
+    let context = Context::internal();
+    for subresource in ["binding", "eviction"] {
+        for (in_path, in_body) in [("a", ""), ("", "a"), ("", "")] {
+            let at = target(in_path, subresource);
+            let body = json!({"metadata": {"name": in_body}, "target": {"name": "n1"}});
+            let refused = api.registry.create(&context, &at, body).await.unwrap_err();
+            assert_eq!(refused.code(), 400, "{refused}");
+        }
+    }
+    let bindings = Target::of("", "bindings", "default", "").unwrap();
+    let bound = api.registry.create(&context, &bindings, binding("n1"));
+    assert_eq!(bound.await.unwrap().code, 201);
 }
 
 #[tokio::test]
@@ -354,9 +372,10 @@ async fn concurrent_evictions_use_exactly_what_the_budget_allows() {
         .await
         .unwrap();
     let evict = async |name: &String| {
+        let eviction = json!({"metadata": {"name": name.as_str()}});
         let evicted = api
             .registry
-            .create(&context, &target(name, "eviction"), json!({}))
+            .create(&context, &target(name, "eviction"), eviction)
             .await;
         evicted.map_or_else(|status| status.code(), |_| 201)
     };

@@ -4,6 +4,7 @@
 
 use corten_api::json::Get;
 use corten_api::rules::keys::LABEL_SERVICE_NAME;
+use corten_api::validation::addresses::meant_ip;
 use corten_json::Value;
 
 use super::Caches;
@@ -52,8 +53,11 @@ fn addresses(
             continue;
         };
         for endpoint in items(&slice["endpoints"]) {
-            let host = endpoint["addresses"][0].as_str().map(str::to_owned);
-            let address = host.map(|host| Address { host, port });
+            let host = endpoint["addresses"][0].as_str().and_then(meant_ip);
+            let address = host.map(|ip| Address {
+                host: ip.to_string(),
+                port,
+            });
             if endpoint["conditions"]["ready"] != false {
                 ready.extend(address);
             } else if endpoint["conditions"]["serving"] == true {

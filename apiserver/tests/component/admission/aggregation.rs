@@ -138,13 +138,13 @@ async fn the_aggregated_server_gets_authorized_requests_with_the_authenticated_u
     let reply = api
         .send(
             "jane",
-            with_headers("POST", &format!("{CUPS}?a=b"), &claims),
+            with_headers("POST", &format!("{CUPS}?a=b=c"), &claims),
         )
         .await;
     assert_eq!(expect(&reply, 200, "")["received"], json!({}));
     let mut seen = remote.take();
     seen.retain(|seen| seen.head.uri.path() == CUPS);
-    assert_eq!((seen.len(), seen[0].head.uri.query()), (1, Some("a=b")));
+    assert_eq!((seen.len(), seen[0].head.uri.query()), (1, Some("a=b%3Dc")));
     let values = |name: &str| Vec::from_iter(seen[0].head.headers.get_all(name));
     assert_eq!(values("x-remote-user"), ["jane"]);
     assert_eq!(values("x-remote-group"), ["system:authenticated"]);

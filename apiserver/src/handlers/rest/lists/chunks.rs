@@ -18,6 +18,7 @@ use crate::fairness::throttle::Participant;
 use crate::http::compress::mark_gzip;
 use crate::http::gzip::{Deflater, Stream};
 use crate::http::request::{Body, BoxError, full};
+use crate::http::respond::Buffering;
 use crate::storage::cache::{CachedEncoding, Item};
 
 /// Items are gathered into chunks of about this size: large enough for TLS and HTTP/2, small enough to start early.
@@ -199,6 +200,7 @@ impl Chunks {
         if self.ended {
             return Response::new(full(first));
         }
+        let buffering = self.buffering();
         let mut ready = Some(first);
         if gzip {
             let mut stream = Stream::start();
@@ -216,10 +218,24 @@ impl Chunks {
             Some((Ok::<_, BoxError>(Frame::data(chunk)), (None, chunks)))
         });
         let mut response = Response::new(StreamBody::new(chunks).boxed_unsync());
+        response.extensions_mut().insert(buffering);
         if gzip {
             mark_gzip(response.headers_mut());
         }
         response
+    }
+
+    /// Whether the list has its own copy of the items: as messages, or because they are not from the cache.
+    /// All items have the same origin, so one of them tells.
+    fn buffering(&self) -> Buffering {
+        let message = self.messages.as_ref().and_then(VecDeque::back);
+        let is_only_here = |item: &Arc<Item>| Arc::strong_count(item) == 1;
+        let is_private = matches!(message, Some(Message::Made(_)))
+            || self.items.left.back().is_some_and(is_only_here);
+        match is_private {
+            true => Buffering::Private,
+            false => Buffering::Streamed,
+        }
     }
 
     async fn next(&mut self) -> Option<Bytes> {

@@ -246,3 +246,32 @@ async fn each_page_reports_the_remaining_item_count() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_list_with_its_own_copies_does_not_count_as_streamed() {
+    use crate::http::respond::Buffering::{self, Private, Streamed};
+
+    let api = TestApi::start().await;
+    for name in ["a", "b", "c"] {
+        let mut object = config_map(name, json!({}));
+        object["metadata"]["annotations"] = json!({"text": "x".repeat(70_000)});
+        api.create("", "configmaps", "default", object).await;
+    }
+    let metadata = ";as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+    for (format, view, expected) in [
+        ("json", "", Streamed),
+        ("json", metadata, Streamed),
+        ("vnd.kubernetes.protobuf", "", Streamed),
+        ("vnd.kubernetes.protobuf", metadata, Private),
+    ] {
+        let accept = format!("application/{format}{view}");
+        let headers = &[("accept", accept.as_str())];
+        let request = Call {
+            headers,
+            ..call(Method::GET, MAPS)
+        };
+        let response = send(&api, request).await;
+        let found = response.extensions().get::<Buffering>();
+        assert_eq!(found, Some(&expected), "{accept}");
+    }
+}

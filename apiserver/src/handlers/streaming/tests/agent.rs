@@ -78,6 +78,17 @@ async fn answer(
             .header("location", "/version");
         return Ok(moved.body(Full::default()).expect("a response"));
     }
+    let query = request.uri().query().unwrap_or_default();
+    if let Some((_, code)) = query.rsplit_once('=')
+        && matches!(code, "101" | "200" | "403")
+    {
+        let response = Response::builder()
+            .status(code)
+            .header("content-type", "text/html")
+            .header("set-cookie", "a=b")
+            .header("x-stream-protocol-version", "v4.channel.k8s.io");
+        return Ok(response.body(Full::default()).expect("a response"));
+    }
     if !request.headers().contains_key(UPGRADE) {
         return Ok(Response::new(Full::from(format!(
             "{client} asks {}",
@@ -219,6 +230,38 @@ async fn an_agent_cannot_redirect_an_upgrade() {
         code == 500 && text.contains("status code 302"),
         "{code} {text}"
     );
+}
+
+#[tokio::test]
+async fn only_the_headers_of_a_handshake_come_back_from_an_agent() {
+    let (dir, shutdown) = (tempfile::tempdir().expect("a directory"), Shutdown::new());
+    let mut sender = start(dir.path(), "n1", &shutdown).await;
+    let text = [None, Some("text/plain"), Some("nosniff"), None];
+    let handshake = [None, None, None, Some("v4.channel.k8s.io")];
+    for (path, code, expected) in [
+        ("log?tailLines", 200, text),
+        ("exec?stdout=1&command", 403, text),
+        ("exec?stdout=1&command", 101, handshake),
+    ] {
+        let mut request = Request::get(format!("/api/v1/namespaces/ns/pods/p/{path}={code}"));
+        if code != 200 {
+            request = request
+                .header(UPGRADE, "SPDY/3.1")
+                .header(CONNECTION, "Upgrade");
+        }
+        sender.ready().await.expect("ready");
+        let request = request.body(empty()).expect("a request");
+        let response = sender.send_request(request).await.expect("answered");
+        let names = [
+            "set-cookie",
+            "content-type",
+            "x-content-type-options",
+            "x-stream-protocol-version",
+        ];
+        let found = names.map(|name| response.headers().get(name)?.to_str().ok());
+        assert_eq!((response.status().as_u16(), found), (code, expected));
+        drop(response.into_body().collect().await);
+    }
 }
 
 #[tokio::test]

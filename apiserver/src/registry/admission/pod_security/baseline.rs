@@ -58,13 +58,12 @@ type Check = fn(&Pod) -> Option<Violation>;
 
 /// Violations of the checks that also apply at the restricted level, by check name.
 pub(super) fn shared(pod: &Pod, api_level: ApiLevel) -> BTreeMap<&'static str, Violation> {
-    let checks: [(&'static str, Check); 8] = [
+    let checks: [(&'static str, Check); 7] = [
         ("appArmorProfile", app_armor),
         ("hostNamespaces", host_namespaces),
         ("hostPorts", host_ports),
         ("hostProbesAndHostLifecycle", host_probes),
         ("privileged", privileged),
-        ("procMount", proc_mount),
         ("seLinuxOptions", selinux),
         ("windowsHostProcess", windows),
     ];
@@ -75,9 +74,10 @@ pub(super) fn shared(pod: &Pod, api_level: ApiLevel) -> BTreeMap<&'static str, V
 
 /// Violations of the checks that the restricted level replaces with stricter ones.
 pub(super) fn replaced_by_restricted(pod: &Pod) -> BTreeMap<&'static str, Violation> {
-    let checks: [(&'static str, Check); 3] = [
+    let checks: [(&'static str, Check); 4] = [
         ("capabilities_baseline", capabilities),
         ("hostPathVolumes", host_paths),
+        ("procMount", proc_mount),
         ("seccompProfile_baseline", seccomp),
     ];
     found(&checks, pod)
@@ -188,7 +188,7 @@ fn privileged(pod: &Pod) -> Option<Violation> {
     Some(Violation::new("privileged", detail))
 }
 
-fn proc_mount(pod: &Pod) -> Option<Violation> {
+pub(super) fn proc_mount(pod: &Pod) -> Option<Violation> {
     let (names, kinds) = pod.offenders(|_, it| {
         it.proc_mount
             .iter()

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::Volume;
 use serde_json::json;
 
 use super::Violation;
+use super::baseline::proc_mount;
 use super::containers::{Pod, distinct, plural, quoted, seccomp_type, words};
 
 /// Volume types that do not expose the host.
@@ -19,8 +20,8 @@ const VOLUMES: [&str; 9] = [
     "secret",
 ];
 
-/// Violations in the order of the checks' names.
-pub(super) fn all_of(pod: &Pod) -> Vec<Violation> {
+/// Violations in the order of the checks' names. `may_be_root` is for pods in a user namespace.
+pub(super) fn all_of(pod: &Pod, may_be_root: bool) -> Vec<Violation> {
     // Linux-only checks are skipped for Windows pods.
     let linux = pod.spec.os.as_ref().is_none_or(|os| os.name != "windows");
     let mut found = Vec::new();
@@ -28,9 +29,12 @@ pub(super) fn all_of(pod: &Pod) -> Vec<Violation> {
         found.extend(privilege_escalation(pod));
         found.extend(capabilities(pod));
     }
+    found.extend(proc_mount(pod));
     found.extend(volumes(pod));
-    found.extend(non_root(pod));
-    found.extend(user(pod));
+    if !may_be_root {
+        found.extend(non_root(pod));
+        found.extend(user(pod));
+    }
     if linux {
         found.extend(seccomp(pod));
     }

@@ -30,6 +30,7 @@ fn says(level: Level, pointer: &str, value: Value) -> String {
     at[last] = value;
     describe(&evaluate(
         level,
+        "latest",
         &Pod::read(&pod).expect("a pod"),
         ApiLevel::LATEST,
     ))
@@ -158,7 +159,7 @@ fn restricted_adds_hardening_checks() {
 }
 
 #[test]
-fn a_label_that_cannot_be_read_counts_as_the_strictest() {
+fn an_enforce_label_that_cannot_be_read_counts_as_the_strictest() {
     let labels = json!({"pod-security.kubernetes.io/enforce": "nonsense", "pod-security.kubernetes.io/warn": "baseline",
         "pod-security.kubernetes.io/warn-version": "v1.30"});
     assert_eq!(
@@ -230,5 +231,89 @@ fn baseline_allows_only_the_listed_profile_types() {
         );
         let found = says(Level::Baseline, &pointer, json!({"type": "Other"}));
         assert!(found.ends_with("type to \"Other\")"), "{found}");
+    }
+}
+
+#[test]
+fn warn_defaults_to_a_valid_enforce_level() {
+    let mut labels = json!({"pod-security.kubernetes.io/enforce": "baseline",
+        "pod-security.kubernetes.io/enforce-version": "v1.30"});
+    assert_eq!(policy(&labels, "audit").0, Level::Privileged);
+    for (name, text, level, version) in [
+        ("enforce", "nonsense", Level::Privileged, "v1.30"),
+        ("enforce", "baseline", Level::Baseline, "v1.30"),
+        ("warn-version", "v1.31", Level::Baseline, "v1.31"),
+        ("warn-version", "nonsense", Level::Baseline, "latest"),
+        ("warn", "privileged", Level::Privileged, "latest"),
+        ("warn", "nonsense", Level::Privileged, "latest"),
+    ] {
+        labels[format!("{PREFIX}{name}").as_str()] = json!(text);
+        assert_eq!(
+            policy(&labels, "warn"),
+            (level, version.to_owned()),
+            "{name}={text}"
+        );
+    }
+}
+
+#[test]
+fn a_user_namespace_relaxes_the_checks_since_v1_35() {
+    let mut pod = hardened();
+    pod["spec"]["securityContext"]["runAsNonRoot"] = json!(false);
+    pod["spec"]["securityContext"]["runAsUser"] = json!(0);
+    pod["spec"]["containers"][0]["securityContext"]["procMount"] = json!("Unmasked");
+    let all = "procMount, runAsNonRoot != true, runAsUser=0";
+    for (host_users, version, at_baseline, at_restricted) in [
+        (false, "latest", "", "procMount"),
+        (false, "v1.35", "", "procMount"),
+        (false, "v1.34", "procMount", all),
+        (true, "latest", "procMount", all),
+    ] {
+        pod["spec"]["hostUsers"] = json!(host_users);
+        let typed = Pod::read(&pod).unwrap();
+        for (level, expected) in [
+            (Level::Baseline, at_baseline),
+            (Level::Restricted, at_restricted),
+        ] {
+            let found = evaluate(level, version, &typed, ApiLevel::LATEST);
+            let reasons: Vec<String> = found.into_iter().map(|it| it.reason).collect();
+            assert_eq!(reasons.join(", "), expected, "{host_users} {version}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_pod_in_an_unknown_namespace_is_refused() {
+    let api = TestApi::start().await;
+    let review = Review {
+        context: &Context::internal(),
+        target: &Target::of("", "pods", "absent", "p").unwrap(),
+        operation: Operation::Create,
+    };
+    let refused = validate(&api.registry, &review, Some(&hardened()), None);
+    assert_eq!(refused.unwrap_err().code(), 500);
+}
+
+#[tokio::test]
+async fn cron_jobs_and_pod_templates_get_warnings() {
+    let api = TestApi::start().await;
+    let namespace = json!({"metadata": {"name": "safe", "labels": {
+        "pod-security.kubernetes.io/enforce": "restricted"}}});
+    api.create("", "namespaces", "", namespace).await;
+    let pod =
+        json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+    let pod_template = json!({"metadata": {"name": "t"}, "template": pod});
+    let cron_job = json!({"metadata": {"name": "t"}, "spec": {"schedule": "0 0 * * *",
+        "jobTemplate": {"spec": {"template": pod}}}});
+    let context = Context::internal();
+    for (group, resource, object) in [
+        ("", "podtemplates", pod_template),
+        ("batch", "cronjobs", cron_job),
+    ] {
+        let target = Target::of(group, resource, "safe", "").unwrap();
+        let reply = api.registry.create(&context, &target, object).await;
+        let warnings = reply.unwrap().warnings;
+        let found = warnings.iter().any(|text| text.contains("PodSecurity"));
+        assert!(found, "{resource}: {warnings:?}");
     }
 }
