@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::creates::Creates;
 use crate::error::{Error, Result};
+use crate::message::shortened;
 use crate::object::{Object, Target, reference};
 use crate::options::Patch;
 use correlate::{Correlator, Decision};
@@ -139,7 +140,7 @@ impl Recorder {
             regarding,
             kind,
             reason: reason.to_owned(),
-            message: message.into(),
+            message: shortened(message),
         };
         if self.writers[shard].try_send(Box::new(occurrence)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);

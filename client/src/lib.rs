@@ -19,6 +19,7 @@
 //! metrics, outage  metrics of calls; log levels during an outage
 //! options, object  arguments of calls; names, targets and revisions
 //! config, error    servers and credentials; errors of calls
+//! message          the size limit of messages
 //! ```
 
 #![warn(missing_docs)]
@@ -31,6 +32,7 @@ pub mod creates;
 pub mod error;
 pub mod events;
 pub mod leader;
+pub mod message;
 mod metrics;
 pub mod object;
 pub mod options;

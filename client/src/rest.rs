@@ -13,6 +13,7 @@ use tower::ServiceExt;
 
 use crate::client::{CONTROLLER_HEADER, Client};
 use crate::error::{Error, Result};
+use crate::message::shortened;
 
 /// An aggregated API server is not trusted to bound its responses.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -54,8 +55,10 @@ impl Client {
     }
 
     async fn rest(&self, verb: &'static str, request: Builder, path: &str) -> Result<Bytes> {
+        // It only names the request in errors, and users control parts of it.
+        let path = shortened(path);
         let started = tokio::time::Instant::now();
-        let result = tokio::time::timeout(self.timeout(), self.fetch(request, path)).await;
+        let result = tokio::time::timeout(self.timeout(), self.fetch(request, &path)).await;
         let result = result.unwrap_or_else(|_| Err(Error::timeout(format_args!("{verb} {path}"))));
         self.metrics
             .observe(verb, result.as_ref().err(), started.elapsed());

@@ -7,6 +7,7 @@ pub(crate) mod vertical;
 
 use corten_api::rules::conditions;
 use corten_client::Error;
+use corten_client::message::shortened;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerCondition as Condition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -23,7 +24,7 @@ fn set_condition(
         type_: kind.to_owned(),
         status: if holds { "True" } else { "False" }.to_owned(),
         reason: Some(reason.to_owned()),
-        message: Some(message.to_owned()),
+        message: Some(shortened(message)),
         last_transition_time: Some(Time(now)),
         observed_generation: None,
     };
@@ -32,7 +33,8 @@ fn set_condition(
 
 /// The server's message, for conditions and events.
 fn message_of(error: Error) -> String {
-    error
+    let message = error
         .failure()
-        .map_or_else(|| error.to_string(), ToString::to_string)
+        .map_or_else(|| error.to_string(), ToString::to_string);
+    shortened(message)
 }

@@ -228,7 +228,8 @@ impl GarbageCollector {
         if dependents.iter().any(blocks) {
             return Ok(Step::Done); // their deletion enqueues this owner again
         }
-        self.drop_finalizer(node, FOREGROUND).await?;
+        self.drop_finalizer(node, &object.metadata, FOREGROUND)
+            .await?;
         Ok(Step::Done)
     }
 
@@ -250,7 +251,7 @@ impl GarbageCollector {
             self.patch_owners(&dependent, &held.metadata, &kept, true)
                 .await?;
         }
-        self.drop_finalizer(node, ORPHAN).await?;
+        self.drop_finalizer(node, &object.metadata, ORPHAN).await?;
         Ok(Step::Done)
     }
 
@@ -330,7 +331,12 @@ impl GarbageCollector {
     }
 
     /// Takes our finalizer off, from the live object: a list cannot be patched by element.
-    async fn drop_finalizer(&self, node: &Node, finalizer: &str) -> Result<()> {
+    async fn drop_finalizer(
+        &self,
+        node: &Node,
+        examined: &ObjectMeta,
+        finalizer: &str,
+    ) -> Result<()> {
         let target = self.graph.target(node);
         let live: PartialObject = match self.client.get_raw(&target).await {
             Ok(json) => {
@@ -345,7 +351,7 @@ impl GarbageCollector {
             Err(error) => return Err(error),
         };
         let meta = &live.metadata;
-        if meta.deletion_timestamp.is_none() || !has(meta, finalizer) {
+        if !still_waits(examined, meta, finalizer) {
             return Ok(());
         }
         let kept: Vec<&String> = meta
@@ -377,6 +383,11 @@ fn has(meta: &ObjectMeta, finalizer: &str) -> bool {
         .iter()
         .flatten()
         .any(|name| name == finalizer)
+}
+
+/// Whether the examined object still waits for the finalizer. A successor of the same name has other dependents.
+fn still_waits(examined: &ObjectMeta, live: &ObjectMeta, finalizer: &str) -> bool {
+    live.uid == examined.uid && live.deletion_timestamp.is_some() && has(live, finalizer)
 }
 
 fn state(owner: &ObjectMeta) -> Owner {

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use corten_api::rules::ingress::{HTTP_PORT, HTTPS_PORT, class_of, is_built_in, open_ports};
+use corten_api::rules::ingress::{
+    HTTP_PORT, HTTPS_PORT, class_of, is_built_in, is_labelled, open_ports, runs_on,
+};
 use corten_api::rules::node::{external_addresses, is_ready};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -19,6 +21,8 @@ use crate::starter::Starter;
 
 /// Index with one key, the empty one: the ready nodes whose ingress listens on any port.
 const LISTENING: &str = "listening";
+/// Another such index: the nodes with the ingress's label, ready or not.
+const LABELLED: &str = "ingress-label";
 /// The addresses of one family in a status. Clients need only a few.
 const ADDRESSES_MAX: usize = 100;
 
@@ -101,13 +105,21 @@ impl Controller for IngressStatus {
     }
 }
 
-/// The only nodes that matter to [`addresses`].
+/// The only nodes that matter to [`addresses`]. A node writes its ports itself, but not its label.
 pub(crate) fn listening_nodes(nodes: &Cache<Node>) -> Vec<Arc<Node>> {
-    nodes
+    let is_confined = nodes
+        .indexed(LABELLED, |node| {
+            Vec::from_iter(is_labelled(node).then(String::new))
+        })
+        .count_by_index(LABELLED, "")
+        > 0;
+    let mut listening = nodes
         .indexed(LISTENING, |node| {
             Vec::from_iter(listens(node).then(String::new))
         })
-        .by_index(LISTENING, "")
+        .by_index(LISTENING, "");
+    listening.retain(|node| runs_on(is_labelled(node), is_confined));
+    listening
 }
 
 fn listens(node: &Node) -> bool {
@@ -131,11 +143,34 @@ pub(crate) fn addresses(nodes: &[Arc<Node>], port: u16) -> BTreeSet<IpAddr> {
 pub(crate) fn affects_addresses(change: &Change<Node>) -> bool {
     let inputs = |node: &Node| listens(node).then(|| (open_ports(node), external_addresses(node)));
     change.old().and_then(|old| inputs(old)) != inputs(change.object())
+        || change.old().is_some_and(|old| is_labelled(old)) != is_labelled(change.object())
 }
 
 #[cfg(test)]
 mod tests {
+    use corten_client::cache::CacheOptions;
+
     use super::*;
+
+    #[test]
+    fn once_a_node_has_the_label_no_other_is_published() {
+        let node = |name: &str, label: &str, ready: &str| {
+            let node = json!({
+                "metadata": {"name": name, "labels": {label: ""}, "annotations": {"corten.dev/ingress-ports": "80"}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            serde_json::from_value::<Node>(node).unwrap()
+        };
+        let label = corten_api::rules::ingress::NODE_LABEL;
+        for (label, ready, expected) in [("x", "True", 2), (label, "True", 1), (label, "False", 0)]
+        {
+            let all = [node("a", label, ready), node("b", "x", "True")];
+            let nodes: Cache<Node> = Cache::fixed(all, CacheOptions::all());
+            assert_eq!(listening_nodes(&nodes).len(), expected);
+        }
+        let [old, new] = ["x", label].map(|it| Arc::new(node("a", it, "False")));
+        assert!(affects_addresses(&Change::Deleted(Arc::clone(&new))));
+        assert!(affects_addresses(&Change::Updated { old, new }));
+    }
 
     #[test]
     fn the_addresses_of_each_family_have_a_limit() {

@@ -19,7 +19,9 @@ use corten_api::rules::host_port;
 use corten_api::rules::ingress::{GATEWAY_PORT, open_ports};
 use corten_api::rules::keys::LABEL_SERVICE_NAME;
 use corten_api::rules::keys::POOLS_CONFIG_MAP;
-use corten_api::rules::load_balancer::{ADDRESS, GATEWAY_LABEL, LEASE_LABEL, LEASE_NAMESPACE};
+use corten_api::rules::load_balancer::{
+    self, ADDRESS, GATEWAY_LABEL, LEASE_LABEL, LEASE_NAMESPACE,
+};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::options::ListOptions;
@@ -109,9 +111,8 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
 pub(crate) fn assigned(service: &Service) -> Result<BTreeSet<IpAddr>, &str> {
     let addresses: BTreeSet<_> = request::addresses(service).collect();
     if addresses.is_empty() {
-        return Err(
-            request::condition(service).map_or("no address is assigned yet", |it| &it.message)
-        );
+        return Err(load_balancer::condition(service)
+            .map_or("no address is assigned yet", |it| &it.message));
     }
     Ok(addresses)
 }
@@ -140,6 +141,7 @@ impl LoadBalancers {
     }
 
     /// The nodes with ready endpoints of the Service; without any, those with terminating ones that still serve.
+    /// Only Nodes that exist count: a slice can name any, and the Leases of all namespaces share one limit in a plan.
     fn endpoint_nodes(&self, service: &Service) -> BTreeSet<String> {
         let slices = self.slices.indexed(BY_SERVICE_NAME, |slice| {
             let namespace = slice.metadata.namespace();
@@ -152,10 +154,12 @@ impl LoadBalancers {
             .flat_map(|slice| slice.endpoints.iter().flatten())
         {
             let conditions = endpoint.conditions.clone().unwrap_or_default();
+            let name = endpoint.node_name.as_ref();
+            let node = name.filter(|it| self.nodes.get("", it).is_some()).cloned();
             if conditions.ready != Some(false) {
-                ready.extend(endpoint.node_name.clone());
+                ready.extend(node);
             } else if conditions.serving == Some(true) {
-                serving.extend(endpoint.node_name.clone());
+                serving.extend(node);
             }
         }
         if ready.is_empty() { serving } else { ready }
@@ -241,7 +245,7 @@ fn service_name(slice: &EndpointSlice) -> Option<&String> {
 }
 
 fn service_keys(service: &Service) -> Vec<String> {
-    key_if(request::has_node_ports(service) || request::condition(service).is_some())
+    key_if(request::has_node_ports(service) || load_balancer::condition(service).is_some())
 }
 
 fn pod_keys(pod: &Pod) -> Vec<String> {

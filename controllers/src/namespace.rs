@@ -105,15 +105,12 @@ impl Content {
         self.remaining.is_empty() && self.failures.is_empty()
     }
 
-    fn count(&mut self, resource: &str, objects: &[PartialObject]) {
+    fn count<T>(&mut self, resource: &str, objects: &[T], finalizers: fn(&T) -> Option<&[String]>) {
         if objects.is_empty() {
             return;
         }
         self.remaining.insert(resource.to_owned(), objects.len());
-        for finalizer in objects
-            .iter()
-            .flat_map(|object| object.metadata.finalizers.iter().flatten())
-        {
+        for finalizer in objects.iter().filter_map(finalizers).flatten() {
             *self.finalizers.entry(finalizer.clone()).or_default() += 1;
         }
     }
@@ -250,7 +247,9 @@ impl Namespaces {
             self.list(target, namespace, |_| false).await
         };
         match result.await {
-            Ok(left) => content.count(&resource, &left),
+            Ok(left) => content.count(&resource, &left, |it: &PartialObject| {
+                it.metadata.finalizers.as_deref()
+            }),
             Err(Error::NotFound(_)) => {} // a kind that this server does not serve
             Err(error) => content.failures.push(format!("{resource}: {error}")),
         }

@@ -48,6 +48,8 @@ const INTAKE_AT_ONCE: usize = 1_024;
 const ATTEMPTS_AT_ONCE: usize = 32;
 /// How often gauges are refreshed and pods that wait for long are looked for.
 const TICK: Duration = Duration::from_secs(5);
+/// How often idle entries are dropped from the lookup caches.
+const SWEEP: Duration = Duration::from_secs(60);
 
 /// The inputs of the event loop.
 enum Event {
@@ -102,6 +104,7 @@ pub struct Shell {
     metrics: Metrics,
     log: LoopLog,
     next_tick: Instant,
+    next_sweep: Instant,
     /// Whether this replica was the leader in the last pass of the event loop.
     was_leading: bool,
 }
@@ -216,6 +219,7 @@ impl Shell {
             metrics,
             log,
             next_tick: Instant::now(),
+            next_sweep: Instant::now(),
             was_leading: false,
         }
     }
@@ -404,6 +408,10 @@ impl Shell {
             return;
         }
         self.next_tick = now + TICK;
+        if now >= self.next_sweep {
+            self.next_sweep = now + SWEEP;
+            self.state.cluster.forget_idle();
+        }
         self.state.queue.wake_overdue(now);
         if self.was_leading {
             // This repeats the writes that have failed, or that an earlier leader did not get to.

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::events::EventKind;
+use crate::message::shortened;
 use crate::object::{Object, Target, reference};
 use crate::options::{DeleteOptions, Patch};
 
@@ -307,7 +308,7 @@ impl Action {
             regarding: Box::new(reference(object)),
             kind,
             reason: reason.to_owned(),
-            message: message.into(),
+            message: shortened(message),
         }
     }
 

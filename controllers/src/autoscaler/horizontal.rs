@@ -141,7 +141,7 @@ impl Horizontal {
             workload,
         };
         if observation.pods.is_ok() && decision.needs_metrics(&observation.workload) {
-            for metric in decision.spec.metrics.iter().flatten() {
+            for metric in decision.metrics() {
                 let reading = self
                     .read(&key.namespace, &observation.workload.selector, metric)
                     .await;

@@ -13,7 +13,7 @@ mod resize;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ use corten_api::selector::LabelSelector;
 use corten_client::cache::{Cache, CacheOptions, Caches, Change, MetaCache};
 use corten_client::events::EventKind;
 use corten_client::object::controller_reference;
-use corten_client::options::{ListOptions, Patch};
+use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use corten_client::runner::{Action, Plan, Reconciler, Run, Step};
 use corten_client::{ObjectName, Result, Target};
 use jiff::Timestamp;
@@ -66,6 +66,8 @@ struct State {
     uid: Option<String>,
     /// By container name.
     models: BTreeMap<String, Model>,
+    /// The containers that have a checkpoint.
+    checkpointed: BTreeSet<String>,
     saved: Option<Instant>,
 }
 
@@ -259,15 +261,18 @@ impl Vertical {
             let model = serde_json::from_value(checkpoint["status"].clone()).ok()?;
             Some((spec["containerName"].as_str()?.to_owned(), model))
         };
+        let models: BTreeMap<String, Model> =
+            all.items.iter().filter_map(|json| read(json)).collect();
         Ok(State {
             uid: vpa.metadata.uid.clone(),
-            models: all.items.iter().filter_map(|json| read(json)).collect(),
+            checkpointed: models.keys().cloned().collect(),
+            models,
             saved: None,
         })
     }
 }
 
-/// Adds the writes of the checkpoints if they are due.
+/// Adds the writes of the checkpoints if they are due, and deletes those of forgotten containers.
 fn save(key: &ObjectName, vpa: &Vpa, state: &mut State, plan: &mut Plan) {
     if state
         .saved
@@ -275,8 +280,20 @@ fn save(key: &ObjectName, vpa: &Vpa, state: &mut State, plan: &mut Plan) {
     {
         return;
     }
+    let name_of = |container: &str| format!("{}-{container}", key.name);
+    let before = std::mem::replace(
+        &mut state.checkpointed,
+        state.models.keys().cloned().collect(),
+    );
+    for container in before.difference(&state.checkpointed) {
+        plan.begin_group();
+        plan.push(Action::Delete {
+            target: checkpoints(key).named(&name_of(container)),
+            options: DeleteOptions::default(),
+        });
+    }
     for (container, model) in &state.models {
-        let name = format!("{}-{container}", key.name);
+        let name = name_of(container);
         let object = json!({
             "apiVersion": Vpa::API_VERSION, "kind": "VerticalPodAutoscalerCheckpoint",
             "metadata": {"name": name, "ownerReferences": [controller_reference(vpa)]},

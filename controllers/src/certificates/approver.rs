@@ -23,7 +23,7 @@ use k8s_openapi::api::authorization::v1::{
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestSpec,
 };
-use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -38,6 +38,9 @@ pub const RETRY: RetryPolicy = RetryPolicy {
     min: Duration::from_millis(200),
     max: Duration::from_secs(1000),
 };
+
+/// A node writes its own Lease. Its duration, and how far its clock is ahead, are believed only up to this many seconds.
+const LEASE_SECONDS_MAX: i64 = 300;
 
 /// The controller.
 pub struct Approver {
@@ -102,6 +105,15 @@ fn permissions(spec: &CertificateSigningRequestSpec) -> Vec<(&'static str, &'sta
         true => vec![own, any],
         false => vec![any],
     }
+}
+
+/// The duration in seconds of a Lease that shows a running node.
+fn held_for(lease: &LeaseSpec, now: Timestamp) -> Option<i64> {
+    let duration = i64::from(lease.lease_duration_seconds?).min(LEASE_SECONDS_MAX);
+    let age = now.duration_since(lease.renew_time.as_ref()?.0).as_secs();
+    (-LEASE_SECONDS_MAX..duration)
+        .contains(&age)
+        .then_some(duration)
 }
 
 impl Reconciler for Approver {
@@ -195,11 +207,11 @@ impl Approver {
             .get_opt::<Lease>("kube-node-lease", node)
             .await?;
         let lease = lease.and_then(|lease| lease.spec).unwrap_or_default();
-        let duration = i64::from(lease.lease_duration_seconds.unwrap_or_default());
-        let is_alive = lease
-            .renew_time
-            .is_some_and(|at| Timestamp::now().duration_since(at.0).as_secs() < duration);
-        Ok(is_alive.then(|| format!("node name {node} is in use; choose another, or stop that node and wait {duration} s")))
+        Ok(held_for(&lease, Timestamp::now()).map(|seconds| {
+            format!(
+                "node name {node} is in use; choose another, or stop that node and wait {seconds} s"
+            )
+        }))
     }
 
     /// Adds the condition `Approved` or `Denied`.
@@ -238,6 +250,7 @@ mod tests {
     use corten_client::cache::CacheOptions;
     use k8s_openapi::ByteString;
     use k8s_openapi::api::certificates::v1::CertificateSigningRequestStatus;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
     use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
     use super::*;
@@ -335,6 +348,26 @@ mod tests {
             let cache = Cache::fixed([request], CacheOptions::all());
             let held = cache.list().remove(0);
             assert_eq!(of_request(&Change::Added(held)).len(), expected);
+        }
+    }
+
+    #[test]
+    fn a_lease_that_is_not_renewed_holds_its_name_only_for_minutes() {
+        let at = |second: i64| Timestamp::from_second(second).expect("in range");
+        for (renewed, duration, expected) in [
+            (-39, 40, Some(40)),
+            (-40, 40, None),
+            (60, 40, Some(40)),
+            (3_600, 40, None),
+            (-60, 3_600, Some(300)),
+            (-300, 3_600, None),
+        ] {
+            let lease = LeaseSpec {
+                renew_time: Some(MicroTime(at(renewed))),
+                lease_duration_seconds: Some(duration),
+                ..LeaseSpec::default()
+            };
+            assert_eq!(held_for(&lease, at(0)), expected, "{renewed} {duration}");
         }
     }
 }

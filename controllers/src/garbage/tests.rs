@@ -192,3 +192,12 @@ fn the_cache_of_absent_owners_holds_only_short_references() {
     }
     assert_eq!(absent.len(), 1);
 }
+
+#[test]
+fn a_finalizer_is_removed_only_from_the_examined_object() {
+    let examined = object(set(true)).metadata;
+    let mut live = examined.clone();
+    assert!(still_waits(&examined, &live, FOREGROUND));
+    live.uid = Some("successor".to_owned());
+    assert!(!still_waits(&examined, &live, FOREGROUND));
+}

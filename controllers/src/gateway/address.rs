@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::gateway::objects::Gateway;
-use corten_api::rules::gateway::{Rejection, Resolved, reject};
+use corten_api::rules::gateway::{Rejection, Resolved, reject, service_name};
 use corten_api::rules::load_balancer::{CLASS_L2, GATEWAY_LABEL, POOL};
 use corten_client::Target;
 use corten_client::object::controller_reference;
@@ -50,7 +50,7 @@ impl View {
     }
 
     /// The addresses that it has, and whether they are what it asks for. `None` if it has those of the nodes.
-    /// The proxies serve the addresses in its status, so these stay there whatever the conditions say.
+    /// The proxies serve the addresses of its Service, so these stay in its status whatever the conditions say.
     pub(super) fn own_addresses(
         &self,
         resolved: &Resolved<'_>,
@@ -78,11 +78,6 @@ impl View {
             .services
             .get(gateway.metadata.namespace(), &service_name(gateway))
     }
-}
-
-/// A Gateway's own name may have dots, or be too long for a Service.
-pub(super) fn service_name(gateway: &Gateway) -> String {
-    format!("gateway-{}", gateway.metadata.uid())
 }
 
 fn requested(gateway: &Gateway) -> impl Iterator<Item = IpAddr> {

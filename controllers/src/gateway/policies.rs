@@ -1,6 +1,7 @@
 //! The status of BackendTLSPolicies: one entry for each Gateway of ours that uses one of their Services.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::gateway::backend_tls::policy_for;
@@ -8,6 +9,7 @@ use corten_api::rules::gateway::objects::BackendTlsPolicy;
 use corten_api::rules::gateway::{GROUP, Rejection, Resolved, reject};
 use corten_api::rules::ingress::{ca_bundle, service_port};
 use corten_base::tls::external::{self, Trust};
+use corten_client::ObjectName;
 use corten_client::runner::Plan;
 use jiff::Timestamp;
 use serde_json::json;
@@ -27,16 +29,18 @@ impl View {
         attached: &Attached<'_>,
         now: Timestamp,
     ) {
+        let mut usable = BTreeMap::new();
         for policy in self.referents.policies.list() {
             let users = policy.services().filter_map(|it| {
                 attached
                     .services
                     .get(&(policy.metadata.namespace(), &it.name))
             });
+            let results = LazyCell::new(|| self.check_policy(&policy, &mut usable));
             let wanted = BTreeSet::from_iter(users.flatten()).into_iter().map(|index| {
                 let meta = &gateways[*index].gateway.metadata;
                 let ancestor = json!({"group": GROUP, "kind": "Gateway", "namespace": meta.namespace, "name": meta.name});
-                (ancestor, self.check_policy(&policy))
+                (ancestor, (*results).clone())
             });
             let mut ancestors = entries(
                 &policy.metadata,
@@ -55,21 +59,27 @@ impl View {
         }
     }
 
-    /// The results for Accepted and ResolvedRefs.
-    fn check_policy(&self, policy: &BackendTlsPolicy) -> [Result<(), Rejection>; 2] {
+    /// The results for Accepted and ResolvedRefs. Many policies can name one large bundle, so `usable` keeps each verdict.
+    pub(super) fn check_policy(
+        &self,
+        policy: &BackendTlsPolicy,
+        usable: &mut BTreeMap<ObjectName, bool>,
+    ) -> [Result<(), Rejection>; 2] {
         let bundles = Vec::from_iter(policy.config_maps().map(|name| {
             let name = name?;
-            let map = self
-                .referents
-                .bundles
-                .get(policy.metadata.namespace(), name);
-            let trust = Trust::Bundle(map.as_deref().map_or("", ca_bundle).into());
-            external::config(&trust, None).map(drop).or_else(|_| {
-                reject(
-                    "InvalidCACertificateRef",
-                    format!("no ConfigMap {name} has a certificate in ca.crt"),
-                )
-            })
+            let key = ObjectName::new(policy.metadata.namespace(), name);
+            let is_usable = *usable.entry(key).or_insert_with_key(|key| {
+                let map = self.referents.bundles.get_named(key);
+                let trust = Trust::Bundle(map.as_deref().map_or("", ca_bundle).into());
+                external::config(&trust, None).is_ok()
+            });
+            if is_usable {
+                return Ok(());
+            }
+            reject(
+                "InvalidCACertificateRef",
+                format!("no ConfigMap {name} has a certificate in ca.crt"),
+            )
         }));
         let accepted = if policy.trusts_system() || bundles.iter().any(Result::is_ok) {
             self.check_targets(policy)

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use corten_api::rules::MetaExt;
 use corten_api::rules::gateway::objects::{BackendTlsPolicy, Gateway, Reference};
 use corten_api::rules::gateway::route::Route;
+use corten_api::rules::gateway::service_name;
 use corten_client::cache::Cache;
 use corten_client::{Object, ObjectName};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::{GatewayStatus, address};
+use super::GatewayStatus;
 
 const BY_REFERENT: &str = "gateway-referent";
 
@@ -42,7 +43,7 @@ fn of_gateway(gateway: &Gateway) -> Vec<String> {
     let own = key(
         "Service",
         gateway.metadata.namespace(),
-        &address::service_name(gateway),
+        &service_name(gateway),
     );
     let secrets = gateway
         .spec

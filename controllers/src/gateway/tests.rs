@@ -268,3 +268,15 @@ fn only_an_object_that_is_named_starts_a_plan() {
         );
     }
 }
+
+#[test]
+fn a_bundle_is_parsed_once_in_a_plan() {
+    let view = view(&json!({}), json!({}));
+    let references = json!([{"group": "", "kind": "ConfigMap", "name": "ca"}]);
+    let spec = json!({"validation": {"caCertificateRefs": references}});
+    let policy: BackendTlsPolicy = object("p", spec);
+    let mut usable = std::collections::BTreeMap::new();
+    assert!(view.check_policy(&policy, &mut usable)[1].is_err());
+    assert_eq!(usable.insert(ObjectName::new("a", "ca"), true), Some(false));
+    assert!(view.check_policy(&policy, &mut usable)[1].is_ok());
+}

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::Family;
-use corten_api::rules::load_balancer::{CLASS_L2, EXCLUDED_NODE, NODE_ADDRESSES, POOL};
+use corten_api::rules::load_balancer::{
+    self, CLASS_L2, EXCLUDED_NODE, NODE_ADDRESSES, POOL, POOL_ADDRESSES,
+};
 use corten_api::rules::{ingress, node};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
@@ -32,6 +34,7 @@ pub(super) struct NodeInfo {
     published: Vec<IpAddr>,
     /// Also the internal ones.
     all: Vec<IpAddr>,
+    has_ingress_label: bool,
     ingress_ports: BTreeSet<u16>,
 }
 
@@ -52,6 +55,8 @@ pub(super) enum Outcome {
 struct Assigner<'a> {
     view: &'a View,
     node_addresses: BTreeSet<IpAddr>,
+    /// The ports of the nodes that may run the ingress.
+    ingress_ports: BTreeSet<u16>,
     /// The addresses in any Service's status.
     published: BTreeSet<IpAddr>,
     /// The node ports that the API has allocated.
@@ -81,14 +86,23 @@ impl NodeInfo {
             all: all
                 .filter_map(|address| meant_ip(&address.address))
                 .collect(),
+            has_ingress_label: ingress::is_labelled(object),
             ingress_ports: ingress::open_ports(object),
         }
     }
 }
 
 pub(super) fn assign(view: &View) -> Vec<(&Request, Outcome)> {
+    let is_confined = view.nodes.iter().any(|node| node.has_ingress_label);
     let mut assigner = Assigner {
         view,
+        ingress_ports: view
+            .nodes
+            .iter()
+            .filter(|node| ingress::runs_on(node.has_ingress_label, is_confined))
+            .flat_map(|node| &node.ingress_ports)
+            .copied()
+            .collect(),
         node_addresses: view
             .nodes
             .iter()
@@ -157,9 +171,7 @@ fn addresses_on(nodes: &[&NodeInfo], count_max: usize, request: &Request) -> Vec
         let all = nodes.iter().flat_map(|node| &node.published).copied();
         let wanted = |ip: &IpAddr| {
             Family::of(*ip) == *family
-                && request
-                    .requested()
-                    .is_none_or(|text| meant_ip(text) == Some(*ip))
+                && (request.requested().is_none() || request.requested_ip == Some(*ip))
         };
         ips.extend(all.filter(wanted).take(count_max));
     }
@@ -182,7 +194,7 @@ impl<'a> Assigner<'a> {
         let class = request.spec.load_balancer_class.as_deref();
         let pools = &self.view.pools;
         let containing = || {
-            let ip = meant_ip(request.requested()?)?;
+            let ip = request.requested_ip?;
             let found = pools
                 .iter()
                 .find(|(_, text)| Pool::parse(text).is_ok_and(|pool| pool.contains(ip)));
@@ -200,12 +212,15 @@ impl<'a> Assigner<'a> {
     }
 
     fn is_on_nodes(&self, request: &Request) -> bool {
-        // The condition still tells once the nodes have other addresses.
-        request::condition(&request.service).is_some_and(|it| it.reason == NODE_ADDRESSES)
-            || request
+        // The condition goes first, because a node can report any address, and another one at any time.
+        match load_balancer::condition(&request.service).map(|it| it.reason.as_str()) {
+            Some(NODE_ADDRESSES) => true,
+            Some(POOL_ADDRESSES) => false,
+            _ => request
                 .current
                 .iter()
-                .any(|ip| self.node_addresses.contains(ip))
+                .any(|ip| self.node_addresses.contains(ip)),
+        }
     }
 
     fn on_nodes(&mut self, request: &Request) -> Result<Outcome, String> {
@@ -286,12 +301,7 @@ impl<'a> Assigner<'a> {
         if let Some(pod) = self.view.host_ports.get(port) {
             return Some(format!("pod {pod}"));
         }
-        let tcp = tcp?;
-        let listens = self
-            .view
-            .nodes
-            .iter()
-            .any(|node| node.ingress_ports.contains(&tcp));
+        let listens = self.ingress_ports.contains(&tcp?);
         listens.then(|| "the built-in ingress".to_owned())
     }
 
@@ -307,7 +317,7 @@ impl<'a> Assigner<'a> {
             Err(reason) => return Ok(Outcome::Unchanged(reason)),
         };
         let requested = request.requested().map(|text| {
-            let ip = meant_ip(text).filter(|ip| pool.contains(*ip) && request.families.contains(&Family::of(*ip)));
+            let ip = request.requested_ip.filter(|ip| pool.contains(*ip) && request.families.contains(&Family::of(*ip)));
             ip.ok_or_else(|| format!("loadBalancerIP {text:.100} is not in pool {name}, or not of the Service's IP family"))
         });
         let requested = requested.transpose()?;
@@ -344,10 +354,9 @@ impl<'a> Assigner<'a> {
     fn is_available(&self, ip: IpAddr, request: &Request) -> bool {
         match self.assigned.get(&ip) {
             Some(others) => others.iter().all(|other| request.may_share_with(other)),
-            None => {
-                !self.node_addresses.contains(&ip)
-                    && (request.current.contains(&ip) || !self.published.contains(&ip))
-            }
+            // A node that reports a pool's address does not take it from the Service that has it.
+            None if request.current.contains(&ip) && !self.is_on_nodes(request) => true,
+            None => !self.node_addresses.contains(&ip) && !self.published.contains(&ip),
         }
     }
 }

@@ -6,16 +6,17 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips};
-use corten_api::rules::load_balancer::{CLASS_L2, CONDITION};
+use corten_api::rules::load_balancer::{CLASS_L2, condition};
 use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service, ServiceSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// The class for the nodes' own addresses.
 pub(super) const CLASS_NODE: &str = "corten.dev/node";
 /// Annotation: Services of one namespace with the same value may share a pool address.
 const SHARING_KEY: &str = "corten.dev/shared-address";
+/// A longer `loadBalancerIP` is invalid. No address needs more, and every plan parses it.
+const IP_BYTES_MAX: usize = 64;
 
 /// Number and protocol.
 pub(super) type Port = (i32, String);
@@ -30,6 +31,8 @@ pub(super) struct Request {
     pub(super) granted: BTreeSet<Port>,
     /// The primary one first.
     pub(super) families: Vec<Family>,
+    /// [`Self::requested`], if it is an address.
+    pub(super) requested_ip: Option<IpAddr>,
     /// The addresses in its status.
     pub(super) current: Vec<IpAddr>,
     /// With `externalTrafficPolicy: Local`, the nodes that have endpoints. For a Gateway, those with an ingress.
@@ -45,13 +48,19 @@ impl Request {
             .take(1)
             .flat_map(|entry| entry.ports.iter().flatten())
             .map(|it| (it.port, it.protocol.clone()));
+        let spec = service.spec.clone().unwrap_or_default();
+        let text = spec.load_balancer_ip.as_deref();
+        let requested_ip = text
+            .filter(|it| it.len() <= IP_BYTES_MAX)
+            .and_then(meant_ip);
         Self {
             service: Arc::clone(service),
             name: ObjectName::of(&**service),
-            spec: service.spec.clone().unwrap_or_default(),
+            spec,
             ports: ports.collect(),
             granted: granted.collect(),
             families: cluster_ips(service).into_iter().map(Family::of).collect(),
+            requested_ip,
             current: addresses(service).collect(),
             local,
         }
@@ -124,13 +133,6 @@ pub(super) fn is_local(service: &Service) -> bool {
         .spec
         .iter()
         .any(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
-}
-
-pub(super) fn condition(service: &Service) -> Option<&Condition> {
-    let conditions = service.status.as_ref()?.conditions.as_ref()?;
-    conditions
-        .iter()
-        .find(|condition| condition.type_ == CONDITION)
 }
 
 pub(super) fn ingress(service: &Service) -> &[LoadBalancerIngress] {

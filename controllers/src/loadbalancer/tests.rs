@@ -20,6 +20,8 @@ struct Cluster {
     slices: Vec<Value>,
     leases: Vec<Value>,
     ingress_ports: &'static str,
+    /// Beside the four that every cluster has.
+    more_nodes: Vec<Value>,
     /// Whether the nodes that are otherwise ready are not.
     is_down: bool,
     require_class: bool,
@@ -64,15 +66,17 @@ impl Cluster {
         let pod = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": {"containers": [{"ports": [{"hostPort": 9100}]}]}});
         let recent = self.recent.take();
         let ready = if self.is_down { "Unknown" } else { "True" };
+        let mut nodes = vec![
+            node(1, ready, "x"),
+            node(2, ready, "x"),
+            node(3, "Unknown", "x"),
+            node(4, "True", excluded),
+        ];
+        nodes.extend_from_slice(&self.more_nodes);
         let controller = LoadBalancers {
             require_class: self.require_class,
             services: cache(&self.services).with_index(RELEVANT, service_keys),
-            nodes: cache(&[
-                node(1, ready, "x"),
-                node(2, ready, "x"),
-                node(3, "Unknown", "x"),
-                node(4, "True", excluded),
-            ]),
+            nodes: cache(&nodes),
             slices: cache(&self.slices),
             pods: cache(&[pod]).with_index(RELEVANT, pod_keys),
             pools: cache(&[
@@ -118,7 +122,8 @@ impl Cluster {
         for (service, expected) in self.services.iter().zip(expected) {
             let service: Service = from_value(service.clone()).unwrap();
             let (ips, reason) = expected.split_once('!').unwrap_or((expected, ""));
-            let message = request::condition(&service).map_or("", |condition| &condition.message);
+            let message =
+                load_balancer::condition(&service).map_or("", |condition| &condition.message);
             let found: Vec<_> = request::addresses(&service)
                 .map(|ip| ip.to_string())
                 .collect();
@@ -313,6 +318,36 @@ fn pool_addresses_are_unique_and_survive_a_typing_error() {
 }
 
 #[test]
+fn an_address_that_a_node_reports_stays_with_its_service_and_goes_to_no_other() {
+    let mut cluster = Cluster::default();
+    cluster.add(81);
+    cluster.expect(&[NODES]);
+    cluster.pools = json!({"default": "192.0.2.1, 192.0.2.10-192.0.2.12"});
+    cluster.expect(&["192.0.2.10"]);
+    let addresses =
+        ["192.0.2.10", "192.0.2.11"].map(|it| json!({"type": "InternalIP", "address": it}));
+    cluster.more_nodes =
+        vec![json!({"metadata": {"name": "n5"}, "status": {"addresses": addresses}})];
+    cluster.add(82);
+    cluster.expect(&["192.0.2.10", "192.0.2.12"]);
+    cluster.pools = json!({"default": "192.0.2"});
+    cluster.expect(&["192.0.2.10", "192.0.2.12"]);
+}
+
+#[test]
+fn a_node_that_may_not_run_the_ingress_reserves_no_port() {
+    let mut cluster = Cluster {
+        ingress_ports: "81",
+        ..Cluster::default()
+    };
+    cluster.add(81);
+    cluster.expect(&["!ingress"]);
+    cluster.more_nodes =
+        vec![json!({"metadata": {"name": "n5", "labels": {"corten.dev/ingress": ""}}})];
+    cluster.expect(&[NODES]);
+}
+
+#[test]
 fn an_address_is_shared_only_on_request_within_a_namespace_and_on_different_ports() {
     let mut cluster = Cluster {
         pools: json!({"default": "192.0.2.16/28"}),
@@ -364,6 +399,30 @@ fn with_the_local_policy_only_nodes_with_endpoints_attract_traffic() {
         );
         cluster.slices[0]["endpoints"].as_array_mut().unwrap().pop();
     }
+}
+
+#[test]
+fn only_nodes_that_exist_are_candidates_for_a_lease() {
+    let mut cluster = Cluster {
+        pools: json!({"default": "192.0.2.16"}),
+        ..Cluster::default()
+    };
+    cluster.add(80)["spec"]["externalTrafficPolicy"] = json!("Local");
+    cluster.slices.push(json!({
+        "metadata": {"namespace": "a", "name": "x", "labels": {LABEL_SERVICE_NAME: "s9"}},
+        "endpoints": [{"nodeName": "n1"}, {"nodeName": "absent"}],
+    }));
+    cluster.expect(&["192.0.2.16"]);
+    let annotations = &cluster.leases[0]["metadata"]["annotations"];
+    assert_eq!(annotations["corten.dev/candidates"], "n1");
+}
+
+#[test]
+fn a_long_requested_address_is_invalid() {
+    let mut cluster = Cluster::default();
+    cluster.add(80)["spec"]["loadBalancerIP"] = json!("192.0.2.001");
+    cluster.add(81)["spec"]["loadBalancerIP"] = json!(format!("192.0.2.{:064}", 1));
+    cluster.expect(&["192.0.2.1", "!neither in a pool"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use corten_api::rules::conditions;
 use corten_api::rules::load_balancer::{
-    ADDRESS, CANDIDATES, CONDITION, LEASE_LABEL, LEASE_NAMESPACE, LEASE_PREFIX, NODE_ADDRESSES,
+    self, ADDRESS, CANDIDATES, CONDITION, LEASE_LABEL, LEASE_NAMESPACE, LEASE_PREFIX,
+    NODE_ADDRESSES, POOL_ADDRESSES,
 };
 use corten_client::events::EventKind;
 use corten_client::runner::{Action, Plan};
@@ -42,7 +43,7 @@ pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now:
             granted = ports;
             (&ips[..], "True", NODE_ADDRESSES, list(ips))
         }
-        Outcome::Pool(ips) => (&ips[..], "True", "PoolAddresses", list(ips)),
+        Outcome::Pool(ips) => (&ips[..], "True", POOL_ADDRESSES, list(ips)),
         Outcome::Pending(reason) => (&[][..], "False", "Pending", reason.clone()),
         Outcome::Unchanged(reason) => {
             plan.begin_group();
@@ -61,7 +62,7 @@ pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now:
         hostname: None,
     };
     let ingress: Vec<_> = ips.iter().map(entry).collect();
-    let before = request::condition(service).filter(|before| before.status == status);
+    let before = load_balancer::condition(service).filter(|before| before.status == status);
     if before.is_some_and(|before| before.reason == reason && before.message == message)
         && request::ingress(service) == ingress
     {
@@ -91,7 +92,7 @@ pub(super) fn status(plan: &mut Plan, request: &Request, outcome: &Outcome, now:
 
 /// Removes what this controller wrote from a Service that it no longer serves.
 pub(super) fn hand_over(plan: &mut Plan, service: &Service) {
-    if request::condition(service).is_some() {
+    if load_balancer::condition(service).is_some() {
         let foreign =
             request::has_foreign_address(service).then(|| request::ingress(service).to_vec());
         update(plan, service, foreign.unwrap_or_default(), None);

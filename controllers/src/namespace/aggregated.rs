@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use corten_client::cache::Cache;
 use corten_client::rest::escape;
-use corten_client::{Client, Error, PartialObject, Result};
+use corten_client::{Client, Error, Result};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::{APIService, Content};
@@ -17,6 +19,26 @@ use super::{APIService, Content};
 struct Deletable {
     resource: String,
     has_delete_collection: bool,
+}
+
+#[derive(Deserialize)]
+struct List {
+    items: Option<Vec<Item>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Item {
+    metadata: Metadata,
+}
+
+/// Only what deletion needs: another server may accept values that we cannot decode.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    name: Option<String>,
+    deletion_timestamp: Option<IgnoredAny>,
+    finalizers: Option<Vec<String>>,
 }
 
 pub(super) async fn empty(
@@ -62,7 +84,9 @@ pub(super) async fn empty(
                 escape(&resource)
             );
             match delete_all(client, &path, has_delete_collection).await {
-                Ok(left) => content.count(&format!("{resource}.{group}"), &left),
+                Ok(left) => content.count(&format!("{resource}.{group}"), &left, |it: &Item| {
+                    it.metadata.finalizers.as_deref()
+                }),
                 Err(error) => content
                     .failures
                     .push(format!("{resource}.{group}: {error}")),
@@ -106,11 +130,7 @@ fn deletable(discovery: &Value, group: &str, version: &str) -> Option<Vec<Deleta
 }
 
 /// Returns the objects that remain.
-async fn delete_all(
-    client: &Client,
-    path: &str,
-    has_delete_collection: bool,
-) -> Result<Vec<PartialObject>> {
+async fn delete_all(client: &Client, path: &str, has_delete_collection: bool) -> Result<Vec<Item>> {
     let objects = list(client, path).await?;
     let live = objects
         .iter()
@@ -136,15 +156,13 @@ async fn delete_all(
     list(client, path).await
 }
 
-async fn list(client: &Client, path: &str) -> Result<Vec<PartialObject>> {
+async fn list(client: &Client, path: &str) -> Result<Vec<Item>> {
     let json = match client.get_path(path).await {
         Err(Error::NotFound(_)) => return Ok(Vec::new()),
         json => json?,
     };
-    let items = serde_json::from_slice(&json)
-        .and_then(|list: Value| serde_json::from_value(list["items"].clone()));
-    items
-        .map(Option::unwrap_or_default)
+    serde_json::from_slice::<List>(&json)
+        .map(|list| list.items.unwrap_or_default())
         .map_err(|error| Error::Decode {
             what: path.to_owned(),
             reason: error.to_string(),
@@ -156,6 +174,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn objects_are_listed_whatever_their_times_are() {
+        let list = json!({"items": [
+            {"metadata": {"name": "a", "managedFields": [{"time": "soon"}], "deletionTimestamp": null}},
+            {"metadata": {"name": "b", "deletionTimestamp": "soon"}},
+        ]});
+        let items = serde_json::from_value::<List>(list).unwrap().items.unwrap();
+        assert_eq!(items[0].metadata.name.as_deref(), Some("a"));
+        assert!(items[0].metadata.deletion_timestamp.is_none());
+        assert!(items[1].metadata.deletion_timestamp.is_some());
+    }
 
     #[test]
     fn an_unavailable_server_matters_only_if_it_may_hold_objects_of_the_namespace() {

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::fence::{FenceState, TAINT, TAKEOVER};
-use corten_api::rules::node_affinity::NodeTerm;
 use corten_api::rules::pod::is_terminal;
+use corten_api::rules::storage::volume::NodeAffinity;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::object::{Cached, controller_of};
@@ -198,20 +198,12 @@ impl Fencing {
             let volume = self
                 .volumes
                 .get("", claim.spec.as_ref()?.volume_name.as_ref()?)?;
-            let required = volume
-                .spec
-                .as_ref()?
-                .node_affinity
-                .as_ref()?
-                .required
-                .as_ref()?;
-            let terms = Vec::from_iter(required.node_selector_terms.iter().map(NodeTerm::compile));
+            // Without an affinity, a node that joins later reaches it too.
+            volume.spec.as_ref()?.node_affinity.as_ref()?;
+            let affinity = NodeAffinity::of(&volume);
             let reaches = |other: &Arc<Node>| {
                 let name = other.metadata.name();
-                name != node
-                    && terms
-                        .iter()
-                        .any(|term| term.matches(name, &other.metadata.labels))
+                name != node && affinity.matches(name, &other.metadata.labels)
             };
             Some(!self.nodes.list().iter().any(reaches))
         };

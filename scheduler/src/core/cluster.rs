@@ -195,6 +195,13 @@ impl Cluster {
         true
     }
 
+    /// Drops the entries of lookup caches that were not used since the last call. Their pods may be gone, and a group adds
+    /// work to each change of a pod.
+    pub fn forget_idle(&mut self) {
+        self.statics.forget_idle();
+        self.groups.forget_idle();
+    }
+
     /// Reserves capacity on a node for a pod whose victims are terminating.
     pub fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str) {
         self.reservations.clear(&pod.uid);

@@ -1,5 +1,5 @@
 //! Incrementally maintained per-node counts of matching pods, for affinity and topology spread. A group is counted on first use
-//! and evicted when many newer ones are in use.
+//! and evicted when it is idle or many newer ones are in use.
 //!
 //! Invariant: its counts equal those of a fresh scan. Yet counting visits only the nodes that have a pod with the group's rarest
 //! anchor, and a pod visits only the groups that are filed under one of its anchors.
@@ -10,6 +10,7 @@ use std::hash::Hash;
 use corten_api::rules::selector::LabelMap;
 
 use super::anchor::Anchor;
+use super::eviction;
 use super::hashed::Hashed;
 use super::node::NodeInfo;
 use super::pod::{PodInfo, PodSelector, Siblings, Term};
@@ -68,6 +69,16 @@ impl Siblings {
 }
 
 impl Kind {
+    /// About how much memory its selectors take.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Selected(all) => all.iter().map(Hashed::bytes).sum(),
+            Self::Siblings(Siblings::Selected { selector, .. }) => selector.bytes(),
+            Self::Siblings(Siblings::Owned { .. }) => 0,
+            Self::Avoiding(term) | Self::Preferring(_, term) => term.pods.bytes(),
+        }
+    }
+
     /// The anchors of the pods that it selects; at least one.
     fn anchors(&self) -> Vec<Anchor> {
         match self {
@@ -154,6 +165,8 @@ pub struct Groups {
     /// All pods by anchor. It is built for the first group, so a cluster without selectors does not pay for it.
     anchored: Option<HashMap<Anchor, PerNode>>,
     clock: u64,
+    /// The clock at the last `forget_idle`.
+    swept: u64,
     /// How often a selector was matched against a pod.
     #[cfg(test)]
     pub(super) matches: usize,
@@ -244,15 +257,18 @@ impl Groups {
         });
     }
 
+    /// Drops the groups that were not counted since the last call.
+    pub fn forget_idle(&mut self) {
+        let swept = std::mem::replace(&mut self.swept, self.clock);
+        self.counted.retain(|_, group| group.last_used > swept);
+    }
+
     fn make_room(&mut self) {
-        let groups = self.counted.groups.values();
-        if groups.len() < GROUPS_LIMIT {
-            return;
+        let groups = self.counted.groups.iter();
+        let entries = groups.map(|(kind, group)| (group.last_used, kind.bytes()));
+        if let Some(cutoff) = eviction::cutoff(entries, GROUPS_LIMIT) {
+            self.counted.retain(|_, group| group.last_used > cutoff);
         }
-        let mut uses: Vec<u64> = groups.map(|group| group.last_used).collect();
-        let middle = uses.len() / 2;
-        let median = *uses.select_nth_unstable(middle).1;
-        self.counted.retain(|_, group| group.last_used > median);
     }
 }
 

@@ -9,17 +9,43 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Hashed<T> {
     hash: u64,
+    bytes: usize,
     value: Arc<T>,
+}
+
+/// Estimates a value's size from what is hashed.
+#[derive(Default)]
+struct Measuring {
+    hasher: DefaultHasher,
+    bytes: usize,
+}
+
+impl Hasher for Measuring {
+    fn write(&mut self, bytes: &[u8]) {
+        // A short string takes more room for its pointer and its allocation than for its text.
+        self.bytes += bytes.len() + 16;
+        self.hasher.write(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        self.hasher.finish()
+    }
 }
 
 impl<T: Hash> Hashed<T> {
     pub fn new(value: T) -> Self {
-        let mut hasher = DefaultHasher::new();
+        let mut hasher = Measuring::default();
         value.hash(&mut hasher);
         Self {
             hash: hasher.finish(),
+            bytes: hasher.bytes,
             value: Arc::new(value),
         }
+    }
+
+    /// About how much memory the value takes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 }
 
@@ -54,6 +80,7 @@ mod tests {
     fn values_are_compared_only_if_their_hashes_are_equal() {
         let with = |hash: u64, value: char| Hashed {
             hash,
+            bytes: 0,
             value: Arc::new(value),
         };
         assert_ne!(with(1, 'a'), with(2, 'a'));

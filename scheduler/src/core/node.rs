@@ -4,12 +4,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use corten_api::rules::host_port::UsedPorts;
 use corten_api::rules::quantity;
 use corten_api::rules::selector::LabelMap;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::pod::PodInfo;
-use super::ports::UsedPorts;
 use super::resources::Resources;
 
 /// The fields of a Node that affect scheduling.

@@ -12,6 +12,10 @@ use k8s_openapi::api::core::v1::Pod;
 const DEFAULT_CPU_MILLI: i64 = 100;
 const DEFAULT_MEMORY: i64 = 200 << 20;
 
+/// The most that one pod counts for, 256 TiB in bytes. The sum of 32,000 such pods on a node does not overflow, and
+/// unlike a saturating sum it is exact again when they are removed.
+const REQUEST_MAX: i64 = 1 << 48;
+
 /// A sum of resources. `pods` is not among them: a node counts its pods itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Resources {
@@ -23,15 +27,18 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Converts a resource list, skipping malformed quantities.
+    /// Converts a node's resource list, skipping malformed quantities. A request that was clamped fits no node.
     pub fn read(list: Option<&ResourceList>) -> Self {
-        Self::from_quantities(entries(list))
+        Self::from_quantities(entries(list), REQUEST_MAX - 1)
     }
 
-    fn from_quantities<'a>(quantities: impl IntoIterator<Item = (&'a str, Quantity)>) -> Self {
+    fn from_quantities<'a>(
+        quantities: impl IntoIterator<Item = (&'a str, Quantity)>,
+        max: i64,
+    ) -> Self {
         let mut resources = Self::default();
         for (name, quantity) in quantities {
-            let value = base_units(name, quantity);
+            let value = base_units(name, quantity).clamp(0, max);
             match name {
                 "cpu" => resources.cpu_milli = value,
                 "memory" => resources.memory = value,
@@ -107,7 +114,7 @@ pub struct Shortage<'a> {
 
 /// The requests that count against the pod's node.
 pub fn pod_requests(pod: &Pod) -> Resources {
-    Resources::from_quantities(in_use(pod, Field::Requests))
+    Resources::from_quantities(in_use(pod, Field::Requests), REQUEST_MAX)
 }
 
 /// (millicores, bytes of memory) for scoring, with defaults for containers without requests.
@@ -116,7 +123,8 @@ pub fn pod_score_requests(pod: &Pod) -> (i64, i64) {
         ("cpu", Quantity::from_milli(DEFAULT_CPU_MILLI)),
         ("memory", Quantity::new(DEFAULT_MEMORY, Format::BinarySi)),
     ];
-    let sum = Resources::from_quantities(in_use_with_defaults(pod, Field::Requests, &defaults));
+    let requests = in_use_with_defaults(pod, Field::Requests, &defaults);
+    let sum = Resources::from_quantities(requests, REQUEST_MAX);
     (sum.cpu_milli, sum.memory)
 }
 
@@ -150,6 +158,22 @@ mod tests {
             (requests.cpu_milli, requests.memory)
         );
         (requests.cpu_milli, requests.memory)
+    }
+
+    #[test]
+    fn huge_requests_fill_a_node_until_they_are_removed() {
+        let list = json!({"memory": "4Ei"});
+        let pod = json!({"metadata": {}, "spec": {"containers": [{"name": "c", "resources": {"requests": list}}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let list: ResourceList = serde_json::from_value(list).expect("a list");
+        let (huge, total) = (pod_requests(&pod), Resources::read(Some(&list)));
+        let mut used = Resources::default();
+        for _ in 0..4 {
+            used.add(&huge, 1);
+        }
+        assert!(used.memory > total.memory);
+        used.add(&huge, -4);
+        assert_eq!(used, Resources::default());
     }
 
     #[test]

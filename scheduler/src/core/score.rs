@@ -82,7 +82,9 @@ fn balanced(node: &NodeInfo, pod: &PodInfo) -> i64 {
     }
     // Shares in millionths: their halved difference is the standard deviation of two values. Memory in KiB, so that
     // the product stays far below 2^63.
-    let share = |total: i64, used: i64| (used.max(0) * 1_000_000 / total.max(1)).min(1_000_000);
+    let share = |total: i64, used: i64| {
+        (used.max(0).saturating_mul(1_000_000) / total.max(1)).min(1_000_000)
+    };
     let balance = |cpu: i64, memory: i64| {
         let cpu = share(spec.allocatable.cpu_milli, node.requested.cpu_milli + cpu);
         let memory = share(

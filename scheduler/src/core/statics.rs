@@ -7,6 +7,7 @@ use corten_api::rules::keys::TAINT_UNSCHEDULABLE;
 use corten_api::rules::taint::is_tolerated;
 use k8s_openapi::api::core::v1::Taint;
 
+use super::eviction;
 use super::hashed::Hashed;
 use super::node::{NodeInfo, NodeSpec};
 use super::pod::StaticSpec;
@@ -94,6 +95,8 @@ struct Class {
 pub struct Statics {
     classes: HashMap<Hashed<StaticSpec>, Class>,
     clock: u64,
+    /// The clock at the last `forget_idle`.
+    swept: u64,
 }
 
 /// The verdicts for one kind of pod.
@@ -149,13 +152,32 @@ impl Statics {
         }
     }
 
+    /// Drops the specs that were not used since the last call.
+    pub fn forget_idle(&mut self) {
+        let swept = std::mem::replace(&mut self.swept, self.clock);
+        self.classes.retain(|_, class| class.last_used > swept);
+    }
+
     fn make_room(&mut self) {
-        if self.classes.len() < CLASSES_LIMIT {
-            return;
+        let classes = self.classes.iter();
+        let entries = classes.map(|(spec, class)| (class.last_used, spec.bytes()));
+        if let Some(cutoff) = eviction::cutoff(entries, CLASSES_LIMIT) {
+            self.classes.retain(|_, class| class.last_used > cutoff);
         }
-        let mut uses: Vec<u64> = self.classes.values().map(|class| class.last_used).collect();
-        let middle = uses.len() / 2;
-        let median = *uses.select_nth_unstable(middle).1;
-        self.classes.retain(|_, class| class.last_used > median);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_spec_is_dropped() {
+        let mut statics = Statics::default();
+        statics.of(&Hashed::new(StaticSpec::default()));
+        for kept in [1, 0] {
+            statics.forget_idle();
+            assert_eq!(statics.classes.len(), kept);
+        }
     }
 }

@@ -11,6 +11,8 @@ pub const NONE: u32 = u32::MAX;
 
 /// Clusters have a few keys, but pods can name any. Beyond this all are computed again.
 const KEYS_LIMIT: usize = 256;
+/// The longest label key. The key of a spread constraint can have any length.
+const KEY_BYTES_MAX: usize = 253 + 1 + 63;
 
 /// One topology key.
 #[derive(Clone, Debug, Default)]
@@ -66,6 +68,8 @@ pub struct Topologies {
 impl Topologies {
     /// The topology of a key, computed at its first use. Its ids may differ from those of an earlier call.
     pub fn of(&mut self, key: &str, nodes: &[NodeInfo]) -> &Topology {
+        // No node has such a label, nor one with the empty key.
+        let key = if key.len() > KEY_BYTES_MAX { "" } else { key };
         if !self.keys.contains_key(key) {
             if self.keys.len() >= KEYS_LIMIT {
                 self.keys.clear();
@@ -99,6 +103,13 @@ impl Topologies {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_that_is_too_long_for_a_label_is_not_kept() {
+        let mut topologies = Topologies::default();
+        topologies.of(&"k".repeat(KEY_BYTES_MAX + 1), &[]);
+        assert!(topologies.keys.keys().all(String::is_empty));
+    }
 
     #[test]
     fn the_keys_that_are_kept_have_a_limit() {

@@ -28,6 +28,9 @@ const AT_ZERO: &str = "ScaledToZero";
 
 const BELOW_MINIMUM: &str = "Current number of replicas below Spec.MinReplicas";
 
+/// Each metric costs a request in every period, and an event if it fails. Further ones count as failed.
+pub(super) const METRICS_MAX: usize = 100;
+
 /// Reason and message.
 pub(super) type SelectorError = (&'static str, String);
 
@@ -38,7 +41,7 @@ type Evaluation = Result<(i32, MetricStatus), String>;
 pub(super) struct Observation {
     pub(super) workload: Workload,
     pub(super) pods: Result<Vec<Arc<Pod>>, SelectorError>,
-    /// One per metric of the spec, if there are pods and [`Decision::needs_metrics`].
+    /// One for each of [`Decision::metrics`], if there are pods and [`Decision::needs_metrics`].
     pub(super) evaluations: Vec<Evaluation>,
 }
 
@@ -86,8 +89,13 @@ impl Decision {
         }
     }
 
-    /// Adds a metric to the observation. Its reading is not kept: it has an item for each pod, and there may be any number of
-    /// metrics.
+    /// The metrics to read.
+    pub(super) fn metrics(&self) -> &[MetricSpec] {
+        let all = self.spec.metrics.as_deref().unwrap_or_default();
+        &all[..all.len().min(METRICS_MAX)]
+    }
+
+    /// Adds a metric to the observation. Its reading is not kept: it has an item for each pod.
     pub(super) fn observe(
         &self,
         observation: &mut Observation,
@@ -224,6 +232,10 @@ impl Decision {
                 .current_metrics
                 .get_or_insert_default()
                 .push(status);
+        }
+        if self.spec.metrics.as_ref().map_or(0, Vec::len) > METRICS_MAX {
+            let message = format!("only the first {METRICS_MAX} metrics are read");
+            failures.push(("TooManyMetrics".to_owned(), message));
         }
         for (reason, message) in &failures {
             self.warn(reason, message);

@@ -58,7 +58,7 @@ impl Simulation {
             evaluations: Vec::new(),
         };
         let mut decision = Decision::new(&self.hpa, at(step["second"].as_i64().unwrap()));
-        let metrics = self.hpa.spec.metrics.iter().flatten();
+        let metrics = decision.metrics().iter();
         for (metric, items) in metrics.zip(step["readings"].as_array().unwrap()) {
             decision.observe(&mut observation, metric, reading(items));
         }
@@ -210,4 +210,30 @@ fn a_raised_minimum_overrides_the_rate_limit_at_zero() {
         simulation.hpa.spec.min_replicas = Some(9);
         assert_eq!(size_for_queue(&mut simulation, 316, length), 9);
     }
+}
+
+#[test]
+fn metrics_beyond_the_limit_are_not_read_and_prevent_a_scale_down() {
+    let mut simulation = on_queue(2);
+    let metrics = simulation.hpa.spec.metrics.as_mut().unwrap();
+    *metrics = vec![metrics[0].clone(); decision::METRICS_MAX + 1];
+    for (second, length, size) in [(0, "1", 2), (301, "1", 2), (316, "3", 3)] {
+        let mut readings = vec![json!([{"value": length}]); decision::METRICS_MAX];
+        readings.push(json!([{"value": "4"}]));
+        let decision = simulation.step(&json!({"second": second, "readings": readings}));
+        assert_eq!(simulation.replicas, size);
+        assert_eq!(decision.events[0].1, "TooManyMetrics");
+    }
+}
+
+#[test]
+fn messages_of_errors_and_conditions_are_limited() {
+    use corten_client::message::BYTES_MAX;
+
+    let long = "x".repeat(2 * BYTES_MAX);
+    assert!(message_of(corten_client::Error::timeout(&long)).len() <= BYTES_MAX);
+    let mut decision = Decision::new(&Hpa::default(), at(0));
+    decision.no_scale(&long);
+    let conditions = decision.status.conditions.unwrap();
+    assert!(conditions[0].message.as_ref().unwrap().len() <= BYTES_MAX);
 }

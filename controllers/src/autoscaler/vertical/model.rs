@@ -3,10 +3,12 @@
 //!
 //! Every CPU sample counts. Of memory only each pod's daily peak does, since one minute above the limit is fatal.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::quantity::{Format, Quantity};
+use corten_api::rules::pod::long_running_containers;
 use corten_api::rules::quantity::{self, base_units};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -20,6 +22,8 @@ use crate::autoscaler::metrics::PodMetrics;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 /// A container without a sample for this long is forgotten.
 const HISTORY: SignedDuration = SignedDuration::from_hours(8 * 24);
+/// Of one autoscaler. Without a limit, each renaming of a container would add a model and a checkpoint.
+pub(super) const MODELS_MAX: usize = 100;
 /// Each bucket is this much wider than the one before.
 const GROWTH: f64 = 1.05;
 const FIRST_CPU_BUCKET: f64 = 10.0;
@@ -137,7 +141,7 @@ pub(super) fn observe(
             !by_name.contains_key(pod) || now.duration_since(since) >= DAY
         });
     }
-    for (name, pod) in by_name {
+    for (name, pod) in &by_name {
         for (container, _, had) in oom_kills(pod).filter(|(_, at, _)| Some(*at) > last_round) {
             // The true need is unknown, but larger than what the container had.
             let needed = had.saturating_add((had / 5).max(100 * MIB));
@@ -148,13 +152,25 @@ pub(super) fn observe(
         }
     }
     for pod in usage {
-        for container in pod.containers.iter().flatten() {
+        // The node chooses the names in a sample, so only those of the spec count, each once.
+        let spec = by_name
+            .get(pod.metadata.name.as_str())
+            .and_then(|it| it.spec.as_ref());
+        let containers = spec.into_iter().flat_map(long_running_containers);
+        let mut names = BTreeSet::from_iter(containers.map(|it| it.name.as_str()));
+        let samples = pod.containers.iter().flatten();
+        for container in samples.filter(|it| names.remove(it.name.as_str())) {
             let used = |resource| quantity::of(Some(&container.usage), resource).unwrap_or(0);
             let model = models.entry(container.name.clone()).or_default();
             model.add_memory(&pod.metadata.name, used("memory"), now);
             model.cpu_histogram.add(FIRST_CPU_BUCKET, used("cpu"), now);
             model.total_samples_count = model.total_samples_count.saturating_add(1);
         }
+    }
+    if models.len() > MODELS_MAX {
+        let mut all = Vec::from_iter(std::mem::take(models));
+        all.sort_by_key(|(_, model)| Reverse(model.last_sample_start));
+        models.extend(all.into_iter().take(MODELS_MAX));
     }
 }
 
@@ -168,7 +184,7 @@ pub(super) fn oom_kills(pod: &Pod) -> impl Iterator<Item = (&str, Timestamp, i64
     statuses.flatten().filter_map(|status| {
         let ended = status.last_state.as_ref()?.terminated.as_ref();
         let ended = ended.filter(|it| it.reason.as_deref() == Some("OOMKilled"))?;
-        let mut containers = corten_api::rules::pod::long_running_containers(pod.spec.as_ref()?);
+        let mut containers = long_running_containers(pod.spec.as_ref()?);
         let resources = containers
             .find(|it| it.name == status.name)?
             .resources

@@ -1,6 +1,7 @@
 //! The fields of a VerticalPodAutoscaler that are used. Its definition is `examples/autoscaling/vertical-crds.yaml`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use corten_api::codec::{Decode, Encode};
 use corten_api::rules::quantity::ResourceList;
@@ -8,7 +9,7 @@ use k8s_openapi::api::autoscaling::v2::{
     CrossVersionObjectReference, HorizontalPodAutoscalerCondition,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -39,7 +40,8 @@ pub(super) struct UpdatePolicy {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ResourcePolicy {
-    container_policies: Vec<ContainerPolicy>,
+    #[serde(deserialize_with = "by_container")]
+    container_policies: BTreeMap<String, ContainerPolicy>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -50,7 +52,7 @@ pub(super) struct ContainerPolicy {
     /// Quantities, which in a custom resource may be bare numbers.
     pub(super) min_allowed: BTreeMap<String, Value>,
     pub(super) max_allowed: BTreeMap<String, Value>,
-    controlled_resources: Option<Vec<String>>,
+    controlled_resources: Option<BTreeSet<String>>,
     pub(super) controlled_values: String,
 }
 
@@ -85,16 +87,17 @@ impl Spec {
     }
 
     /// The container's own policy, or else the one for `*`.
-    pub(super) fn policy(&self, container: &str) -> ContainerPolicy {
+    pub(super) fn policy(&self, container: &str) -> &ContainerPolicy {
+        static DEFAULT: LazyLock<ContainerPolicy> = LazyLock::new(ContainerPolicy::default);
         let policies = &self.resource_policy.container_policies;
-        let named = |name: &str| policies.iter().find(|it| it.container_name == name);
-        named(container).or(named("*")).cloned().unwrap_or_default()
+        let found = policies.get(container).or(policies.get("*"));
+        found.unwrap_or(LazyLock::force(&DEFAULT))
     }
 
     /// Whether the resource may be changed in this container, or with `None` in any.
     pub(super) fn controls(&self, container: Option<&str>, resource: &str) -> bool {
         let Some(container) = container else {
-            let mut policies = self.resource_policy.container_policies.iter();
+            let mut policies = self.resource_policy.container_policies.values();
             return self.controls(Some("*"), resource) || policies.any(|it| it.controls(resource));
         };
         self.policy(container).controls(resource)
@@ -104,7 +107,7 @@ impl Spec {
 impl ContainerPolicy {
     fn controls(&self, resource: &str) -> bool {
         let listed = self.controlled_resources.as_ref();
-        self.mode != "Off" && listed.is_none_or(|all| all.iter().any(|it| it == resource))
+        self.mode != "Off" && listed.is_none_or(|all| all.contains(resource))
     }
 }
 
@@ -130,4 +133,16 @@ impl k8s_openapi::Metadata for Vpa {
     fn metadata_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
     }
+}
+
+/// The first policy for a name counts. A list would be searched for each metric of each HorizontalPodAutoscaler.
+fn by_container<'de, D: Deserializer<'de>>(
+    list: D,
+) -> Result<BTreeMap<String, ContainerPolicy>, D::Error> {
+    let mut policies = BTreeMap::new();
+    for policy in Vec::<ContainerPolicy>::deserialize(list)? {
+        let name = policy.container_name.clone();
+        policies.entry(name).or_insert(policy);
+    }
+    Ok(policies)
 }

@@ -43,8 +43,9 @@ pub(super) fn check(
     vertical: &[Arc<Vpa>],
 ) -> Result<(), String> {
     let own = &vpa.spec.target_ref;
+    let own_kind = group_kind(own);
     let same = |other: &CrossVersionObjectReference| {
-        other.name == own.name && group_kind(other) == group_kind(own)
+        other.name == own.name && group_kind(other) == own_kind
     };
     match vpa.spec.update_policy.update_mode.as_str() {
         "Off" => return Ok(()),
@@ -57,6 +58,8 @@ pub(super) fn check(
     if active.filter(|it| same(&it.spec.target_ref)).count() > 1 {
         return Err("another VerticalPodAutoscaler has the same target".to_owned());
     }
+    let mut controlled = vec!["cpu", "memory"];
+    controlled.retain(|resource| vpa.spec.controls(None, resource));
     let specs = horizontal
         .iter()
         .map(|hpa| &hpa.spec)
@@ -68,7 +71,8 @@ pub(super) fn check(
             .as_ref()
             .map(|it| (Some(it.container.as_str()), &it.name));
         if let Some((container, resource)) = of_pod.or(of_container)
-            && vpa.spec.controls(container, resource)
+            && controlled.contains(&resource.as_str())
+            && (container.is_none() || vpa.spec.controls(container, resource))
         {
             return Err(format!(
                 "a HorizontalPodAutoscaler scales the same target on {resource}: leave it out of controlledResources for container *"

@@ -137,3 +137,70 @@ fn a_resize_neither_changes_the_qos_class_nor_restarts_the_only_pod() {
         json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
     assert!(resizes(json!({}), &[restarting])[0].contains("minReplicas"));
 }
+
+#[test]
+fn only_a_controlled_resource_conflicts_with_a_horizontal_autoscaler() {
+    let policies = json!([
+        {"containerName": "a", "controlledResources": ["memory", "memory"]},
+        {"containerName": "a"},
+        {"containerName": "*", "mode": "Off"},
+    ]);
+    let vpa: Vpa =
+        from_value(json!({"spec": {"resourcePolicy": {"containerPolicies": policies}}})).unwrap();
+    for (source, container, resource, conflicts) in [
+        ("resource", "", "memory", true),
+        ("resource", "", "cpu", false),
+        ("containerResource", "a", "memory", true),
+        ("containerResource", "a", "cpu", false),
+        ("containerResource", "b", "memory", false),
+    ] {
+        let metric = json!({source: {"name": resource, "container": container}});
+        let hpa: Hpa = from_value(json!({"spec": {"metrics": [metric]}})).unwrap();
+        let checked = resize::check(&vpa, &[Arc::new(hpa)], &[]);
+        assert_eq!(checked.is_err(), conflicts, "{container} {resource}");
+    }
+}
+
+/// One round in which the pod `p` has the container `declared`, and its node reports on `reported`.
+fn report(models: &mut Models, declared: &str, reported: &[&str], number: i64) {
+    let mut pod = pod("1", "1");
+    pod["spec"]["containers"][0]["name"] = declared.into();
+    let sample = |name: &&str| json!({"name": name, "usage": {"cpu": "1", "memory": "1Gi"}});
+    let containers = Vec::from_iter(reported.iter().map(sample));
+    let usage = json!({"metadata": {"name": "p"}, "timestamp": minute(0), "window": "15s", "containers": containers});
+    model::observe(
+        models,
+        &[typed(pod)],
+        &[from_value(usage).unwrap()],
+        minute(number),
+    );
+}
+
+#[test]
+fn only_containers_of_the_spec_get_a_model() {
+    let mut models = Models::new();
+    report(&mut models, "c", &["c", "other"], 0);
+    assert_eq!(Vec::from_iter(models.keys()), ["c"]);
+}
+
+#[test]
+fn beyond_the_limit_the_stalest_model_goes_with_its_checkpoint() {
+    let mut state = State {
+        uid: None,
+        models: Models::new(),
+        checkpointed: BTreeSet::from(["c0".to_owned(), "c1".to_owned()]),
+        saved: None,
+    };
+    for number in 0..=model::MODELS_MAX {
+        let name = format!("c{number}");
+        report(&mut state.models, &name, &[name.as_str()], number as i64);
+    }
+    assert_eq!(state.models.len(), model::MODELS_MAX);
+    let (key, mut plan) = (ObjectName::new("n", "v"), Plan::nothing());
+    save(&key, &Vpa::default(), &mut state, &mut plan);
+    let deleted = plan.actions.iter().filter_map(|action| match action {
+        Action::Delete { target, .. } => Some(target.name.as_str()),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(deleted), ["v-c0"]);
+}

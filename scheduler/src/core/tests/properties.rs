@@ -186,6 +186,19 @@ fn other_workloads_add_no_work_for_affinity() {
     assert_eq!(matches_beside(10), matches_beside(100));
 }
 
+#[test]
+fn an_idle_group_adds_no_work_for_other_pods() {
+    let mut cluster = Cluster::new();
+    let all = Kind::Selected(Vec::new());
+    cluster.groups.count(&all, &[], &HashMap::new());
+    for (name, matches) in [("a", 1), ("b", 0)] {
+        cluster.forget_idle();
+        cluster.groups.matches = 0;
+        cluster.add_pod(&pod(name, &[]).0, "n");
+        assert_eq!(cluster.groups.matches, matches);
+    }
+}
+
 fn kinds_of(pod: &PodInfo) -> Vec<Kind> {
     let terms = pod.affinity.iter().chain(&pod.anti_affinity);
     let selected = terms.map(|term| Kind::Selected(vec![term.pods.clone()]));

@@ -49,6 +49,8 @@ pub(super) struct Demand<'a> {
     bound: Vec<NodeAffinity>,
     /// The drivers that a node must have.
     drivers: Vec<&'a str>,
+    /// The drivers of all claims. Only their limits can be exceeded, and a node may list any number of others.
+    used_drivers: HashSet<&'a str>,
     /// Smallest first, so that a small claim does not leave a large one without its volume.
     unbound: Vec<Unbound<'a>>,
     /// The bytes of local volumes that are being provisioned, by node.
@@ -206,6 +208,11 @@ impl<'a> Demand<'a> {
             bound,
             unbound,
             promised,
+            used_drivers: pod
+                .claims
+                .iter()
+                .filter_map(|it| driver_of(storage, it))
+                .collect(),
             drivers: pod
                 .claims
                 .iter()
@@ -359,6 +366,7 @@ impl<'a> Demand<'a> {
             .get(&node.name)
             .iter()
             .flat_map(|it| &it.spec.drivers)
+            .filter(|it| self.used_drivers.contains(it.name.as_str()))
         {
             let Some(limit) = driver
                 .allocatable
@@ -451,12 +459,17 @@ fn is_provisioned_on_selected_node(claim: &PersistentVolumeClaim, class: &Storag
         && local::unsupported(claim, class).is_none()
 }
 
-fn required_driver<'a>(storage: &'a Storage, used: &PodClaim) -> Option<&'a str> {
+fn driver_of<'a>(storage: &'a Storage, used: &PodClaim) -> Option<&'a str> {
     let claim = storage.claims.get(&used.name)?;
     let name = match claim::volume_name(claim) {
         Some(name) => &volume::csi(storage.volumes.get(name)?)?.driver,
         None => &storage.class_of(claim)?.provisioner,
     };
+    Some(name.as_str())
+}
+
+fn required_driver<'a>(storage: &'a Storage, used: &PodClaim) -> Option<&'a str> {
+    let name = driver_of(storage, used)?;
     storage
         .drivers
         .get(name)?

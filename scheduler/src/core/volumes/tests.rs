@@ -197,6 +197,21 @@ fn attach_limits_count_volumes_that_are_not_detached_yet() {
 }
 
 #[test]
+fn only_the_limits_of_a_pods_own_drivers_apply() {
+    let cluster = &mut cluster("d", "ReadWriteOnce");
+    for (node, driver) in [("a", "d"), ("b", "other")] {
+        let drivers = json!([{"name": driver, "allocatable": {"count": 0}}]);
+        add(
+            cluster,
+            Update::Node,
+            node,
+            json!({"spec": {"drivers": drivers}}),
+        );
+    }
+    assert_eq!(schedule(cluster, "0"), "b");
+}
+
+#[test]
 fn published_capacity_limits_provisioning() {
     let cluster = &mut cluster("d", "ReadWriteOnce");
     add(
