@@ -79,7 +79,7 @@ pub struct Images {
     auth_files: Vec<PathBuf>,
     providers: CredentialProviders,
     verification: Verification,
-    slots: tokio::sync::Semaphore,
+    slots: Arc<tokio::sync::Semaphore>,
     /// One costly check of a pod's Secrets at a time, so that they cannot take up the blocking pool.
     checking: tokio::sync::Mutex<()>,
     /// One pull per reference: later callers wait for the first and then find the image.
@@ -104,7 +104,7 @@ impl Images {
             auth_files: config.auth_files,
             providers: config.providers,
             verification: config.verification,
-            slots: tokio::sync::Semaphore::new(config.pulls_max.max(1)),
+            slots: Arc::new(tokio::sync::Semaphore::new(config.pulls_max.max(1))),
             checking: tokio::sync::Mutex::new(()),
             flights: Mutex::new(HashMap::new()),
             gate: tokio::sync::RwLock::new(()),
@@ -161,7 +161,7 @@ pub fn remove(
     let cause = match store.find(&key) {
         None => format!("there is no image {key}"),
         Some(record) if in_use.contains(&record.id) => format!("a pod of this node uses {key}"),
-        Some(_) => return store.remove(&key),
+        Some(_) => return store.remove(&key).map(drop),
     };
     Err(ImageError::Store { cause })
 }
@@ -219,12 +219,12 @@ impl Images {
                 pulled: None,
             }); // the pull before ours brought it
         }
-        let slot = self.slots.acquire().await.map_err(|e| ImageError::Store {
+        let slot = Arc::clone(&self.slots).acquire_owned().await;
+        let slot = slot.map_err(|e| ImageError::Store {
             cause: e.to_string(),
         })?;
         let began = Instant::now();
-        let record = Box::pin(self.pull(request, &reference)).await?;
-        drop(slot);
+        let record = Box::pin(self.pull(request, &reference, slot)).await?;
         self.record_pulled(&record.id).await?;
         drop(guard);
         let pulled = PullOutcome {
@@ -294,6 +294,7 @@ impl Images {
         &self,
         request: &ImageRequest,
         reference: &Reference,
+        slot: tokio::sync::OwnedSemaphorePermit,
     ) -> Result<ImageRecord, ImageError> {
         let image = request.image.clone();
         let hosts = registry::hosts::of(self.registries.as_deref(), reference.registry());
@@ -313,7 +314,7 @@ impl Images {
             }
         }
         self.providers.add_to(&mut keyring).await;
-        pull::pull(&self.store, reference, &hosts, keyring.logins)
+        pull::pull(&self.store, reference, &hosts, keyring.logins, slot)
             .await
             .map_err(|error| {
                 keyring.problems.insert(0, error.to_string());
@@ -362,7 +363,7 @@ impl ImageService for Images {
             } else {
                 name
             };
-            store.remove(&name)
+            store.remove(&name).map(drop)
         });
         work.await.map_err(|e| ImageError::Store {
             cause: e.to_string(),

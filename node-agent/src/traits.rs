@@ -2,22 +2,30 @@
 //! No implementation lives here and nothing here does IO. Every method must be idempotent: the agent may be
 //! killed between any two calls and will ask again with the same arguments.
 
+mod images;
+mod network;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_api::rules::MetaExt;
-use corten_base::command::CommandError;
 use corten_client::events::EventKind;
-use ipnet::IpNet;
 use k8s_openapi::api::authentication::v1::TokenRequest;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodStatus, Secret, Service};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
+
+pub use images::{
+    EnsuredImage, ImageConfig, ImageError, ImageRecord, ImageRequest, ImageService, PullOutcome,
+    PullPolicy, PullProgress, PullSecret,
+};
+pub use network::{
+    CNI_NOT_INITIALIZED, NetworkError, NetworkRequest, PodIps, PodNetwork, Resolver,
+};
 
 /// Names one pod for logs, directories and clean-up; survives the pod object itself.
 #[derive(
@@ -114,172 +122,6 @@ impl From<NetworkError> for SetupError {
     fn from(error: NetworkError) -> Self {
         Self::Network(Arc::new(error))
     }
-}
-
-// ---------------------------------------------------------------- images
-
-/// When a pull may happen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PullPolicy {
-    Always,
-    IfNotPresent,
-    Never,
-}
-
-impl PullPolicy {
-    /// The policy of a container, with the API's rule for an absent value: `:latest` or no tag means Always.
-    pub fn of(policy: Option<&str>, image: &str) -> Self {
-        match policy {
-            Some("Always") => Self::Always,
-            Some("Never") => Self::Never,
-            Some("IfNotPresent") => Self::IfNotPresent,
-            _ => {
-                let last = image.rsplit('/').next().unwrap_or(image);
-                let untagged = !last.contains(':') && !image.contains('@');
-                if untagged || last.ends_with(":latest") {
-                    Self::Always
-                } else {
-                    Self::IfNotPresent
-                }
-            }
-        }
-    }
-}
-
-/// One imagePullSecret as stored: the image service parses it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PullSecret {
-    pub name: String,
-    /// `None` if the Secret cannot be read just now.
-    pub uid: Option<String>,
-    /// The value of `.dockerconfigjson` or `.dockercfg`.
-    pub content: bytes::Bytes,
-}
-
-/// What to have on disk before a container is created.
-#[derive(Clone, Debug)]
-pub struct ImageRequest {
-    /// The reference as written in the pod.
-    pub image: String,
-    pub policy: PullPolicy,
-    pub secrets: Vec<PullSecret>,
-    pub pod: PodRef,
-}
-
-/// Sent while `ensure_present` runs, for events and status.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PullProgress {
-    /// The image is not there (or must be checked): a pull begins now.
-    Started,
-}
-
-/// The run configuration that an image carries.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct ImageConfig {
-    pub entrypoint: Vec<String>,
-    pub cmd: Vec<String>,
-    /// `NAME=value` pairs.
-    pub env: Vec<String>,
-    pub working_dir: String,
-    /// `user`, `uid`, `user:group` or `uid:gid`; empty means root.
-    pub user: String,
-    /// `SIGTERM`, `15` ...; empty means SIGTERM.
-    pub stop_signal: String,
-    /// The paths of `VOLUME`.
-    #[serde(default)]
-    pub volumes: Vec<String>,
-    /// As in `linux/arm64`, if that is not this host's. The image may run all the same, by emulation or because it is mislabelled.
-    #[serde(default)]
-    pub foreign_platform: Option<String>,
-}
-
-/// One image on this host.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct ImageRecord {
-    /// The config digest, `sha256:...`.
-    pub id: String,
-    /// What `status.containerStatuses[].imageID` shows: `repository@sha256:...` when known, else `id`.
-    pub image_id: String,
-    /// Tags and digests that point at it, normalised (`docker.io/library/busybox:1`).
-    pub references: Vec<String>,
-    pub size_bytes: u64,
-    /// Unpacked layers, lowest first, each usable as an overlayfs lowerdir.
-    pub layers: Vec<PathBuf>,
-    /// Shared, because each container holds a record.
-    pub config: Arc<ImageConfig>,
-}
-
-/// The result of `ensure_present`.
-#[derive(Clone, Debug)]
-pub struct EnsuredImage {
-    pub record: ImageRecord,
-    /// None when the image was there already.
-    pub pulled: Option<PullOutcome>,
-}
-
-/// How long a pull took, for the `Pulled` event.
-#[derive(Clone, Copy, Debug)]
-pub struct PullOutcome {
-    pub took: Duration,
-    pub took_with_waiting: Duration,
-    pub bytes: u64,
-}
-
-/// Why an image cannot be used. `reason()` is what the container's waiting state shows.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum ImageError {
-    #[error(
-        "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: {cause}"
-    )]
-    InvalidName { image: String, cause: String },
-    #[error("Container image {image:?} is not present with pull policy of Never")]
-    NeverPull { image: String },
-    #[error("failed to pull and unpack image {image:?}: {cause}")]
-    Pull { image: String, cause: String },
-    #[error("registry is unavailable for image {image:?}: {cause}")]
-    RegistryUnavailable { image: String, cause: String },
-    #[error("failed to inspect image {image:?}: {cause}")]
-    Inspect { image: String, cause: String },
-    #[error("image store: {cause}")]
-    Store { cause: String },
-}
-
-impl ImageError {
-    /// The waiting reason of the first failure; later tries show `ImagePullBackOff` where `backs_off()`.
-    pub fn reason(&self) -> &'static str {
-        match self {
-            Self::InvalidName { .. } => "InvalidImageName",
-            Self::NeverPull { .. } => "ErrImageNeverPull",
-            Self::Pull { .. } | Self::Store { .. } => "ErrImagePull",
-            Self::RegistryUnavailable { .. } => "RegistryUnavailable",
-            Self::Inspect { .. } => "ImageInspectError",
-        }
-    }
-
-    /// Whether the next state is `ImagePullBackOff`.
-    pub fn backs_off(&self) -> bool {
-        matches!(
-            self,
-            Self::Pull { .. } | Self::RegistryUnavailable { .. } | Self::Store { .. }
-        )
-    }
-}
-
-/// Images of this host.
-#[async_trait]
-pub trait ImageService: Send + Sync + 'static {
-    /// Pulls when the policy asks for it, or the pod has yet to show that it may have the image. Concurrent calls for one
-    /// reference share one pull. Cancel-safe.
-    async fn ensure_present(
-        &self,
-        request: &ImageRequest,
-        progress: Option<mpsc::Sender<PullProgress>>,
-    ) -> Result<EnsuredImage, ImageError>;
-    /// The image by reference, id or digest, without any network.
-    async fn find(&self, reference: &str) -> Result<Option<ImageRecord>, ImageError>;
-    async fn list(&self) -> Result<Vec<ImageRecord>, ImageError>;
-    /// Removes by id or reference; absent is not an error.
-    async fn remove(&self, reference: &str) -> Result<(), ImageError>;
 }
 
 // ---------------------------------------------------------------- volumes
@@ -379,111 +221,6 @@ pub trait VolumeService: Send + Sync + 'static {
     async fn report_to_new_node(&self) {}
     /// Adds the usage of volumes to the agent's metrics.
     fn register_metrics(&self, _registry: &mut prometheus_client::registry::Registry) {}
-}
-
-// ---------------------------------------------------------------- network
-
-/// The addresses of a pod, primary first.
-pub type PodIps = Vec<IpAddr>;
-
-/// What a network needs to wire one sandbox.
-#[derive(Clone)]
-pub struct NetworkRequest {
-    pub sandbox_id: String,
-    /// A bind-mounted network namespace; `lo` is up in it.
-    pub netns: PathBuf,
-    pub pod: Arc<Pod>,
-    pub pod_ref: PodRef,
-    /// The pod's cgroup, as in `/kubepods/pod<uid>`.
-    pub cgroup: String,
-    pub dns: Resolver,
-}
-
-/// The content of a resolv.conf.
-#[derive(Clone, Debug, Default)]
-pub struct Resolver {
-    pub servers: Vec<String>,
-    pub searches: Vec<String>,
-    pub options: Vec<String>,
-}
-
-/// How the Ready condition begins on a node that waits for a CNI provider. These are containerd's words.
-pub const CNI_NOT_INITIALIZED: &str = "cni plugin not initialized";
-
-/// A failure of the pod network; the sandbox is retried.
-#[derive(Debug, thiserror::Error)]
-pub enum NetworkError {
-    #[error("the Node has no pod CIDR yet")]
-    NoPodCidr,
-    #[error(
-        "the kernel module br_netfilter is not loaded (modprobe br_netfilter): pods of this node could not reach each other \
-         through Services"
-    )]
-    NoBridgeFilter,
-    #[error(
-        "a firewall of this host drops the traffic of pods: let it forward from and to {0}; `corten check` shows how"
-    )]
-    Blocked(IpNet),
-    #[error("the node's proxy does not answer at {0}, so pods have no DNS and Services are stale")]
-    NoProxy(std::net::SocketAddr),
-    #[error("the node's proxy cannot write the rules for Services and DNS; its log says why")]
-    NoProxyRules,
-    #[error("this host no longer has the node's address {0}")]
-    NodeAddress(IpAddr),
-    #[error("{CNI_NOT_INITIALIZED}: {0} has no network configuration; install a CNI provider")]
-    NoCniConfig(PathBuf),
-    #[error("the CNI configuration {file} is invalid: {cause}")]
-    CniConfig { file: PathBuf, cause: String },
-    #[error("CNI plugin {plugin:?} is not installed in {dirs:?}")]
-    NoCniPlugin { plugin: String, dirs: Vec<PathBuf> },
-    /// The plugin was started, and may have done a part of its work.
-    #[error("CNI plugin {plugin:?} failed ({command}): {message}")]
-    Cni {
-        plugin: String,
-        command: &'static str,
-        message: String,
-    },
-    #[error(
-        "the annotation {key} is {value:?}, and must be a quantity from 1k to 1P bits per second"
-    )]
-    Bandwidth { key: String, value: String },
-    /// One of the others, which has lasted.
-    #[error(transparent)]
-    Lasting(Arc<NetworkError>),
-    #[error("host port {port}/{protocol} belongs to another pod")]
-    HostPortTaken { port: u16, protocol: String },
-    #[error("no address was handed out to this sandbox")]
-    NoAddress,
-    #[error("the CNI plugins have not removed all pods within {} s", .0.as_secs())]
-    CniTooSlow(std::time::Duration),
-    #[error("the sandbox has lost its interface")]
-    NoInterface,
-    /// The pod CIDR has no free address, or its leases cannot be read or written.
-    #[error(transparent)]
-    Addresses(Box<dyn std::error::Error + Send + Sync>),
-    #[error("cannot write {0}: {1}")]
-    Write(PathBuf, io::Error),
-    #[error(transparent)]
-    Netlink(#[from] io::Error),
-    #[error(transparent)]
-    Nft(#[from] CommandError),
-}
-
-/// The network of pods on this host (never called for hostNetwork pods).
-#[async_trait]
-pub trait PodNetwork: Send + Sync + 'static {
-    /// Called once the Node has pod CIDRs, and again when they change.
-    async fn configure(&self, pod_cidrs: &[IpNet]) -> Result<(), NetworkError>;
-    /// Err with the reason while pods cannot be wired; becomes the message of the Node's Ready condition.
-    fn ready(&self) -> Result<(), NetworkError>;
-    /// Wires the sandbox (host ports included); again with the same id gives the same addresses.
-    async fn setup(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError>;
-    /// The addresses of a sandbox that was set up by an earlier process; Err makes the agent rebuild it.
-    async fn check(&self, request: &NetworkRequest) -> Result<PodIps, NetworkError>;
-    /// Frees addresses, links and host ports; absent is not an error. The namespace may be gone already.
-    async fn teardown(&self, sandbox_id: &str) -> Result<(), NetworkError>;
-    /// Whether the proxy has put the NetworkPolicy rules for this sandbox and these addresses into the kernel.
-    async fn has_policies(&self, sandbox_id: &str, ips: &[IpAddr]) -> bool;
 }
 
 // ---------------------------------------------------------------- streams (for the HTTP server)

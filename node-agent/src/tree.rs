@@ -1,5 +1,7 @@
 //! Walks directory trees that a container or an image made. Their depth has no bound, so the walk uses neither the call
 //! stack nor whole paths, and a bounded number of descriptors. It follows no symbolic link. Blocking.
+//!
+//! Invariant: a walk ends, however the tree changes meanwhile.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -11,6 +13,41 @@ use rustix::io::Errno;
 
 /// So many levels stay open. A deeper one is found again through `..` of its child.
 const LEVELS_OPEN: usize = 32;
+
+/// How far walks may go together. They count entries and not time, so that a busy disk cannot make a pod exceed them.
+pub(crate) struct Bounds {
+    pub(crate) depth: usize,
+    pub(crate) entries_left: u64,
+}
+
+impl Bounds {
+    /// For measuring a pod again and again. No path within `PATH_MAX` has more levels.
+    pub(crate) const MEASURING: Self = Self {
+        depth: 2048,
+        entries_left: 10_000_000,
+    };
+    /// For work that is of little use unless it is complete. A tree that is too deep to measure must still be removed.
+    pub(crate) const CHANGING: Self = Self {
+        depth: usize::MAX,
+        entries_left: 100_000_000,
+    };
+
+    /// Counts an entry that is `depth` levels below the root. After one failure, all further entries fail.
+    pub(crate) fn count(&mut self, depth: usize) -> io::Result<()> {
+        self.entries_left = self.entries_left.saturating_sub(1);
+        if depth > self.depth {
+            self.entries_left = 0;
+        }
+        if self.are_reached() {
+            return Err(io::Error::other("it has too many files or levels"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn are_reached(&self) -> bool {
+        self.entries_left == 0
+    }
+}
 
 /// What a [`walk`] does. An error ends the walk.
 pub(crate) trait Visitor {
@@ -33,8 +70,14 @@ struct Level {
 }
 
 impl Level {
-    /// Opens a directory and visits its entries.
-    fn enter(parent: BorrowedFd<'_>, name: CString, visitor: &mut dyn Visitor) -> io::Result<Self> {
+    /// Opens a directory and visits its entries, which are at `depth`.
+    fn enter(
+        parent: BorrowedFd<'_>,
+        name: CString,
+        depth: usize,
+        bounds: &mut Bounds,
+        visitor: &mut dyn Visitor,
+    ) -> io::Result<Self> {
         let open = open_directory(parent, &name)?;
         let mut pending = Vec::new();
         for entry in Dir::read_from(&open)? {
@@ -43,6 +86,7 @@ impl Level {
             if child == c"." || child == c".." {
                 continue;
             }
+            bounds.count(depth)?;
             let stat = match rustix::fs::statat(&open, child, AtFlags::SYMLINK_NOFOLLOW) {
                 Err(Errno::NOENT) => continue,
                 other => other?,
@@ -77,12 +121,12 @@ pub(crate) fn is_directory(stat: &Stat) -> bool {
 }
 
 /// Visits all that is below the directory `root`, depth first. What is moved or deleted meanwhile may be left out.
-pub(crate) fn walk(root: &Path, visitor: &mut dyn Visitor) -> io::Result<()> {
+pub(crate) fn walk(root: &Path, bounds: &mut Bounds, visitor: &mut dyn Visitor) -> io::Result<()> {
     let name = CString::new(root.as_os_str().as_encoded_bytes())?;
-    let mut levels = vec![Level::enter(CWD, name, visitor)?];
+    let mut levels = vec![Level::enter(CWD, name, 1, bounds, visitor)?];
     while let Some(mut level) = levels.pop() {
         if let (Some(open), Some(name)) = (&level.open, level.pending.pop()) {
-            let child = match Level::enter(open.as_fd(), name, visitor) {
+            let child = match Level::enter(open.as_fd(), name, levels.len() + 2, bounds, visitor) {
                 Err(error) if is_gone(&error) => None,
                 other => Some(other?),
             };
@@ -119,7 +163,8 @@ pub fn remove(root: &Path) -> io::Result<()> {
     if !root.symlink_metadata()?.is_dir() {
         return std::fs::remove_file(root);
     }
-    walk(root, &mut Removal)?;
+    let mut bounds = Bounds::CHANGING;
+    walk(root, &mut bounds, &mut Removal)?;
     std::fs::remove_dir(root)
 }
 
@@ -209,7 +254,8 @@ pub(crate) mod tests {
         let (to, seen) = (&dir.path().join("moved"), Vec::new());
         let from = &from;
         let mut mover = Mover { from, to, seen };
-        walk(&root, &mut mover).unwrap();
+        let mut bounds = Bounds::MEASURING;
+        walk(&root, &mut bounds, &mut mover).unwrap();
         assert!(!mover.seen.contains(&c"moved".to_owned()));
         assert_eq!(mover.seen.len(), LEVELS_OPEN + 1);
     }

@@ -15,6 +15,7 @@ mod content;
 pub mod csi;
 mod empty_dir;
 pub(crate) mod host_path;
+mod sharing;
 mod tokens;
 
 use std::collections::{BTreeMap, HashMap};
@@ -240,6 +241,9 @@ impl VolumeService for Volumes {
         &self,
         request: &VolumeRequest,
     ) -> Result<BTreeMap<String, PreparedVolume>, VolumeError> {
+        if self.storage.is_some() {
+            sharing::reserve(&request.pod, &request.pod_dir).await?;
+        }
         if let Some(certificates) = &self.certificates {
             certificates.add_pod(request);
         }

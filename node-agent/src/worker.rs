@@ -8,6 +8,7 @@ mod exit;
 mod image_volumes;
 mod inputs;
 mod layout;
+mod mount_points;
 pub mod pause;
 mod policy_gate;
 mod publish;
@@ -134,6 +135,8 @@ pub(crate) struct Shared {
     progress: Arc<Progress>,
     pub(crate) sender: mpsc::Sender<Event>,
     pub(crate) volumes: Mutex<BTreeMap<String, PreparedVolume>>,
+    /// How many more directories the agent may make in the pod's volumes.
+    directories_left: Mutex<usize>,
     /// One container at a time, so that a pod takes only one thread of the blocking pool for that.
     configuring: tokio::sync::Semaphore,
     /// Held by each container that reads ConfigMaps and Secrets, until it has no more use for them.
@@ -205,6 +208,7 @@ fn spawn(
         first: pod.clone(),
         progress: Arc::clone(&handle.progress),
         volumes: Mutex::default(),
+        directories_left: Mutex::new(subpath::DIRECTORIES_MAX),
         configuring: tokio::sync::Semaphore::new(1),
         reading: tokio::sync::Semaphore::new(READERS_MAX),
         stopping: CancellationToken::new(),

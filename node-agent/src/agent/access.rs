@@ -1,6 +1,7 @@
 //! Implements `PodAccess`, through which the HTTPS server reaches this node's pods.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use corten_base::shutdown::Shutdown;
@@ -17,7 +18,6 @@ pub(super) struct Access {
     pub(super) context: Arc<NodeContext>,
     pub(super) workers: Workers,
     pub(super) rates: Arc<Rates>,
-    pub(super) sizes: Arc<crate::stats::disk::Sizes>,
 }
 
 impl Access {
@@ -67,6 +67,11 @@ impl Access {
             .filter_map(super::WorkerHandle::view)
             .collect()
     }
+}
+
+/// The kubelet measures disk usage once a minute. Scrapes keep a pod walking for at most 1 % of the time.
+fn age_max(took: Duration) -> Duration {
+    Duration::from_secs(60).max(took * 100)
 }
 
 fn access_error(error: RuntimeError) -> AccessError {
@@ -125,14 +130,20 @@ impl PodAccess for Access {
 
     async fn usage(&self, extra: Extra) -> NodeUsage {
         let (context, rates, pods) = (self.context.clone(), self.rates.clone(), self.pods());
-        let sizes = self.sizes.clone();
+        let mut asked = Vec::new();
+        for view in &pods {
+            if extra != Extra::Nothing && view.containers.iter().any(|c| c.running) {
+                asked.push(view.pod.clone());
+            }
+        }
+        let disks = context.disks.read(&context.paths, asked, age_max).await;
         let read = move || {
             usage::read(
                 &context.node_name,
                 &context.paths,
                 &context.cgroups,
                 &rates,
-                &sizes,
+                &disks.by_uid,
                 &pods,
                 extra,
             )

@@ -1,7 +1,7 @@
 //! Node admission: checks that a bound pod can run here, because the scheduler may have raced or been bypassed. Pure,
 //! except that [`Admission`] reads the Node and its pods from the API.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -333,21 +333,12 @@ pub(super) fn shortfalls(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> 
 }
 
 fn check_ports(others: &[&Pod], pod: &Pod) -> Result<(), Rejection> {
-    let ours = host_port::of_pod(pod);
-    let mut by_number: BTreeMap<(i32, &str), BTreeSet<Option<&str>>> = BTreeMap::new();
-    for own in &ours {
-        let ips = by_number
-            .entry((own.port, own.protocol.as_str()))
-            .or_default();
-        ips.insert(own.ip.as_deref());
-    }
-    // This is `HostPort::conflicts` by lookup, because each pod may have thousands of ports.
-    let mut theirs = others.iter().flat_map(|other| host_port::of_pod(other));
-    if theirs.any(|port| {
-        let ips = by_number.get(&(port.port, port.protocol.as_str()));
-        let ip = port.ip.as_deref();
-        ips.is_some_and(|ips| ip.is_none() || ips.contains(&None) || ips.contains(&ip))
-    }) {
+    let mut ours = host_port::UsedPorts::default();
+    ours.add(&host_port::of_pod(pod));
+    if others
+        .iter()
+        .any(|other| ours.conflicts(&host_port::of_pod(other)))
+    {
         let cause = "node(s) didn't have free ports for the requested pod ports";
         return Err(Rejection::predicate("NodePorts", cause));
     }

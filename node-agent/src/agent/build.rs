@@ -195,7 +195,6 @@ async fn servers(
         context: context.clone(),
         workers: workers.clone(),
         rates: Arc::default(),
-        sizes: Arc::default(),
     });
     let admin = admin(client, &access);
     let certificates = Certificates {
@@ -372,6 +371,7 @@ fn context(
         cgroups: cgroups.clone(),
         origin: Instant::now(),
         probes: ProbeCounts::default(),
+        disks: Arc::default(),
         metrics: crate::stats::metrics::Metrics::default(),
         fence: crate::fence::Fence::new(&config.run_dir),
         runtime: services.runtime.clone(),

@@ -11,7 +11,6 @@ use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
 use corten_base::shutdown::Shutdown;
 use k8s_openapi::api::core::v1::Pod;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::agent::Workers;
@@ -21,6 +20,7 @@ use crate::host::pressure::{Gauge, Limits, Observed, Pressures, Resource};
 use crate::images::Collector;
 use crate::pod::Event;
 use crate::stats::disk::PodDisk;
+use crate::stats::disk::store::Reading;
 use crate::traits::PodRef;
 use crate::worker::context::NodeContext;
 use crate::worker::{WorkerHandle, remove_ended_layers};
@@ -29,10 +29,8 @@ use crate::worker::{WorkerHandle, remove_ended_layers};
 const ROUND: Duration = Duration::from_secs(10);
 /// How long the next eviction waits at most. Upstream waits 10 s for the pod to stop, and 30 s for its volumes to go.
 const VICTIM_WAIT: Duration = Duration::from_secs(40);
-/// Each loop that measures pod disk usage takes at most 1/N of the time.
+/// A pod is walked for its storage limits during at most 1/N of the time.
 const DISK_SHARE: u32 = 20;
-/// Pods that take longer to measure have a loop of their own, so that they do not delay the limits of the others.
-const MEASURE_SLOW: Duration = Duration::from_millis(100);
 
 /// Monitors the node and evicts pods.
 pub(crate) struct Evictor {
@@ -51,47 +49,26 @@ struct Candidate {
     pod: Arc<Pod>,
     used: i64,
     requested: i64,
-}
-
-/// The uids of the pods whose last measurement was slow.
-#[derive(Default)]
-struct SlowPods(Mutex<BTreeSet<String>>);
-
-impl SlowPods {
-    fn has(&self, uid: &str) -> bool {
-        self.0.lock().contains(uid)
-    }
-
-    /// Records a measurement. Returns the time to charge to its loop, which is none if the pod has just become slow.
-    fn record(&self, uid: &str, took: Duration) -> Duration {
-        let mut slow = self.0.lock();
-        if took <= MEASURE_SLOW {
-            slow.remove(uid);
-        } else if slow.insert(uid.to_owned()) {
-            return Duration::ZERO;
-        }
-        took
-    }
+    /// The usage above the request, by which [`victim`] ranks.
+    excess: Option<i64>,
 }
 
 impl Evictor {
     /// Runs until `shutdown`.
     pub(crate) async fn run(self, shutdown: Shutdown) {
-        let slow = SlowPods::default();
         tokio::select! {
             biased;
-            // The loops never end. They are apart, so that a long walk of files does not delay eviction for memory.
+            // The loops never end. They are apart, so that waiting for a walk of files does not delay eviction for memory.
             () = shutdown.wait() => {}
             () = self.monitor_pressure() => {}
-            () = self.monitor_storage_limits(&slow, false) => {}
-            () = self.monitor_storage_limits(&slow, true) => {}
+            () = self.monitor_storage_limits() => {}
         }
     }
 
-    async fn monitor_storage_limits(&self, slow: &SlowPods, of_slow: bool) {
+    async fn monitor_storage_limits(&self) {
         loop {
-            let took = self.enforce_storage_limits(slow, of_slow).await;
-            tokio::time::sleep(ROUND.max(took * DISK_SHARE)).await;
+            self.enforce_storage_limits().await;
+            tokio::time::sleep(ROUND).await;
         }
     }
 
@@ -100,6 +77,7 @@ impl Evictor {
         let mut leaving: Option<(WorkerHandle, Instant)> = None;
         let mut evicted = BTreeSet::new();
         let mut enforced = None;
+        let mut scarce = None;
         loop {
             self.enforce_allocatable(&mut enforced);
             let observed = self.observe();
@@ -119,9 +97,10 @@ impl Evictor {
                 )
             });
             self.forget_removed(&mut evicted);
+            let before = std::mem::replace(&mut scarce, observed.first_short(&self.limits));
             if leaving.is_none()
-                && let Some(resource) = observed.first_short(&self.limits)
-                && let Some(worker) = self.reclaim(resource, &evicted).await
+                && let Some(resource) = scarce
+                && let Some(worker) = self.reclaim(resource, before.is_none(), &evicted).await
             {
                 evicted.insert(worker.pod_ref.uid.clone());
                 leaving = Some((worker, Instant::now()));
@@ -133,6 +112,7 @@ impl Evictor {
     fn forget_removed(&self, uids: &mut BTreeSet<String>) {
         let workers = self.workers.read();
         uids.retain(|uid| workers.contains_key(uid));
+        self.context.disks.retain(|uid| workers.contains_key(uid));
     }
 
     /// Pods can also use the eviction reserve, which is what triggers an eviction.
@@ -208,38 +188,38 @@ impl Evictor {
         )
     }
 
-    /// Evicts the slow pods, or the others, that exceed their storage limits; returns how long measuring took.
-    async fn enforce_storage_limits(&self, slow: &SlowPods, of_slow: bool) -> Duration {
-        self.forget_removed(&mut slow.0.lock());
-        let mut took = Duration::ZERO;
-        for (worker, pod) in self.active() {
-            let uid = &worker.pod_ref.uid;
-            if slow.has(uid) != of_slow || !limits::has_any(&pod) || is_critical(&pod) {
-                continue;
-            }
-            let begun = Instant::now();
-            let disk = self.measure(&pod).await;
-            took += slow.record(uid, begun.elapsed());
-            if let Some(message) = limits::exceeded(&pod, &disk) {
+    /// Evicts the pods whose last measurement exceeds their storage limits.
+    async fn enforce_storage_limits(&self) {
+        let mut limited = self.active();
+        limited.retain(|(_, pod)| limits::has_any(pod) && !is_critical(pod));
+        let disks = self.measure(&limited, |took| took * DISK_SHARE).await;
+        for (worker, pod) in limited {
+            let disk = disks.by_uid.get(&worker.pod_ref.uid);
+            if let Some(message) = disk.and_then(|disk| limits::exceeded(&pod, disk)) {
                 tracing::warn!(pod = %worker.pod_ref, message, "evicting a pod over its limits");
                 worker.send(Event::OverLimit { message }).await;
             }
         }
-        took
     }
 
-    async fn measure(&self, pod: &Arc<Pod>) -> PodDisk {
-        let (context, pod) = (self.context.clone(), pod.clone());
-        let work = corten_base::tasks::blocking(move || PodDisk::measure(&context.paths, &pod));
-        work.await.unwrap_or_default()
+    async fn measure(
+        &self,
+        pods: &[(WorkerHandle, Arc<Pod>)],
+        age_max: fn(Duration) -> Duration,
+    ) -> Reading {
+        let pods: Vec<_> = pods.iter().map(|(_, pod)| pod.clone()).collect();
+        let context = &self.context;
+        context.disks.read(&context.paths, pods, age_max).await
     }
 
     /// Reclaims a resource at node level if that suffices, else by evicting a pod.
     async fn reclaim(
         &self,
         resource: Resource,
+        is_first_round: bool,
         evicted: &BTreeSet<String>,
     ) -> Option<WorkerHandle> {
+        let mut disks = Reading::default();
         if matches!(resource, Resource::Disk | Resource::Inodes) {
             let (context, images) = (self.context.clone(), self.images.clone());
             let free = move || {
@@ -251,12 +231,15 @@ impl Evictor {
             if self.observe().first_short(&self.limits) != Some(resource) {
                 return None;
             }
+            disks = self.measure(&self.active(), |_| ROUND).await;
+            // Most pods may never have been walked, so their walks get one more round.
+            if disks.is_late && is_first_round {
+                return None;
+            }
         }
-        let candidates = self.candidates(resource).await;
-        let pods: Vec<(&Pod, i64)> = candidates
-            .iter()
-            .map(|c| (&*c.pod, c.used.saturating_sub(c.requested)))
-            .collect();
+        let candidates = self.candidates(resource, &disks);
+        let pods: Vec<(&Pod, Option<i64>)> =
+            candidates.iter().map(|c| (&*c.pod, c.excess)).collect();
         let observed = self.observe();
         let name = resource.name();
         let Some(at) = victim(&pods, evicted) else {
@@ -291,33 +274,49 @@ impl Evictor {
         found.collect()
     }
 
-    async fn candidates(&self, resource: Resource) -> Vec<Candidate> {
+    fn candidates(&self, resource: Resource, disks: &Reading) -> Vec<Candidate> {
         let mut found = Vec::new();
         for (worker, pod) in self.active() {
             let group = self.context.paths.pod_cgroup(&pod);
             let stats = || self.context.cgroups.stats(&group);
             let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+            let disk = disks.by_uid.get(&worker.pod_ref.uid).map(Arc::as_ref);
+            let files = disk.map(PodDisk::total).unwrap_or_default();
             let (used, requested) = match resource {
                 Resource::Memory => (
                     count(stats().memory_working_set_bytes),
                     pod_request(&pod, "memory"),
                 ),
-                Resource::Disk => (
-                    self.measure(&pod).await.total().bytes,
-                    pod_request(&pod, "ephemeral-storage"),
-                ),
+                Resource::Disk => (files.bytes, pod_request(&pod, "ephemeral-storage")),
                 // Pods cannot request these resources.
-                Resource::Inodes => (self.measure(&pod).await.total().inodes, 0),
+                Resource::Inodes => (files.inodes, 0),
                 Resource::ProcessIds => (count(stats().pids), 0),
             };
+            let is_running = disks.running.contains(&worker.pod_ref.uid);
             found.push(Candidate {
                 worker,
                 pod,
                 used,
                 requested,
+                excess: excess(resource, disk, is_running, used.saturating_sub(requested)),
             });
         }
         found
+    }
+}
+
+/// A pod with too many files to measure has no known excess. One whose first walk is still running counts as the largest
+/// of its priority. One that only waits for its turn is not to blame for that, so it counts as barely above its request.
+fn excess(
+    resource: Resource,
+    disk: Option<&PodDisk>,
+    is_running: bool,
+    measured: i64,
+) -> Option<i64> {
+    match (resource, disk) {
+        (Resource::Memory | Resource::ProcessIds, _) => Some(measured),
+        (_, Some(disk)) => (!disk.is_incomplete).then_some(measured),
+        (_, None) => Some(if is_running { i64::MAX } else { 1 }),
     }
 }
 
@@ -326,16 +325,18 @@ fn is_awaited(is_gone: bool, waited: Duration) -> bool {
     !is_gone && waited < VICTIM_WAIT
 }
 
-/// Picks the pod to evict from (pod, usage above request) pairs: pods above their request first, then the lowest
-/// priority, then the largest excess. `None` if all are critical or `evicted` already.
-fn victim(pods: &[(&Pod, i64)], evicted: &BTreeSet<String>) -> Option<usize> {
+/// Picks the pod to evict from (pod, usage above request) pairs: pods of unknown usage first, as upstream, then pods above
+/// their request, then the lowest priority, then the largest excess. `None` if all are critical or `evicted` already.
+fn victim(pods: &[(&Pod, Option<i64>)], evicted: &BTreeSet<String>) -> Option<usize> {
     let priority = |pod: &Pod| pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
     let candidates = pods
         .iter()
         .enumerate()
         .filter(|(_, (pod, _))| !is_critical(pod) && !evicted.contains(&PodRef::of(pod).uid));
     candidates
-        .min_by_key(|(_, (pod, over))| (*over <= 0, priority(pod), std::cmp::Reverse(*over)))
+        .min_by_key(|(_, (pod, over))| {
+            over.map(|over| (over <= 0, priority(pod), std::cmp::Reverse(over)))
+        })
         .map(|(at, _)| at)
 }
 
@@ -369,10 +370,17 @@ mod tests {
             (vec![(&critical, 5000)], None),
             (vec![], None),
         ] {
-            let over = |(pod, used): (_, i64)| (pod, used - pod_request(pod, "memory"));
-            let pods: Vec<(&Pod, i64)> = pods.into_iter().map(over).collect();
+            let over = |(pod, used): (_, i64)| (pod, Some(used - pod_request(pod, "memory")));
+            let pods: Vec<(&Pod, Option<i64>)> = pods.into_iter().map(over).collect();
             assert_eq!(victim(&pods, &BTreeSet::new()), expected, "{pods:?}");
         }
+    }
+
+    #[test]
+    fn a_pod_that_cannot_be_measured_is_evicted_first() {
+        let (low, high) = (pod("10", -5), pod("10", 100));
+        let pods = [(&low, Some(900)), (&high, None)];
+        assert_eq!(victim(&pods, &BTreeSet::new()), Some(1));
     }
 
     #[test]
@@ -382,16 +390,26 @@ mod tests {
         let (mut stuck, other) = (pod("10", 0), pod("10", 0));
         stuck.metadata.uid = Some("stuck".to_owned());
         let evicted = BTreeSet::from(["stuck".to_owned()]);
-        assert_eq!(victim(&[(&stuck, 900), (&other, 1)], &evicted), Some(1));
+        assert_eq!(
+            victim(&[(&stuck, Some(900)), (&other, Some(1))], &evicted),
+            Some(1)
+        );
     }
 
     #[test]
-    fn a_pod_that_is_slow_to_measure_does_not_lengthen_the_pause_of_the_others() {
-        let slow = SlowPods::default();
-        assert_eq!(slow.record("u", ROUND), Duration::ZERO);
-        assert!(slow.has("u"));
-        assert_eq!(slow.record("u", ROUND), ROUND);
-        slow.record("u", MEASURE_SLOW);
-        assert!(!slow.has("u"));
+    fn a_pod_that_waits_for_its_walk_ranks_after_a_measured_one_above_its_request() {
+        let pod = pod("10", 0);
+        let waiting = (&pod, excess(Resource::Disk, None, false, 0));
+        let pods = [waiting, (&pod, Some(900))];
+        assert_eq!(victim(&pods, &BTreeSet::new()), Some(1));
+    }
+
+    #[test]
+    fn a_pod_whose_walk_is_late_keeps_its_priority() {
+        let (low, high) = (pod("10", -5), pod("10", 100));
+        let late = (&high, excess(Resource::Disk, None, true, 0));
+        for pods in [[late, (&low, Some(1))], [(&high, Some(900)), late]] {
+            assert_eq!(victim(&pods, &BTreeSet::new()), Some(1));
+        }
     }
 }

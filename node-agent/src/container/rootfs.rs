@@ -13,6 +13,8 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, SeekFrom, Timespec, Timestamps, seek};
 use rustix::io::Errno;
 
+use crate::supervisor::mounts::STANDARD_POINTS;
+
 /// A directory with this attribute hides what lower layers have in it.
 pub const OPAQUE: &str = "trusted.overlay.opaque";
 /// Symbolic links in one path, as in containerd.
@@ -41,6 +43,11 @@ impl RootFs<'_> {
     /// The path relative to the root, without symbolic links and `..`. It need not exist.
     pub fn resolve(self, path: &Path) -> io::Result<PathBuf> {
         Ok(self.walk(path)?.0)
+    }
+
+    /// Like `resolve`, in a container's root: there the standard mounts hide what the image has in their places.
+    pub fn resolve_in_container(self, path: &Path) -> io::Result<PathBuf> {
+        Ok(self.walk_without(path, &STANDARD_POINTS)?.0)
     }
 
     /// Where a file is on the host, after following symbolic links; `None` if no layer has it.
@@ -113,6 +120,11 @@ impl RootFs<'_> {
     }
 
     fn walk(self, path: &Path) -> io::Result<(PathBuf, Node)> {
+        self.walk_without(path, &[])
+    }
+
+    /// The names in `hidden` count as absent from the root directory.
+    fn walk_without(self, path: &Path, hidden: &[&str]) -> io::Result<(PathBuf, Node)> {
         let roots = self
             .0
             .iter()
@@ -135,7 +147,11 @@ impl RootFs<'_> {
                 }
                 Some(Component::ParentDir) if resolved.pop() => drop(nodes.pop()),
                 Some(Component::Normal(name)) => {
-                    let node = nodes.last().expect("the root stays").child(name)?;
+                    let node = if nodes.len() == 1 && hidden.iter().any(|it| name == *it) {
+                        Node::default()
+                    } else {
+                        nodes.last().expect("the root stays").child(name)?
+                    };
                     match node.0.first().filter(|(_, metadata)| metadata.is_symlink()) {
                         Some(_) if links == LINKS_MAX => return Err(Errno::LOOP.into()),
                         Some((link, _)) => {
@@ -358,5 +374,16 @@ mod tests {
             let copied = RootFs(&layers).copy_within(kind.as_ref(), &dir.path().join(kind), names);
             assert_eq!(copied.is_ok(), fits, "{kind}: {copied:?}");
         }
+    }
+
+    #[test]
+    fn a_container_does_not_see_the_image_below_a_standard_mount() {
+        let dir = tempfile::tempdir().unwrap();
+        let layers = [dir.path().to_owned()];
+        fs::create_dir(dir.path().join("sys")).unwrap();
+        symlink("/data", dir.path().join("sys/link")).unwrap();
+        let (files, path) = (RootFs(&layers), Path::new("sys/link"));
+        assert_eq!(files.resolve(path).unwrap(), Path::new("data"));
+        assert_eq!(files.resolve_in_container(path).unwrap(), path);
     }
 }

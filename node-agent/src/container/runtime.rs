@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use oci_spec::runtime::{Process, Spec};
+use oci_spec::runtime::{LinuxNamespaceType, Process, Spec};
 use sha2::{Digest, Sha256};
 
 use super::sandbox::Sandbox;
@@ -210,6 +210,7 @@ impl OciRuntime {
             shared: staging::take_shared(&mut request.config, &request.container.dir.0),
             staged,
             users,
+            joins_pid_namespace: joins_pid_namespace(&request.config),
             cover: self.cover_for(runtime),
             deadline_file: request.deadline_file.clone(),
         })
@@ -267,6 +268,13 @@ impl OciRuntime {
         }
         Ok(exit)
     }
+}
+
+fn joins_pid_namespace(config: &Spec) -> bool {
+    let linux = config.linux().iter();
+    linux
+        .flat_map(|it| it.namespaces().iter().flatten())
+        .any(|it| it.typ() == LinuxNamespaceType::Pid && it.path().is_some())
 }
 
 /// Removes the writable layer of an ended run, and its copies of the image's `VOLUME`s. Its records, termination message

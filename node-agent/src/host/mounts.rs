@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use nix::mount::{MntFlags, umount2};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
@@ -54,6 +54,7 @@ fn open_without_crossing(path: &Path) -> Result<(), Errno> {
 }
 
 /// Unmounts everything at and below `root`, deepest first. Succeeds only once the kernel lists nothing there.
+/// The sources of bind mounts keep what is mounted in them.
 pub fn unmount_tree(root: &Path) -> io::Result<()> {
     let root = match resolved(root) {
         Ok(root) => root,
@@ -66,6 +67,7 @@ pub fn unmount_tree(root: &Path) -> io::Result<()> {
             return Ok(());
         }
         mounted.sort();
+        stop_propagation(&mounted);
         for point in mounted.iter().rev() {
             // Fails for a hidden mount, and for one that propagation has removed already.
             let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
@@ -75,6 +77,20 @@ pub fn unmount_tree(root: &Path) -> io::Result<()> {
         "cannot unmount all that is below {}",
         root.display()
     )))
+}
+
+/// A bind mount is a peer of its source, so unmounting what is inside it would unmount that in the source too.
+/// Only outermost mounts are named, because pods control the paths inside them.
+fn stop_propagation(sorted: &[PathBuf]) {
+    let mut rest = sorted;
+    while let [outer, ..] = rest {
+        let (tree, after) = rest.split_at(rest.partition_point(|it| it.starts_with(outer)));
+        if tree.last() != Some(outer) {
+            let (none, flags) = (None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC);
+            let _ = mount(none, outer, none, flags, none);
+        }
+        rest = after;
+    }
 }
 
 /// Deletes a directory tree, after unmounting everything in it. Nobody else may be mounting there.

@@ -16,7 +16,7 @@ use super::manifest::{
 use super::names;
 use super::stack::{Content, Layer, Stack};
 use super::store::Store;
-use super::unpack::{self, NameBudget, Position};
+use super::unpack::{self, Budget, Position};
 use crate::container::rootfs::RootFs;
 use crate::traits::{ImageError, ImageRecord};
 
@@ -71,13 +71,8 @@ pub(super) fn import(store: &Arc<Store>, path: &Path) -> Result<Vec<ImageRecord>
         path: path.to_owned(),
         source,
     })?;
-    unpack::extract(
-        &mut stream,
-        &scratch,
-        Position::Lowest,
-        &NameBudget::default(),
-    )
-    .map_err(content)?;
+    unpack::extract(&mut stream, &scratch, Position::Lowest, &Budget::default())
+        .map_err(content)?;
     // Its decoder may have the only large zstd window, which a layer may need too.
     drop(stream);
     let root = [scratch.to_path_buf()];
@@ -195,7 +190,7 @@ impl Archive<'_> {
                     .map(|digest| names::with_digest(&reference, digest)),
             );
         }
-        let (mut stack, budget) = (Stack::new(Arc::clone(store)), NameBudget::default());
+        let (mut stack, budget) = (Stack::new(Arc::clone(store)), Budget::default());
         for (layer, blob) in Layer::all(&image.configuration.diff_ids)
             .iter()
             .zip(&image.blobs)

@@ -16,6 +16,9 @@ use crate::traits::ImageError;
 const CHECK: Duration = Duration::from_secs(60);
 /// How long the downloads and layers of a failed pull wait for the next try, if the disk has room.
 const RESUMABLE_FOR: Duration = Duration::from_secs(24 * 3600);
+/// Lookups hold the gate for milliseconds. A preload may hold it for minutes, and ends the round after these tries.
+const GATE_TRIES: u32 = 200;
+const GATE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Image garbage collection thresholds, with upstream's defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,8 +116,10 @@ impl Collector {
 }
 
 impl Images {
-    /// Removes unused images while the disk is too full, and returns them. Blocking. Does nothing during a lookup,
-    /// whose image must stay on disk. The store keeps what running pulls have leased.
+    /// Removes unused images while the disk is too full, and returns them. Blocking. Waits for lookups,
+    /// whose images must stay on disk. The store keeps what running pulls have leased.
+    ///
+    /// Files are only renamed under the gate. They are deleted after it, because no container starts while it is held.
     pub(super) fn collect(
         &self,
         thresholds: Thresholds,
@@ -125,31 +130,52 @@ impl Images {
         let asked = |error: io::Error| ImageError::Store {
             cause: format!("cannot determine which images to remove: {error}"),
         };
-        let Ok(_alone) = self.gate.try_write() else {
+        let Some(alone) = self.wait_for_gate() else {
             return Ok(Vec::new());
         };
         let images: Vec<String> = self.store.list().into_iter().map(|r| r.id).collect();
         let last_used = self.record_all(&images, now);
         let has_room = thresholds.high >= 100 || used_percent().map_err(asked)? < thresholds.high;
-        self.store.sweep(if has_room {
+        let swept = self.store.sweep(if has_room {
             RESUMABLE_FOR
         } else {
             thresholds.age_min
         })?;
+        drop(alone);
+        drop(swept);
         if has_room {
             return Ok(Vec::new());
         }
-        let mut in_use = in_use().map_err(asked)?;
-        in_use.extend(self.pinned.lock().iter().cloned());
+        let in_use = in_use().map_err(asked)?;
         let mut removed = Vec::new();
         for id in order(&images, &in_use, &last_used, thresholds.age_min, now) {
             if used_percent().map_err(asked)? <= thresholds.low {
                 break;
             }
-            self.store.remove(&id)?;
+            let Some(alone) = self.wait_for_gate() else {
+                break;
+            };
+            let is_used_since = self.last_used.lock().get(&id) != last_used.get(&id);
+            if is_used_since || self.pinned.lock().contains(&id) {
+                continue;
+            }
+            let layers = self.store.remove(&id)?;
+            drop(alone);
+            drop(layers);
             removed.push(id);
         }
         Ok(removed)
+    }
+
+    /// Polls, because a writer in the lock's queue would make all lookups wait for a preload. Blocking.
+    fn wait_for_gate(&self) -> Option<tokio::sync::RwLockWriteGuard<'_, ()>> {
+        for _ in 0..GATE_TRIES {
+            if let Ok(alone) = self.gate.try_write() {
+                return Some(alone);
+            }
+            std::thread::sleep(GATE_PAUSE);
+        }
+        None
     }
 
     /// Takes note of images that are new to this process, and forgets those that are gone.

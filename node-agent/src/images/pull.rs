@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use oci_spec::distribution::Reference;
 use reqwest::Url;
-use tokio::sync::Semaphore;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
+use tokio::task::{JoinError, JoinHandle};
+use tokio_util::sync::DropGuard;
 
 use super::access::{Access, Grant};
 use super::auth::Login;
@@ -21,7 +22,7 @@ use super::registry::hosts::Host;
 use super::registry::{Endpoint, Failures, RegistryError, download};
 use super::stack::{Content, Layer, Stack};
 use super::store::{Lease, Store};
-use super::unpack::{NameBudget, UnpackError, unpack};
+use super::unpack::{Budget, UnpackError, unpack};
 use crate::traits::{ImageError, ImageRecord};
 
 /// Concurrent downloads of one image, as in containerd.
@@ -52,12 +53,19 @@ struct Pull<'a> {
     reference: &'a Reference,
     endpoints: Vec<Endpoint>,
     downloads: Semaphore,
-    budget: NameBudget,
+    budget: Budget,
+    slot: Slot,
+    /// Ends the blocking tasks when this try ends.
+    _cancel: DropGuard,
 }
+
+/// One try's hold on the pull's place among the concurrent pulls. Its blocking tasks share it, so that neither the next
+/// try nor another pull takes that place before they have ended.
+type Slot = Arc<OwnedMutexGuard<OwnedSemaphorePermit>>;
 
 /// A layer on its way from one blocking task to the next. If the pull ends first, its files are deleted on the blocking
 /// pool.
-struct Waiting(Option<Content>);
+struct Waiting(Option<Content>, Slot);
 
 /// What a reference stands for.
 enum Resolved {
@@ -71,9 +79,13 @@ pub(super) async fn pull(
     reference: &Reference,
     hosts: &[Host],
     logins: Vec<Login>,
+    permit: OwnedSemaphorePermit,
 ) -> Result<ImageRecord, PullError> {
+    let permit = Arc::new(Mutex::new(permit));
     let mut errors = Vec::new();
     for login in logins.into_iter().map(Some).chain([None]) {
+        let slot = Arc::new(Arc::clone(&permit).lock_owned().await);
+        let budget = Budget::default();
         let endpoints = hosts
             .iter()
             .map(|host| Endpoint::new(host.clone(), reference.clone(), login.clone()));
@@ -82,7 +94,9 @@ pub(super) async fn pull(
             reference,
             endpoints: endpoints.collect(),
             downloads: Semaphore::new(CONCURRENT_LAYERS_MAX),
-            budget: NameBudget::default(),
+            slot,
+            _cancel: budget.cancel_on_drop(),
+            budget,
         };
         let credential = login.and_then(|it| it.credential);
         match pull
@@ -132,9 +146,9 @@ impl PullError {
 impl Drop for Waiting {
     fn drop(&mut self) {
         if let Some(Content::New(scratch, _)) = self.0.take()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && tokio::runtime::Handle::try_current().is_ok()
         {
-            runtime.spawn_blocking(move || drop(scratch));
+            spawn_in(&self.1, move || drop(scratch));
         }
     }
 }
@@ -152,7 +166,7 @@ impl Pull<'_> {
         record.references = vec![self.reference.whole(), record.image_id.clone()];
         let store = Arc::clone(self.store);
         let access = Access::of(names::repository(self.reference), grant);
-        Ok(spawn_blocking(move || store.put(record, access)).await??)
+        Ok(spawn_in(&self.slot, move || store.put(record, access)).await??)
     }
 
     /// Asks the hosts in order. Those that cannot be reached are asked last from then on.
@@ -286,7 +300,7 @@ impl Pull<'_> {
             .collect();
         let (sender, arrived) = std::sync::mpsc::sync_channel::<Waiting>(layers.len());
         let (mut stack, order) = (Stack::new(Arc::clone(self.store)), layers.clone());
-        let stacked = spawn_blocking(move || {
+        let stacked = spawn_in(&self.slot, move || {
             // This task outlives a cancelled pull, and reads the layers below the one that it adds.
             let _lease = lease;
             let arrived = arrived.into_iter().filter_map(|mut it| it.0.take());
@@ -316,7 +330,7 @@ impl Pull<'_> {
     async fn layer(&self, layer: &Layer, blob: &Descriptor) -> Result<Waiting, PullError> {
         let _slot = self.downloads.acquire().await;
         if let Some(stored) = layer.find(self.store) {
-            return Ok(Waiting(Some(stored)));
+            return Ok(Waiting(Some(stored), Arc::clone(&self.slot)));
         }
         let mut sources: Vec<_> = self
             .endpoints
@@ -336,9 +350,10 @@ impl Pull<'_> {
                 let is_resumed = download.is_resumed();
                 let (store, own, digest) =
                     (Arc::clone(self.store), layer.clone(), blob.digest.clone());
-                let budget = self.budget.share();
-                let unpacking =
-                    spawn_blocking(move || unpack_verified(&store, &own, reader, &digest, &budget));
+                let (budget, slot) = (self.budget.share(), Arc::clone(&self.slot));
+                let unpacking = spawn_in(&self.slot, move || {
+                    unpack_verified(&store, &own, reader, &digest, &budget, slot)
+                });
                 match (download.run(endpoint, &url).await, unpacking.await?) {
                     (_, Some(unpacked)) => {
                         return unpacked
@@ -358,13 +373,26 @@ impl Pull<'_> {
     }
 }
 
+/// Runs `work` on the blocking pool, and keeps `slot` until it has ended.
+fn spawn_in<T: Send + 'static>(
+    slot: &Slot,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    let slot = Arc::clone(slot);
+    tokio::task::spawn_blocking(move || {
+        let _slot = slot;
+        work()
+    })
+}
+
 /// `None` if the blob is incomplete or damaged, so that another host may do better. Blocking.
 fn unpack_verified(
     store: &Store,
     layer: &Layer,
     blob: download::Blob,
     digest: &Digest,
-    budget: &NameBudget,
+    budget: &Budget,
+    slot: Slot,
 ) -> Option<Result<Waiting, UnpackError>> {
     let mut blob = Hashed {
         inner: blob,
@@ -373,6 +401,27 @@ fn unpack_verified(
     let scratch = store.scratch();
     let content = unpack(&mut blob, &scratch, &layer.diff_id, layer.position, budget)
         .map(|it| Content::New(scratch, it));
+    // A blob that is read to its end is deleted, and the next pull could not go on from it.
+    budget.check().ok()?;
     io::copy(&mut blob, &mut io::sink()).ok()?;
-    (blob.hasher.finish() == *digest).then(|| content.map(|it| Waiting(Some(it))))
+    (blob.hasher.finish() == *digest).then(|| content.map(|it| Waiting(Some(it), slot)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pull_keeps_its_slot_until_its_blocking_tasks_have_ended() {
+        let slots = Arc::new(Semaphore::new(1));
+        let permit = Arc::clone(&slots).try_acquire_owned().unwrap();
+        let slot = Arc::new(Arc::new(Mutex::new(permit)).lock_owned().await);
+        let (end, ended) = tokio::sync::oneshot::channel::<()>();
+        let task = spawn_in(&slot, move || ended.blocking_recv());
+        drop(slot);
+        assert_eq!(slots.available_permits(), 0);
+        end.send(()).unwrap();
+        task.await.unwrap().unwrap();
+        assert_eq!(slots.available_permits(), 1);
+    }
 }

@@ -188,11 +188,8 @@ impl Endpoint {
         Err(RegistryError::Protocol("too many redirects"))
     }
 
-    /// Whether an address is the configured host's, or that host's upgrade to HTTPS.
     fn is_own(&self, url: &Url) -> bool {
-        let own = &self.host.url;
-        url.origin() == own.origin()
-            || url.host() == own.host() && (own.scheme(), url.scheme()) == ("http", "https")
+        is_same_server(&self.host.url, url)
     }
 
     async fn client(&self) -> Result<&Client, RegistryError> {
@@ -288,5 +285,30 @@ async fn refusal(response: Response, login: Option<&Login>) -> RegistryError {
         (404, _) => RegistryError::NotFound,
         (408 | 429 | 500 | 502..=504, _) => RegistryError::Busy { said, retry_after },
         _ => RegistryError::Status(said),
+    }
+}
+
+/// Whether `url` is the configured host's, or that host's upgrade to HTTPS. Another port may be somebody else's.
+fn is_same_server(own: &Url, url: &Url) -> bool {
+    let is_upgrade = (own.scheme(), url.scheme()) == ("http", "https");
+    url.origin() == own.origin()
+        || is_upgrade && url.host() == own.host() && url.port() == own.port()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_login_goes_only_to_the_configured_port() {
+        for (own, url, expected) in [
+            ("http://a.test", "https://a.test", true),
+            ("http://a.test:5000", "https://a.test:5000", true),
+            ("http://a.test:5000", "https://a.test:5001", false),
+            ("https://a.test", "http://a.test", false),
+        ] {
+            let [own, url] = [own, url].map(|it| Url::parse(it).unwrap());
+            assert_eq!(is_same_server(&own, &url), expected, "{own} {url}");
+        }
     }
 }

@@ -238,7 +238,8 @@ impl Store {
     }
 
     /// Removes what failed pulls have left for at least `age`: incomplete downloads, and layers of no image.
-    pub(super) fn sweep(&self, age: Duration) -> Result<(), ImageError> {
+    /// The files are deleted when the result is dropped.
+    pub(super) fn sweep(&self, age: Duration) -> Result<Vec<Scratch>, ImageError> {
         // It is declared first, so that the files are deleted after the lock is released.
         let mut deleted = Vec::new();
         let _alone = self.lock()?;
@@ -249,7 +250,7 @@ impl Store {
             .collect();
         // A record that cannot be read just now may have any of the layers.
         let Some(records) = records else {
-            return Ok(());
+            return Ok(deleted);
         };
         let used: HashSet<_> = records
             .iter()
@@ -270,7 +271,7 @@ impl Store {
                 deleted.extend(self.set_aside(&entry.path())?);
             }
         }
-        Ok(())
+        Ok(deleted)
     }
 
     /// Stores an image record and adds to its grants, moving its tags from any older image.
@@ -295,6 +296,8 @@ impl Store {
             kept.extend(known.record.references.iter().cloned());
             // Containers run on these, and an older version may have named them differently.
             record.layers.clone_from(&known.record.layers);
+            // The manifest's sizes are not checked for layers that are stored already.
+            record.size_bytes = known.record.size_bytes;
             access.clone_from(&known.access);
         }
         // A name without its grant would count as preloaded.
@@ -346,7 +349,8 @@ impl Store {
     }
 
     /// Removes a name. The image goes with its last tag, or by its ID, and so do the layers that no other image has.
-    pub(super) fn remove(&self, key: &str) -> Result<(), ImageError> {
+    /// The files are deleted when the result is dropped.
+    pub(super) fn remove(&self, key: &str) -> Result<Vec<Scratch>, ImageError> {
         // It is declared first, so that the files are deleted after the locks are released.
         let mut deleted = Vec::new();
         let _alone = self.lock()?;
@@ -355,14 +359,14 @@ impl Store {
         let images = &mut known.images;
         let is_meant = |it: &&Entry| it.record.id == key || it.has_name(key);
         let Some(Entry { mut record, access }) = images.values().find(is_meant).cloned() else {
-            return Ok(());
+            return Ok(deleted);
         };
         record.references.retain(|name| name != key);
         if record.references.iter().any(|name| !name.contains('@')) && record.id != key {
             let entry = Entry { record, access };
             self.write(&entry)?;
             images.insert(entry.record.id.clone(), entry);
-            return Ok(());
+            return Ok(deleted);
         }
         images.remove(&record.id);
         let path = self.record_path(&record.id);
@@ -375,7 +379,7 @@ impl Store {
             let name = layer.file_name().unwrap_or_default().to_string_lossy();
             deleted.extend(self.set_aside(&self.layer_path(&name))?);
         }
-        Ok(())
+        Ok(deleted)
     }
 
     fn record_path(&self, id: &str) -> PathBuf {

@@ -294,6 +294,54 @@ async fn a_full_disk_removes_only_unused_images() {
     assert_eq!(left, HashSet::from([ids[0].clone(), ids[1].clone()]));
 }
 
+#[tokio::test]
+async fn lookups_go_on_between_removals_and_keep_their_images() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let images = open(dir.path());
+    let imported = images.import(archive(dir.path(), "a:1", "one")).await;
+    let id = imported.expect("import")[0].id.clone();
+    let thresholds = Thresholds {
+        high: 85,
+        low: 80,
+        age_min: std::time::Duration::ZERO,
+    };
+    let full = || -> std::io::Result<u8> {
+        if images.gate.try_read().is_ok() {
+            images.record_use(&id);
+        }
+        Ok(99)
+    };
+    let later = Instant::now() + std::time::Duration::from_secs(3600);
+    let gone = images.collect(thresholds, &|| Ok(HashSet::new()), &full, later);
+    assert!(gone.expect("collect").is_empty());
+}
+
+#[tokio::test]
+async fn a_lookup_does_not_end_a_round_of_collection() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let images = open(dir.path());
+    let imported = images.import(archive(dir.path(), "a:1", "one")).await;
+    let id = imported.expect("import")[0].id.clone();
+    let thresholds = Thresholds {
+        high: 85,
+        low: 80,
+        age_min: std::time::Duration::ZERO,
+    };
+    let gate = &images.gate;
+    let gone = std::thread::scope(|scope| {
+        let full = move || -> std::io::Result<u8> {
+            let lookup = gate.try_read();
+            scope.spawn(move || {
+                std::thread::sleep(std::time::Duration::from_millis(20));
+                drop(lookup);
+            });
+            Ok(99)
+        };
+        images.collect(thresholds, &|| Ok(HashSet::new()), &full, Instant::now())
+    });
+    assert_eq!(gone.expect("collect"), [id]);
+}
+
 /// One slow pull used to switch garbage collection off.
 #[tokio::test]
 async fn images_are_collected_while_a_pull_waits_for_its_registry() {

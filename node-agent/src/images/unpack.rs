@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 use super::digest::{Digest, Hashed};
 use crate::container::rootfs::{self, RootFs};
-pub(super) use budget::NameBudget;
+pub(super) use budget::Budget;
+use budget::Cancellable;
 use tree::Tree;
 
 /// Where an unpacked stream is cut off, against decompression bombs.
@@ -49,7 +50,7 @@ pub(super) struct Unpacked {
     /// The directories that were made for other entries, by relative path.
     parents: BTreeMap<PathBuf, Parent>,
     /// Pays for `parents`.
-    budget: NameBudget,
+    budget: Budget,
     has_whiteouts: bool,
 }
 
@@ -68,7 +69,7 @@ pub(super) fn unpack(
     into: &Path,
     diff_id: &Digest,
     position: Position,
-    budget: &NameBudget,
+    budget: &Budget,
 ) -> Result<Unpacked, UnpackError> {
     let mut hashed = Hashed {
         inner: decompressed(blob)?,
@@ -89,9 +90,10 @@ pub(super) fn extract(
     stream: &mut dyn Read,
     into: &Path,
     position: Position,
-    budget: &NameBudget,
+    budget: &Budget,
 ) -> Result<Unpacked, UnpackError> {
-    let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream.take(UNPACKED_BYTES_MAX));
+    let stream = Cancellable(stream, budget).take(UNPACKED_BYTES_MAX);
+    let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
     let mut tree = Tree::create(into, position, budget)?;
     let applied = entries::for_each(&mut stream, |entry| tree.apply(entry));
     let drained = applied.and_then(|()| Ok(io::copy(&mut stream, &mut io::sink())?));
@@ -131,6 +133,7 @@ impl Unpacked {
         // The group that a set-group-ID directory passes on to new ones.
         let mut groups: BTreeMap<&Path, u32> = BTreeMap::new();
         for (relative, parent) in &self.parents {
+            self.budget.check()?;
             let path = root.join(relative);
             let mut layers = lower.chunks(1).rev();
             match layers.find_map(|layer| RootFs(layer).find(relative).transpose()) {

@@ -173,6 +173,8 @@ impl PodNetwork for CniNetwork {
             let _ = detach(&file, |_| false).await;
             return Err(error);
         }
+        // Not at the teardown, because the provider may give the addresses to another pod at once.
+        super::forget_connections(attachment.ips.clone()).await;
         Ok(attachment.ips)
     }
 

@@ -58,7 +58,9 @@ impl Pool {
             let path = entry.map_err(fail)?.path();
             let lease = std::fs::read(&path)
                 .ok()
-                .and_then(|text| serde_json::from_slice::<Lease>(&text).ok());
+                .and_then(|text| serde_json::from_slice::<Lease>(&text).ok())
+                // A crash may have left a temporary file, which would outlast the release of its address.
+                .filter(|lease| path.ends_with(lease.ip.to_string()));
             match lease {
                 Some(lease) if cidr.contains(&lease.ip) => drop(by_ip.insert(lease.ip, lease)),
                 _ => {
@@ -216,5 +218,16 @@ mod tests {
         let first = pool.acquire("a").expect("free");
         pool.release("a").expect("release");
         assert_ne!(pool.acquire("b").expect("free"), first);
+    }
+
+    #[test]
+    fn a_temporary_file_is_not_a_lease() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let cidr = "10.244.3.0/24".parse().expect("cidr");
+        let pool = Pool::open(dir.path(), cidr).expect("open");
+        let ip = pool.acquire("a").expect("free");
+        std::fs::rename(pool.path(ip), dir.path().join(format!(".{ip}"))).expect("renamed");
+        let again = Pool::open(dir.path(), cidr).expect("open again");
+        assert!(again.leases().is_empty());
     }
 }

@@ -1,38 +1,67 @@
 //! Connects from inside a pod's network namespace. `setns` is per thread, so it runs on a temporary thread and never on
 //! a tokio worker.
 
-use std::net::{SocketAddr, TcpStream as StdStream};
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Semaphore;
 
-/// Loopback answers at once or not at all.
+/// Loopback answers at once, unless the listener's queue is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bounds the temporary threads. All pods share them, so a thread never waits for a pod.
+static THREADS: Semaphore = Semaphore::const_new(256);
 
 /// Connects to a port on the pod's loopback; without a namespace, on the host's.
-pub(super) async fn connect(netns: Option<&Path>, port: u16) -> std::io::Result<TcpStream> {
+pub(super) async fn connect(netns: Option<&Path>, port: u16) -> io::Result<TcpStream> {
+    let [v4, v6] = sockets(netns).await?;
+    let first = match attempt(v4, (Ipv4Addr::LOCALHOST, port).into()).await {
+        Ok(stream) => return Ok(stream),
+        Err(error) => error,
+    };
+    let second = attempt(v6, (Ipv6Addr::LOCALHOST, port).into()).await;
+    second.map_err(|_| first)
+}
+
+async fn attempt(socket: io::Result<TcpSocket>, address: SocketAddr) -> io::Result<TcpStream> {
+    tokio::time::timeout(CONNECT_TIMEOUT, socket?.connect(address))
+        .await
+        .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+}
+
+/// An IPv4 and an IPv6 socket, of which a host may lack one. They stay in the namespace in which they were created.
+async fn sockets(netns: Option<&Path>) -> io::Result<[io::Result<TcpSocket>; 2]> {
     let netns = netns.map(Path::to_owned);
+    let permit = THREADS.acquire().await.map_err(io::Error::other)?;
     let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new()
-        .name("netns-connect".to_owned())
+        .name("netns-sockets".to_owned())
         .spawn(move || {
-            let connect = || -> std::io::Result<StdStream> {
+            let create = || -> io::Result<_> {
                 if let Some(path) = netns {
                     setns(std::fs::File::open(path)?, CloneFlags::CLONE_NEWNET)?;
                 }
-                let v4 = SocketAddr::from(([127, 0, 0, 1], port));
-                let v6 = SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, port));
-                let stream = StdStream::connect_timeout(&v4, CONNECT_TIMEOUT).or_else(|first| {
-                    StdStream::connect_timeout(&v6, CONNECT_TIMEOUT).map_err(|_| first)
-                })?;
-                stream.set_nonblocking(true)?;
-                Ok(stream)
+                Ok([TcpSocket::new_v4(), TcpSocket::new_v6()])
             };
             // Nobody waits any more when the client has gone.
-            let _ = sender.send(connect());
+            let _ = sender.send(create());
+            drop(permit);
         })?;
-    let stream = receiver.await.map_err(std::io::Error::other)??;
-    TcpStream::from_std(stream)
+    receiver.await.map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn connecting_holds_none_of_the_shared_threads() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let [v4, _] = sockets(None).await.unwrap();
+        let _all = THREADS.acquire_many(256).await.unwrap();
+        attempt(v4, listener.local_addr().unwrap()).await.unwrap();
+    }
 }

@@ -248,7 +248,7 @@ mod tests {
                 ..ContainerUsage::default()
             }],
             traffic: None,
-            disk: Some(PodDisk::default()),
+            disk: Some(PodDisk::default().into()),
         };
         NodeUsage {
             node: "n".to_owned(),

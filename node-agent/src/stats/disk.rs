@@ -1,11 +1,12 @@
 //! Measures a pod's ephemeral storage: writable layers, logs, emptyDir volumes and the files that the agent mounts.
 //! Read-only; blocks while it walks the files.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+pub mod store;
+
+use std::collections::{BTreeMap, HashSet};
 use std::ffi::CStr;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::Stat;
@@ -13,7 +14,7 @@ use rustix::fs::Stat;
 use crate::paths::Paths;
 use crate::supervisor::record::ContainerDir;
 use crate::traits::PodRef;
-use crate::tree;
+use crate::tree::{self, Bounds};
 
 /// Allocated bytes and inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,38 +56,46 @@ pub struct PodDisk {
     pub volumes: BTreeMap<String, DiskUsage>,
     /// `/etc/hosts` and the files beside it, which containers can write to.
     pub etc: DiskUsage,
+    /// The pod has too many files or levels to measure, and uses more than the numbers say.
+    pub is_incomplete: bool,
 }
 
 impl PodDisk {
     /// Looks at all files of a pod. Blocking.
-    pub fn measure(paths: &Paths, pod: &Pod) -> Self {
+    fn measure(paths: &Paths, pod: &Pod) -> Self {
         let reference = PodRef::of(pod);
         let dir = paths.pod_dir(&reference.uid);
         let logs = paths.pod_logs(&reference);
+        let mut bounds = Bounds::MEASURING;
         let containers = crate::container::spec::containers(pod)
             .into_iter()
             .map(|(_, spec)| {
                 let runs = dir.join("containers").join(&spec.name);
-                let latest = newest(&runs).map(|run| written_by(&run));
+                let latest = newest(&runs).map(|run| written_by(&run, &mut bounds));
                 let disk = ContainerDisk {
                     root: latest.unwrap_or_default(),
-                    logs: below(&logs.join(&spec.name)),
+                    logs: below(&logs.join(&spec.name), &mut bounds),
                 };
                 (spec.name, disk)
-            });
+            })
+            .collect();
         let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
         let on_disk = volumes.filter(|volume| {
             let empty = volume.empty_dir.as_ref();
             empty.is_some_and(|empty| empty.medium.as_deref().unwrap_or_default().is_empty())
         });
         let volumes = on_disk.map(|volume| {
-            let taken = below(&crate::paths::volume_dir(&dir, "empty-dir", &volume.name));
+            let taken = below(
+                &crate::paths::volume_dir(&dir, "empty-dir", &volume.name),
+                &mut bounds,
+            );
             (volume.name.clone(), taken)
         });
         Self {
-            containers: containers.collect(),
+            containers,
             volumes: volumes.collect(),
-            etc: below(&dir.join("etc")),
+            etc: below(&dir.join("etc"), &mut bounds),
+            is_incomplete: bounds.are_reached(),
         }
     }
 
@@ -99,31 +108,12 @@ impl PodDisk {
     }
 }
 
-/// [`written_by`] in bytes, for frequent scrapes. The longer a walk takes, the longer its result is used.
-#[derive(Default)]
-pub struct Sizes(parking_lot::Mutex<HashMap<PathBuf, (Instant, u64)>>);
-
-impl Sizes {
-    /// Walking one container takes at most this share of the time.
-    const ONE_IN: u32 = 200;
-
-    /// Blocking.
-    pub fn of(&self, run: &Path) -> u64 {
-        // Scrapes take turns, so that a slow walk is not begun twice.
-        let (mut known, begin) = (self.0.lock(), Instant::now());
-        known.retain(|_, (until, _)| *until > begin);
-        let (_, bytes) = known.entry(run.to_owned()).or_insert_with(|| {
-            let bytes = written_by(run).bytes.unsigned_abs();
-            (begin + begin.elapsed() * Self::ONE_IN, bytes)
-        });
-        *bytes
-    }
-}
-
 /// What one run of a container has written outside the pod's volumes. Blocking.
-pub fn written_by(run: &Path) -> DiskUsage {
+fn written_by(run: &Path, bounds: &mut Bounds) -> DiskUsage {
     let termination_log = ContainerDir(run.to_owned()).termination_log();
-    below(&run.join("upper")) + below(&run.join("volumes")) + below(&termination_log)
+    below(&run.join("upper"), bounds)
+        + below(&run.join("volumes"), bounds)
+        + below(&termination_log, bounds)
 }
 
 /// The directory of a container's latest run.
@@ -135,7 +125,7 @@ fn newest(runs: &Path) -> Option<PathBuf> {
 
 /// The usage of a file or a tree, like `du -x`: symlinks are not followed and hard links count once. Files deleted
 /// meanwhile are skipped.
-pub fn below(directory: &Path) -> DiskUsage {
+fn below(directory: &Path, bounds: &mut Bounds) -> DiskUsage {
     let Ok(top) = rustix::fs::lstat(directory) else {
         return DiskUsage::default();
     };
@@ -145,7 +135,7 @@ pub fn below(directory: &Path) -> DiskUsage {
         linked: HashSet::new(),
     };
     // An error leaves a lower bound, which is still of use.
-    let _ = tree::walk(directory, &mut usage);
+    let _ = tree::walk(directory, bounds, &mut usage);
     usage.total
 }
 
@@ -179,6 +169,27 @@ fn of(stat: &Stat) -> DiskUsage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn below(directory: &Path) -> DiskUsage {
+        let mut bounds = Bounds::MEASURING;
+        super::below(directory, &mut bounds)
+    }
+
+    #[test]
+    fn a_measurement_ends_at_its_bounds() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        tree::tests::nest(dir.path(), 3);
+        for (depth, entries_left, inodes, is_incomplete) in
+            [(3, 10, 10, false), (2, 10, 7, true), (3, 5, 5, true)]
+        {
+            let mut bounds = Bounds {
+                depth,
+                entries_left,
+            };
+            assert_eq!(super::below(dir.path(), &mut bounds).inodes, inodes);
+            assert_eq!(bounds.are_reached(), is_incomplete);
+        }
+    }
 
     #[test]
     fn files_count_however_long_their_paths_are() {

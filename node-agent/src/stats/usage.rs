@@ -3,12 +3,14 @@
 
 pub mod rates;
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use jiff::Timestamp;
 
 use self::rates::{Rate, Rates};
-use super::disk::{PodDisk, Sizes};
+use super::disk::PodDisk;
 use crate::cgroup::counters::Details;
 use crate::cgroup::{Cgroups, ContainerStats};
 use crate::container::runtime::container_of;
@@ -62,7 +64,7 @@ pub struct PodUsage {
     pub containers: Vec<ContainerUsage>,
     /// None for pods on the host's network.
     pub traffic: Option<Traffic>,
-    pub disk: Option<PodDisk>,
+    pub disk: Option<Arc<PodDisk>>,
 }
 
 /// The node and its pods.
@@ -85,7 +87,7 @@ pub struct NodeUsage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extra {
     Nothing,
-    /// Walks the pods' files, which is slow.
+    /// [`PodUsage::disk`].
     Disk,
     /// [`ContainerUsage::details`].
     Details,
@@ -114,7 +116,7 @@ pub fn read(
     paths: &Paths,
     cgroups: &Cgroups,
     rates: &Rates,
-    sizes: &Sizes,
+    disks: &HashMap<String, Arc<PodDisk>>,
     pods: &[PodView],
     extra: Extra,
 ) -> NodeUsage {
@@ -122,6 +124,7 @@ pub fn read(
     let of_pod = |view: &PodView| {
         let uid = &view.pod_ref.uid;
         let group = paths.pod_cgroup(&view.pod);
+        let disk = disks.get(uid);
         let mut traffic = None;
         let mut containers = Vec::new();
         for container in view.containers.iter().filter(|c| c.running) {
@@ -136,13 +139,14 @@ pub fn read(
                 traffic = table.and_then(|table| traffic_of(&table, "eth0"));
             }
             let cgroup = format!("{group}/{}", container.id);
+            let files = disk.and_then(|it| it.containers.get(&container.name));
+            let written = files.map_or(0, |it| it.root.bytes.unsigned_abs());
             containers.push(ContainerUsage {
                 name: container.name.clone(),
                 started_at: started.started_at,
                 used: used(&cgroup),
                 image: image_of(view, &container.name),
-                details: (extra == Extra::Details)
-                    .then(|| details(cgroups, &cgroup, sizes.of(&run.dir.0))),
+                details: (extra == Extra::Details).then(|| details(cgroups, &cgroup, written)),
                 cgroup,
             });
         }
@@ -154,7 +158,7 @@ pub fn read(
             used: used(&group),
             containers,
             traffic,
-            disk: (extra == Extra::Disk).then(|| PodDisk::measure(paths, &view.pod)),
+            disk: disk.cloned(),
         })
     };
     let (space, inodes) = host::disk_and_inodes(&paths.data_dir);

@@ -1,11 +1,22 @@
 //! Writing a set of files so that a reader sees one version whole: a new versioned directory, then one rename of the `..data`
 //! link. The layout is upstream's, since programs watch for it.
+//!
+//! Invariant: no link is followed and only regular files are opened, because a directory that is mounted into a
+//! container, even read-only, may hold entries that the agent did not make.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::CStr;
 use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{PermissionsExt, fchown, symlink};
 use std::path::Path;
+
+use rustix::fs::{Mode, OFlags, Stat, mkdirat, openat};
+use rustix::io::Errno;
+use sha2::{Digest, Sha256};
+
+use crate::tree::{self, Bounds};
 
 /// One file: content, mode bits, and the user that it belongs to, if not to root.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +28,8 @@ pub(super) struct File {
 
 const DATA: &str = "..data";
 const DATA_NEW: &str = "..data_tmp";
+/// As Linux and upstream have it. It also bounds the depth of a version.
+const PATH_MAX: usize = 4096;
 
 /// Makes `dir` show just these files (paths are relative and clean). Unchanged content is left as it is.
 pub(super) fn write(
@@ -24,38 +37,31 @@ pub(super) fn write(
     files: &BTreeMap<String, File>,
     group: Option<u32>,
 ) -> io::Result<()> {
-    let current = fs::read_link(dir.join(DATA)).ok();
-    if current
-        .as_ref()
-        .is_some_and(|version| same(&dir.join(version), files))
-    {
+    if same(dir, files) {
         return links(dir, files); // a crash may have come between the swap and the links
     }
-    let version = format!("..{}", uuid::Uuid::new_v4());
-    let fresh = dir.join(&version);
+    let version = format!("..{}-{}", uuid::Uuid::new_v4(), paths_digest(files));
     // A part of a version is not left behind, because each retry would add one that no limit counts.
-    write_version(&fresh, files, group).inspect_err(|_| drop(crate::tree::remove(&fresh)))?;
-    let swap = dir.join(DATA_NEW);
-    let _ = fs::remove_file(&swap); // left by a crash
-    symlink(&version, &swap)?;
-    fs::rename(&swap, dir.join(DATA))?;
+    write_version(dir, Path::new(&version), files, group)
+        .inspect_err(|_| drop(tree::remove(&dir.join(&version))))?;
     links(dir, files)?;
     drop_old(dir, &version)
 }
 
+/// Writes a new version and points `..data` at it.
 fn write_version(
-    fresh: &Path,
+    dir: &Path,
+    version: &Path,
     files: &BTreeMap<String, File>,
     group: Option<u32>,
 ) -> io::Result<()> {
-    fs::create_dir(fresh)?;
-    fs::set_permissions(fresh, Permissions::from_mode(0o755))?;
+    let fresh = dir.join(version);
+    fs::create_dir(&fresh)?;
+    fs::set_permissions(&fresh, Permissions::from_mode(0o755))?;
     for (path, file) in files {
-        let target = fresh.join(path);
-        if let Some(parent) = target.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        fs::write(&target, &file.content)?;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
+        let mut target = open(dir, &version.join(path), flags)?;
+        target.write_all(&file.content)?;
         // With a group the files must be readable by it, whatever the mode says.
         let mode = if group.is_some() {
             file.mode | 0o440
@@ -63,11 +69,14 @@ fn write_version(
             file.mode
         };
         if file.owner.or(group).is_some() {
-            chown(&target, file.owner, group)?;
+            fchown(&target, file.owner, group)?;
         }
-        fs::set_permissions(&target, Permissions::from_mode(mode))?;
+        target.set_permissions(Permissions::from_mode(mode))?;
     }
-    Ok(())
+    let swap = dir.join(DATA_NEW);
+    let _ = tree::remove(&swap); // left by a crash
+    symlink(version, &swap)?;
+    fs::rename(&swap, dir.join(DATA))
 }
 
 /// Whether `dir` shows a whole version.
@@ -75,26 +84,78 @@ pub(super) fn is_written(dir: &Path) -> bool {
     dir.join(DATA).is_dir()
 }
 
-fn same(version: &Path, files: &BTreeMap<String, File>) -> bool {
-    let mut found = BTreeSet::new();
-    if list(version, version, &mut found).is_err() || !found.iter().eq(files.keys()) {
-        return false;
+/// The content of a regular file of the current version, unless it is longer than `bytes_max`.
+pub(super) fn read(dir: &Path, path: &str, bytes_max: usize) -> Option<Vec<u8>> {
+    let version = fs::read_link(dir.join(DATA)).ok()?;
+    // Opening a device or a pipe has effects of its own, so the type is checked first.
+    let found = open(dir, &version.join(path), OFlags::PATH).ok()?;
+    let meta = found.metadata().ok()?;
+    if !meta.is_file() || meta.len() > bytes_max as u64 {
+        return None;
     }
-    files.iter().all(|(path, file)| {
-        fs::read(version.join(path)).is_ok_and(|content| content == file.content)
-    })
+    let file = fs::File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?;
+    let mut content = Vec::new();
+    file.take(meta.len()).read_to_end(&mut content).ok()?;
+    Some(content)
 }
 
-fn list(root: &Path, dir: &Path, found: &mut BTreeSet<String>) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            list(root, &path, found)?;
-        } else if let Ok(relative) = path.strip_prefix(root) {
-            found.insert(relative.to_string_lossy().into_owned());
-        }
+/// Opens `path` below `dir` without following any link. With `CREATE` it makes the missing directories too.
+fn open(dir: &Path, path: &Path, flags: OFlags) -> io::Result<fs::File> {
+    if path.as_os_str().len() > PATH_MAX || path.has_root() || path.iter().any(|it| it == "..") {
+        return Err(io::Error::other("a path is too long or leaves the volume"));
     }
-    Ok(())
+    let always = OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut names = path.iter();
+    let last = names.next_back().unwrap_or_default();
+    let mut parent = OwnedFd::from(fs::File::open(dir)?);
+    for name in names {
+        if flags.contains(OFlags::CREATE) {
+            match mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
+                Ok(()) | Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let directory = OFlags::PATH | OFlags::DIRECTORY | always;
+        parent = openat(&parent, name, directory, Mode::empty())?;
+    }
+    Ok(openat(&parent, last, flags | always, Mode::RUSR)?.into())
+}
+
+/// The end of a version's name. It tells which files were written, since mount points may be added beside them later.
+fn paths_digest(files: &BTreeMap<String, File>) -> String {
+    let mut digest = Sha256::new();
+    for path in files.keys() {
+        digest.update(path);
+        digest.update(b"\0");
+    }
+    hex::encode(&digest.finalize()[..8])
+}
+
+/// Whether the current version was written with just these files, and still has them.
+fn same(dir: &Path, files: &BTreeMap<String, File>) -> bool {
+    let Ok(version) = fs::read_link(dir.join(DATA)) else {
+        return false;
+    };
+    let mut bounds = Bounds::MEASURING;
+    let has_all = files.iter().all(|(path, file)| {
+        read(dir, path, file.content.len()).is_some_and(|content| content == file.content)
+    });
+    // The versions of release 0.1 have no digest, so their files are counted.
+    has_all
+        && (version.to_string_lossy().ends_with(&paths_digest(files))
+            || tree::walk(&dir.join(version), &mut bounds, &mut FilesLeft(files.len())).is_ok())
+}
+
+/// Fails a walk that finds more than so many entries that are not directories.
+struct FilesLeft(usize);
+
+impl tree::Visitor for FilesLeft {
+    fn entry(&mut self, _: BorrowedFd<'_>, _: &CStr, stat: &Stat) -> io::Result<bool> {
+        if !tree::is_directory(stat) {
+            self.0 = self.0.checked_sub(1).ok_or(io::ErrorKind::InvalidData)?;
+        }
+        Ok(true)
+    }
 }
 
 /// The names that users see: links through `..data`, none for what is gone.
@@ -105,7 +166,8 @@ fn links(dir: &Path, files: &BTreeMap<String, File>) -> io::Result<()> {
         .collect();
     for top in &tops {
         let link = dir.join(top);
-        if fs::read_link(&link).is_err() {
+        // A mount point may have taken the name. It stays, as upstream.
+        if link.symlink_metadata().is_err() {
             symlink(Path::new(DATA).join(top), &link)?;
         }
     }
@@ -124,8 +186,79 @@ fn drop_old(dir: &Path, current: &str) -> io::Result<()> {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with("..") && name != current && name != DATA && entry.file_type()?.is_dir()
         {
-            crate::tree::remove(&entry.path())?;
+            tree::remove(&entry.path())?;
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Makes `dir` show one file.
+    pub(crate) fn write_one(dir: &Path, path: &str, content: &str) {
+        let file = File {
+            content: content.into(),
+            mode: 0o644,
+            owner: None,
+        };
+        write(dir, &BTreeMap::from([(path.to_owned(), file)]), None).unwrap();
+    }
+
+    #[test]
+    fn a_version_is_replaced_only_when_its_own_files_differ() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let version = || {
+            write_one(dir, "a/key", "");
+            dir.join(fs::read_link(dir.join(DATA)).unwrap())
+        };
+        let first = version();
+        fs::create_dir(first.join("empty")).unwrap();
+        fs::write(first.join("a/mount-point"), "").unwrap();
+        assert_eq!(version(), first);
+        fs::remove_file(first.join("a/key")).unwrap();
+        nix::unistd::mkfifo(&first.join("a/key"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let second = version();
+        assert_ne!(second, first);
+        write(dir, &BTreeMap::new(), None).unwrap();
+        assert!(!second.exists());
+    }
+
+    #[test]
+    fn an_unchanged_version_of_an_earlier_release_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let old = dir.path().join("..old");
+        fs::create_dir(&old).unwrap();
+        fs::write(old.join("key"), "text").unwrap();
+        symlink("..old", dir.path().join(DATA)).unwrap();
+        write_one(dir.path(), "key", "text");
+        assert!(old.exists());
+    }
+
+    #[test]
+    fn files_are_neither_read_nor_written_through_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        write_one(dir, "a/key", "text");
+        let version = fs::read_link(dir.join(DATA)).unwrap();
+        symlink("a", dir.join(DATA).join("b")).unwrap();
+        symlink("key", dir.join(DATA).join("a/link")).unwrap();
+        assert_eq!(read(dir, "./a/key", 4).unwrap(), b"text");
+        for (path, bytes_max) in [("a/key", 3), ("b/key", 4), ("a/link", 4)] {
+            assert!(read(dir, path, bytes_max).is_none(), "{path}");
+        }
+        assert!(open(dir, &version.join("b/new"), OFlags::CREATE).is_err());
+    }
+
+    #[test]
+    fn a_name_that_is_taken_does_not_stop_updates() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["key", DATA_NEW] {
+            fs::create_dir(dir.path().join(name)).unwrap();
+        }
+        write_one(dir.path(), "key", "text");
+        assert_eq!(read(dir.path(), "key", 4).unwrap(), b"text");
+    }
 }

@@ -24,6 +24,10 @@ const MODE_DEFAULT: i32 = 0o644;
 /// For all such volumes of a pod together. Objects and keys can be listed many times, so a small pod could otherwise ask
 /// for any amount of the agent's memory.
 pub(super) const POD_BYTES_MAX: usize = 64 << 20;
+/// A file takes whole pages of a tmpfs. Larger pages are not charged, so that a pod fits on every node or on none.
+pub(super) const PAGE_BYTES: usize = 4096;
+/// About the kernel's memory for a directory. It is charged for each file below, so it is less than a page.
+const DIRECTORY_BYTES: usize = 1024;
 
 /// The files of one volume.
 #[derive(Debug, Default)]
@@ -148,7 +152,7 @@ impl Reader<'_> {
         let is_private = owner.or(group).is_some();
         let mode = if is_private { Some(0o600) } else { mode };
         insert(payload, path, content.into_bytes(), mode)?;
-        if let Some(file) = payload.files.get_mut(path) {
+        if let Some(file) = payload.files.get_mut(&clean(path)) {
             file.owner = owner;
         }
         Ok(())
@@ -308,6 +312,12 @@ fn select(
     Ok(())
 }
 
+/// Drops empty and `.` components, as upstream's atomic writer does.
+fn clean(path: &str) -> String {
+    let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
+    parts.collect::<Vec<_>>().join("/")
+}
+
 /// API validation already rejects unsafe paths; this is defence in depth.
 fn insert(
     payload: &mut Payload,
@@ -315,15 +325,17 @@ fn insert(
     content: Vec<u8>,
     mode: Option<i32>,
 ) -> Result<(), SetupError> {
-    let clean = !path.is_empty()
-        && !path.starts_with('/')
-        && path.split('/').all(|part| !part.is_empty() && part != "..");
-    if !clean || path.starts_with("..") {
+    let cleaned = clean(path);
+    let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
+    if leads_out || cleaned.is_empty() || cleaned.starts_with("..") {
         return Err(SetupError::Invalid(format!(
             "path {path:?} is not allowed in a volume"
         )));
     }
-    payload.bytes += size_of::<(String, File)>() + path.len() + content.len();
+    payload.bytes += size_of::<(String, File)>()
+        + path.len()
+        + cleaned.matches('/').count() * DIRECTORY_BYTES
+        + content.len().max(1).next_multiple_of(PAGE_BYTES);
     if payload.bytes + payload.bytes_elsewhere > POD_BYTES_MAX {
         return Err(SetupError::Invalid(format!(
             "the configMap, secret, downwardAPI and projected volumes of the pod are larger than {} MiB together",
@@ -336,7 +348,7 @@ fn insert(
         mode,
         owner: None,
     };
-    payload.files.insert(path.to_owned(), file);
+    payload.files.insert(cleaned, file);
     Ok(())
 }
 
@@ -347,11 +359,35 @@ mod tests {
     #[test]
     fn the_files_of_a_volume_have_a_common_size_limit() {
         let mut payload = Payload {
-            bytes_elsewhere: POD_BYTES_MAX - 1000,
+            bytes_elsewhere: POD_BYTES_MAX - 2 * PAGE_BYTES,
             ..Payload::default()
         };
         insert(&mut payload, "a", vec![0; 600], None).unwrap();
-        let error = insert(&mut payload, &"b".repeat(400), Vec::new(), None).unwrap_err();
+        let error = insert(&mut payload, "b", Vec::new(), None).unwrap_err();
         assert!(error.to_string().contains("larger than 64 MiB"), "{error}");
+    }
+
+    #[test]
+    fn a_full_config_map_with_thousands_of_keys_fits() {
+        let mut payload = Payload::default();
+        for key in 0..8192 {
+            insert(&mut payload, &format!("a/{key}"), vec![0; 128], None).unwrap();
+        }
+    }
+
+    #[test]
+    fn paths_are_cleaned_and_stay_in_the_volume() {
+        let mut payload = Payload::default();
+        for path in ["./app.conf", "a//b", "c/./d/"] {
+            insert(&mut payload, path, Vec::new(), None).unwrap();
+        }
+        for path in ["", ".", "/a", "a/../b", "./..data"] {
+            assert!(
+                insert(&mut payload, path, Vec::new(), None).is_err(),
+                "{path}"
+            );
+        }
+        let paths: Vec<String> = payload.files.into_keys().collect();
+        assert_eq!(paths, ["a/b", "app.conf", "c/d"]);
     }
 }

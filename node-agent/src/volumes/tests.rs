@@ -414,22 +414,25 @@ fn volumes_in_memory_are_not_swapped_out_where_the_kernel_can_prevent_it() {
 async fn the_volumes_of_a_pod_share_one_size_limit() {
     let dir = tempfile::tempdir().expect("temp dir");
     let objects = Arc::new(Objects::default());
-    let fill = |bytes: usize| {
-        let data = map(json!({"a": "x".repeat(bytes)}));
+    let fill = |pages: usize| {
+        let data = map(json!({"a": "x".repeat(pages * content::PAGE_BYTES)}));
         objects.maps.lock().insert("m".to_owned(), data);
     };
     let volumes = Volumes::new(Arc::clone(&objects) as Arc<dyn ObjectSource>);
     let mut taken = Sizes::default();
-    taken.set("other", content::POD_BYTES_MAX - 1000);
+    taken.set(
+        "other",
+        content::POD_BYTES_MAX - 5 * content::PAGE_BYTES - 1000,
+    );
     volumes.sizes.lock().insert("u".to_owned(), taken);
     let both = ["v", "w"].map(|name| json!({"name": name, "configMap": {"name": "m"}}));
     let request = request(dir.path(), json!(both));
-    fill(500);
+    fill(3);
     assert_eq!(volumes.setup(&request).await.expect_err("full").volume, "w");
-    fill(300);
+    fill(2);
     volumes.setup(&request).await.expect("both fit");
     volumes.refresh(&request).await.expect("each counts once");
-    fill(500);
+    fill(3);
     assert_eq!(
         volumes.refresh(&request).await.expect_err("full").volume,
         "w"

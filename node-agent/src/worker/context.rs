@@ -19,6 +19,7 @@ use crate::host::{Capacity, HostFacts};
 use crate::paths::Paths;
 use crate::pod::types::Now;
 use crate::probes::ProbeCounts;
+use crate::stats::disk::store::PodDisks;
 use crate::stats::metrics::Metrics;
 use crate::traits::{ImageService, ObjectSource, PodApi, PodNetwork, VolumeService};
 
@@ -38,6 +39,7 @@ pub struct NodeContext {
     pub cgroups: Cgroups,
     pub origin: Instant,
     pub probes: ProbeCounts,
+    pub disks: Arc<PodDisks>,
     pub metrics: Metrics,
     pub fence: Arc<Fence>,
     pub runtime: Arc<dyn ContainerRuntime>,

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Container as ContainerSpec, VolumeMount};
 use oci_spec::runtime::{LinuxSeccomp, Spec};
 
 use super::start::{Request, cgroup_path, previous_run};
-use super::{Shared, subpath};
+use super::{Shared, mount_points, subpath};
 use crate::container::rootfs::RootFs;
 use crate::container::runtime::Container;
 use crate::container::sandbox::{Sandbox, hostname, is_pinned, users};
@@ -75,8 +75,15 @@ fn configure(
     let user = user::resolve(&request.pod, &request.spec, &image.user, &passwd, &group)?;
     std::fs::create_dir_all(&container.dir.0)
         .map_err(|error| SpecError::Create(error.to_string()))?;
+    mount_points::refuse_reserved(&request.pod, &request.spec, RootFs(&request.image.layers))?;
     let mut volumes = bind_mounts(shared, request, env)?;
     add_anonymous_volumes(&request.image, &container.dir.path("volumes"), &mut volumes)?;
+    mount_points::make_nested(
+        &request.pod,
+        &request.spec,
+        &volumes,
+        &mut shared.directories_left.lock(),
+    );
     make_termination_log(container)?;
     let sandbox = shared.sandbox(&request.pod);
     let privileged = request
@@ -90,7 +97,7 @@ fn configure(
     } else {
         Vec::new()
     };
-    add_block_volumes(shared, &request.spec, &mut devices)?;
+    add_block_volumes(shared, &request.spec, sandbox.host_users, &mut devices)?;
     let first_id = (!sandbox.host_users)
         .then(|| users::first_id(&context.paths.data_dir, &shared.pod_ref.uid))
         .transpose()
@@ -345,7 +352,8 @@ fn bind_mounts(
             let pin = crate::paths::subpaths_dir(&shared.pod_dir())
                 .join(&request.spec.name)
                 .join(index.to_string());
-            subpath::pin(&volume.host_path, &sub, &pin).map_err(|error| {
+            let mut left = shared.directories_left.lock();
+            subpath::pin(&volume.host_path, &sub, &pin, &mut left).map_err(|error| {
                 SpecError::Config(format!(
                     "failed to prepare subPath for volumeMount \"{}\" of container \"{}\": {error}",
                     wanted.name, request.spec.name
@@ -387,7 +395,7 @@ fn add_anonymous_volumes(
     }
     let cleaned = |it: &str| RootFs(&[]).resolve(it.as_ref()).ok();
     let mounted = mounts.iter().map(|it| it.container_path.as_str());
-    let mut taken = BTreeSet::from_iter(mounted.chain(["/"]).filter_map(cleaned));
+    let mut taken = BTreeSet::from_iter(mounted.filter_map(cleaned));
     // Paths that lead to one directory of the image share one copy.
     let (files, mut copies) = (RootFs(&image.layers), BTreeMap::new());
     for (index, path) in volumes.iter().enumerate() {
@@ -398,6 +406,9 @@ fn add_anonymous_volumes(
         let failed = |error: std::io::Error| {
             SpecError::Create(format!("copying the image's VOLUME {path}: {error}"))
         };
+        if mount_points::is_reserved(files, &path).map_err(failed)? {
+            continue;
+        }
         let resolved = files.resolve(path.as_ref()).map_err(failed)?;
         let first = *copies.entry(resolved).or_insert(index);
         let host_path = parent.join(first.to_string());
@@ -422,9 +433,15 @@ fn add_anonymous_volumes(
 fn add_block_volumes(
     shared: &Shared,
     container: &ContainerSpec,
+    host_users: bool,
     devices: &mut Vec<host::Device>,
 ) -> Result<(), SpecError> {
     for wanted in container.volume_devices.iter().flatten() {
+        // The API refuses this too, but release 0.1 has stored such pods.
+        if !host_users {
+            let message = "a pod with `hostUsers: false` cannot have block volumes";
+            return Err(SpecError::Config(message.to_owned()));
+        }
         let volume = shared.volumes.lock().get(&wanted.name).cloned();
         let found = volume.and_then(|it| Some((it.host_path.metadata().ok()?, it.read_only)));
         let (meta, read_only) = found
@@ -531,13 +548,15 @@ mod tests {
     }
 
     #[test]
-    fn volumes_that_lead_to_one_directory_share_one_copy() {
+    fn volumes_that_lead_to_one_directory_share_one_copy_and_reserved_paths_get_none() {
         let dir = tempfile::tempdir().unwrap();
         let (layer, copies) = (dir.path().join("layer"), dir.path().join("volumes"));
         std::fs::create_dir_all(layer.join("data")).unwrap();
         std::os::unix::fs::symlink("data", layer.join("link")).unwrap();
         let config = crate::traits::ImageConfig {
-            volumes: ["/data", "/link", "/other"].map(str::to_owned).into(),
+            volumes: ["/data", "/link", "/other", "/", "/dev"]
+                .map(str::to_owned)
+                .into(),
             ..Default::default()
         };
         let image = ImageRecord {

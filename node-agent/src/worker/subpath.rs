@@ -1,42 +1,77 @@
-//! Sub-paths of volumes, resolved so that no symbolic link inside the volume can lead out of it: each component is opened
-//! beneath the one before by the kernel, and what was opened is pinned by a bind mount before the runtime sees a path.
+//! Sub-paths of volumes, resolved so that no symbolic link inside the volume can lead out of it: each path is opened
+//! beneath the volume's root by the kernel, and what was opened is pinned by a bind mount before the runtime sees a path.
 
-use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::{Component, Path};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
-/// Opens `sub` below `root` (making missing directories) and binds it at `pin`.
-pub(super) fn pin(root: &Path, sub: &str, pin: &Path) -> io::Result<()> {
-    let found = open_beneath(root, Path::new(sub))?;
+use crate::host::mounts;
+
+/// For all sub-paths and mount points of a pod together. Their memory is charged to the agent, and not to the pod.
+pub(super) const DIRECTORIES_MAX: usize = 4096;
+
+/// Opens `sub` below `root` (making missing directories) and binds it at `pin`. As upstream, without the mounts in it.
+pub(super) fn pin(
+    root: &Path,
+    sub: &str,
+    pin: &Path,
+    directories_left: &mut usize,
+) -> io::Result<()> {
+    let found = open_beneath(root, Path::new(sub), directories_left)?;
     let is_dir = rustix::fs::fstat(&found)
         .map(|stat| rustix::fs::FileType::from_raw_mode(stat.st_mode))?
         == rustix::fs::FileType::Directory;
-    // A pin of an earlier try may be there.
-    let _ = umount2(pin, MntFlags::MNT_DETACH);
+    // A pin of an earlier try may be there. The mount table is read only if it is busy, or has mounts in or under it.
+    let _ = umount2(pin, MntFlags::UMOUNT_NOFOLLOW);
+    if mounts::is_mounted(pin) {
+        mounts::unmount_tree(pin)?;
+    }
     if let Some(parent) = pin.parent() {
         std::fs::create_dir_all(parent)?;
     }
     if is_dir {
         std::fs::create_dir_all(pin)?;
     } else {
-        File::create(pin)?;
+        make_file(CWD, pin)?;
     }
     let source = format!("/proc/self/fd/{}", found.as_raw_fd());
     mount(
         Some(source.as_str()),
         pin,
         None::<&str>,
-        MsFlags::MS_BIND | MsFlags::MS_REC,
+        MsFlags::MS_BIND,
         None::<&str>,
     )?;
     Ok(())
 }
 
-fn open_beneath(root: &Path, sub: &Path) -> io::Result<OwnedFd> {
+/// Makes an empty file to mount on. What is there already is not opened, since it may be a mount of a volume's file.
+pub(super) fn make_file(parent: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
+    let (kind, mode) = (
+        rustix::fs::FileType::RegularFile,
+        Mode::from_raw_mode(0o644),
+    );
+    match rustix::fs::mknodat(parent, path, kind, mode, 0) {
+        Err(rustix::io::Errno::EXIST) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+/// Opens `sub` below `root`, and makes missing directories unless they are more than `directories_left`.
+pub(super) fn open_beneath(
+    root: &Path,
+    sub: &Path,
+    directories_left: &mut usize,
+) -> io::Result<OwnedFd> {
+    if sub.has_root() || sub.iter().any(|it| it == "..") {
+        return Err(io::Error::other(format!(
+            "{} must not leave its volume",
+            sub.display()
+        )));
+    }
     let base = rustix::fs::openat(
         CWD,
         root,
@@ -53,51 +88,58 @@ fn open_beneath(root: &Path, sub: &Path) -> io::Result<OwnedFd> {
             resolve,
         )
     };
-    let mut known = std::path::PathBuf::new();
-    let mut parent: Option<OwnedFd> = None;
-    for component in sub.components() {
-        let Component::Normal(name) = component else {
-            return Err(io::Error::other(format!(
-                "{} must not leave its volume",
-                sub.display()
-            )));
-        };
-        known.push(name);
-        let next = match open(&known) {
-            Ok(next) => next,
-            Err(rustix::io::Errno::NOENT) => {
-                let directory = parent.as_ref().map_or(base.as_fd(), AsFd::as_fd);
-                match rustix::fs::mkdirat(directory, name, Mode::from_raw_mode(0o755)) {
-                    Ok(()) => {
-                        // The mode of the volume's root, so that whoever may write there may write here.
-                        let (made, mode) = (open(&known)?, rustix::fs::fstat(&base)?.st_mode);
-                        rustix::fs::chmod(
-                            format!("/proc/self/fd/{}", made.as_raw_fd()),
-                            Mode::from_raw_mode(mode),
-                        )?;
-                        made
-                    }
-                    Err(rustix::io::Errno::EXIST) => open(&known)?,
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            Err(error) => return Err(error.into()),
-        };
-        parent = Some(next);
+    // The search begins at the end, so that a path that exists takes one lookup. It stops at `.` at the latest.
+    let sub: PathBuf = Path::new(".").join(sub).components().collect();
+    let missing: Vec<&Path> = sub
+        .ancestors()
+        .take_while(|it| matches!(open(it), Err(rustix::io::Errno::NOENT)))
+        .take(*directories_left + 1)
+        .collect();
+    if missing.len() > *directories_left {
+        return Err(io::Error::other(format!(
+            "the pod's sub-paths and mount points need more than {DIRECTORIES_MAX} new directories"
+        )));
     }
-    Ok(parent.unwrap_or(base))
+    for path in missing.into_iter().rev() {
+        let parent = open(path.parent().unwrap_or(path))?;
+        let name = path.file_name().unwrap_or_default();
+        match rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
+            Ok(()) => {
+                *directories_left -= 1;
+                // The mode of the volume's root, so that whoever may write there may write here.
+                let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                let made = rustix::fs::openat(&parent, name, flags, Mode::empty())?;
+                let mode = rustix::fs::fstat(&base)?.st_mode;
+                rustix::fs::chmod(
+                    format!("/proc/self/fd/{}", made.as_raw_fd()),
+                    Mode::from_raw_mode(mode),
+                )?;
+            }
+            Err(rustix::io::Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(open(&sub)?)
 }
 
 /// Unmounts every pin of a pod. Absent is fine.
 pub(super) fn unmount_all(directory: &Path) {
-    for point in crate::host::mounts::below(directory) {
-        let _ = umount2(&point, MntFlags::MNT_DETACH);
-    }
+    let _ = mounts::unmount_tree(directory);
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::*;
+
+    #[test]
+    fn a_file_at_the_place_of_a_pin_keeps_its_content() {
+        let file = tempfile::NamedTempFile::new().expect("temp file");
+        std::fs::write(file.path(), "kept").expect("written");
+        make_file(CWD, file.path()).expect("there already");
+        assert_eq!(std::fs::read(file.path()).expect("read"), b"kept");
+    }
 
     /// New directories used to get mode 755, so only root could write to them.
     #[test]
@@ -105,9 +147,19 @@ mod tests {
         use std::os::unix::fs::{MetadataExt, symlink};
         let dir = tempfile::tempdir().expect("temp dir");
         rustix::fs::chmod(dir.path(), Mode::from_raw_mode(0o2770)).expect("mode");
-        let made = File::from(open_beneath(dir.path(), Path::new("a/b")).expect("made"));
+        let made = File::from(open_beneath(dir.path(), Path::new("a/b"), &mut 2).expect("made"));
         assert_eq!(made.metadata().expect("stat").mode() & 0o7777, 0o2770);
         symlink("..", dir.path().join("up")).expect("link");
-        assert!(open_beneath(dir.path(), Path::new("up")).is_err());
+        assert!(open_beneath(dir.path(), Path::new("up"), &mut 2).is_err());
+    }
+
+    #[test]
+    fn the_paths_of_a_pod_share_one_limit_of_new_directories() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let mut left = 3;
+        let opened = ["a/b", "c/d", "./a/e/", "f", "a/b", ""]
+            .map(|sub| open_beneath(dir.path(), Path::new(sub), &mut left).is_ok());
+        assert_eq!(opened, [true, false, true, false, true, true]);
+        assert_eq!(dir.path().read_dir().expect("listed").count(), 1);
     }
 }

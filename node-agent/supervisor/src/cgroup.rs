@@ -302,6 +302,12 @@ impl Cgroups {
                     .for_each(Process::kill);
             }
         }
+        // On v1 a frozen process dies only once it is thawed.
+        if let Self::V1 { controllers, .. } = self
+            && let Some(root) = controllers.get("freezer")
+        {
+            thaw(&root.join(path.trim_start_matches('/')));
+        }
         pids.len()
     }
 
@@ -341,13 +347,15 @@ impl Cgroups {
     pub fn remove(&self, path: &str) -> io::Result<()> {
         let mut result = Ok(());
         for directory in self.directories(path) {
+            let mut removed = Ok(());
             for attempt in 0..20 {
-                result = remove_tree(&directory);
-                if result.is_ok() {
+                removed = remove_tree(&directory);
+                if removed.is_ok() {
                     break;
                 }
                 std::thread::sleep(Duration::from_millis(5 * attempt));
             }
+            result = result.and(removed);
         }
         result
     }
@@ -415,6 +423,16 @@ fn collect_pids(directory: &Path, found: &mut Vec<i32>) {
     {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             collect_pids(&entry.path(), found);
+        }
+    }
+}
+
+/// Thaws a v1 cgroup and all below it, since each may have been frozen by itself.
+fn thaw(directory: &Path) {
+    let _ = std::fs::write(directory.join("freezer.state"), "THAWED");
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            thaw(&entry.path());
         }
     }
 }

@@ -15,6 +15,9 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 use super::mount_options;
 use super::staged::Users;
 
+/// The directories of a container's root on which the runtime mounts the standard file systems.
+pub const STANDARD_POINTS: [&str; 3] = ["dev", "proc", "sys"];
+
 /// Gives this process a mount namespace of its own that still follows the host's mounts and unmounts.
 pub fn own_mount_namespace() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
@@ -81,6 +84,19 @@ pub fn lower_directories(layers: &[PathBuf]) -> Vec<&Path> {
         }
     }
     lower
+}
+
+/// Makes the [`STANDARD_POINTS`] in the upper layer, so that the runtime finds directories there whatever the image has.
+/// Call it before `mount_overlay`.
+pub(super) fn make_standard_points(dir: &Path, users: Option<&Users>) -> io::Result<()> {
+    let owner = users.map(|it| it.first_id);
+    for name in STANDARD_POINTS {
+        let point = dir.join("upper").join(name);
+        std::fs::create_dir_all(&point)?;
+        rustix::fs::chmod(&point, rustix::fs::Mode::from_raw_mode(0o755))?;
+        std::os::unix::fs::chown(&point, owner, owner)?;
+    }
+    Ok(())
 }
 
 /// Mounts the container's root at `<dir>/rootfs`: the layers below, `<dir>/upper` on top. For a container with a user
@@ -167,4 +183,19 @@ pub fn ensure_root_nodev(dir: &Path, users: Option<&Users>, pid: i32) -> io::Res
 
 fn root_point(dir: &Path, users: Option<&Users>) -> PathBuf {
     users.map_or_else(|| dir.join("rootfs"), Users::root)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_upper_layer_has_the_standard_mount_points() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        make_standard_points(dir.path(), None).expect("made");
+        for name in STANDARD_POINTS {
+            let found = dir.path().join("upper").join(name).symlink_metadata();
+            assert_eq!(found.expect("there").mode(), 0o040_755);
+        }
+    }
 }

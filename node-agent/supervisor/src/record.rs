@@ -5,6 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use nix::fcntl::{Flock, FlockArg};
@@ -48,6 +49,9 @@ pub struct SuperviseSpec {
     /// The container's user namespace; None for the host's.
     #[serde(default)]
     pub users: Option<Users>,
+    /// Whether the container joins a PID namespace that other containers of its pod are in.
+    #[serde(default)]
+    pub joins_pid_namespace: bool,
     /// A mount point to hide from the runtime (crun refuses hybrid cgroup layouts).
     pub cover: Option<PathBuf>,
     /// For a fenced pod, the file with the time at which the container is killed.
@@ -140,6 +144,36 @@ impl ContainerDir {
     /// Whether a supervisor lives in this directory right now.
     pub fn is_supervised(&self) -> bool {
         matches!(self.try_lock(), Ok(None))
+    }
+
+    /// Waits up to `limit` for the pod's creation lock. Supervisors hold it, so it outlasts a restart of the agent.
+    pub fn lock_creation(&self, limit: Duration) -> io::Result<Flock<File>> {
+        let began = Instant::now();
+        loop {
+            match Flock::lock(self.open_containers()?, FlockArg::LockExclusiveNonblock) {
+                Ok(lock) => return Ok(lock),
+                Err((_, nix::errno::Errno::EWOULDBLOCK)) => {}
+                Err((_, errno)) => return Err(errno.into()),
+            }
+            if began.elapsed() >= limit {
+                let cause = "another container of the pod is still being created";
+                return Err(io::Error::other(cause));
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Whether a container of this pod holds the creation lock right now.
+    pub fn is_creation_locked(&self) -> bool {
+        self.open_containers().is_ok_and(|it| {
+            let tried = Flock::lock(it, FlockArg::LockSharedNonblock);
+            matches!(tried, Err((_, nix::errno::Errno::EWOULDBLOCK)))
+        })
+    }
+
+    /// The pod's directory of containers, which has this one as `<name>/<attempt>`.
+    fn open_containers(&self) -> io::Result<File> {
+        File::open(self.0.ancestors().nth(2).unwrap_or(&self.0))
     }
 }
 
@@ -239,5 +273,22 @@ mod tests {
         assert!(whole.len() >= 1000 && whole.iter().all(|value| *value == whole[0]));
         let left = std::fs::read_dir(dir.path()).expect("a directory").count();
         assert_eq!(left, 1, "no temporary file stays");
+    }
+
+    #[test]
+    fn the_creation_lock_covers_the_containers_of_one_pod() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let [first, second, other] = ["a/first/0", "a/second/1", "b/first/0"].map(|it| {
+            std::fs::create_dir_all(dir.path().join(it)).expect("made");
+            ContainerDir(dir.path().join(it))
+        });
+        let lock = first.lock_creation(Duration::ZERO).expect("locked");
+        assert!(
+            second.lock_creation(Duration::ZERO).is_err(),
+            "the wait ends"
+        );
+        assert!(second.is_creation_locked() && !other.is_creation_locked());
+        drop(lock);
+        assert!(!second.is_creation_locked());
     }
 }

@@ -21,6 +21,8 @@ use crate::{fence, launch, mounts, staged};
 
 /// How long output may keep coming after the first process is gone (others may hold the pipes).
 const DRAIN: Duration = Duration::from_secs(2);
+/// The longest wait for the pod's creation lock. After 30 s without a record, the agent may replace the directory.
+const CREATION_WAIT: Duration = Duration::from_secs(15);
 /// Read buffer size. Touched stack pages stay resident, so a larger one would cost memory for every container.
 const OUTPUT_BYTES: usize = 8 * 1024;
 /// Wakes the loop for stalled clients and stray zombies.
@@ -43,8 +45,14 @@ pub(super) fn run(path: &Path) -> io::Result<()> {
     cgroups.create(&spec.supervisor_cgroup)?;
     cgroups.enter(&spec.supervisor_cgroup, std::process::id())?;
     std::env::set_current_dir(path)?;
+    // In a shared PID namespace, creations must not overlap. One that fails keeps the lock until its processes are killed.
+    let mut creation = spec
+        .joins_pid_namespace
+        .then(|| dir.lock_creation(CREATION_WAIT))
+        .transpose()?;
     match start(&dir, &spec, &cgroups) {
         Ok(mut running) => {
+            drop(creation.take());
             announce("started");
             let record = running.supervise(&cgroups);
             dir.write_exit(&record)?;
@@ -112,7 +120,9 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
         mounts::cover(point)?;
     }
     staged::prepare(&spec.staged, spec.users.as_ref())?;
-    mounts::mount_overlay(&dir.0, &spec.layers, spec.users.as_ref(), spec.root_nodev)
+    let users = spec.users.as_ref();
+    mounts::make_standard_points(&dir.0, users)
+        .and_then(|()| mounts::mount_overlay(&dir.0, &spec.layers, users, spec.root_nodev))
         .map_err(|error| io::Error::other(format!("mounting the root file system: {error}")))?;
     shared.attach_all(&dir.0)?;
     let log = CriLog::open(&spec.log_path, spec.log_max_bytes, spec.log_max_files)?;

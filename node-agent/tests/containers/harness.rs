@@ -123,6 +123,7 @@ impl Node {
             cgroups: cgroups.clone(),
             origin: Instant::now(),
             probes: corten_node_agent::probes::ProbeCounts::default(),
+            disks: Arc::default(),
             metrics: corten_node_agent::stats::metrics::Metrics::default(),
             fence: corten_node_agent::fence::Fence::new(&dir.join("run")),
             runtime: Arc::new(OciRuntime::new(settings, cgroups)),

@@ -67,3 +67,23 @@ async fn mount_in_a_container() {
     assert_eq!(mounts::below("/sys".as_ref()), system);
     node.clean_up();
 }
+
+#[test]
+fn removing_a_bind_mount_leaves_the_mounts_in_its_source() {
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("a mount namespace");
+    let none = None::<&str>;
+    for flag in [MsFlags::MS_PRIVATE, MsFlags::MS_SHARED] {
+        mount(none, "/", none, flag | MsFlags::MS_REC, none).expect("changed");
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let [source, disk, pin] = ["source", "source/disk", "pod/pin"].map(|it| dir.path().join(it));
+    for path in [&disk, &pin] {
+        std::fs::create_dir_all(path).expect("made");
+    }
+    mount(Some(&source), &pin, none, MsFlags::MS_BIND, none).expect("a mount");
+    mount(none, &disk, Some("tmpfs"), MsFlags::empty(), none).expect("a mount");
+    assert!(mounts::is_mounted(&pin.join("disk")));
+    mounts::unmount_tree(&dir.path().join("pod")).expect("unmounted");
+    assert_eq!(mounts::below(dir.path()), [disk]);
+    mounts::unmount_tree(&source).expect("unmounted");
+}

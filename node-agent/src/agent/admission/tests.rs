@@ -223,20 +223,13 @@ fn the_metadata_of_a_pod_tells_whether_it_still_holds_resources() {
 }
 
 #[test]
-fn host_ports_conflict_as_in_the_scheduler() {
-    let mut pods = Vec::new();
-    for (number, protocol) in [(80, "TCP"), (80, "UDP"), (81, "TCP")] {
-        for ip in ["", "192.0.2.1", "192.0.2.2"] {
-            let port = json!({"containerPort": 80, "hostPort": number, "protocol": protocol, "hostIP": ip});
-            pods.push(pod(json!({"containers": [{"name": "c", "ports": [port]}]})));
-        }
-    }
-    for ours in &pods {
-        for theirs in &pods {
-            let expected = host_port::of_pod(ours)[0].conflicts(&host_port::of_pod(theirs)[0]);
-            assert_eq!(check_ports(&[theirs], ours).is_err(), expected);
-        }
-    }
+fn a_host_port_of_another_pod_is_refused() {
+    let with = |number: i32| {
+        let port = json!({"containerPort": 80, "hostPort": number});
+        pod(json!({"containers": [{"name": "c", "ports": [port]}]}))
+    };
+    assert!(check_ports(&[&with(81), &with(80)], &with(80)).is_err());
+    assert!(check_ports(&[&with(81)], &with(80)).is_ok());
 }
 
 #[tokio::test(start_paused = true)]

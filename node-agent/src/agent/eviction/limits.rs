@@ -10,11 +10,13 @@ use crate::stats::disk::PodDisk;
 
 const STORAGE: &str = "ephemeral-storage";
 
-/// The emptyDir volumes that have a `sizeLimit`.
+/// The emptyDir volumes on disk that have a `sizeLimit`. The kernel limits those in memory.
 fn sized(pod: &Pod) -> impl Iterator<Item = (&str, &Quantity, i64)> {
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
     volumes.filter_map(|volume| {
-        let limit = volume.empty_dir.as_ref()?.size_limit.as_ref()?;
+        let empty = volume.empty_dir.as_ref()?;
+        let is_on_disk = empty.medium.as_deref().unwrap_or_default().is_empty();
+        let limit = empty.size_limit.as_ref().filter(|_| is_on_disk)?;
         let bytes = quantity::whole(&limit.0).filter(|bytes| *bytes > 0)?;
         Some((volume.name.as_str(), limit, bytes))
     })
@@ -39,6 +41,12 @@ pub(super) fn has_any(pod: &Pod) -> bool {
 
 /// The status message for an exceeded limit, if any.
 pub(super) fn exceeded(pod: &Pod, disk: &PodDisk) -> Option<String> {
+    if disk.is_incomplete && has_any(pod) {
+        return Some(
+            "Pod ephemeral local storage has too many files or directory levels to be measured. "
+                .to_owned(),
+        );
+    }
     let used = |volume: &str| disk.volumes.get(volume).map_or(0, |taken| taken.bytes);
     if let Some((name, limit, _)) = sized(pod).find(|(name, _, most)| used(name) > *most) {
         let limit = &limit.0;
@@ -119,5 +127,19 @@ mod tests {
             ..PodDisk::default()
         };
         assert_eq!(exceeded(&free, &much), None);
+    }
+
+    #[test]
+    fn a_pod_that_cannot_be_measured_exceeds_any_limit_on_disk() {
+        let disk = PodDisk {
+            is_incomplete: true,
+            ..PodDisk::default()
+        };
+        for (medium, expected) in [("", true), ("Memory", false)] {
+            let volume = json!({"name": "v", "emptyDir": {"medium": medium, "sizeLimit": "1Gi"}});
+            let pod = json!({"spec": {"containers": [], "volumes": [volume]}});
+            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            assert_eq!(exceeded(&pod, &disk).is_some(), expected, "{medium}");
+        }
     }
 }

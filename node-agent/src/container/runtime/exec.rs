@@ -24,6 +24,9 @@ const TERMINAL: TerminalSize = TerminalSize {
 };
 /// Grandchildren may hold the pipes open after a command ended; its output ends this much later.
 const OUTPUT_DRAIN: Duration = Duration::from_millis(500);
+/// A command waits this often, at this interval, for the pod's creation lock.
+const CREATION_POLLS: u32 = 500;
+const CREATION_POLL: Duration = Duration::from_millis(20);
 
 /// The files of one exec; removed when dropped.
 struct ExecFiles {
@@ -48,7 +51,16 @@ async fn prepare(
 ) -> Result<(Command, ExecFiles), RuntimeError> {
     let (own, target, command) = (runtime.clone(), container.clone(), command.to_vec());
     let work = move || describe(&own, &target, command, tty);
-    runtime.turns.run(container, work).await
+    let prepared = runtime.turns.run(container, work).await?;
+    // In a shared PID namespace, no command begins while the runtime creates a container.
+    for _ in 0..CREATION_POLLS {
+        if !container.dir.is_creation_locked() {
+            return Ok(prepared);
+        }
+        tokio::time::sleep(CREATION_POLL).await;
+    }
+    let cause = "another container of the pod is still being created";
+    Err(RuntimeError::Failed(cause.to_owned()))
 }
 
 /// Writes the process description, which has the container's whole environment. Blocking.

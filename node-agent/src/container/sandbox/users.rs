@@ -1,5 +1,5 @@
-//! Allocates host UID and GID ranges to pods with a user namespace. Ranges do not overlap, so an escaped process has no
-//! privileges over the host or other pods.
+//! Allocates host UID and GID ranges to pods with a user namespace. No two pods share a range, and none has an ID below
+//! 65,536. `/etc/subuid` is not read, so a range may overlap the host's subordinate IDs, or its users above that.
 //!
 //! ```text
 //! <data>/users/<first id>    the uid of the pod that has the range; free once that pod's directory is gone
@@ -23,18 +23,21 @@ pub fn first_id(data_dir: &Path, pod_uid: &str) -> io::Result<u32> {
     let _guard = ASSIGNING.lock();
     let ranges = data_dir.join("users");
     std::fs::create_dir_all(&ranges)?;
-    let holder = |first: u32| read_json::<String>(&ranges.join(first.to_string())).ok();
+    let holder = |first: u32| read_json::<String>(&ranges.join(first.to_string()));
     let mut free = None;
     // The first range is the host's own. Ranges are taken from the lowest on, so few are looked at.
     for first in (1..u32::MAX / IDS_PER_POD).map(|index| index * IDS_PER_POD) {
         match holder(first) {
-            Some(uid) if uid == pod_uid => return Ok(first),
-            Some(uid) if data_dir.join("pods").join(&uid).is_dir() => {}
-            Some(_) => free = free.or(Some(first)),
-            None => {
+            Ok(uid) if uid == pod_uid => return Ok(first),
+            Ok(uid) if data_dir.join("pods").join(&uid).try_exists()? => {}
+            Ok(_) => free = free.or(Some(first)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 free = free.or(Some(first));
                 break;
             }
+            // A record that cannot be parsed stays so. It keeps its range, and must not stop all later pods.
+            Err(error) if error.kind() == io::ErrorKind::Other => {}
+            Err(error) => return Err(error),
         }
     }
     let first = free.ok_or_else(|| io::Error::other("all ranges of user ids are taken"))?;
@@ -58,5 +61,16 @@ mod tests {
         assert_eq!(of("b"), 131_072, "after a restart");
         std::fs::remove_dir(pods.join("a")).expect("a is gone");
         assert_eq!([of("c"), of("d"), of("e")], [196_608, 65_536, 262_144]);
+    }
+
+    #[test]
+    fn a_range_with_an_unreadable_record_is_not_free() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let ranges = dir.path().join("users");
+        std::fs::create_dir_all(ranges.join("131072")).expect("made");
+        std::fs::write(ranges.join("65536"), "").expect("written");
+        assert!(first_id(dir.path(), "a").is_err());
+        std::fs::remove_dir(ranges.join("131072")).expect("removed");
+        assert_eq!(first_id(dir.path(), "a").expect("a range"), 131_072);
     }
 }

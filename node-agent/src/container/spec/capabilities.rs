@@ -49,13 +49,8 @@ pub fn of(context: Option<&SecurityContext>, bounding: CapabilityMask) -> Capabi
     let granted = ALL.iter().enumerate().filter(|(_, name)| {
         let added = add.iter().any(|other| other == *name);
         let dropped = !privileged && drop.iter().any(|other| other == *name);
-        let granted = if all_added {
-            !dropped
-        } else if all_dropped {
-            added
-        } else {
-            DEFAULT.contains(name) && !dropped || added
-        };
+        // containerd's order: add all, drop all, add some, drop some.
+        let granted = (!all_dropped && (all_added || DEFAULT.contains(name)) || added) && !dropped;
         granted && bounding.has(name)
     });
     CapabilityMask(granted.fold(0, |mask, (bit, _)| mask | 1 << bit))
@@ -105,6 +100,10 @@ mod tests {
             .len(),
             40
         );
+        for (name, left) in [("ALL", 0), ("KILL", 13)] {
+            let both = json!({"capabilities": {"add": [name], "drop": [name]}});
+            assert_eq!(count(both, full).len(), left, "{name}");
+        }
         assert!(!CapabilityMask::bounding_of("CapBnd:\t000001fffeffffff\n").has("SYS_RESOURCE"));
     }
 }

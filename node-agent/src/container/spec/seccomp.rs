@@ -2,7 +2,7 @@
 //! listed fails with EPERM; `clone3` fails with ENOSYS so that libc falls back to `clone`, whose flags can be checked.
 
 use oci_spec::runtime::LinuxSeccompAction::{ScmpActAllow, ScmpActErrno};
-use oci_spec::runtime::LinuxSeccompOperator::{self, ScmpCmpEq, ScmpCmpMaskedEq, ScmpCmpNe};
+use oci_spec::runtime::LinuxSeccompOperator::{self, ScmpCmpEq, ScmpCmpLt, ScmpCmpMaskedEq};
 use oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompArgBuilder, LinuxSyscall};
 use serde_json::Value;
 
@@ -12,8 +12,10 @@ const EPERM: u32 = 1;
 const ENOSYS: u32 = 38;
 /// CLONE_NEWCGROUP | NEWUTS | NEWIPC | NEWUSER | NEWPID | NEWNET | NEWNS.
 const NAMESPACE_FLAGS: u64 = 0x7E02_0000;
-/// AF_VSOCK: reaches the hypervisor, so it is not for containers.
-const AF_VSOCK: u64 = 40;
+/// The address families of containerd's profile are those below AF_ALG, and these. That leaves out AF_ALG, the kernel's
+/// cryptography, and AF_VSOCK (40), which reaches the hypervisor.
+const FAMILIES_ABOVE_ALG: [u64; 6] = [39, 41, 42, 43, 44, 45];
+const AF_ALG: u64 = 38;
 
 /// Files, memory, processes, time, signals, sockets and IPC of the container itself.
 const ALLOWED: &str = "
@@ -105,7 +107,8 @@ pub fn parse(text: &[u8]) -> serde_json::Result<LinuxSeccomp> {
 
 /// The RuntimeDefault profile for a container with these capabilities.
 pub fn runtime_default(capabilities: CapabilityMask) -> LinuxSeccomp {
-    let mut rules = vec![allow(ALLOWED), allow_if("socket", ScmpCmpNe, AF_VSOCK)];
+    let mut rules = vec![allow(ALLOWED), allow_if("socket", ScmpCmpLt, AF_ALG)];
+    rules.extend(FAMILIES_ABOVE_ALG.map(|family| allow_if("socket", ScmpCmpEq, family)));
     // personality: the plain ones, with and without disabled address randomisation.
     for value in [0, 0x0008, 0x2_0000, 0x2_0008, 0xffff_ffff] {
         rules.push(allow_if("personality", ScmpCmpEq, value));
@@ -183,5 +186,20 @@ mod tests {
             json!(profile).to_string().contains("pidfd_getfd")
         };
         assert!(!allows(0) && allows(u64::MAX));
+    }
+
+    #[test]
+    fn only_listed_address_families_are_allowed() {
+        let profile = json!(super::runtime_default(super::CapabilityMask(0)));
+        let rules = profile["syscalls"].as_array().expect("rules").iter();
+        let found: Vec<_> = rules
+            .filter(|rule| rule["names"] == json!(["socket"]))
+            .map(|rule| json!([rule["args"][0]["op"], rule["args"][0]["value"]]))
+            .collect();
+        assert_eq!(found[0], json!(["SCMP_CMP_LT", 38]));
+        assert_eq!(
+            found[1..],
+            [39, 41, 42, 43, 44, 45].map(|it| json!(["SCMP_CMP_EQ", it]))
+        );
     }
 }

@@ -113,17 +113,17 @@ pub fn resolve(
         },
         _ => account.map_or(0, |account| account.gid),
     };
-    let mut additional_gids = Vec::new();
-    if pod_context.supplemental_groups_policy.as_deref() != Some("Strict") {
-        additional_gids.push(gid);
-        if let Some(name) = user_name {
-            additional_gids.extend(
-                groups(group)
-                    // containerd takes a group of the user's own name for the primary one, which `runAsGroup` replaces.
-                    .filter(|(group, _, members)| *group != name && members.contains(&name))
-                    .map(|(_, gid, _)| gid),
-            );
-        }
+    // Without its primary group among these, a process could leave that group by running a setgid program.
+    let mut additional_gids = vec![gid];
+    if pod_context.supplemental_groups_policy.as_deref() != Some("Strict")
+        && let Some(name) = user_name
+    {
+        additional_gids.extend(
+            groups(group)
+                // containerd takes a group of the user's own name for the primary one, which `runAsGroup` replaces.
+                .filter(|(group, _, members)| *group != name && members.contains(&name))
+                .map(|(_, gid, _)| gid),
+        );
     }
     let extra = pod_context
         .supplemental_groups

@@ -29,7 +29,7 @@ fn only_abandoned_work_is_removed() {
         .expect("kept");
     let left = |age| {
         Store::open(dir.path())
-            .and_then(|it| it.sweep(age))
+            .and_then(|it| it.sweep(age).map(drop))
             .expect("swept");
         paths.each_ref().map(|it| it.exists())
     };
@@ -111,6 +111,21 @@ fn an_image_keeps_a_limited_number_of_names_and_none_is_displaced() {
         store.find("a:1").is_none(),
         "the tag has left the old image"
     );
+}
+
+#[test]
+fn a_stored_image_keeps_its_size() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = Store::open(dir.path()).expect("store");
+    for size_bytes in [10, 20] {
+        let record = ImageRecord {
+            id: "a".to_owned(),
+            size_bytes,
+            ..ImageRecord::default()
+        };
+        let kept = store.put(record, Access::default()).expect("kept");
+        assert_eq!(kept.size_bytes, 10);
+    }
 }
 
 #[test]

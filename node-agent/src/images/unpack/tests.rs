@@ -9,7 +9,7 @@ fn unpack(
     diff_id: &Digest,
     position: Position,
 ) -> Result<Unpacked, UnpackError> {
-    super::unpack(blob, into, diff_id, position, &NameBudget::default())
+    super::unpack(blob, into, diff_id, position, &Budget::default())
 }
 
 fn layer(entries: &[(&str, &[u8])]) -> (Vec<u8>, Digest) {
@@ -167,7 +167,7 @@ fn layers_set_no_trusted_attributes() {
 fn layers_that_wait_share_one_budget_for_names() {
     let dir = tempfile::tempdir().expect("temp dir");
     let (bytes, digest) = layer(&[("a/file", b"")]);
-    let budget = NameBudget::new("a".len() + size_of::<(PathBuf, Parent)>());
+    let budget = Budget::new("a".len() + size_of::<(PathBuf, Parent)>());
     let unpack_into = |name: &str| {
         super::unpack(
             &bytes[..],
@@ -185,4 +185,19 @@ fn layers_that_wait_share_one_budget_for_names() {
     );
     drop(waiting);
     unpack_into("third").expect("it fits again");
+}
+
+#[test]
+fn unpacking_ends_with_its_pull() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (bytes, digest) = layer(&[("a/file", b"")]);
+    let budget = Budget::default();
+    let guard = budget.cancel_on_drop();
+    let (first, second) = (dir.path().join("first"), dir.path().join("second"));
+    let unpack_into =
+        |into: &Path| super::unpack(&bytes[..], into, &digest, Position::Upper, &budget);
+    let waiting = unpack_into(&first).expect("unpacks");
+    drop(guard);
+    assert!(waiting.inherit(&first, &[]).is_err());
+    assert!(unpack_into(&second).is_err() && !second.join("a").exists());
 }

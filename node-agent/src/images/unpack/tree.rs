@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use tar_core::EntryType;
 
 use super::entries::Entry;
-use super::{NameBudget, Parent, Position, Unpacked};
+use super::{Budget, Parent, Position, Unpacked};
 use crate::container::rootfs::{self, OPAQUE, RootFs};
 
 /// The writeback of a file of this size starts at once, so that the sync at the end has little to wait for.
@@ -29,12 +29,12 @@ pub(super) struct Tree {
     /// These are set last, because a new entry changes its directory's time.
     directory_times: Vec<(PathBuf, Timespec)>,
     /// Pays for `directory_times`.
-    budget: NameBudget,
+    budget: Budget,
     unpacked: Unpacked,
 }
 
 impl Tree {
-    pub(super) fn create(root: &Path, position: Position, budget: &NameBudget) -> io::Result<Self> {
+    pub(super) fn create(root: &Path, position: Position, budget: &Budget) -> io::Result<Self> {
         rootfs::make_directory(root)?;
         Ok(Self {
             root: root.to_owned(),
@@ -51,6 +51,7 @@ impl Tree {
     }
 
     pub(super) fn apply(&mut self, entry: &mut Entry<'_>) -> io::Result<()> {
+        self.budget.check()?;
         let named = clean(&entry.header.path);
         let (Some(directory), Some(name)) = (named.parent(), named.file_name()) else {
             // The root's owner and mode are those of the container's writable layer.
@@ -86,6 +87,7 @@ impl Tree {
 
     pub(super) fn finish(self) -> io::Result<Unpacked> {
         for (named, time) in &self.directory_times {
+            self.budget.check()?;
             // A later entry may have removed it.
             if let Ok(Some((path, _))) = self.files().find(named) {
                 rootfs::set_time(&path, *time)?;

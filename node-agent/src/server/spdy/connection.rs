@@ -174,7 +174,8 @@ impl Reader {
             .decoder
             .decode(block)
             .map_err(|_| FrameError::Malformed("header block"))?;
-        if self.data.len() >= STREAMS_MAX {
+        // A half-closed stream still has its writer. Each forwarded connection has one such stream beside its open one.
+        if self.data.len() >= STREAMS_MAX || self.frames.strong_count() > 2 * STREAMS_MAX {
             return Ok(self.frames.send(Frame::Reset { id }).await.is_ok());
         }
         let reply = Frame::SynReply {
@@ -201,5 +202,29 @@ impl Reader {
             })
             .await
             .is_ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn half_closed_streams_are_bounded_too() {
+        let (frames, _sent) = mpsc::channel(3 * STREAMS_MAX);
+        let (opened, streams) = mpsc::channel(3 * STREAMS_MAX);
+        let mut reader = Reader {
+            frames,
+            opened,
+            data: HashMap::new(),
+            decoder: Decoder::new(),
+            encoder: Encoder::new(),
+        };
+        let mut client = Encoder::new();
+        for id in (1..).step_by(2).take(2 * STREAMS_MAX + 1) {
+            let block = client.encode(&[]);
+            assert!(reader.open(id, true, &block).await.expect("a header block"));
+        }
+        assert_eq!(streams.len(), 2 * STREAMS_MAX);
     }
 }

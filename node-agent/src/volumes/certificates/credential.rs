@@ -14,11 +14,14 @@ use sha2::{Digest, Sha256};
 
 use super::key::Key;
 use crate::supervisor::record::{read_json, write_json};
+use crate::volumes::atomic;
 
 /// Spreads the renewals of pods that started together. Same as upstream.
 const JITTER_MAX: Duration = Duration::from_secs(300);
 /// A renewal that takes longer gets an event. Same as upstream.
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
+/// Far above a key together with the longest chain that the API accepts.
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Contents by path within the volume.
 pub(super) type Files = BTreeMap<String, String>;
@@ -78,10 +81,8 @@ impl Credential {
         record: &Path,
     ) -> Option<Self> {
         let read = |path: &String| {
-            Some((
-                path.clone(),
-                std::fs::read_to_string(volume.join(path)).ok()?,
-            ))
+            let content = atomic::read(volume, path, FILE_BYTES_MAX)?;
+            Some((path.clone(), String::from_utf8(content).ok()?))
         };
         let files = paths(source)
             .into_iter()
@@ -165,7 +166,7 @@ mod tests {
             .write_record(&record);
         assert!(Credential::adopt(&source, dir.path(), &record).is_none());
         let adopt = |content: &str| {
-            std::fs::write(dir.path().join("key"), content).unwrap();
+            atomic::tests::write_one(dir.path(), "key", content);
             Credential::adopt(&source, dir.path(), &record).unwrap()
         };
         assert!(adopt("old").is_due(Timestamp::UNIX_EPOCH));

@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{Mode, OFlags};
 
 use crate::host::mounts::ignore_absent;
+use crate::tree::Bounds;
 
 const FILE_BITS: u32 = 0o660;
 /// With setgid, so that new files inherit the group.
@@ -32,7 +33,8 @@ pub(super) fn apply(pod: &Pod, root: &Path) -> io::Result<()> {
     if policy == Some("OnRootMismatch") && has(&root.metadata()?, group, DIRECTORY_BITS) {
         return Ok(());
     }
-    change(&root.canonicalize()?, group, 0)
+    let mut bounds = Bounds::CHANGING;
+    change(&root.canonicalize()?, group, 0, &mut bounds)
         .map_err(|error| io::Error::other(format!("cannot apply fsGroup: {error}")))
 }
 
@@ -41,7 +43,8 @@ fn has(meta: &fs::Metadata, group: u32, bits: u32) -> bool {
 }
 
 /// Children first, so that a root that matches means a complete run.
-fn change(path: &Path, group: u32, depth: usize) -> io::Result<()> {
+fn change(path: &Path, group: u32, depth: usize, bounds: &mut Bounds) -> io::Result<()> {
+    bounds.count(depth)?;
     if depth > DEPTH_MAX {
         return Err(io::Error::other(format!(
             "directories are nested more than {DEPTH_MAX} deep"
@@ -58,7 +61,7 @@ fn change(path: &Path, group: u32, depth: usize) -> io::Result<()> {
     );
     if meta.is_dir() {
         for entry in fs::read_dir(&opened)? {
-            ignore_absent(change(&entry?.path(), group, depth + 1))?;
+            ignore_absent(change(&entry?.path(), group, depth + 1, bounds))?;
         }
     }
     let bits = if meta.is_dir() {

@@ -3,7 +3,7 @@
 /// CPU shares of a request in milli-CPU (v1's scale, minimum 2).
 pub fn cpu_shares(milli_cpu: i64) -> u64 {
     let milli = u64::try_from(milli_cpu).unwrap_or(0);
-    (milli * 1024 / 1000).clamp(2, 262_144)
+    (milli.saturating_mul(1024) / 1000).clamp(2, 262_144)
 }
 
 /// The v2 weight for v1 shares, by the linear map that runc 1.1 and crun 1.8 use.
@@ -19,6 +19,11 @@ pub(super) fn cpu_shares_of_weight(weight: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_largest_request_has_the_most_shares() {
+        assert_eq!(cpu_shares(i64::MAX), 262_144);
+    }
 
     #[test]
     fn known_points() {

@@ -187,3 +187,32 @@ fn only_a_member_of_the_cgroup_is_killed() {
         assert_eq!(child.wait().expect("a status").signal(), Some(signal));
     }
 }
+
+fn v1() -> (tempfile::TempDir, Cgroups) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let controllers = ["freezer", "memory"].map(|name| (name.to_owned(), dir.path().join(name)));
+    let cgroups = Cgroups::V1 {
+        controllers: controllers.into(),
+        unified: None,
+    };
+    cgroups.create("/p/c").expect("made");
+    (dir, cgroups)
+}
+
+#[test]
+fn killing_thaws_a_v1_cgroup_and_those_below_it() {
+    let (dir, cgroups) = v1();
+    cgroups.kill_all("/p");
+    for group in ["freezer/p", "freezer/p/c"] {
+        let state = std::fs::read_to_string(dir.path().join(group).join("freezer.state"));
+        assert_eq!(state.expect("written"), "THAWED");
+    }
+}
+
+#[test]
+fn a_removal_that_fails_in_one_hierarchy_is_reported_and_goes_on_in_the_others() {
+    let (dir, cgroups) = v1();
+    std::fs::write(dir.path().join("freezer/p/file"), "").expect("a file");
+    assert!(cgroups.remove("/p").is_err());
+    assert!(!dir.path().join("memory/p").exists());
+}

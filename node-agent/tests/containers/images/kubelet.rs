@@ -28,7 +28,7 @@ echo kept > base/data/file; chown -R 101:102 base/{data,home/web}; chmod 2775 ba
 cat > base/bin/report <<'END'
 #!/bin/sh
 exec 2>&1; PATH=/bin
-echo "arguments $*"; grep -E '^(Uid|Gid|Groups|Umask)' /proc/self/status; pwd; stat -c '%a %u' .
+echo "arguments $*"; grep -E '^(Uid|Gid|Groups|Umask|CapBnd)' /proc/self/status; pwd; stat -c '%a %u' .
 tr '\0' '\n' < /proc/1/environ | grep -v ^HOSTNAME= | sort
 for path in /data /data/sub /new; do stat -c '%n %a %u %g' $path; stat -fc %T $path; ls $path; touch $path/x; done
 echo end
@@ -142,7 +142,8 @@ fn case(seed: u64) -> [Value; 4] {
         "command": pick(0.2, json!([["/bin/report"]])),
         "args": pick(0.3, json!([["report", "$(A)"]])),
         "env": pick(0.3, json!([[{"name": "A", "value": "pod"}]])),
-        "securityContext": {"readOnlyRootFilesystem": pick(0.4, json!([true])), "runAsGroup": pick(0.2, json!([0, 30]))},
+        "securityContext": {"readOnlyRootFilesystem": pick(0.4, json!([true])), "runAsGroup": pick(0.2, json!([0, 30])),
+            "capabilities": {"add": pick(0.3, json!([["ALL"], ["KILL", "NET_ADMIN"]])), "drop": pick(0.3, json!([["ALL"], ["KILL"]]))}},
     });
     let context =
         json!({"runAsUser": pick(0.2, json!([0, 101, 9])), "fsGroup": pick(0.2, json!([40]))});

@@ -337,7 +337,8 @@ impl Volume {
             &[0],
         )?;
         // Databases refuse to initialize a directory that is not empty. e2fsck recreates this one when it needs it.
-        if fs::read_dir(target)?.take(2).count() == 1 && target.join("lost+found").exists() {
+        let found = target.join("lost+found").symlink_metadata();
+        if fs::read_dir(target)?.take(2).count() == 1 && found.is_ok_and(|it| it.is_dir()) {
             let _ = fs::set_permissions(target, Permissions::from_mode(0o777));
         }
         let _ = fs::remove_dir(target.join("lost+found"));
