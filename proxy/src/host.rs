@@ -3,18 +3,22 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use corten_api::rules::ip::Family;
-use corten_base::command::run;
+use corten_base::command::{CommandError, run};
 use corten_base::ticks;
 use corten_net::monitor::Monitor;
 use corten_net::route::{self, NextHop};
 use corten_net::{address, conntrack, nftables};
 use ipnet::IpNet;
+use nix::sys::socket::{setsockopt, sockopt};
 
 /// Where cluster DNS listens. Port 53 is translated to it, because a DNS server of the host may have that on every address.
 pub const DNS_PORT: u16 = 10253;
+/// The UDP port of the node agent's tunnel.
+pub const VXLAN_PORT: u16 = 8472;
 /// Unlike the table of Services, it is written without the API.
 const DNS_TABLE: &str = "corten-dns";
 /// What another program removes is back within 2 s.
@@ -31,7 +35,7 @@ pub async fn keep(
     let (monitor, mut is_written) = (Monitor::open().ok(), false);
     loop {
         if let Some(dns) = dns.filter(|it| !is_written || !has_dns_rules(*it)) {
-            let written = crate::nft::apply(&dns_table(dns, is_reserved)).await;
+            let written = write_dns_table(dns, is_reserved).await;
             is_written = written
                 .inspect_err(|error| tracing::error!(%error, "pods have no DNS"))
                 .is_ok();
@@ -71,6 +75,30 @@ pub async fn remove_dns(dns: IpAddr) -> std::io::Result<()> {
 /// False only if the kernel says that they are missing.
 pub fn has_dns_rules(dns: IpAddr) -> bool {
     nftables::has_rules(Family::of(dns).nft(), DNS_TABLE, "translate").unwrap_or(true)
+}
+
+/// Makes a socket one that may receive queries. The option is used only because it takes a capability to set it.
+pub fn allow_queries(socket: &impl AsFd) -> std::io::Result<()> {
+    Ok(setsockopt(socket, sockopt::IpTransparent, &true)?)
+}
+
+/// The rules outlive the proxy, and any user can bind [`DNS_PORT`] meanwhile. So only a socket with [`allow_queries`] gets
+/// queries. A port below 1024 would not do: some hosts open those to all, and after a rollback flows would still lead there.
+pub async fn write_dns_table(dns: IpAddr, is_reserved: bool) -> Result<(), CommandError> {
+    let (ip, table) = (Family::of(dns).nft(), dns_table(dns, is_reserved));
+    let rule = format!(
+        "add rule {ip} {DNS_TABLE} filter-input {ip} daddr {dns} meta l4proto {{ tcp, udp }} th dport {DNS_PORT}"
+    );
+    let guarded = format!("{table}{rule} socket transparent 1 accept\n{rule} drop\n");
+    if let Err(error) = crate::nft::apply(&guarded).await {
+        crate::nft::apply(&table).await?;
+        // The first failure may have had another cause.
+        if crate::nft::apply(&guarded).await.is_ok() {
+            return Ok(());
+        }
+        tracing::warn!(%error, "without the kernel module nft_socket, local users can take the place of cluster DNS");
+    }
+    Ok(())
 }
 
 /// Its translation comes before that of host ports. While the proxy restarts, a query gets no ICMP error, so that the

@@ -14,4 +14,5 @@ pub mod health;
 pub mod hints;
 pub mod model;
 pub mod ruleset;
+pub(crate) mod slices;
 pub mod sync;

@@ -106,7 +106,7 @@ pub struct Endpoint {
 }
 
 /// What a backend's certificate must be.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Verification {
     pub server_name: String,
     /// `None` for those of the host.

@@ -12,6 +12,7 @@ mod external_auth;
 mod filters;
 mod forward;
 mod headers;
+mod loops;
 mod mirror;
 mod origin;
 mod preamble;
@@ -97,6 +98,7 @@ struct State {
     passwords: access::Passwords,
     clients: rate_limit::Clients,
     mirrors: mirror::Budget,
+    hellos: loops::Hellos,
 }
 
 /// Runs the ingress process; the first of `args` is the word `ingress`. Call it before any thread is started.
@@ -190,6 +192,7 @@ impl Server {
             passwords: Default::default(),
             clients: Default::default(),
             mirrors: Default::default(),
+            hellos: Default::default(),
         });
         let weak = Arc::downgrade(&state);
         spawn("idle-connections", TaskKind::Critical, async move {

@@ -13,7 +13,7 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
-use corten_client::leader::{LeaderConfig, claim, is_free};
+use corten_client::leader::{LeaderConfig, claim};
 use corten_client::options::ListOptions;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -194,9 +194,12 @@ impl Announcer {
 fn step(config: &LeaderConfig, lease: &Lease, unchanged: Duration, excluded: bool) -> Step {
     let listed = annotation(lease, CANDIDATES)
         .is_none_or(|nodes| nodes.split(',').any(|node| node == config.identity));
+    let is_ours = holder(lease) == config.identity;
+    // The duration in the Lease is not used, because a node has written it.
+    let is_free = holder(lease).is_empty() || unchanged >= config.lease_duration;
     match listed && !excluded {
-        true if is_free(config, lease, unchanged) => Step::Hold,
-        false if holder(lease) == config.identity => Step::Release,
+        true if is_ours || is_free => Step::Hold,
+        false if is_ours => Step::Release,
         _ => Step::Wait,
     }
 }
@@ -233,6 +236,7 @@ mod tests {
                 Lease::default(),
                 Timestamp::UNIX_EPOCH,
             );
+            lease.spec.get_or_insert_default().lease_duration_seconds = Some(3600);
             lease.metadata.annotations =
                 candidates.map(|nodes: &str| [(CANDIDATES.to_owned(), nodes.to_owned())].into());
             let found = step(

@@ -76,7 +76,14 @@ impl Responses {
 
 fn key(request: &Message) -> Option<Key> {
     let mut options = request.edns.iter().flat_map(|it| it.options().as_ref());
-    let is_plain = request.metadata.recursion_desired
+    let header = &request.metadata;
+    let is_plain = header.recursion_desired
+        && !(header.authoritative || header.truncation || header.recursion_available)
+        && header.response_code == ResponseCode::NoError
+        && request
+            .edns
+            .as_ref()
+            .is_none_or(|it| it.version() == 0 && it.flags().z == 0)
         && request.answers.is_empty()
         && request.authorities.is_empty()
         && request.additionals.is_empty()
@@ -99,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_that_carries_records_shares_no_response() {
+    fn a_query_with_records_or_unusual_flags_shares_no_response() {
         let mut plain = Message::query();
         plain.metadata.recursion_desired = true;
         plain.add_query(Query::query(Name::root(), RecordType::A));
@@ -109,5 +116,7 @@ mod tests {
         with_authority.authorities.push(record);
         assert!(key(&plain).is_some());
         assert!(key(&with_answer).is_none() && key(&with_authority).is_none());
+        plain.metadata.truncation = true;
+        assert!(key(&plain).is_none());
     }
 }

@@ -1,5 +1,7 @@
-//! Forwards DNS queries unchanged but for a new id, over the client's transport. Upstream resolvers are tried in order;
+//! Forwards DNS queries with a new id, over the client's transport. Upstream resolvers are tried in order;
 //! one that has failed twice in a row comes last until it answers again.
+//!
+//! Invariant: an upstream gets the query as it was parsed, never the client's bytes, so it answers what the cache's key says.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -8,6 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_base::tasks::{TaskKind, spawn};
+use hickory_proto::op::Message;
+use hickory_proto::rr::Record;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
@@ -77,13 +81,14 @@ impl Upstreams {
             .clone()
     }
 
-    /// The first answer that one of `servers` gives, with the client's id; `None` when none did.
+    /// The first answer that one of `servers` gives, as it came; `None` when none did.
     pub(super) async fn ask(
         &self,
         servers: Vec<SocketAddr>,
-        question: &[u8],
+        request: &Message,
         over_tcp: bool,
     ) -> Option<Vec<u8>> {
+        let question = encode(request.clone())?;
         let (failed, healthy): (Vec<_>, Vec<_>) = servers.into_iter().partition(|it| {
             self.failed
                 .lock()
@@ -98,19 +103,27 @@ impl Upstreams {
                 .filter(|it| it.0.elapsed() >= RECHECK)
             {
                 *asked = Instant::now();
-                let (failed, question) = (Arc::clone(&self.failed), question.to_vec());
+                let (failed, question) = (Arc::clone(&self.failed), question.clone());
                 spawn("dns-recheck", TaskKind::Connection, async move {
                     drop(ask_one(&failed, upstream, &question, over_tcp).await)
                 });
             }
         }
         for upstream in healthy.into_iter().chain(failed) {
-            if let Some(answer) = ask_one(&self.failed, upstream, question, over_tcp).await {
+            if let Some(answer) = ask_one(&self.failed, upstream, &question, over_tcp).await {
                 return Some(answer);
             }
         }
         None
     }
+}
+
+fn encode(mut query: Message) -> Option<Vec<u8>> {
+    // The encoder would put the OPT record last, where a signature must be.
+    if let Some(edns) = query.edns.take() {
+        query.additionals.insert(0, Record::from(&edns));
+    }
+    query.to_vec().ok()
 }
 
 async fn ask_one(
@@ -119,7 +132,7 @@ async fn ask_one(
     question: &[u8],
     over_tcp: bool,
 ) -> Option<Vec<u8>> {
-    let (client_id, rest) = question.split_at_checked(2)?;
+    let rest = question.get(2..)?;
     let sent = [&rand::random::<[u8; 2]>(), rest].concat();
     let attempt = async {
         if over_tcp {
@@ -132,9 +145,8 @@ async fn ask_one(
         .await
         .unwrap_or_else(|elapsed| Err(elapsed.into()))
     {
-        Ok(mut answer) => {
+        Ok(answer) => {
             failed.lock().remove(&upstream);
-            answer[..2].copy_from_slice(client_id);
             Some(answer)
         }
         Err(error) => {
@@ -186,6 +198,11 @@ async fn ask_tcp(upstream: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u
 
 #[cfg(test)]
 mod tests {
+    use hickory_proto::op::Edns;
+    use hickory_proto::rr::rdata::TSIG;
+    use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
+    use hickory_proto::rr::{Name, RData};
+
     use super::*;
 
     #[test]
@@ -196,5 +213,25 @@ mod tests {
             system_resolvers(text, own),
             ["192.0.2.1:53".parse().expect("addr")]
         );
+    }
+
+    #[test]
+    fn a_signature_stays_the_last_record_of_a_query() {
+        let tsig = TSIG::new(
+            TsigAlgorithm::HmacSha256,
+            1,
+            300,
+            vec![7; 32],
+            1,
+            None,
+            Vec::new(),
+        );
+        let mut query = Message::query();
+        query.add_additional(Record::from_rdata(Name::root(), 0, RData::TSIG(tsig)));
+        let signature = query.to_vec().unwrap().split_off(HEADER_BYTES);
+        query.set_edns(Edns::new());
+        let sent = encode(query).unwrap();
+        assert!(sent.ends_with(&signature));
+        assert!(Message::from_vec(&sent).unwrap().edns.is_some());
     }
 }

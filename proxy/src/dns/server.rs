@@ -22,6 +22,7 @@ use super::cache::Responses;
 use super::forward::Upstreams;
 use super::settings::Settings;
 use super::zone::{self, Answer, Zone};
+use crate::host::allow_queries;
 
 /// Concurrently forwarded UDP queries, in total and per source address, so that one pod cannot use them all. With an
 /// upstream that answers in 20 ms, one pod can still ask 12,000 times a second.
@@ -39,6 +40,8 @@ const UDP_PLAIN_BYTES: u16 = 512;
 const UDP_EDNS_BYTES: u16 = 1_232;
 /// More records than fit a UDP answer, so it is still marked as truncated. One loop encodes the answers of all clients.
 const UDP_RECORDS_MAX: usize = 128;
+/// Likewise for the 64 KiB of a TCP answer. An A record takes 16 bytes.
+const TCP_RECORDS_MAX: usize = 4_096;
 
 /// After a start, queries wait this long in the socket for the caches. Clients wait 5 s.
 const SYNC_WAIT: Duration = Duration::from_secs(3);
@@ -62,6 +65,8 @@ pub async fn serve(
 ) -> std::io::Result<()> {
     let udp = Arc::new(UdpSocket::bind(addr).await?);
     let tcp = TcpListener::bind(addr).await?;
+    allow_queries(&*udp)?;
+    allow_queries(&tcp)?;
     let server = Arc::new(Server {
         current: RwLock::default(),
         zone,
@@ -162,9 +167,8 @@ async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdow
                     continue;
                 };
                 let (server, socket) = (Arc::clone(&server), Arc::clone(&socket));
-                let question = buffer[..length].to_vec();
                 spawn("dns-forward", TaskKind::Connection, async move {
-                    let answer = server.forward(&forward, &question, false).await;
+                    let answer = server.forward(&forward, false).await;
                     // The client asks again when this is lost.
                     let _ = socket.send_to(&answer, peer).await;
                     drop(slot);
@@ -206,7 +210,7 @@ enum Step {
 /// A query to forward.
 struct Forward {
     request: Message,
-    /// CNAME records from our zone; if empty, the query is forwarded unchanged.
+    /// CNAME records from our zone; if empty, `request` itself is forwarded.
     aliases: Vec<Record>,
     /// The name to ask for.
     name: Name,
@@ -224,7 +228,7 @@ impl Server {
                 .map_err(std::io::Error::other)??;
             let answer = match self.local(&question, true) {
                 Step::Answer(answer) => answer,
-                Step::Forward(forward) => self.forward(&forward, &question, true).await,
+                Step::Forward(forward) => self.forward(&forward, true).await,
                 Step::Drop => return Ok(()),
             };
             let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
@@ -322,8 +326,8 @@ impl Server {
             .unwrap_or_else(|| self.zone.lookup(name, kind, limit))
     }
 
-    /// The response to a query for a name outside the cluster. `bytes` is the encoded `request`.
-    async fn ask(&self, request: &Message, bytes: &[u8], over_tcp: bool) -> Option<Vec<u8>> {
+    /// The response to a query for a name outside the cluster.
+    async fn ask(&self, request: &Message, over_tcp: bool) -> Option<Vec<u8>> {
         let current = Arc::clone(&self.current.read());
         let (settings, cache) = &*current;
         if let Some(kept) = cache.get(request) {
@@ -337,15 +341,17 @@ impl Server {
             .resolvers(request.queries.first()?.name())
             .cloned()
             .unwrap_or_else(|| self.upstreams.of_host());
-        let answer = self.upstreams.ask(servers, bytes, over_tcp).await?;
+        let mut answer = self.upstreams.ask(servers, request, over_tcp).await?;
+        // The cache checks and keeps the response before anything of the client's is written into it.
         cache.put(request, &answer, settings.cache_seconds);
+        *answer.first_chunk_mut::<2>()? = request.metadata.id.to_be_bytes();
         Some(answer)
     }
 
-    async fn forward(&self, forward: &Forward, question: &[u8], over_tcp: bool) -> Vec<u8> {
+    async fn forward(&self, forward: &Forward, over_tcp: bool) -> Vec<u8> {
         let request = &forward.request;
         let answer = if forward.aliases.is_empty() {
-            self.ask(request, question, over_tcp).await
+            self.ask(request, over_tcp).await
         } else {
             let followed = self.follow(forward, over_tcp).await;
             followed.map(|answer| encode(&answer, request, over_tcp))
@@ -361,10 +367,9 @@ impl Server {
         let mut question = Message::query();
         question.metadata.recursion_desired = true;
         question.add_query(Query::query(forward.name.clone(), query.query_type()));
-        let bytes = question.to_vec().ok()?;
-        let mut found = Message::from_vec(&self.ask(&question, &bytes, over_tcp).await?).ok()?;
+        let mut found = Message::from_vec(&self.ask(&question, over_tcp).await?).ok()?;
         if found.metadata.truncation && !over_tcp {
-            found = Message::from_vec(&self.ask(&question, &bytes, true).await?).ok()?;
+            found = Message::from_vec(&self.ask(&question, true).await?).ok()?;
         }
         let code = found.metadata.response_code;
         if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
@@ -379,7 +384,7 @@ impl Server {
 
 fn records_max(over_tcp: bool) -> usize {
     if over_tcp {
-        usize::MAX
+        TCP_RECORDS_MAX
     } else {
         UDP_RECORDS_MAX
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use corten_api::rules::ip::cluster_ips;
 use corten_api::validation::addresses::meant_ip;
@@ -13,7 +14,7 @@ use corten_client::cache::{Cache, MetaCache};
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use k8s_openapi::api::core::v1::{Service, ServicePort};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use rand::seq::SliceRandom;
 
 use crate::services::sync::{BY_SERVICE, service_of};
@@ -87,7 +88,7 @@ impl Zone {
     pub fn lookup(&self, name: &Name, kind: RecordType, limit: usize) -> Answer {
         if !self.domain.zone_of(name) {
             return name.parse_arpa_name().map_or(Answer::NotOurs, |range| {
-                self.reverse_lookup(name, range, kind)
+                self.reverse_lookup(name, range, kind, limit)
             });
         }
         let depth = name.iter().len() - self.domain.iter().len();
@@ -198,12 +199,14 @@ impl Zone {
             }
             None => matches!(kind, RecordType::SRV | RecordType::ANY),
         };
+        let slices;
         let targets = if ips.is_empty() || host.is_some() {
-            self.endpoints(&service, of, host, is_wanted)
+            slices = self.slices.by_index(BY_SERVICE, &of.to_string());
+            endpoints(&service, &slices, host, is_wanted)
         } else {
             let target = |ip| Target {
                 ip,
-                name: self.service_name(&of.namespace, &of.name),
+                host: Host::Service,
                 ports: spec
                     .ports
                     .iter()
@@ -216,42 +219,8 @@ impl Zone {
             };
             ips.into_iter().map(target).collect()
         };
-        answer(name, targets, port.is_some(), kind, limit)
-    }
-
-    /// Endpoints with this host name, or all: ready ones, or whatever is there with `publishNotReadyAddresses`.
-    fn endpoints(
-        &self,
-        service: &Service,
-        of: &ObjectName,
-        host: Option<&str>,
-        is_wanted: impl Fn(&Port<'_>) -> bool,
-    ) -> Vec<Target> {
-        let spec = service.spec.as_ref();
-        let all = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
         let base = self.service_name(&of.namespace, &of.name);
-        let key = format!("{}/{}", of.namespace, of.name);
-        let (mut targets, mut ports_left) = (Vec::new(), PORTS_MAX);
-        for slice in self.slices.by_index(BY_SERVICE, &key) {
-            let ports = slice.ports.iter().flatten().filter_map(Port::of_slice);
-            let ports = Vec::from_iter(ports.filter(&is_wanted).map(|it| it.number));
-            let usable =
-                |e: &&Endpoint| all || e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true);
-            for endpoint in slice.endpoints.iter().flatten().filter(usable) {
-                let Some((ip, label)) = host_of(endpoint) else {
-                    continue;
-                };
-                if host.is_none_or(|host| label.eq_ignore_ascii_case(host))
-                    && let Ok(name) = base.prepend_label(label.as_bytes())
-                {
-                    let ports = Vec::from_iter(ports.iter().take(ports_left.max(1)).copied());
-                    ports_left = ports_left.saturating_sub(ports.len());
-                    targets.push(Target { ip, name, ports });
-                }
-            }
-        }
-        targets.sort_by(|a, b| (a.ip, &a.name).cmp(&(b.ip, &b.name)));
-        targets
+        answer(name, &base, targets, port.is_some(), kind, limit)
     }
 
     fn service_name(&self, namespace: &str, service: &str) -> Name {
@@ -262,10 +231,16 @@ impl Zone {
     }
 
     /// Addresses outside the cluster's ranges are answered only if a Service has them, as with pods on the host network.
-    fn reverse_lookup(&self, name: &Name, range: ipnet::IpNet, kind: RecordType) -> Answer {
+    fn reverse_lookup(
+        &self,
+        name: &Name,
+        range: ipnet::IpNet,
+        kind: RecordType,
+        limit: usize,
+    ) -> Answer {
         let is_address = range.prefix_len() == range.max_prefix_len();
         let names = if is_address {
-            self.names_of(range.addr())
+            self.names_of(range.addr(), limit)
         } else {
             BTreeSet::new()
         };
@@ -286,31 +261,34 @@ impl Zone {
         Answer::Records(names.into_iter().map(record).collect())
     }
 
-    /// The Service with this cluster IP, or else the ready endpoints of headless Services with this address.
-    fn names_of(&self, ip: IpAddr) -> BTreeSet<Name> {
+    /// The Service with this cluster IP, or else up to `limit` ready endpoints of headless Services with this address.
+    fn names_of(&self, ip: IpAddr, limit: usize) -> BTreeSet<Name> {
         let text = ip.to_string();
         if let Some(service) = self.services.by_index(BY_CLUSTER_IP, &text).first() {
             let of = ObjectName::of(&**service);
             return [self.service_name(&of.namespace, &of.name)].into();
         }
-        let headless_endpoints = |key: String| {
-            let (namespace, name) = key.split_once('/')?;
-            let of = ObjectName::new(namespace, name);
-            let service = self.services.get_named(&of)?;
-            cluster_ips(&service)
-                .is_empty()
-                .then(|| self.endpoints(&service, &of, None, |_| false))
-        };
-        let slices = self.slices.by_index(BY_ADDRESS, &text);
-        let targets = slices
-            .iter()
-            .flat_map(|slice| service_of(slice))
-            .filter_map(headless_endpoints)
-            .flatten();
-        targets
-            .filter(|target| target.ip == ip)
-            .map(|target| target.name)
-            .collect()
+        let (mut names, mut left) = (BTreeSet::new(), limit);
+        for slice in self.slices.by_index(BY_ADDRESS, &text) {
+            let service = service_of(&slice).pop().and_then(|key| {
+                let (namespace, name) = key.split_once('/')?;
+                self.services.get(namespace, name)
+            });
+            let Some(service) = service.filter(|it| cluster_ips(it).is_empty()) else {
+                continue;
+            };
+            let of = ObjectName::of(&*service);
+            let base = self.service_name(&of.namespace, &of.name);
+            let matching = hosts(&service, &slice).filter(|it| it.0 == ip);
+            for (_, host) in matching.take(left) {
+                names.extend(host.name(&base));
+                left -= 1;
+            }
+            if left == 0 {
+                break;
+            }
+        }
+        names
     }
 }
 
@@ -318,11 +296,20 @@ impl Zone {
 const PORTS_MAX: usize = 4_096;
 
 /// Something that a name leads to: a cluster address or an endpoint.
-struct Target {
+struct Target<'a> {
     ip: IpAddr,
     /// Its own name, which SRV records give.
-    name: Name,
+    host: Host<'a>,
     ports: Vec<u16>,
+}
+
+/// A name in a Service. A [`Name`] is slow to build and to compare, so only those in the answer are built.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Host<'a> {
+    Service,
+    Named(&'a str),
+    /// An endpoint without a host name gets one that is made from its address.
+    Unnamed(IpAddr),
 }
 
 /// It borrows, because a query looks at every port and wants few of them.
@@ -350,25 +337,83 @@ impl<'a> Port<'a> {
     }
 }
 
-/// An endpoint's address and host name, which is its own or made from the address.
-fn host_of(endpoint: &Endpoint) -> Option<(IpAddr, String)> {
-    let ip = meant_ip(endpoint.addresses.first()?)?;
-    let made = || {
-        let label = ip.to_string().replace(['.', ':'], "-");
-        // A label must not end in a hyphen.
-        if label.ends_with('-') {
-            label + "0"
-        } else {
-            label
+impl Host<'_> {
+    fn label(self) -> Option<String> {
+        match self {
+            Self::Service => None,
+            Self::Named(name) => Some(name.to_owned()),
+            Self::Unnamed(ip) => {
+                let label = ip.to_string().replace(['.', ':'], "-");
+                // A label must not end in a hyphen.
+                Some(if label.ends_with('-') {
+                    label + "0"
+                } else {
+                    label
+                })
+            }
         }
-    };
-    Some((ip, endpoint.hostname.clone().unwrap_or_else(made)))
+    }
+
+    /// `base` is the Service's name.
+    fn name(self, base: &Name) -> Option<Name> {
+        match self.label() {
+            Some(label) => base.prepend_label(label.as_bytes()).ok(),
+            None => Some(base.clone()),
+        }
+    }
 }
 
-/// The answer from `targets`; if the query `names_a_port`, only from those that have it.
+/// The endpoints that have names: ready ones, or whatever is there with `publishNotReadyAddresses`.
+fn hosts<'a>(
+    service: &Service,
+    slice: &'a EndpointSlice,
+) -> impl Iterator<Item = (IpAddr, Host<'a>)> + use<'a> {
+    let spec = service.spec.as_ref();
+    let all = spec.and_then(|s| s.publish_not_ready_addresses) == Some(true);
+    slice.endpoints.iter().flatten().filter_map(move |it| {
+        let is_ready = it.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true);
+        let ip = meant_ip(it.addresses.first()?)?;
+        let host = it
+            .hostname
+            .as_deref()
+            .map_or(Host::Unnamed(ip), Host::Named);
+        (all || is_ready).then_some((ip, host))
+    })
+}
+
+/// The endpoints whose host name is `label`, or all.
+fn endpoints<'a>(
+    service: &Service,
+    slices: &'a [Arc<EndpointSlice>],
+    label: Option<&str>,
+    is_wanted: impl Fn(&Port<'_>) -> bool,
+) -> Vec<Target<'a>> {
+    let (mut targets, mut ports_left) = (Vec::new(), PORTS_MAX);
+    for slice in slices {
+        let ports = slice.ports.iter().flatten().filter_map(Port::of_slice);
+        let ports = ports.filter(&is_wanted).take(ports_left.max(1));
+        let ports = Vec::from_iter(ports.map(|it| it.number));
+        for (ip, host) in hosts(service, slice) {
+            let has = |label: &str| {
+                host.label()
+                    .is_some_and(|it| it.eq_ignore_ascii_case(label))
+            };
+            if label.is_none_or(has) {
+                let ports = Vec::from_iter(ports.iter().take(ports_left.max(1)).copied());
+                ports_left = ports_left.saturating_sub(ports.len());
+                targets.push(Target { ip, host, ports });
+            }
+        }
+    }
+    targets.sort_by_key(|it| (it.ip, it.host));
+    targets
+}
+
+/// The answer from `targets`; if the query `names_a_port`, only from those that have it. `base` is the Service's name.
 fn answer(
     name: &Name,
-    mut targets: Vec<Target>,
+    base: &Name,
+    mut targets: Vec<Target<'_>>,
     names_a_port: bool,
     kind: RecordType,
     limit: usize,
@@ -379,20 +424,26 @@ fn answer(
     if targets.is_empty() {
         return Answer::NxDomain;
     }
-    let records = records(name, &targets, kind, limit);
+    let records = records(name, base, &targets, kind, limit);
     if kind != RecordType::SRV || records.is_empty() {
         return Answer::Records(records);
     }
     let addresses = targets
         .iter()
-        .filter_map(|target| address(&target.name, target.ip, RecordType::ANY));
+        .filter_map(|target| address(&target.host.name(base)?, target.ip, RecordType::ANY));
     let mut addresses: Vec<Record> = addresses.take(limit).collect();
     addresses.dedup();
     Answer::Srv { records, addresses }
 }
 
 /// The records of the wanted kind, each once: an endpoint may be in several slices, and have two ports of one number.
-fn records(name: &Name, targets: &[Target], kind: RecordType, limit: usize) -> Vec<Record> {
+fn records(
+    name: &Name,
+    base: &Name,
+    targets: &[Target<'_>],
+    kind: RecordType,
+    limit: usize,
+) -> Vec<Record> {
     let record = |data| Record::from_rdata(name.clone(), TTL_SECONDS, data);
     let ips: BTreeSet<IpAddr> = targets.iter().map(|target| target.ip).collect();
     let mut found: Vec<Record> = shuffled_if_over(Vec::from_iter(ips), limit)
@@ -403,14 +454,15 @@ fn records(name: &Name, targets: &[Target], kind: RecordType, limit: usize) -> V
         let mut seen = BTreeSet::new();
         let ports = targets
             .iter()
-            .flat_map(|target| target.ports.iter().map(|port| (&target.name, *port)));
+            .flat_map(|target| target.ports.iter().map(|port| (target.host, *port)));
         let ports: Vec<_> = ports.filter(|port| seen.insert(*port)).collect();
         let weight = u16::try_from(100 / ports.len().max(1)).map_or(1, |weight| weight.max(1));
         found.extend(
             shuffled_if_over(ports, limit)
                 .take(limit)
-                .map(|(target, port)| {
-                    record(RData::SRV(SRV::new(0, weight, port, target.clone())))
+                .filter_map(|(host, port)| {
+                    let srv = SRV::new(0, weight, port, host.name(base)?);
+                    Some(record(RData::SRV(srv)))
                 }),
         );
     }

@@ -167,7 +167,7 @@ impl Routes {
                 )
             })
             .unwrap_or_default();
-        let gateways = gateway::resolve(&classes, &gateways, &grants);
+        let gateways = gateways::resolve(&classes, &gateways, &grants, sources);
         if needs_gateways {
             objects.extend(self.set_gateways(&gateways));
         }

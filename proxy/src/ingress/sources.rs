@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::gateway::SERVICE_PREFIX;
 use corten_api::rules::gateway::objects::{
     BackendTlsPolicy, Gateway, GatewayClass, GrpcRoute, HttpRoute, ReferenceGrant, TlsRoute,
 };
@@ -31,7 +32,7 @@ use crate::services::sync::service_of;
 pub(super) enum Key {
     IngressClasses,
     Settings,
-    /// A Gateway or its class. All are checked together, because they compete for ports.
+    /// A Gateway, its class or its Service. All are checked together, because they compete for ports.
     Gateways,
     /// The ReferenceGrants of a namespace.
     Grants(String),
@@ -154,9 +155,15 @@ impl Sources {
         queue
             .follow(&self.gateway_classes, version, |_| Some(Key::Gateways))
             .await;
-        let gateway = |it: &Gateway| (generation(it), it.status["addresses"].clone());
         queue
-            .follow(&self.gateways, gateway, |_| Some(Key::Gateways))
+            .follow(&self.gateways, generation, |_| Some(Key::Gateways))
+            .await;
+        let status = |it: &Service| it.status.clone();
+        queue
+            .follow(&self.services, status, |it| {
+                let name = it.metadata.name();
+                name.starts_with(SERVICE_PREFIX).then_some(Key::Gateways)
+            })
             .await;
         queue
             .follow(&self.grants, generation, |it| {

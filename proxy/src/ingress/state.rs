@@ -14,6 +14,7 @@ use corten_client::ObjectName;
 use corten_ingress::model::{Backend, Config, Ports};
 use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use self::nodes::Nodes;
 use super::index::Index;
@@ -22,6 +23,7 @@ use super::routes::backends::{PodNetwork, Use, is_too_large};
 use super::routes::{Need, PartKey, Routes, Warning};
 use super::sources::{Key, Sources};
 use crate::services::balancer;
+use crate::services::slices::ByPort;
 use crate::services::sync::BY_SERVICE;
 
 /// The only reason that differs between nodes, so each node records it.
@@ -97,8 +99,15 @@ impl State {
         {
             self.work += self.dirty.len() + backends.len();
         }
-        for key in backends {
-            self.resolve(key, view);
+        let backends = Vec::from_iter(backends);
+        for keys in backends.chunk_by(|a, b| service_in(a) == service_in(b)) {
+            let service = service_in(&keys[0]);
+            let mut slices = view.sources.slices.by_index(BY_SERVICE, service);
+            slices.retain(|it| it.endpoints.iter().any(|all| !all.is_empty()));
+            let by_port = ByPort::new(slices.iter().map(|it| &**it));
+            for key in keys {
+                self.resolve(key.clone(), &slices, &by_port, view);
+            }
         }
         secrets
     }
@@ -249,14 +258,19 @@ impl State {
             .take_while(move |key| key.starts_with(prefix))
     }
 
-    fn resolve(&mut self, key: String, view: &View<'_>) {
+    fn resolve(
+        &mut self,
+        key: String,
+        slices: &[Arc<EndpointSlice>],
+        by_port: &ByPort<'_>,
+        view: &View<'_>,
+    ) {
         self.backends.remove(&key);
         let Some(reference) = self.routes.services.get(&key) else {
             self.addresses.set(&key, []);
             return;
         };
         let (name, port) = (&reference.name, reference.port_name());
-        let slices = view.sources.slices.by_index(BY_SERVICE, &name.to_string());
         let service = view.sources.services.get_named(name);
         let network = PodNetwork {
             own: &self.nodes.own_cidrs,
@@ -271,13 +285,13 @@ impl State {
             (reference.resolve_host(view.inputs), problem)
         } else if service
             .as_deref()
-            .is_some_and(|it| is_too_large(it, &slices))
+            .is_some_and(|it| is_too_large(it, slices))
         {
             let problem = format!("Service {name} has too many ports times endpoints");
             (None, problem)
         } else {
             let backend = service.and_then(|service| {
-                let mut backend = reference.resolve(&service, &slices, &network)?;
+                let mut backend = reference.resolve(&service, by_port, &network)?;
                 let policies = view.sources.tls_policies.list_namespace(&name.namespace);
                 reference.apply_policy(&mut backend, &service, &policies, view.inputs);
                 Some(backend)
@@ -342,6 +356,11 @@ impl State {
             })
             .max()
     }
+}
+
+/// The namespace and name of the Service in a backend's key.
+fn service_in(key: &str) -> &str {
+    key.split_once(':').map_or(key, |(service, _)| service)
 }
 
 /// The addresses and TCP ports of the Service's load balancer.

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use corten_api::rules::ingress::{GATEWAY_PORT, HTTP_PORT, HTTPS_PORT};
 use corten_ingress::control::{
     self, ACCESS_LOG_BYTES, CURRENT, Counters, NEXT, PORTS_MAX, Request,
 };
@@ -131,15 +132,15 @@ impl Supervisor {
     }
 
     fn bind(&mut self, ports: &Ports) -> Applied {
-        self.sockets.retain(|port, _| ports.contains_key(port));
+        let mut open = std::mem::take(&mut self.sockets);
         let mut applied = Applied::default();
-        for &port in ports.keys() {
-            let socket = match self.sockets.remove(&port) {
-                Some(socket) => Ok(socket),
-                None if self.sockets.len() < PORTS_MAX => listen(port),
-                None => Err(io::Error::other(format!(
+        for port in by_priority(ports, |port| open.contains_key(&port)) {
+            let socket = if self.sockets.len() < PORTS_MAX {
+                open.remove(&port).map_or_else(|| listen(port), Ok)
+            } else {
+                Err(io::Error::other(format!(
                     "{PORTS_MAX} ports are open already"
-                ))),
+                )))
             };
             match socket {
                 Ok(socket) => drop(self.sockets.insert(port, socket)),
@@ -201,6 +202,14 @@ impl Supervisor {
     }
 }
 
+/// First the ports that all namespaces share, so that the Gateways of one cannot keep them closed. Then the open ones.
+fn by_priority(ports: &Ports, is_open: impl Fn(u16) -> bool) -> Vec<u16> {
+    let is_shared = |port: u16| [HTTP_PORT, HTTPS_PORT, GATEWAY_PORT].contains(&port);
+    let mut ports = Vec::from_iter(ports.keys().copied());
+    ports.sort_by_key(|&port| (!is_shared(port), !is_open(port)));
+    ports
+}
+
 /// One socket for both IP families, or for IPv4 if the kernel has no IPv6.
 fn listen(port: u16) -> io::Result<TcpListener> {
     let open = |family| net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None);
@@ -240,5 +249,17 @@ fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_ports_come_before_open_ones_and_those_before_new_ones() {
+        let ports = Ports::from([1, 2, 80, 443, GATEWAY_PORT].map(|port| (port, false)));
+        let order = by_priority(&ports, |port| port == 2);
+        assert_eq!(order, [80, 443, GATEWAY_PORT, 2, 1]);
     }
 }

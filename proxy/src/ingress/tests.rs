@@ -27,6 +27,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -39,6 +40,7 @@ use super::routes::backends::PodNetwork;
 use super::routes::{Need, Routes};
 use super::secrets;
 use super::sources::Sources;
+use crate::services::slices::ByPort;
 use crate::services::sync::{BY_SERVICE, service_of};
 
 /// A server whose ports 80 and 443 are ephemeral ones, with the Services `a`, `b` and `c`.
@@ -123,16 +125,14 @@ impl Fixture {
             }))
         };
         let backends = routes.services.iter().filter_map(|(key, it)| {
-            let slices: Vec<_> = self
+            let slices: Vec<EndpointSlice> = self
                 .services
                 .get(it.name.name.as_str())?
                 .iter()
                 .map(slice)
                 .collect();
-            Some((
-                key.clone(),
-                Arc::new(it.resolve(&service, &slices, &network)?),
-            ))
+            let backend = it.resolve(&service, &ByPort::new(slices.iter()), &network)?;
+            Some((key.clone(), Arc::new(backend)))
         });
         let config = Config {
             settings: Arc::clone(&self.inputs.settings),

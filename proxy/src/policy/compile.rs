@@ -27,6 +27,7 @@ use super::ranges::{self, Addresses};
 use super::rule::{self, Direction};
 use super::snapshot::{Index, Snapshot};
 use super::table::{Table, Tables};
+use crate::host::VXLAN_PORT;
 
 /// Unlike ARP, neighbor discovery between the pods of a bridge passes the IP hooks. A routed packet has a lower hop limit.
 const NEIGHBOR_DISCOVERY: &str =
@@ -51,6 +52,8 @@ pub fn compile(snapshot: &Snapshot) -> Tables {
 /// Each namespace gets `budget` for each address family.
 fn compile_within(snapshot: &Snapshot, budget: &Budget) -> Tables {
     let mut tables = Tables::default();
+    // This comes before replies are accepted, as it is about them too.
+    add_tunnel_check(&mut tables.inet, &snapshot.pod_cidrs);
     let opening = [
         "ct direction reply accept",
         "ct state related accept",
@@ -71,10 +74,15 @@ fn compile_within(snapshot: &Snapshot, budget: &Budget) -> Tables {
     // A pod may run before it is known or after it is deleted. The prefixes spare `veth*` and other programs' names.
     let unknown = (0..16_u8).map(|digit| format!("iifname \"ve{digit:x}*\" drop"));
     tables.bridge.chain("prerouting").extend(unknown);
+    // A bridge leaves link-local control frames to the host, unfiltered. None of their protocols runs over IP, so
+    // this needs no interface names, which those of other programs could match.
+    tables
+        .inet
+        .chain("prerouting")
+        .push("ether daddr 01:80:c2:00:00:00/44 drop".to_owned());
     tables.bridge.set("veths", "ifname : verdict");
     tables.bridge.set("isolated", "ifname");
     for cidr in &snapshot.pod_cidrs {
-        add_tunnel_check(&mut tables.inet, cidr.trunc());
         add_family(&mut tables, snapshot, cidr.trunc(), budget);
     }
     if let Some(bridge) = snapshot
@@ -107,13 +115,21 @@ fn isolates_any(snapshot: &Snapshot) -> bool {
 }
 
 /// A node unpacks what arrives at its VXLAN port without asking who sent it, and the packet inside may name any source.
-fn add_tunnel_check(inet: &mut Table, cidr: IpNet) {
-    // The node agent's.
-    const VXLAN_PORT: u16 = 8472;
-    let ip = Family::of(cidr).nft();
+/// After NAT the source does not tell whether a pod sent it, but the nodes' own packets are never replies or redirected.
+fn add_tunnel_check(inet: &mut Table, cidrs: &[IpNet]) {
+    let rule = |condition: &str| format!("udp dport {VXLAN_PORT} {condition} drop");
+    inet.chain("forward").push(rule("ct direction reply"));
     for hook in ["input", "forward"] {
-        inet.chain(hook)
-            .push(format!("{ip} saddr {cidr} udp dport {VXLAN_PORT} drop"));
+        inet.chain(hook).push(rule("ct status dnat"));
+        for &cidr in cidrs {
+            let from_pod = format!("{} saddr {}", Family::of(cidr).nft(), cidr.trunc());
+            inet.chain(hook).push(rule(&from_pod));
+            // Packets are reassembled by now. The rules above need a transport header, which a fragment may lack.
+            if Family::of(cidr) == Family::V6 {
+                inet.chain(hook)
+                    .push(format!("{from_pod} exthdr frag exists drop"));
+            }
+        }
     }
 }
 
@@ -229,8 +245,11 @@ fn add_source_check(bridge: &mut Table, pod: &PodInfo) {
             format!("ether type arp arp saddr ip {address} accept"),
         ],
         IpAddr::V6(v6) => vec![
+            // Neighbor discovery has this hop limit, and must not be fragmented (RFC 6980). Multicast DNS may be.
+            "ip6 hoplimit 255 frag nexthdr != udp drop".to_owned(),
             // The target address; nft has a name for it only since 1.0.9.
-            format!("icmpv6 type nd-neighbor-advert @th,64,128 != {:#x} drop", v6.to_bits()),
+            format!("ether type ip6 ip6 saddr {address} icmpv6 type nd-neighbor-advert @th,64,128 {:#x} accept", v6.to_bits()),
+            "icmpv6 type nd-neighbor-advert drop".to_owned(),
             format!("ether type ip6 ip6 saddr {address} accept"),
             "ether type ip6 ip6 saddr fe80::/10 icmpv6 type { nd-neighbor-solicit, mld2-listener-report } accept".to_owned(),
         ],
@@ -405,6 +424,17 @@ mod tests {
                 .push(Arc::new(from_value(policy).unwrap()));
         }
         snapshot
+    }
+
+    // A recent kernel gives the same verdicts without this rule, so only its text can be tested.
+    #[test]
+    fn what_is_still_a_fragment_after_reassembly_is_dropped() {
+        let mut given = snapshot(&json!({}));
+        given.pod_cidrs = vec!["fd00::/64".parse().unwrap()];
+        let rule = "ip6 saddr fd00::/64 exthdr frag exists drop".to_owned();
+        for hook in ["input", "forward"] {
+            assert!(compile(&given).inet.chain(hook).contains(&rule), "{hook}");
+        }
     }
 
     #[test]

@@ -83,8 +83,8 @@ impl Table {
                 // After DNAT, so that it sees the addresses of pods.
                 "forward" => "{ type filter hook forward priority 0; }",
                 "input" => "{ type filter hook input priority 0; }",
-                // Before br_netfilter, so that a forged packet does not reach connection tracking.
-                "prerouting" => "{ type filter hook prerouting priority -300; }",
+                // Before br_netfilter and reassembly, so that a forged packet does not reach connection tracking.
+                "prerouting" => "{ type filter hook prerouting priority -450; }",
                 _ => "",
             };
             line("add chain", name, hook);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use corten_api::rules::load_balancer::{CONDITION, NODE_ADDRESSES};
+use corten_api::rules::load_balancer::{condition, is_on_nodes};
 use corten_api::validation::addresses::meant_ip;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, PortStatus, Service, ServicePort};
 
@@ -44,26 +44,16 @@ pub(super) fn serving(addresses: &[Address], port: &ServicePort) -> Vec<IpAddr> 
 
 /// The addresses whose other ports must be closed, as keys of an index. Nodes announce what the built-in controller assigns,
 /// whether or not the Service has rules. Another controller's address for another proxy is left alone.
+/// So are the nodes' own addresses, as a node can report any address.
 pub(super) fn guarded(service: &Service) -> Vec<String> {
-    if model::is_skipped(&service.metadata) && reason(service).is_none() {
+    if is_on_nodes(service) || model::is_skipped(&service.metadata) && condition(service).is_none()
+    {
         return Vec::new();
     }
     addresses(service)
         .iter()
         .map(|it| it.ip.to_string())
         .collect()
-}
-
-/// Whether the built-in controller has given the Service the nodes' own addresses.
-pub(super) fn is_on_nodes(service: &Service) -> bool {
-    reason(service) == Some(NODE_ADDRESSES)
-}
-
-/// The reason in the built-in controller's condition.
-fn reason(service: &Service) -> Option<&str> {
-    let conditions = service.status.as_ref()?.conditions.as_ref()?;
-    let condition = conditions.iter().find(|it| it.type_ == CONDITION)?;
-    Some(condition.reason.as_str())
 }
 
 impl<'a> NodePorts<'a> {
@@ -117,6 +107,7 @@ impl Address {
 #[cfg(test)]
 mod tests {
     use corten_api::rules::ip::Family;
+    use corten_api::rules::load_balancer::{CONDITION, NODE_ADDRESSES};
     use serde_json::json;
 
     use super::*;
@@ -148,7 +139,8 @@ mod tests {
     fn an_assigned_address_is_guarded_although_its_service_has_no_rules() {
         for (type_, reason, expected) in [
             (CONDITION, "PoolAddresses", (1, false)),
-            (CONDITION, NODE_ADDRESSES, (1, true)),
+            // A node can report any address, also one of another host.
+            (CONDITION, NODE_ADDRESSES, (0, true)),
             ("Other", NODE_ADDRESSES, (0, false)),
         ] {
             let condition = json!({

@@ -118,14 +118,12 @@ impl<'a> Frontends<'a> {
                 frontends.addresses.entry(address).or_insert(owner);
             }
             let node_ports = NodePorts::of(model);
-            for (name, port) in udp(model) {
+            let balancers =
+                udp(model).map(|(name, port)| (port, node_ports.balancer_ips(name, port)));
+            let externals = udp(model).map(|(_, port)| (port, port.external_ips.as_slice()));
+            for (port, ips) in balancers.chain(externals) {
                 let owner = is_current.then_some(port);
-                for ip in node_ports
-                    .balancer_ips(name, port)
-                    .iter()
-                    .chain(&port.external_ips)
-                    .filter(|ip| scope.admits(**ip))
-                {
+                for ip in ips.iter().filter(|ip| scope.admits(**ip)) {
                     let address = SocketAddr::new(*ip, port.port);
                     frontends.addresses.entry(address).or_insert(owner);
                 }

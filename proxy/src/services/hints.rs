@@ -6,8 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use corten_api::rules::ip::Family;
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints};
 
 /// Node and zone of this proxy.
 #[derive(Clone, Copy, Debug)]
@@ -31,14 +30,11 @@ fn zones(hints: &EndpointHints) -> Vec<&str> {
     zones.map(|zone| zone.name.as_str()).collect()
 }
 
-/// The ready endpoints of the port of this name that are meant for this node, else for its zone; none when all are to be used.
+/// The ready ones of a port's endpoints that are meant for this node, else for its zone; none when all are to be used.
 pub fn preferred(
-    slices: &[&EndpointSlice],
-    port: &str,
-    family: Family,
+    endpoints: &[(SocketAddr, &Endpoint)],
     place: Topology<'_>,
 ) -> Option<BTreeSet<SocketAddr>> {
-    let endpoints = crate::services::model::listed(slices, port, family);
     let is_ready = |endpoint: &Endpoint| {
         let conditions = endpoint.conditions.as_ref();
         conditions.is_none_or(|conditions| conditions.ready.unwrap_or(true))
@@ -65,9 +61,11 @@ pub fn preferred(
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::discovery::v1::EndpointSlice;
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::services::slices::ByPort;
 
     /// The last bytes of the preferred addresses of endpoints with these nodes and zones, for a client on n1 in z1.
     fn found(endpoints: &[(Option<&str>, Option<&str>)]) -> Option<Vec<u8>> {
@@ -83,7 +81,8 @@ mod tests {
             node: "n1",
             zone: "z1",
         };
-        let found = preferred(&[&slice], "", Family::V4, place)?;
+        let listed = ByPort::new(std::iter::once(&slice)).listed("", None);
+        let found = preferred(&listed, place)?;
         Some(
             found
                 .iter()

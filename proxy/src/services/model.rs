@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use corten_api::rules::MetaExt;
 use corten_api::rules::ip::{Family, cluster_ips, source_ranges};
 use corten_api::rules::keys::LABEL_HEADLESS;
-use corten_api::rules::load_balancer::GATEWAY_LABEL;
+use corten_api::rules::load_balancer::{self, GATEWAY_LABEL};
 use corten_api::validation::addresses::meant_ip;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort as ApiPort};
@@ -16,6 +16,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint as ApiEndpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::balancer;
+use super::slices::ByPort;
 
 /// Labels that make node proxies skip a Service or EndpointSlice: it is served by another proxy, or headless.
 const SKIP_LABELS: [&str; 2] = ["service.kubernetes.io/service-proxy-name", LABEL_HEADLESS];
@@ -212,13 +213,14 @@ pub fn service_ports(
     let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
     let mut balancers = balancer::addresses(service);
     balancers.retain(|it| Family::of(it.ip) == family);
-    let is_on_nodes = balancer::is_on_nodes(service);
+    let is_on_nodes = load_balancer::is_on_nodes(service);
     let source_ranges = source_ranges(service, family);
     let addresses = external_ips.len() + balancers.len();
     let ranges = source_ranges.as_ref().map_or(0, Vec::len);
     if is_too_large(service, addresses, ranges, slices, family) {
         return Vec::new();
     }
+    let by_port = ByPort::of_family(slices, family);
     let make = |port: &ApiPort| {
         let name = PortName {
             namespace: service.metadata.namespace().to_owned(),
@@ -226,7 +228,7 @@ pub fn service_ports(
             port: port.name.clone().unwrap_or_default(),
         };
         let protocol = Protocol::parse(port.protocol.as_deref());
-        let listed = listed(slices, &name.port, family);
+        let listed = by_port.listed(&name.port, Some(family));
         let made = ServicePort {
             protocol,
             cluster_ip,
@@ -318,36 +320,6 @@ fn of_family<'a>(texts: impl Iterator<Item = &'a String>, family: Family) -> Vec
     ips.sort_unstable();
     ips.dedup();
     ips
-}
-
-/// The endpoints of one port in all slices, with their addresses.
-pub(crate) fn listed<'a>(
-    slices: &[&'a EndpointSlice],
-    port_name: &str,
-    family: Family,
-) -> Vec<(SocketAddr, &'a ApiEndpoint)> {
-    let mut found = Vec::new();
-    let usable = |slice: &&&EndpointSlice| {
-        slice.address_type == family.as_str() && !is_skipped(&slice.metadata)
-    };
-    for slice in slices.iter().filter(usable) {
-        let named = slice
-            .ports
-            .iter()
-            .flatten()
-            .find(|p| p.name.as_deref().unwrap_or_default() == port_name);
-        let Some(port) = named.and_then(|p| u16::try_from(p.port?).ok()) else {
-            continue;
-        };
-        let address = |endpoint: &ApiEndpoint| {
-            meant_ip(endpoint.addresses.first()?).filter(|ip| Family::of(*ip) == family)
-        };
-        found.extend(slice.endpoints.iter().flatten().filter_map(|endpoint| {
-            let address = SocketAddr::new(address(endpoint)?, port);
-            Some((address, endpoint))
-        }));
-    }
-    found
 }
 
 fn endpoints(listed: &[(SocketAddr, &ApiEndpoint)], node: &str) -> Vec<Endpoint> {

@@ -24,6 +24,7 @@ use super::claims::{IndexedModel, Part};
 use super::health::{self, Health, HealthPorts};
 use super::model::{Model, is_skipped, service_ports};
 use super::ruleset::{Ruleset, Scope, Table, compute, diff, full};
+use super::slices::ByPort;
 use super::{affinity, balancer, conntrack};
 use crate::{host, nft};
 
@@ -341,11 +342,12 @@ impl Sync {
             node: &self.node,
             zone: own.as_deref().and_then(zone).unwrap_or_default(),
         };
+        let by_port = ByPort::of_family(&slices, family);
         service_ports(&service, &slices, &self.node, family)
             .into_iter()
             .map(|(name, mut port)| {
-                port.preferred =
-                    crate::services::hints::preferred(&slices, &name.port, family, place);
+                let listed = by_port.listed(&name.port, Some(family));
+                port.preferred = crate::services::hints::preferred(&listed, place);
                 (name, port)
             })
             .collect()

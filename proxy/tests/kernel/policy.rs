@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use corten_proxy::announce::Interface;
-use corten_proxy::policy::{Connection, Party, explain};
+use corten_proxy::policy::{Connection, Party, explain, veth_name};
 use node::{DEADLINE, NAMES, Node, check, info, ips, pod, shell};
 use serde_json::{Value, json};
 
@@ -205,9 +205,56 @@ fn no_pod_reaches_the_tunnel_port_of_its_own_or_another_node() {
             let server = std::net::UdpSocket::bind(own).unwrap();
             check(&client, own, &server, expected);
             let other = SocketAddr::new(ips(4)[family], port);
-            check(&client, other, &node.udp(4, other), expected);
+            let server = node.udp(4, other);
+            check(&client, other, &server, expected);
+            // Nor as a reply.
+            let client = node.udp(0, (ips(0)[family], 0));
+            check(&server, client.local_addr().unwrap(), &client, true);
+            check(&client, other, &server, expected);
         }
     }
+}
+
+// The pod that wrote such a packet may be on another node, behind NAT.
+#[test]
+fn a_node_passes_no_reply_and_no_redirected_packet_to_the_tunnel_port() {
+    let mut node = Node::new();
+    node.enforce(&json!([]));
+    let (near, far) = (ips(3)[0], ips(4)[0]);
+    shell(&format!(
+        "nft 'add table ip t; add chain ip t p {{ type nat hook prerouting priority -100; }}
+              add rule ip t p udp dport 18472 dnat to {far}:8472; add rule ip t p udp dport 18473 dnat to {far}:8473'"
+    ));
+    for (port, expected) in [(8473, true), (8472, false)] {
+        let to = SocketAddr::new(far, port);
+        let (client, server) = (node.udp(3, (near, 0)), node.udp(4, to));
+        check(&server, client.local_addr().unwrap(), &client, true);
+        check(&client, to, &server, expected);
+        let redirected = SocketAddr::new([10, 244, 1, 1].into(), port + 10_000);
+        check(&node.udp(3, (near, 0)), redirected, &server, expected);
+        // As the tunnel of another program does.
+        check(&node.udp(3, (near, 0)), to, &server, true);
+    }
+}
+
+// Such packets were not subject to the source check.
+#[test]
+fn the_host_takes_no_ip_packet_in_a_control_frame_of_the_bridge() {
+    let mut node = Node::new();
+    let to: SocketAddr = "10.244.0.1:80".parse().unwrap();
+    let server = std::net::UdpSocket::bind(to).unwrap();
+    let client = node.udp(0, (ips(0)[0], 0));
+    // The host's setting, which a new namespace inherits, could drop the packet too.
+    shell(&format!(
+        "sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{}.rp_filter=0",
+        veth_name(NAMES[0])
+    ));
+    node.enforce(&json!([]));
+    check(&client, to, &server, true);
+    node.inside(0, || {
+        shell("ip neighbor replace 10.244.0.1 lladdr 01:80:c2:00:00:0e dev eth0")
+    });
+    check(&client, to, &server, false);
 }
 
 #[test]
@@ -336,13 +383,11 @@ fn on_the_bridge_of_a_cni_plugin_an_isolated_pod_receives_only_at_its_address() 
     }
 }
 
-// Packets of these ICMPv6 types passed every policy, to and from any address.
-#[test]
-fn neighbor_discovery_is_exempt_only_on_the_bridge() {
+/// ICMPv6 sockets of two endpoints, each connected to the other.
+fn icmpv6_pair(node: &Node, one: usize, other: usize) -> [std::net::UdpSocket; 2] {
     use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
-    let mut node = Node::new();
-    let [client, server] = [(3, 1), (1, 3)].map(|(own, peer)| {
+    [(one, other), (other, one)].map(|(own, peer)| {
         let raw = node.inside(own, || {
             socket(
                 AddressFamily::Inet6,
@@ -351,11 +396,41 @@ fn neighbor_discovery_is_exempt_only_on_the_bridge() {
                 SockProtocol::IcmpV6,
             )
         });
-        let raw = std::net::UdpSocket::from(raw.unwrap());
-        raw.connect((ips(peer)[1], 0)).unwrap();
+        let raw = std::net::UdpSocket::from(raw.expect("a raw socket"));
+        raw.connect((ips(peer)[1], 0)).expect("connect");
+        raw.set_read_timeout(Some(DEADLINE)).expect("timeout");
         raw
-    });
-    server.set_read_timeout(Some(DEADLINE)).unwrap();
+    })
+}
+
+#[test]
+fn a_pod_advertises_only_its_own_address_and_only_in_one_piece() {
+    let mut node = Node::new();
+    node.enforce(&json!([]));
+    node.inside(0, || shell("sysctl -qw net.ipv6.conf.eth0.hop_limit=255"));
+    reaches(&node, 0, 1, true);
+    let [client, server] = icmpv6_pair(&node, 0, 1);
+    for (target, length, expected) in [
+        ("fd00::10", 24, true),
+        ("2001:db8::1", 24, false),
+        ("fd00::10", 2000, false),
+    ] {
+        let mut advertisement = vec![0; length];
+        advertisement[0] = 136;
+        advertisement[8..24].copy_from_slice(&target.parse::<Ipv6Addr>().unwrap().octets());
+        client.send(&advertisement).unwrap();
+        server.set_nonblocking(!expected).unwrap();
+        // The kernel's own messages have other lengths.
+        let mut lengths = std::iter::from_fn(|| server.recv(&mut [0; 2000]).ok());
+        assert_eq!(lengths.any(|it| it == length), expected, "{target}");
+    }
+}
+
+// Packets of these ICMPv6 types passed every policy, to and from any address.
+#[test]
+fn neighbor_discovery_is_exempt_only_on_the_bridge() {
+    let mut node = Node::new();
+    let [client, server] = icmpv6_pair(&node, 3, 1);
     let mut solicitation = [0; 24];
     solicitation[0] = 135;
     for expected in [true, false] {

@@ -383,3 +383,50 @@ fn host_ports_do_not_answer_on_a_pool_address() {
         }
     });
 }
+
+// Any user could bind the port while the proxy restarted.
+#[test]
+fn dns_queries_reach_only_a_socket_that_took_a_capability() {
+    for dns in ["10.96.0.10", "fd00:96::a"] {
+        on_a_node(move || async move {
+            let dns: IpAddr = dns.parse().expect("an address");
+            host::dns_address(dns).expect("the address");
+            host::write_dns_table(dns, true).await.expect("the table");
+            let listener = SocketAddr::new(dns, host::DNS_PORT);
+            let udp = UdpSocket::bind(listener).await.expect("bind");
+            let tcp = TcpListener::bind(listener).await.expect("bind");
+            let client = UdpSocket::bind((dns, 0)).await.expect("bind");
+            let public = SocketAddr::new(dns, 53);
+            client.send_to(b"first", public).await.expect("sent");
+            assert_eq!(meets(&public.to_string()).await, "waits");
+            host::allow_queries(&udp).expect("tests run as root");
+            host::allow_queries(&tcp).expect("tests run as root");
+            assert_eq!(meets(&public.to_string()).await, "served");
+            client.send_to(b"second", public).await.expect("sent");
+            let mut query = [0; 6];
+            let received = tokio::time::timeout(Duration::from_secs(10), udp.recv(&mut query));
+            received.await.expect("in time").expect("a query");
+            assert_eq!(&query, b"second");
+        });
+    }
+}
+
+#[test]
+fn a_masqueraded_flow_never_gets_the_port_of_the_tunnel() {
+    on_a_node(|| async {
+        let spec = json!({"clusterIP": "10.96.0.3", "ports": [{"port": 53, "protocol": "UDP"}]});
+        let pods = json!([{"addresses": ["10.244.0.1"]}]);
+        apply(None, &model(&spec, &pods, &json!([{"port": 5001}]))).await;
+        let pod = UdpSocket::bind("10.244.0.1:5001").await.expect("bind");
+        for port in (2000..2100).chain([700]) {
+            let client = UdpSocket::bind((NODE, port)).await.expect("bind");
+            client.send_to(b"?", "10.96.0.3:53").await.expect("sent");
+            let mut buffer = [0];
+            let received =
+                tokio::time::timeout(Duration::from_secs(10), pod.recv_from(&mut buffer));
+            let (_, seen) = received.await.expect("in time").expect("a datagram");
+            assert!(seen.port() > host::VXLAN_PORT || port < 1024, "{seen}");
+            assert_eq!(seen.port() < 1024, port < 1024, "{seen}");
+        }
+    });
+}

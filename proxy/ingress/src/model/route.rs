@@ -115,7 +115,10 @@ pub struct ExternalAuth {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AuthBackend {
     /// That of the route which the request's own host has for the target.
-    SameHost,
+    SameHost {
+        /// That of the guarded route.
+        namespace: String,
+    },
     Fixed {
         host: String,
         key: String,

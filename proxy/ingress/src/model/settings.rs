@@ -32,6 +32,16 @@ impl Settings {
             .find_map(|it| self.host_owners.get(it))
     }
 
+    /// Whether a host pattern has owners, and each of them also has all names that it covers.
+    pub fn is_shared(&self, pattern: &str) -> bool {
+        let suffix = pattern.trim_start_matches('*');
+        let is_exact = !pattern.is_empty() && suffix == pattern;
+        self.owners(pattern).is_some_and(|owners| {
+            let mut entries = self.host_owners.iter();
+            is_exact || entries.all(|(name, it)| !name.ends_with(suffix) || it.is_superset(owners))
+        })
+    }
+
     /// Whether the namespace may have routes for a host or host pattern.
     pub fn allows(&self, host: &str, namespace: &str) -> bool {
         self.owners(host).is_none_or(|it| it.contains(namespace))

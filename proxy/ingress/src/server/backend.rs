@@ -11,7 +11,7 @@ use std::time::Duration;
 use corten_base::process::Failure;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
-use corten_base::tls::external::{self, Trust};
+use corten_base::tls::external::{self, Bundle, Trust};
 use http::{Request, Response, StatusCode};
 use http_body::Body;
 use hyper::body::Incoming;
@@ -19,6 +19,8 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use parking_lot::Mutex;
+use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpSocket;
@@ -27,6 +29,7 @@ use tokio_rustls::TlsConnector;
 
 use super::body::RequestBody;
 use super::connection::{HEADER_BYTES_MAX, set_options};
+use super::loops::TlsHop;
 use crate::model::{self, Protocol, Verification};
 
 /// Shorter than the 5 s after which Node.js and Apache close, so that a request rarely meets a closing connection.
@@ -54,7 +57,7 @@ struct Endpoint {
     protocol: Protocol,
     verification: Option<Arc<Verification>>,
     /// The CA bundles that `verification` names.
-    roots: Vec<Arc<String>>,
+    roots: Vec<Arc<Bundle>>,
     /// Idle HTTP/1.1 connections, or all HTTP/2 connections, with the time of their last use.
     pool: Mutex<Vec<(Instant, Sender)>>,
     denied: Shutdown,
@@ -74,7 +77,7 @@ pub(super) struct Lease {
 
 impl Backend {
     /// Keeps the connections to the endpoints that `old` has too.
-    pub(super) fn new(spec: &model::Backend, roots: Vec<Arc<String>>, old: Option<&Self>) -> Self {
+    pub(super) fn new(spec: &model::Backend, roots: Vec<Arc<Bundle>>, old: Option<&Self>) -> Self {
         let mut known = HashMap::new();
         for endpoint in old.iter().flat_map(|old| &old.endpoints) {
             if spec.denied.contains(&endpoint.spec.address) {
@@ -133,7 +136,7 @@ impl Backend {
             index += 1;
         }
         // Boxed: handshakes need large futures, and most requests need none.
-        let (stream, mut lease) = Box::pin(self.connect(index, connect)).await?;
+        let (stream, mut lease) = Box::pin(self.connect(index, connect, None)).await?;
         let sender = Box::pin(lease.endpoint.handshake(stream)).await;
         lease.sender = Some(sender.map_err(|_| StatusCode::BAD_GATEWAY)?);
         let response = lease
@@ -148,12 +151,16 @@ impl Backend {
     }
 
     /// Opens a connection to the next endpoint, for another protocol than HTTP.
-    pub(super) async fn open(&self, limit: Duration) -> Option<(Box<dyn Stream>, Lease)> {
+    pub(super) async fn open(
+        &self,
+        limit: Duration,
+        hop: &'static TlsHop,
+    ) -> Option<(Box<dyn Stream>, Lease)> {
         let index = self
             .next
             .fetch_add(1, Ordering::Relaxed)
             .checked_rem(self.endpoints.len())?;
-        self.connect(index, limit).await.ok()
+        self.connect(index, limit, Some(hop)).await.ok()
     }
 
     /// Connects to the endpoint at `index`, or else to the one after it.
@@ -161,6 +168,7 @@ impl Backend {
         &self,
         index: usize,
         limit: Duration,
+        hop: Option<&'static TlsHop>,
     ) -> Result<(Box<dyn Stream>, Lease), StatusCode> {
         let mut status = StatusCode::BAD_GATEWAY;
         for endpoint in self
@@ -170,7 +178,7 @@ impl Backend {
             .skip(index)
             .take(self.endpoints.len().min(2))
         {
-            status = match timeout(limit, endpoint.connect()).await {
+            status = match timeout(limit, endpoint.connect(hop)).await {
                 Ok(Ok(stream)) => {
                     return Ok((
                         stream,
@@ -232,7 +240,7 @@ impl Endpoint {
         }
     }
 
-    async fn connect(&self) -> Result<Box<dyn Stream>, Failure> {
+    async fn connect(&self, hop: Option<&'static TlsHop>) -> Result<Box<dyn Stream>, Failure> {
         let model::Endpoint { address, source } = self.spec;
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()?
@@ -249,26 +257,28 @@ impl Endpoint {
         if !self.protocol.tls {
             return Ok(Box::new(stream));
         }
-        let lines = self.roots.iter().flat_map(|pem| [pem.as_str(), "\n"]);
-        let pem = String::from_iter(lines);
-        let (trust, name, names) = match &self.verification {
-            Some(it) => (
-                match it.roots {
-                    Some(_) => Trust::Bundle(pem.into_bytes()),
-                    None => Trust::System,
-                },
-                ServerName::try_from(it.server_name.clone())?,
-                &it.names[..],
-            ),
-            None => (Trust::Any, address.ip().into(), &[][..]),
+        let name = match &self.verification {
+            Some(it) => ServerName::try_from(it.server_name.clone())?,
+            None => address.ip().into(),
         };
-        let mut config = external::config_for_names(&trust, None, names)?;
+        let mut config = self.tls_config()?;
+        if let Some(hop) = hop {
+            hop.mark(&mut config);
+        }
+        let connector = TlsConnector::from(Arc::new(config));
+        Ok(Box::new(connector.connect(name, stream).await?))
+    }
+
+    /// Each connection gets its own, which is cheap because the bundles are shared.
+    fn tls_config(&self) -> Result<ClientConfig, String> {
+        let mut config = match &self.verification {
+            Some(it) => external::verifying(self.roots.clone(), it.roots.is_none(), &it.names),
+            None => external::config(&Trust::Any, None)?,
+        };
         config.alpn_protocols = Vec::from_iter(self.protocol.http2.then(|| b"h2".to_vec()));
-        Ok(Box::new(
-            TlsConnector::from(Arc::new(config))
-                .connect(name, stream)
-                .await?,
-        ))
+        // No other connection would use the session.
+        config.resumption = Resumption::disabled();
+        Ok(config)
     }
 
     async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Sender, Failure> {

@@ -31,7 +31,7 @@ use super::access_log::Entry;
 use super::backend::Stream;
 use super::origin::is_within;
 use super::rate_limit::Slot;
-use super::{State, exchange, forward, preamble, tls};
+use super::{State, exchange, forward, loops, preamble, tls};
 use crate::model::{Action, Frontend};
 
 /// The limit for the headers of a request or response. It also bounds an HTTP/1.1 connection's buffers.
@@ -288,6 +288,7 @@ async fn handshake(
             backend,
             source: route.source.clone(),
             read: Vec::new(),
+            hop: loops::TlsHop::after(&read)?,
         });
         if !terminates_tls {
             new.read = read;

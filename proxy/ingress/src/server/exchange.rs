@@ -18,6 +18,7 @@ use super::backend::{Backend, Lease, Stream};
 use super::body::{Content, RequestBody};
 use super::connection::{Client, InFlight};
 use super::headers;
+use super::loops::TlsHop;
 use crate::model::{Limits, Source};
 
 /// The buffer for each direction of a WebSocket. Most are idle, so it is small.
@@ -39,6 +40,7 @@ pub(super) struct Tunnel {
     pub(super) source: Option<Arc<Source>>,
     /// What the client has sent to the backend already.
     pub(super) read: Vec<u8>,
+    pub(super) hop: &'static TlsHop,
 }
 
 /// Gives a request the form of the backend's protocol. `length` is that of the body, if it is known.
@@ -130,7 +132,13 @@ impl Exchange {
 impl Tunnel {
     pub(super) async fn run(self, stream: Box<dyn Stream>, client: &Client) -> Option<()> {
         let mut entry = Entry::begin(client, None);
-        let opened = self.backend.open(Limits::default().connect).await;
+        // Where the ingress terminates TLS, `hop` ends a loop. Without TLS to the backend, each hop needs a handshake of the client.
+        let _slot = if self.read.is_empty() {
+            None
+        } else {
+            Some(client.port.state.hellos.admit(&self.read)?)
+        };
+        let opened = self.backend.open(Limits::default().connect, self.hop).await;
         drop(self.backend);
         if let Some(entry) = &mut entry {
             (entry.route, entry.endpoint) =

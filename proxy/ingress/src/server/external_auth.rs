@@ -14,7 +14,7 @@ use super::exchange::request_for;
 use super::forward::{MISCONFIGURED, Reply, pick, rewrite};
 use super::headers::is_like_dash;
 use super::origin::Origin;
-use crate::model::{Action, AuthBackend, Budget, ExternalAuth, Limits};
+use crate::model::{Action, AuthBackend, Budget, ExternalAuth, Limits, Route};
 use crate::path;
 
 /// Returns the headers for the backend, and adds the service's cookies to `response`.
@@ -59,6 +59,14 @@ pub(super) async fn check(
     }
 }
 
+/// Without the service's own route, the request would reach an application that may say 200 to anything.
+fn is_catch_all(route: &Route) -> bool {
+    match &route.matches.regex {
+        Some(regex) => regex.matches(b"/", &mut Budget::full()),
+        None => route.matches.path.is_empty(),
+    }
+}
+
 fn subrequest(
     auth: &ExternalAuth,
     origin: &Origin<'_>,
@@ -67,6 +75,10 @@ fn subrequest(
     let (values, mut head) = (origin.values(original), original.clone());
     head.method = auth.method.parse().ok()?;
     head.uri = auth.target.expand(&values).ok()?.parse().ok()?;
+    // A variable may have put the client's query into the path.
+    if path::has_dot_segment(&path::decode(head.uri.path())) {
+        return None;
+    }
     head.headers.remove(CONTENT_LENGTH);
     let url = format!("{}://{}{}", values.scheme, values.authority, values.target);
     let redirect = auth.request_redirect.as_ref().map(|it| it.expand(&values));
@@ -98,7 +110,7 @@ fn subrequest(
             head.headers.insert(HOST, host.try_into().ok()?);
             key
         }
-        AuthBackend::SameHost => {
+        AuthBackend::SameHost { namespace } => {
             let route = table.route(
                 origin.client.frontend,
                 origin.host,
@@ -106,19 +118,19 @@ fn subrequest(
                 &head,
             );
             let route = route.ok().flatten()?;
-            // Without the service's own route, the request would reach an application that may say 200 to anything.
-            let is_catch_all = route
-                .matches
-                .regex
-                .as_ref()
-                .map_or(route.matches.path.is_empty(), |it| {
-                    it.matches(b"/", &mut Budget::full())
-                });
+            // Any namespace can add a route to a host without owners, and the client chooses the host.
+            if !table.settings.host_owners.is_empty()
+                && table.settings.owners(origin.host).is_none()
+                && route.source.as_ref()?.namespace != *namespace
+            {
+                return None;
+            }
             let is_open = route
                 .access
                 .as_ref()
                 .is_none_or(|it| super::access::by_address(it, origin) == Ok(true));
-            let (Action::Forward(forward), false, true) = (&route.action, is_catch_all, is_open)
+            let (Action::Forward(forward), false, true) =
+                (&route.action, is_catch_all(route), is_open)
             else {
                 return None;
             };

@@ -22,7 +22,7 @@ use super::body::{Content, RequestBody, ResponseBody};
 use super::connection::InFlight;
 use super::exchange::Exchange;
 use super::origin::Origin;
-use super::{access, filters, headers};
+use super::{access, filters, headers, loops};
 use crate::model::{Action, Filters, Forward, Route, Target};
 use crate::path;
 use crate::template::Template;
@@ -142,6 +142,7 @@ fn route(
     }
     if !path.starts_with(b"/")
         || path::has_dot_segment(&path)
+        || path.contains(&0)
         || !headers::has_plain_framing(&head.headers)
     {
         return Err(MALFORMED.into());
@@ -224,7 +225,9 @@ impl Routed<'_> {
             return Err(StatusCode::PAYLOAD_TOO_LARGE.into());
         }
         let upgrade = headers::upgrade(head);
+        let hops = loops::next_hop(&head.headers)?;
         headers::forward_request(head, origin);
+        head.headers.insert(loops::HOPS, hops.clone());
         if let Some(access) = &self.route.access {
             Box::pin(access::check(access, origin, head, added)).await?;
         }
@@ -244,6 +247,8 @@ impl Routed<'_> {
             }
             headers::modify(&mut head.headers, &filters.request_headers);
         }
+        // A filter or an authentication service may have changed the count.
+        head.headers.insert(loops::HOPS, hops);
         let state = &origin.client.port.state;
         let mirrors = self
             .filters()

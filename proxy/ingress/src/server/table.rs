@@ -3,6 +3,7 @@
 use std::hash::Hash;
 use std::sync::Arc;
 
+use corten_base::tls::external::Bundle;
 use http::StatusCode;
 use http::request::Parts;
 use imbl::HashMap;
@@ -25,7 +26,7 @@ pub(super) struct Table {
     pub(super) backends: HashMap<String, Arc<Backend>>,
     certificates: HashMap<String, Arc<KeyPair>>,
     pub(super) users: HashMap<String, Arc<Users>>,
-    ca_bundles: HashMap<BundleKey, Arc<String>>,
+    ca_bundles: HashMap<BundleKey, Arc<Bundle>>,
 }
 
 #[derive(Clone, Default)]
@@ -60,7 +61,8 @@ impl Table {
             set(&mut new.users, key, users);
         }
         for (key, pem) in update.ca_bundles {
-            set(&mut new.ca_bundles, key, pem);
+            let bundle = pem.map(|pem| Arc::new(Bundle::parse(pem.as_bytes())));
+            set(&mut new.ca_bundles, key, bundle);
         }
         for (key, spec) in update.backends {
             let backend = spec.map(|spec| {
@@ -187,9 +189,27 @@ impl Table {
             })
     }
 
+    /// That of the most exact host. Other namespaces' wildcards cover an owned name too, so such a name prefers its owners'
+    /// Secrets, and a listener's if they serve it through a Gateway.
     pub(super) fn certificate(&self, frontend: Frontend, name: &str) -> Option<&Arc<KeyPair>> {
-        self.hosts(frontend, name)
-            .find_map(|host| self.certificates.get(host.certificate.as_ref()?))
+        let owners = self.settings.owners(name);
+        let source = owners.and_then(|_| self.routes(frontend, name).next()?.source.as_ref());
+        let uses_gateway = source.is_some_and(|it| it.kind != "Ingress");
+        let mut most_exact = None;
+        for host in self.hosts(frontend, name) {
+            let key = host.certificate.as_deref().unwrap_or_default();
+            let Some(pair) = self.certificates.get(key) else {
+                continue;
+            };
+            let namespace = key.split('/').next().unwrap_or_default();
+            if owners.is_none_or(|it| {
+                (it.contains(namespace) || (uses_gateway && host.is_listener)) && pair.covers(name)
+            }) {
+                return Some(pair);
+            }
+            most_exact = most_exact.or(Some(pair));
+        }
+        most_exact
     }
 
     pub(super) fn close_idle(&self) {

@@ -299,3 +299,25 @@ fn a_message_with_more_records_than_a_query_is_refused_by_its_header() {
         (7, ResponseCode::FormErr)
     );
 }
+
+#[tokio::test]
+async fn an_upstream_gets_the_query_as_it_was_parsed() {
+    let upstream = UdpSocket::bind("127.0.0.1:0").await.expect("bind");
+    let (addr, shutdown) = start(zone(1), vec![upstream.local_addr().expect("addr")]).await;
+    let plain = question("example.test.");
+    let padded = [plain.as_slice(), &[0; 4]].concat();
+    let respond = async {
+        let mut buffer = vec![0; 512];
+        let (length, peer) = upstream.recv_from(&mut buffer).await.expect("receive");
+        assert_eq!(buffer[2..length], plain[2..]);
+        let query = Message::from_vec(&buffer[..length]).expect("decodes");
+        let response = query.into_response().to_vec().expect("encodes");
+        upstream.send_to(&response, peer).await.expect("send");
+    };
+    let (answer, ()) = tokio::join!(ask(addr, &padded), respond);
+    assert_eq!(
+        (answer.metadata.id, answer.metadata.response_code),
+        (77, ResponseCode::NoError)
+    );
+    shutdown.trigger();
+}

@@ -300,18 +300,14 @@ async fn no_nxdomain_before_the_caches_have_synced() {
 
 #[test]
 fn endpoints_times_ports_of_one_answer_have_a_limit() {
-    let endpoints =
-        Vec::from_iter((1..=100).map(|it| json!({"addresses": [format!("10.244.0.{it}")]})));
-    let mut wide = slice("db", json!(endpoints));
+    let all = Vec::from_iter((1..=100).map(|it| json!({"addresses": [format!("10.244.0.{it}")]})));
+    let mut wide = slice("db", json!(all));
     wide.ports = serde_json::from_value(json!(Vec::from_iter(
         (1..=100).map(|it| json!({"name": format!("p{it}"), "port": it}))
     )))
     .expect("ports");
-    let mut zone = zone();
-    zone.slices = Cache::fixed([wide], CacheOptions::all().index(BY_SERVICE, service_of));
-    let of = ObjectName::new("default", "db");
-    let service = zone.services.get_named(&of).expect("it exists");
-    let targets = zone.endpoints(&service, &of, None, |_| true);
+    let slices = [Arc::new(wide)];
+    let targets = endpoints(&Service::default(), &slices, None, |_| true);
     assert_eq!(targets.len(), 100);
     assert!(targets.iter().map(|it| it.ports.len()).sum::<usize>() <= PORTS_MAX + 100);
 }
@@ -325,4 +321,15 @@ fn a_lookup_makes_no_more_records_than_its_limit() {
     assert!(
         matches!(answer, Answer::Srv { records, addresses } if (records.len(), addresses.len()) == (1, 1))
     );
+}
+
+#[tokio::test]
+async fn a_reverse_lookup_makes_no_more_names_than_its_limit() {
+    let zone = zone();
+    let all = ["a", "b"].map(|it| json!({"addresses": ["10.244.0.5"], "hostname": it}));
+    zone.slices.put_for_test(slice("idle", json!(all))).await;
+    for (limit, expected) in [(1, 1), (2, 2), (9, 3)] {
+        let names = zone.names_of(IpAddr::from([10, 244, 0, 5]), limit);
+        assert_eq!(names.len(), expected);
+    }
 }

@@ -182,7 +182,9 @@ impl AuthUrl {
 
     fn backend(&self, part: &mut Part, owner: &Owner, inputs: &Inputs) -> AuthBackend {
         let Some(authority) = &self.authority else {
-            return AuthBackend::SameHost;
+            return AuthBackend::SameHost {
+                namespace: owner.namespace.clone().unwrap_or_default(),
+            };
         };
         let (host, tls) = (authority.host(), self.tls);
         let is_listed = |name: &str| inputs.settings.auth_hosts.contains(name);

@@ -9,7 +9,6 @@ use corten_api::rules::gateway::objects::BackendTlsPolicy;
 use corten_api::rules::gateway::route::RouteKind;
 use corten_api::rules::ingress::service_port;
 use corten_api::rules::ip::nth;
-use corten_api::validation::addresses::meant_ip;
 use corten_client::ObjectName;
 use corten_ingress::model::{Backend, Endpoint, Protocol, Verification};
 use ipnet::IpNet;
@@ -20,6 +19,7 @@ use k8s_openapi::api::networking::v1::ServiceBackendPort;
 use super::annotations::protocol;
 use crate::ingress::index::Index;
 use crate::ingress::inputs::Inputs;
+use crate::services::slices::ByPort;
 
 /// The ports times the endpoints of a Service, since each port can be a backend with its own copy of them. A Service that has
 /// nftables rules is well below it.
@@ -82,7 +82,7 @@ impl ServiceRef {
     pub(in crate::ingress) fn resolve(
         &self,
         service: &Service,
-        slices: &[Arc<EndpointSlice>],
+        slices: &ByPort<'_>,
         network: &PodNetwork<'_>,
     ) -> Option<Backend> {
         let port = service_port(
@@ -90,7 +90,11 @@ impl ServiceRef {
             self.port.number,
             self.port.name.as_deref().filter(|name| !name.is_empty()),
         )?;
-        let mut candidates = candidates(slices, port.name.as_deref().unwrap_or_default());
+        let listed = slices.listed(port.name.as_deref().unwrap_or_default(), None);
+        let mut candidates: Vec<(SocketAddr, EndpointConditions)> = listed
+            .into_iter()
+            .map(|(address, it)| (address, it.conditions.clone().unwrap_or_default()))
+            .collect();
         let is_denied = |address: &SocketAddr| {
             let own = network.own.iter().find(|cidr| cidr.contains(&address.ip()));
             own.is_some_and(|cidr| !(network.admits)(nth(*cidr, 1), *address))
@@ -171,7 +175,7 @@ impl ServiceRef {
         backend.protocol.tls = true;
         backend.verification = Some(Verification {
             server_name: policy.spec.validation.hostname.clone(),
-            roots: (!policy.trusts_system()).then(|| bundles.collect()),
+            roots: (!policy.trusts_system()).then(|| Vec::from_iter(BTreeSet::from_iter(bundles))),
             names: names
                 .filter_map(|it| it.get("hostname").or(it.get("uri")))
                 .cloned()
@@ -232,27 +236,6 @@ pub(in crate::ingress) fn is_too_large(service: &Service, slices: &[Arc<Endpoint
     ports.map_or(0, Vec::len) * endpoints.sum::<usize>() > ENDPOINTS_MAX
 }
 
-fn candidates(
-    slices: &[Arc<EndpointSlice>],
-    port_name: &str,
-) -> Vec<(SocketAddr, EndpointConditions)> {
-    let mut found = Vec::new();
-    // Validation keeps loopback and link-local addresses out of slices of the IP types only.
-    for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
-        let port = slice
-            .ports
-            .iter()
-            .flatten()
-            .find(|it| it.name.as_deref().unwrap_or_default() == port_name);
-        let port = port.and_then(|it| u16::try_from(it.port?).ok());
-        found.extend(slice.endpoints.iter().flatten().filter_map(|endpoint| {
-            let address = SocketAddr::new(meant_ip(endpoint.addresses.first()?)?, port?);
-            Some((address, endpoint.conditions.clone().unwrap_or_default()))
-        }));
-    }
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
@@ -272,10 +255,11 @@ mod tests {
     }
 
     #[test]
-    fn a_backend_names_its_ca_bundle_by_a_key_that_changes_with_it() {
+    fn a_backend_names_its_ca_bundle_once_by_a_key_that_changes_with_it() {
+        let ca = json!({"group": "", "kind": "ConfigMap", "name": "ca"});
         let policy = json!({"metadata": {"namespace": "n", "name": "p"}, "spec": {
             "targetRefs": [{"group": "", "kind": "Service", "name": "a"}],
-            "validation": {"hostname": "a.test", "caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]},
+            "validation": {"hostname": "a.test", "caCertificateRefs": [ca, ca]},
         }});
         let policies = [Arc::new(from_value::<BackendTlsPolicy>(policy).unwrap())];
         let used_by = Use::Route(RouteKind::Http);

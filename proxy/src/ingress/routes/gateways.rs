@@ -5,10 +5,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::gateway::objects::{BackendTlsPolicy, Listener, Reference, ReferenceGrant};
+use corten_api::rules::gateway::objects::{
+    BackendTlsPolicy, Gateway, GatewayClass, Listener, Reference, ReferenceGrant,
+};
 use corten_api::rules::gateway::route::{Route as GatewayRoute, RouteKind};
-use corten_api::rules::gateway::{Resolved, ResolvedListener, covers};
+use corten_api::rules::gateway::{self, Resolved, ResolvedListener, covers};
 use corten_api::rules::ingress::HTTPS_PORT;
+use corten_api::rules::load_balancer::is_on_nodes;
 use corten_client::ObjectName;
 use corten_client::object::reference;
 use corten_ingress::control::encoded_bytes;
@@ -19,6 +22,7 @@ use super::rules::{self, Builder};
 use super::{Need, Owner, Part, RANK_DEFAULT, rank, source_of};
 use crate::ingress::inputs::Content;
 use crate::ingress::sources::Sources;
+use crate::services::balancer;
 
 /// What one route may add to a message to the ingress process, which gets each match once for each host and frontend.
 const ROUTE_BYTES_MAX: usize = 16 << 20;
@@ -32,9 +36,31 @@ pub(super) fn version(resolved: &Resolved<'_>) -> Version {
     (
         metadata.uid.clone(),
         metadata.generation,
-        resolved.addresses(),
+        resolved.addresses.clone(),
         served,
     )
+}
+
+/// Gateways with a pool get the addresses in their Services' status, which nobody else gets while they are there. A
+/// Gateway's own status is only a copy, and stays stale for as long as the controller's writes to it fail.
+pub(super) fn resolve<'a>(
+    classes: &[Arc<GatewayClass>],
+    gateways: &'a [Arc<Gateway>],
+    grants: &[Arc<ReferenceGrant>],
+    sources: Option<&Sources>,
+) -> Vec<Resolved<'a>> {
+    let mut gateways = gateway::resolve(classes, gateways, grants);
+    for resolved in gateways.iter_mut().filter(|it| it.pool.is_some()) {
+        let namespace = resolved.gateway.metadata.namespace();
+        let name = gateway::service_name(resolved.gateway);
+        let service = sources.and_then(|it| it.services.get(namespace, &name));
+        // Other namespaces have the nodes' addresses too.
+        if let Some(service) = service.filter(|it| !is_on_nodes(it)) {
+            let granted = balancer::addresses(&service);
+            resolved.addresses = granted.iter().map(|it| Some(it.ip)).collect();
+        }
+    }
+    gateways
 }
 
 pub(super) fn listeners(gateways: &[Resolved<'_>], settings: &Settings) -> Part {
@@ -207,11 +233,15 @@ fn open_route(source: Option<Arc<Source>>, matches: Match, action: Action) -> Ar
 }
 
 fn frontends(gateway: &Resolved<'_>, listener: &Listener) -> impl Iterator<Item = Frontend> {
-    gateway.addresses().into_iter().map(|address| Frontend {
-        address,
-        port: listener.port,
-        tls: listener.has_tls(),
-    })
+    gateway
+        .addresses
+        .clone()
+        .into_iter()
+        .map(|address| Frontend {
+            address,
+            port: listener.port,
+            tls: listener.has_tls(),
+        })
 }
 
 fn is_served(listener: &ResolvedListener<'_>) -> bool {

@@ -58,6 +58,8 @@ struct Merge<'a> {
     part: Part,
     host: &'a str,
     inputs: &'a Inputs,
+    /// Its Ingresses that are not canaries.
+    sources: &'a [&'a Source],
     /// Whether a path of the host is a regular expression.
     has_regex: bool,
     /// The paths of canaries that have not met their main path yet.
@@ -108,7 +110,9 @@ pub(super) fn part(ingress: &Arc<Ingress>, inputs: &Inputs) -> Option<Part> {
                 .flat_map(|tls| source.tls_names(tls, &inputs.certificates))
                 .map(String::as_str),
         );
+        // A guard is meant for the hosts that its Ingress names. Other namespaces have a say in the routes of the rest.
         part.has_default = source.spec().default_backend.is_some()
+            && (!annotations.is_restricted() || source.hosts().next().is_none())
             && inputs.settings.allows("", &source.name.namespace);
         if part.has_default && !source.is_small() {
             let why = format!(
@@ -174,6 +178,7 @@ pub(super) fn merge(
         part: Part::default(),
         host,
         inputs,
+        sources: &sources,
         has_regex: sources.iter().any(|it| {
             it.paths(host)
                 .any(|entry| it.annotations.uses_regex(paths::written(entry)))
@@ -192,7 +197,7 @@ pub(super) fn merge(
     merge.add_default_backend(&sources, oldest_default);
     for (source, entry) in merge.canaries {
         let why = format!(
-            "{host}{} gets no requests: no Ingress of its namespace has this path, or it has an older canary",
+            "{host}{} gets no requests: no Ingress of its namespace serves this path, or it has an older canary",
             paths::written(entry)
         );
         merge.part.warn(&source.owner, "UnusedCanary", why);
@@ -386,11 +391,21 @@ impl<'a> Merge<'a> {
 
     /// A canary of another namespace could take all requests, so it counts only if the settings give the host to both.
     fn canary(&mut self, main: &Source, entry: &HTTPIngressPath) -> Option<Canary> {
-        let is_shared = self.inputs.settings.owners(self.host).is_some();
-        let at = self.canaries.iter().position(|(source, it)| {
-            (&it.path, &it.path_type) == (&entry.path, &entry.path_type)
-                && (is_shared || source.name.namespace == main.name.namespace)
-        })?;
+        let is_shared = self.inputs.settings.is_shared(self.host);
+        let is_foreign = |it: &Source| it.name.namespace != main.name.namespace;
+        let is_same =
+            |it: &HTTPIngressPath| it.path == entry.path && it.path_type == entry.path_type;
+        let oldest = |may_be_foreign: bool| {
+            self.canaries
+                .iter()
+                .position(|&(source, it)| is_same(it) && (may_be_foreign || !is_foreign(source)))
+        };
+        let mut at = oldest(is_shared)?;
+        // If another namespace has the path too, the canary may rely on the guards that it has there.
+        let is_rival = |it: &Source| is_foreign(it) && it.paths(self.host).any(is_same);
+        if is_foreign(self.canaries[at].0) && self.sources.iter().copied().any(is_rival) {
+            at = oldest(false)?;
+        }
         let (source, entry) = self.canaries.remove(at);
         Some(Canary {
             backend: self.backend(source, &entry.backend, &main.annotations)?,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use corten_api::rules::ingress::is_labelled;
+use corten_api::rules::ingress::{is_labelled, runs_on};
 use corten_api::rules::ip::pod_cidrs;
 use corten_api::rules::node::{external_addresses, is_ready};
 use ipnet::IpNet;
@@ -79,7 +79,7 @@ impl Nodes {
     pub(super) fn serves(&self) -> bool {
         self.statuses
             .values_of(&self.own)
-            .any(|it| it.is_labelled == self.is_confined())
+            .any(|it| runs_on(it.is_labelled, self.is_confined()))
     }
 
     /// Whether this node records the events that all nodes would agree on. The first ready one does.

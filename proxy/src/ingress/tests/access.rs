@@ -81,6 +81,36 @@ async fn an_owned_host_gets_no_route_of_another_namespace() {
 }
 
 #[tokio::test]
+async fn an_owned_host_gets_no_wildcard_canary_of_another_namespace() {
+    let all = [("canary", "true"), ("canary-weight", "100")];
+    let mut fixture = Fixture::new([
+        ingress("shop/main", &["*.test / Prefix a"], &[]),
+        ingress("other/canary", &["*.test / Prefix b"], &all),
+    ]);
+    fixture.configure(json!({"host-owners": "*.test: shop, other"}));
+    fixture.check("GET shop.test / -> b /").await;
+    fixture.configure(json!({"host-owners": "*.test: shop, other\nshop.test: shop"}));
+    fixture.check("GET shop.test / -> a /").await;
+}
+
+#[tokio::test]
+async fn a_refused_canary_of_another_namespace_does_not_hide_the_own_one() {
+    let all = [("canary", "true"), ("canary-weight", "100")];
+    let mut objects = [
+        ingress("shop/main", &["shop.test / Prefix a"], &[]),
+        ingress("other/main", &["shop.test / Prefix a"], &[]),
+        ingress("other/canary", &["shop.test / Prefix c"], &all),
+        ingress("shop/canary", &["shop.test / Prefix b"], &all),
+    ];
+    for (day, object) in (1..).zip(&mut objects) {
+        object["metadata"]["creationTimestamp"] = json!(format!("2020-01-0{day}T00:00:00Z"));
+    }
+    let mut fixture = Fixture::new(objects);
+    fixture.configure(json!({"host-owners": "shop.test: shop, other"}));
+    fixture.check("GET shop.test / -> b /").await;
+}
+
+#[tokio::test]
 async fn an_invalid_host_leaves_the_others_of_its_line_owned() {
     let mut fixture = Fixture::new([ingress("other", &["shop.test / Prefix b"], &[])]);
     let errors = fixture.configure(json!({"host-owners": "a_b.test, shop.test: shop"}));
@@ -125,6 +155,61 @@ async fn authentication_that_cannot_be_done_admits_nobody() {
         GET own / verdict:200 -> a /
         GET own / -> 401";
     fixture.check(cases).await;
+}
+
+#[tokio::test]
+async fn a_restricted_default_backend_serves_other_hosts_only_if_its_ingress_has_no_rules() {
+    for (rules, expected) in [(&["own /p Prefix a"][..], "404"), (&[][..], "403")] {
+        let mut guarded = ingress("guarded", rules, &[("denylist-source-range", "127.0.0.1")]);
+        guarded["spec"]["defaultBackend"] = service("a");
+        let cases = format!("GET own / -> 403\nGET x / -> {expected}\nGET y / -> {expected}");
+        Fixture::new([guarded, ingress("other/i", &["x /p Prefix b"], &[])])
+            .check(&cases)
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn once_hosts_have_owners_only_they_and_its_own_namespace_authenticate_for_a_route() {
+    let own = [("auth-url", "https://$host/verify")];
+    let mut fixture = Fixture::new([
+        ingress("app", &["x / Prefix a", "y / Prefix a"], &own),
+        ingress("login", &["x /verify Prefix b"], &[]),
+        ingress("sso/login", &["y /verify Prefix b"], &[]),
+    ]);
+    for (owners, expected) in [("", "a /"), ("z: z", "500"), ("y: default, sso", "a /")] {
+        fixture.configure(json!({"host-owners": owners}));
+        let cases = format!("GET x / verdict:200 -> a /\nGET y / verdict:200 -> {expected}");
+        fixture.check(&cases).await;
+    }
+}
+
+#[tokio::test]
+async fn a_subrequest_has_no_dot_segment() {
+    for url in [
+        "https://$host/auth/$args",
+        "http://b.default.svc/auth/$args",
+    ] {
+        let fixture = Fixture::new([
+            ingress("app", &["x / Prefix a"], &[("auth-url", url)]),
+            ingress("login", &["x /auth Prefix b"], &[]),
+        ]);
+        fixture.check("GET x /?q -> a /?q\nGET x /?. -> 500").await;
+    }
+}
+
+#[tokio::test]
+async fn a_path_that_namespaces_compete_for_gets_no_canary_of_another() {
+    let all = [("canary", "true"), ("canary-weight", "100")];
+    let denied = [("denylist-source-range", "127.0.0.1")];
+    // Objects of one age go by their names.
+    let mut fixture = Fixture::new([
+        ingress("other/first", &["x / Prefix c"], &[]),
+        ingress("shop/main", &["x / Prefix a"], &denied),
+        ingress("shop/canary", &["x / Prefix b"], &all),
+    ]);
+    fixture.configure(json!({"host-owners": "x: other, shop"}));
+    fixture.check("GET x / -> c /").await;
 }
 
 #[tokio::test]

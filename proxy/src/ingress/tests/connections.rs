@@ -74,8 +74,8 @@ async fn forwarding_headers_are_set_anew_and_hop_by_hop_headers_are_removed() {
     ];
     let response = fixture(&[]).raw(&headers.join("\r\n")).await;
     let seen: Vec<&str> = response.lines().filter(|line| line.contains('=')).collect();
-    let expected = "host=x:80 kept=1 x-forwarded-for=127.0.0.1 x-forwarded-host=x:80 x-forwarded-port=80 \
-                    x-forwarded-proto=http x-real-ip=127.0.0.1";
+    let expected = "host=x:80 kept=1 x-corten-hops=1 x-forwarded-for=127.0.0.1 x-forwarded-host=x:80 \
+                    x-forwarded-port=80 x-forwarded-proto=http x-real-ip=127.0.0.1";
     assert_eq!(seen.join(" "), expected);
 }
 

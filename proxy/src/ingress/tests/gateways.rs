@@ -315,6 +315,34 @@ async fn a_port_passes_some_names_through_and_terminates_others() {
 }
 
 #[tokio::test]
+async fn a_request_that_loops_is_refused_whatever_its_filters_do() {
+    let mut rule = rule(prefix("/"), "a");
+    rule["filters"] = json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"remove": ["x-corten-hops"]}}]);
+    let mut fixture = gateway(&[""], [route("r", "", &[], json!([rule]))]);
+    fixture.check("GET x / x-corten-hops:15 -> a /").await;
+    let own = fixture.sockets[0].local_addr().unwrap();
+    fixture.services.insert("a", vec![(own, json!({}))]);
+    fixture.apply();
+    fixture.check("GET x / -> 508").await;
+}
+
+#[tokio::test]
+async fn a_passthrough_connection_that_loops_is_closed() {
+    let mut route = route("r", "tls", &["db.test"], json!([rule(json!({}), "b")]));
+    route["kind"] = json!("TLSRoute");
+    let mut fixture = gateway(&[], [route]);
+    fixture.objects[1]["spec"]["listeners"] =
+        json!([{"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}}]);
+    let own = fixture.sockets[1].local_addr().unwrap();
+    fixture.services.insert("b", vec![(own, json!({}))]);
+    fixture.apply();
+    let connector = TlsConnector::from(corten_base::tls::unverified_client_config().unwrap());
+    let stream = TcpStream::connect(own).await.unwrap();
+    let handshake = connector.connect("db.test".try_into().unwrap(), stream);
+    assert!(soon(handshake).await.is_err());
+}
+
+#[tokio::test]
 async fn a_route_is_charged_for_each_copy_that_the_ingress_process_gets() {
     let header = |it: u8| json!({"name": format!("h{it}"), "value": "v".repeat(4000)});
     let headers = Vec::from_iter((0..5).map(header));
@@ -328,5 +356,73 @@ async fn a_route_is_charged_for_each_copy_that_the_ingress_process_gets() {
         gateway(&[""], [route("r", "", &names[..count], json!([large]))])
             .check(&format!("GET h0 / -> {expected}"))
             .await;
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_has_only_the_pool_addresses_that_its_own_service_was_granted() {
+    for (name, reason, expected) in [
+        ("default/gateway-1", "PoolAddresses", "192.0.2.2"),
+        ("default/gateway-1", "NodeAddresses", ""),
+        ("default/gateway-2", "PoolAddresses", ""),
+        ("other/gateway-1", "PoolAddresses", ""),
+    ] {
+        let mut service = object("Service", name, json!({}));
+        let condition = json!({
+            "type": "corten.dev/LoadBalancerReady", "status": "True", "reason": reason, "message": "",
+            "lastTransitionTime": "2020-01-02T00:00:00Z",
+        });
+        service["status"] =
+            json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.2"}]}, "conditions": [condition]});
+        let mut fixture = gateway(&[""], [service]);
+        let stale = &mut fixture.objects[1];
+        stale["metadata"]["uid"] = json!("1");
+        stale["spec"]["infrastructure"] = json!({"annotations": {"corten.dev/pool": "default"}});
+        stale["status"] = json!({"addresses": [{"value": "192.0.2.1"}]});
+        let (sources, mut routes) = (sources(&fixture.objects), Routes::default());
+        routes.update(
+            routes.all_objects(&sources),
+            Some(&sources),
+            &fixture.inputs,
+        );
+        let served = routes.hosts.keys().filter_map(|(it, _)| it.address);
+        let served = String::from_iter(served.map(|it| it.to_string()));
+        assert_eq!(served, expected, "{name} {reason}");
+    }
+}
+
+#[tokio::test]
+async fn an_owned_name_prefers_the_certificate_of_its_owner_or_its_gateway() {
+    let listener = json!({"name": "l", "port": 443, "protocol": "HTTPS",
+        "allowedRoutes": {"namespaces": {"from": "All"}}, "tls": {"certificateRefs": [{"name": "listener"}]}});
+    let edge = json!({"gatewayClassName": "corten", "listeners": [listener]});
+    let class = json!({"controllerName": "corten.dev/ingress"});
+    let mut wildcard = ingress("other/i", &[], &[]);
+    wildcard["spec"]["tls"] = json!([{"secretName": "s", "hosts": ["*.x.test"]}]);
+    let rules = json!([rule(prefix("/"), "a")]);
+    let by_gateway = route("shop/r", "l", &["shop.x.test"], rules);
+    let by_ingress = ingress("shop/i", &["shop.x.test / Prefix a"], &[]);
+    for (owner, served, expected) in [
+        ("shop", &by_gateway, 0),
+        ("default", &by_ingress, 0),
+        ("shop", &by_ingress, 1),
+    ] {
+        let mut fixture = Fixture::new([
+            object("GatewayClass", "corten", class.clone()),
+            object("Gateway", "g", edge.clone()),
+            wildcard.clone(),
+            served.clone(),
+        ]);
+        let issued = ["listener", "s"].map(|secret| fixture.issue(secret, &["*.x.test"]));
+        let certificates = &mut fixture.inputs.certificates;
+        let moved = certificates.remove("default/s").unwrap();
+        certificates.insert("other/s".to_owned(), moved);
+        fixture.configure(json!({"host-owners": format!("shop.x.test: {owner}")}));
+        for (name, expected) in [("shop.x.test", expected), ("free.x.test", 1)] {
+            assert_eq!(
+                presented(&fixture.connect_tls(name).await),
+                issued[expected]
+            );
+        }
     }
 }

@@ -35,6 +35,7 @@ async fn the_most_exact_host_and_the_longest_path_win() {
         GET a.x.test /shop//%63art -> b /shop//%63art
         GET a.x.test /shop/./x -> 400
         GET a.x.test /shop/%2e%2e -> 400
+        GET a.x.test /shop%00 -> 400
         GET b.x.test /shop -> b /shop
         GET b.b.x.test / -> c /
         GET x.test / -> c /

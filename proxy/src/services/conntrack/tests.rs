@@ -192,14 +192,16 @@ fn udp_clients_that_wait_for_a_first_endpoint_reach_it() {
 
 #[test]
 fn an_external_address_does_not_end_the_flows_of_the_service_that_has_it() {
-    let victim = model("UDP", json!([ready(1)]));
+    let mut victim = model("UDP", json!([ready(1)]));
+    let balancer_ip = IpAddr::from([192, 0, 2, 9]);
+    victim.values_mut().next().expect("a port").balancer_ips = vec![balancer_ip];
     let mut now = victim.clone();
     let mut thief = model("UDP", json!([ready(2)]))
         .into_values()
         .next()
         .expect("a port");
     (thief.cluster_ip, thief.node_port) = (IpAddr::from([10, 96, 0, 4]), None);
-    thief.external_ips = vec![IpAddr::from([10, 96, 0, 3])];
+    thief.external_ips = vec![IpAddr::from([10, 96, 0, 3]), balancer_ip];
     let name = PortName {
         namespace: "a".to_owned(),
         service: "thief".to_owned(),
@@ -207,4 +209,5 @@ fn an_external_address_does_not_end_the_flows_of_the_service_that_has_it() {
     };
     now.insert(name, thief);
     assert!(!ends("10.96.0.3:53", "10.244.0.1:5001", &victim, &now));
+    assert!(!ends("192.0.2.9:53", "10.244.0.1:5001", &victim, &now));
 }

@@ -9,6 +9,7 @@ use corten_api::rules::ingress::GATEWAY_PORT;
 use corten_api::rules::ip::Family;
 
 use super::{IGNORE, MASQUERADE_MARK, NodePortKey, Ruleset, Scope, ServiceKey};
+use crate::host::VXLAN_PORT;
 
 /// An nftables table. Each IP family has its own, so that one can fail alone.
 #[derive(Clone, Copy, Debug)]
@@ -78,16 +79,23 @@ fn skeleton(table: Table<'_>, scope: &Scope) -> String {
     )
 }
 
+/// A masqueraded UDP flow gets a port above the tunnel's, to which NetworkPolicy rules drop replies. A privileged source
+/// port stays privileged, which NFS needs.
 fn hooks(ip: &str, scope: &Scope) -> String {
+    let port_min = VXLAN_PORT + 1;
     let (mark, pods) = (format!("{MASQUERADE_MARK:#x}"), scope.pod_cidr);
     let leaving = match scope.masquerades_pods {
         true => format!(
-            "{ip} saddr {pods} {ip} daddr != {pods} fib daddr type != local oifname != \"lo\" masquerade fully-random"
+            "{ip} saddr {pods} {ip} daddr != {pods} fib daddr type != local oifname != \"lo\" goto source-nat"
         ),
         false => String::new(),
     };
     format!(
-        "  chain nat-prerouting {{
+        "  chain source-nat {{
+    udp sport >= 1024 masquerade to :{port_min}-65535 fully-random
+    masquerade fully-random
+  }}
+  chain nat-prerouting {{
     type nat hook prerouting priority -100; policy accept;
     jump dispatch
   }}
@@ -97,7 +105,7 @@ fn hooks(ip: &str, scope: &Scope) -> String {
   }}
   chain nat-postrouting {{
     type nat hook postrouting priority 100; policy accept;
-    meta mark and {mark} == {mark} meta mark set meta mark xor {mark} masquerade fully-random
+    meta mark and {mark} == {mark} meta mark set meta mark xor {mark} goto source-nat
     {leaving}
   }}
   chain filter-forward {{

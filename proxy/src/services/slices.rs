@@ -1,0 +1,83 @@
+//! The EndpointSlices of one Service, by the names of their ports. Pure.
+//!
+//! Invariant: a lookup takes time only for the endpoints that have the port. A Service and its slices may have thousands
+//! of ports.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use corten_api::rules::ip::Family;
+use corten_api::validation::addresses::meant_ip;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+
+use super::model::is_skipped;
+
+/// For each name, the port's number and the endpoints in each slice that has both.
+pub(crate) struct ByPort<'a>(BTreeMap<&'a str, Vec<(u16, &'a [Endpoint])>>);
+
+impl<'a> ByPort<'a> {
+    pub(crate) fn new(slices: impl Iterator<Item = &'a EndpointSlice>) -> Self {
+        let mut index = Self(BTreeMap::new());
+        // Validation keeps loopback and link-local addresses out of slices of the IP types only.
+        for slice in slices.filter(|it| it.address_type != "FQDN") {
+            let Some(endpoints) = slice.endpoints.as_deref().filter(|it| !it.is_empty()) else {
+                continue;
+            };
+            for port in slice.ports.iter().flatten() {
+                if let Some(Ok(number)) = port.port.map(u16::try_from) {
+                    let name = port.name.as_deref().unwrap_or_default();
+                    index.0.entry(name).or_default().push((number, endpoints));
+                }
+            }
+        }
+        index
+    }
+
+    /// Only the slices that the rules of this IP family use.
+    pub(super) fn of_family(slices: &[&'a EndpointSlice], family: Family) -> Self {
+        let all = slices.iter().copied();
+        Self::new(all.filter(|it| it.address_type == family.as_str() && !is_skipped(&it.metadata)))
+    }
+
+    /// The endpoints of one port in all slices, with their addresses, which must be of `family` if there is one.
+    pub(crate) fn listed(
+        &self,
+        port_name: &str,
+        family: Option<Family>,
+    ) -> Vec<(SocketAddr, &'a Endpoint)> {
+        let mut found = Vec::new();
+        for &(port, endpoints) in self.0.get(port_name).into_iter().flatten() {
+            found.extend(endpoints.iter().filter_map(|endpoint| {
+                let ip = meant_ip(endpoint.addresses.first()?)?;
+                let is_wanted = family.is_none_or(|it| it == Family::of(ip));
+                is_wanted.then_some((SocketAddr::new(ip, port), endpoint))
+            }));
+        }
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_port_leads_only_to_the_slices_that_have_endpoints_for_it() {
+        let slice = |name: &str, endpoints: Value| -> EndpointSlice {
+            let ports = json!([{"name": name, "port": 80}]);
+            from_value(json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints}))
+                .unwrap()
+        };
+        let slices = [
+            slice("a", json!([{"addresses": ["10.0.0.1"]}])),
+            slice("a", json!([])),
+            slice("b", json!([{"addresses": ["10.0.0.2"]}])),
+        ];
+        let index = ByPort::new(slices.iter());
+        assert_eq!(index.0["a"].len(), 1);
+        assert_eq!(index.listed("b", None)[0].0.to_string(), "10.0.0.2:80");
+        assert!(index.listed("c", None).is_empty());
+    }
+}
