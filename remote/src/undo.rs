@@ -7,7 +7,9 @@
 //!
 //! Invariants: planning writes nothing. An undo keeps no state of its own: the history shows what an earlier run has done.
 
+mod bindings;
 mod choose;
+mod earlier;
 mod execute;
 mod fresh;
 mod plan;
@@ -23,6 +25,7 @@ use corten_api::history::{Change, Operation};
 pub use plan::{Options, Plan, Step};
 
 use self::choose::Choice;
+use self::earlier::Earlier;
 use crate::client::Remote;
 use crate::object::Address;
 
@@ -58,6 +61,7 @@ impl Remote {
                 Box::pin(self.plan_version(&version, changes, options)).await?
             }
         };
+        Box::pin(bindings::check(self, &mut plan, options)).await?;
         plan.warn_of_managers();
         Ok(plan)
     }
@@ -71,7 +75,9 @@ impl Remote {
     ) -> Result<Plan> {
         let (address, is_restored) = (Address::changed_by(version), choose::is_restored(changes));
         if let Some(live) = self.get(&address).await? {
-            let plan = revert::version(
+            let earlier = Earlier::among(self, vec![version]).await?;
+            earlier.check(version, options)?;
+            let mut plan = revert::version(
                 self,
                 version,
                 live,
@@ -82,6 +88,7 @@ impl Remote {
             )
             .await?;
             if !plan.steps.is_empty() || !is_restored {
+                earlier.note(&mut plan, options);
                 return Ok(plan);
             }
         }

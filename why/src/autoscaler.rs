@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, kubectl, under};
 use crate::owner::{Owner, Workload, containers};
 use crate::snapshot::Snapshot;
-use crate::text::{between, nearest, or_empty, similar};
+use crate::text::{between, is_name, nearest, or_empty, similar};
 use crate::workload;
 
 pub(crate) fn findings(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler) -> Vec<Finding> {
@@ -31,7 +31,12 @@ fn causes(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler) -> Option<V
         .split_once('/')
         .unwrap_or_default()
         .0;
-    let target = ObjectRef::new(group, &named.kind, &object.namespace, &named.name);
+    // The API accepts almost any kind here, and a suggested command must not take it for a flag.
+    let kind = match is_name(&named.kind) {
+        true => named.kind.as_str(),
+        false => "<KIND>",
+    };
+    let target = ObjectRef::new(group, kind, &object.namespace, &named.name);
     let find = |type_| conditions::find(status.conditions.iter().flatten(), type_);
     let cause = |reason, summary: &str| Cause::new(reason, &object, summary);
     let cause = if let Some(able) = find("AbleToScale").filter(|it| it.status == "False") {

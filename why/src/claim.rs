@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::storage::{self, NO_PROVISIONER, claim, format_size, local, volume};
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::{Value, json};
 
@@ -126,14 +126,24 @@ fn named_volume(
     object: &ObjectRef,
     name: &str,
 ) -> Option<Cause> {
+    // A claim can name any volume, and one from another namespace has another tenant's data.
+    let is_local = |it: &PersistentVolume| {
+        volume::claim_ref(it).is_some_and(|it| it.namespace == claim.metadata.namespace)
+    };
     let why = match snapshot.lookup::<PersistentVolume>("", name)? {
         Lookup::Absent => "does not exist".to_owned(),
-        Lookup::Found(named) if volume::phase(&named) == "Released" => {
-            let named = ObjectRef::of(&*named);
-            let summary = format!("the volume {name} still refers to a deleted claim");
-            let command = named.patch(&json!({"spec": {"claimRef": null}}));
-            let cause = Cause::new("VolumeReleased", &named, summary);
-            return Some(cause.fix("If this claim may have its data, release it.", command));
+        Lookup::Found(named) if volume::phase(&named) == "Released" && is_local(&named) => {
+            // The fix reserves the volume for the claim, and the class of a reserved volume is not compared.
+            let mut reserved = PersistentVolume::clone(&named);
+            reserved.spec.get_or_insert_default().claim_ref = Some(ObjectReference {
+                namespace: claim.metadata.namespace.clone(),
+                name: claim.metadata.name.clone(),
+                ..ObjectReference::default()
+            });
+            match volume::mismatch(&reserved, claim) {
+                Some(why) => format!("does not fit: {why}"),
+                None => return Some(released(&named, claim)),
+            }
         }
         Lookup::Found(named) => unfit(&named, claim)?,
     };
@@ -142,6 +152,17 @@ fn named_volume(
         "Provide that volume. If you need none of its data, create the claim again without it.",
         recreate(object, "volumeName", json!("")),
     ))
+}
+
+/// The command names the claim, because a volume without a `claimRef` is free for claims of every namespace.
+fn released(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Cause {
+    let (object, meta) = (ObjectRef::of(volume), &claim.metadata);
+    let summary = format!("the volume {} still refers to a deleted claim", object.name);
+    let reference = json!({"namespace": meta.namespace, "name": meta.name, "uid": meta.uid, "resourceVersion": null});
+    Cause::new("VolumeReleased", &object, summary).fix(
+        "If this claim may have its data, bind the volume to it.",
+        object.patch(&json!({"spec": {"claimRef": reference}})),
+    )
 }
 
 /// For a claim whose class exists. The cause has no next step if another class is the way out.

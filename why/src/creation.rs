@@ -1,13 +1,16 @@
 //! Why a controller cannot create pods. The verdict is the API server's: this only tells its refusals apart.
 
 use corten_api::quantity::Quantity;
-use k8s_openapi::api::core::v1::{PodSpec, ResourceQuota, ServiceAccount};
+use k8s_openapi::api::admissionregistration::v1::{
+    MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
+};
+use k8s_openapi::api::core::v1::{PodSpec, ResourceQuota, Service, ServiceAccount};
 use serde_json::{Map, Value, json};
 
-use crate::finding::{Cause, KUBECTL, ObjectRef, kubectl};
+use crate::finding::{Cause, ObjectRef, kubectl};
 use crate::owner::{Owner, containers};
 use crate::request::Resource;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{Lookup, Snapshot};
 use crate::text::{between, or_empty, quote};
 
 pub(crate) const QUOTA_EXCEEDED: &str = "QuotaExceeded";
@@ -176,13 +179,10 @@ impl Refusal<'_> {
         .iter()
         .any(|it| self.message.contains(it));
         if level != "restricted" || needs_host {
-            let label = format!(
-                "{KUBECTL} label namespace {} --overwrite pod-security.kubernetes.io/enforce=privileged",
-                quote(self.namespace())
-            );
+            // Tenants can write the Event with this message, so no command lowers the level.
             let advice =
                 "Remove what it names. Lower the level only if you trust all that runs here.";
-            return Some(cause.fix(advice, label));
+            return Some(cause.fix(advice, self.owner.object.kubectl("edit", "")));
         }
         let context = json!({"securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}});
         let mut patch = self.each_container(|_| Some(context.clone()));
@@ -218,10 +218,12 @@ impl Refusal<'_> {
                 format!("the webhook {name} does not answer"),
             );
             return Some(match kind {
-                Some(it) => cause.fix(
+                // Tenants can write the Event with this message, so it alone is no reason to delete anything.
+                Some(it) if self.lacks_service(&it, name) == Some(true) => cause.fix(
                     "Repair its server. If that is gone for good, remove its configuration.",
                     it.kubectl("delete", ""),
                 ),
+                Some(it) => cause.describe(&it),
                 None => cause.describe(object),
             });
         }
@@ -246,6 +248,30 @@ impl Refusal<'_> {
             )
             .fix(advice, object.kubectl("edit", "")),
         )
+    }
+
+    /// Whether the configuration has this webhook, and its Service does not exist.
+    fn lacks_service(&self, configuration: &ObjectRef, webhook: &str) -> Option<bool> {
+        let (snapshot, name) = (self.snapshot, &configuration.name);
+        let service = if configuration.is::<MutatingWebhookConfiguration>() {
+            let found = snapshot.get::<MutatingWebhookConfiguration>("", name)?;
+            let entry = found
+                .webhooks
+                .as_ref()?
+                .iter()
+                .find(|it| it.name == webhook)?;
+            entry.client_config.service.clone()?
+        } else {
+            let found = snapshot.get::<ValidatingWebhookConfiguration>("", name)?;
+            let entry = found
+                .webhooks
+                .as_ref()?
+                .iter()
+                .find(|it| it.name == webhook)?;
+            entry.client_config.service.clone()?
+        };
+        let found = snapshot.lookup::<Service>(&service.namespace, &service.name)?;
+        Some(matches!(found, Lookup::Absent))
     }
 
     fn account(&self) -> Option<Cause> {

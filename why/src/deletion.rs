@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::discovery::{self, Served};
 use crate::finding::{Cause, Finding, ObjectRef, under};
 use crate::node;
+use crate::owner::Workload;
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::{between, list, or_empty};
 
@@ -229,7 +230,10 @@ impl Search<'_> {
             .filter(|it| pod_group::used_by(it) == Some(&group.name))
         {
             let object = ObjectRef::of(&**user);
-            let owner = ObjectRef::controller_of(&user.metadata).unwrap_or_else(|| object.clone());
+            // The pod's author chooses the reference, which may name something outside the namespace.
+            let owner = ObjectRef::controller_of(&user.metadata)
+                .filter(|it| Workload::get(self.snapshot, it).is_some())
+                .unwrap_or_else(|| object.clone());
             let cause = Cause::new("PodGroupInUse", group, format!("{owner} still uses it")).fix(
                 "Wait until its pods have ended, or delete them.",
                 owner.kubectl("delete", ""),

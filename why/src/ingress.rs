@@ -19,7 +19,7 @@ use crate::node::expiry;
 use crate::request::Resource;
 use crate::service::{self, Access, Client};
 use crate::snapshot::{Lookup, Snapshot};
-use crate::text::{age, list, nearest, or_empty, quote};
+use crate::text::{age, list, nearest, or_empty, quote, quote_name};
 
 /// A Service's port as a route names it.
 struct Backend<'a> {
@@ -264,7 +264,7 @@ fn certificate(snapshot: &Snapshot, namespace: &str, name: &str) -> Option<Cause
     let create = format!(
         "{} create secret tls {} --cert=<CERT_FILE> --key=<KEY_FILE>",
         kubectl(namespace),
-        quote(name)
+        quote_name(name)
     );
     let Lookup::Found(secret) = snapshot.lookup::<Secret>(namespace, name)? else {
         let cause = Cause::new(

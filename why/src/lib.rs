@@ -20,6 +20,7 @@
 //! deletion                  why an object does not go away
 //! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
 //! snapshot                  what has been read, and what is missing
+//! namespace_start           which changes are those of an earlier namespace
 //! finding                   symptoms, causes and commands
 //! request                   the reads of the API
 //! text                      quoting, ages and the nearest names
@@ -38,6 +39,7 @@ mod discovery;
 mod drain;
 mod finding;
 mod ingress;
+mod namespace_start;
 mod node;
 mod owner;
 mod pod;
@@ -55,6 +57,7 @@ pub use change::LastChange;
 pub use diagnose::{Error, Question, diagnose};
 pub use discovery::{Kinds, Served, UnknownKind};
 pub use finding::{Cause, Next, ObjectRef, Severity};
+pub use namespace_start::NamespaceStart;
 pub use report::{Group, Report, Step};
 pub use request::{Request, Resource, Response};
 pub use snapshot::{Snapshot, last_seen};

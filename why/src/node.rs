@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, NodeCondition};
 
 use crate::finding::{Cause, Finding, KUBECTL, ObjectRef, under};
 use crate::snapshot::Snapshot;
-use crate::text::{age, or_empty, quote};
+use crate::text::{age, or_empty, quote, quote_name};
 
 /// Conditions that are true on a node in trouble, each with what is short and a command that shows it.
 const PRESSURES: [(&str, &str, &str); 3] = [
@@ -157,7 +157,7 @@ fn certificate(snapshot: &Snapshot, node: &ObjectRef) -> Option<Cause> {
             .evidence(format!("Its request {name} waits for approval."))
             .fix(
                 "If the host is yours, approve it.",
-                format!("{KUBECTL} certificate approve {}", quote(name)),
+                format!("{KUBECTL} certificate approve {}", quote_name(name)),
             ),
     })
 }

@@ -36,6 +36,8 @@ pub(crate) enum Call {
     Objects(Query),
     /// `api` or `apis`.
     Discovery(&'static str),
+    /// Who asks.
+    User,
     /// Namespace, pod, and what is asked of it.
     Pod(String, String, PodCall),
     /// The newest changes of one object. Without a name, the newest deletions of the resource's objects.
@@ -114,6 +116,7 @@ impl Request {
         match &self.0 {
             Call::Objects(query) => query.path(),
             Call::Discovery(root) => format!("/{root}"),
+            Call::User => "/apis/authentication.k8s.io/v1/selfsubjectreviews".to_owned(),
             Call::Changes {
                 namespace,
                 resource,
@@ -179,12 +182,19 @@ impl Request {
             Call::Discovery(_) => {
                 "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
             }
-            Call::Objects(_) | Call::Pod(..) | Call::Changes { .. } => "application/json, */*",
+            Call::Objects(_) | Call::Pod(..) | Call::Changes { .. } | Call::User => {
+                "application/json, */*"
+            }
         }
     }
 
     /// The JSON to POST. Without it, the method is GET.
     pub fn body(&self) -> Option<String> {
+        if self.0 == Call::User {
+            let review =
+                json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+            return Some(review.to_string());
+        }
         let Call::Pod(namespace, name, PodCall::Evict) = &self.0 else {
             return None;
         };
@@ -217,6 +227,7 @@ impl Request {
                 )
             }
             Call::Discovery(root) => return format!("get /{root}"),
+            Call::User => return "create selfsubjectreviews".to_owned(),
             Call::Changes {
                 namespace,
                 resource,

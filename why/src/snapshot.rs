@@ -14,13 +14,14 @@ use corten_api::rules::{MetaExt, pod_group};
 use corten_api::selector::{FieldSelector, LabelSelector};
 use corten_client::{Object, Revision};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::api::core::v1::{Event, Namespace, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::finding::{Finding, ObjectRef};
+use crate::namespace_start::NamespaceStart;
 use crate::request::{Call, PodCall, Query, Request, Resource, Response};
 use crate::text;
 
@@ -40,8 +41,8 @@ pub struct Snapshot {
     unchecked: RefCell<BTreeSet<String>>,
     /// How many reads have given `None`.
     failures: Cell<usize>,
-    /// All events by the UID of their object, newest first. It is built again after each response.
-    events: OnceLock<BTreeMap<String, Vec<Arc<Event>>>>,
+    /// All events by the namespace and UID of their object, newest first. It is built again after each response.
+    events: OnceLock<EventIndex>,
     /// The results of [`Self::similar`], which thousands of pods may ask for.
     similar: RefCell<BTreeMap<(Query, String), Option<String>>>,
     members: RefCell<BTreeMap<ObjectRef, Arc<[Arc<Pod>]>>>,
@@ -398,17 +399,16 @@ impl Snapshot {
             events.sort_by_cached_key(|it| Reverse((last_seen(it), Revision::of(&it.metadata))));
             let mut index = BTreeMap::<_, Vec<_>>::new();
             for event in events {
-                index
-                    .entry(event.involved_object.uid.clone().unwrap_or_default())
-                    .or_default()
-                    .push(event);
+                index.entry(event_key(&event)).or_default().push(event);
             }
             index
         });
-        index.get(meta.uid()).map_or(&[], Vec::as_slice)
+        let key = (meta.namespace().to_owned(), meta.uid().to_owned());
+        index.get(&key).map_or(&[], Vec::as_slice)
     }
 
     /// The latest changes of an object, newest first. Without a name, the latest deletions of the resource's objects.
+    /// Those of an earlier namespace of the same name are left out.
     pub(crate) fn changes(
         &self,
         resource: &str,
@@ -424,7 +424,32 @@ impl Snapshot {
             resource: resource.to_owned(),
             name: name.to_owned(),
         })?;
-        Some(serde_json::from_str::<List>(&response.body).ok()?.items)
+        let mut changes = serde_json::from_str::<List>(&response.body).ok()?.items;
+        if !namespace.is_empty() && !changes.is_empty() {
+            // Users of a namespace often may not read this, and miss nothing: for them the server applies the bound.
+            let (unchecked, failures) = (self.unchecked.take(), self.failures.get());
+            let start = self.namespace_start(namespace).unwrap_or_default();
+            *self.unchecked.borrow_mut() = unchecked;
+            self.failures.set(failures);
+            changes.retain(|it| !start.is_after(it));
+        }
+        Some(changes)
+    }
+
+    fn namespace_start(&self, name: &str) -> Option<NamespaceStart> {
+        let changes = self.changes("namespaces", "", name).unwrap_or_default();
+        let live = self.get::<Namespace>("", name)?;
+        let review = match changes.iter().any(Change::is_by_undo) {
+            true => self.call(Call::User),
+            false => None,
+        };
+        let review: Value = review
+            .and_then(|it| serde_json::from_str(&it.body).ok())
+            .unwrap_or_default();
+        let user = review["status"]["userInfo"]["username"]
+            .as_str()
+            .unwrap_or_default();
+        Some(NamespaceStart::of(&live.metadata, &changes, user))
     }
 
     /// Metadata and status of an object of any kind.
@@ -510,4 +535,17 @@ pub fn last_seen(event: &Event) -> Option<Timestamp> {
         .and_then(|it| it.last_observed_time.as_ref());
     let precise = in_series.or(event.event_time.as_ref()).map(|time| time.0);
     precise.max(event.last_timestamp.as_ref().map(|time| time.0))
+}
+
+type EventIndex = BTreeMap<(String, String), Vec<Arc<Event>>>;
+
+/// The namespace and UID of an event's object. An event can name any UID, so it counts only in its own namespace. Those of
+/// cluster-scoped objects are in `default` or `kube-system`.
+fn event_key(event: &Event) -> (String, String) {
+    let about = &event.involved_object;
+    let namespace = match event.metadata.namespace() {
+        "default" | "kube-system" if text::or_empty(&about.namespace).is_empty() => "",
+        own => own,
+    };
+    (namespace.to_owned(), text::or_empty(&about.uid).to_owned())
 }

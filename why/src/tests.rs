@@ -9,10 +9,11 @@ use crate::request::{Call, PodCall};
 use crate::{Question, Request, Response, Snapshot, diagnose};
 
 /// Group, version, kind, and whether it is namespaced.
-const KINDS: [(&str, &str, &str, bool); 11] = [
+const KINDS: [(&str, &str, &str, bool); 13] = [
     ("", "v1", "Pod", true),
     ("", "v1", "Service", true),
     ("", "v1", "ConfigMap", true),
+    ("", "v1", "PersistentVolumeClaim", true),
     ("", "v1", "Node", false),
     ("apps", "v1", "Deployment", true),
     ("apps", "v1", "StatefulSet", true),
@@ -20,6 +21,7 @@ const KINDS: [(&str, &str, &str, bool); 11] = [
     ("batch", "v1", "CronJob", true),
     ("autoscaling", "v2", "HorizontalPodAutoscaler", true),
     ("gateway.networking.k8s.io", "v1", "HTTPRoute", true),
+    ("scheduling.k8s.io", "v1beta1", "PodGroup", true),
     ("example.com", "v1", "Widget", true),
 ];
 
@@ -64,7 +66,14 @@ fn respond(objects: &[Value], request: &Request) -> (u16, Value) {
                 json!({}),
             )
         }
-        Call::Pod(..) | Call::Changes { .. } => (404, json!({})),
+        Call::Changes { resource, name, .. } => {
+            let found = objects.iter().filter(|it| {
+                it["object"]["resource"] == *resource && it["object"]["name"] == *name
+            });
+            (200, json!({"items": Vec::from_iter(found)}))
+        }
+        Call::User => (201, json!({"status": {"userInfo": {"username": "ann"}}})),
+        Call::Pod(..) => (404, json!({})),
     }
 }
 

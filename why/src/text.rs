@@ -99,6 +99,14 @@ pub(crate) fn is_name(word: &str) -> bool {
     word.starts_with(|it: char| it.is_ascii_alphanumeric())
 }
 
+/// A name that the API does not restrict, as a word of a command. One that could pass for a flag is left to the user.
+pub(crate) fn quote_name(name: &str) -> String {
+    match is_name(name) {
+        true => quote(name),
+        false => "<NAME>".to_owned(),
+    }
+}
+
 /// The text between the first `before` and the next `after`, or the end.
 pub(crate) fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
     text.split_once(before)?.1.split(after).next()

@@ -202,14 +202,27 @@ fn meter(index: usize, used: Option<i64>, requested: i64, all: i64) -> Markup {
 }
 
 /// What the hosts' daemons report on their Nodes: `corten/src/upgrade/state.rs`.
-async fn control_plane(cluster: &Cluster<'_>, nodes: &[Value]) -> Markup {
+fn reports<'a>(nodes: impl IntoIterator<Item = &'a Value>) -> Vec<(String, Value)> {
     let report = |node: &Value| {
         Some((
             meta::name(node).to_owned(),
             Value::parse(meta::annotation(node, HOST_REPORT)?.as_bytes()).ok()?,
         ))
     };
-    let hosts = Vec::from_iter(nodes.iter().filter_map(report));
+    Vec::from_iter(nodes.into_iter().filter_map(report))
+}
+
+/// A worker can report anything, but cannot give itself the control-plane label.
+fn server_reports(nodes: &[Value]) -> Vec<(String, Value)> {
+    reports(
+        nodes
+            .iter()
+            .filter(|it| meta::label(it, node::CONTROL_PLANE).is_some()),
+    )
+}
+
+async fn control_plane(cluster: &Cluster<'_>, nodes: &[Value]) -> Markup {
+    let hosts = server_reports(nodes);
     let times = |key: &'static str| {
         hosts
             .iter()
@@ -249,13 +262,14 @@ async fn control_plane(cluster: &Cluster<'_>, nodes: &[Value]) -> Markup {
                     span.muted { " on " (host) }
                 } }
                 dt { "Release" }
-                dd { (release(&hosts, &upgrade["data"])) }
+                dd { (release(&reports(nodes), &upgrade["data"])) }
             } }
         },
     )
 }
 
-/// `upgrade` is the data of the upgrade's ConfigMap: `corten/src/upgrade/objects.rs`.
+/// `upgrade` is the data of the upgrade's ConfigMap: `corten/src/upgrade/objects.rs`. Workers count too, as an
+/// upgrade includes their units.
 fn release(hosts: &[(String, Value)], upgrade: &Value) -> Markup {
     let units = Vec::from_iter(
         hosts
@@ -293,5 +307,24 @@ fn release(hosts: &[(String, Value)], upgrade: &Value) -> Markup {
         }
         @if phase != "Complete" && !failure.is_empty() { p { small { (printable(failure)) } } }
         @if !blocked.is_empty() { p { (Health::Waiting.badge("Blocked")) " " small { (printable(blocked)) } } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_servers_report_on_the_control_plane() {
+        let nodes = [("s1", node::CONTROL_PLANE), ("w1", "example.com/a")].map(|(name, label)| {
+            let mut host =
+                Value::parse(format!(r#"{{"metadata": {{"name": "{name}"}}}}"#).as_bytes())
+                    .unwrap();
+            meta::set_label(&mut host, label, "");
+            meta::set_annotation(&mut host, HOST_REPORT, "{}");
+            host
+        });
+        let names = Vec::from_iter(server_reports(&nodes).into_iter().map(|it| it.0));
+        assert_eq!(names, ["s1"]);
     }
 }

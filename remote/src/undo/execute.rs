@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use corten_api::history::{Field, UNDO_MANAGER};
+use corten_api::history::{Change, Field, UNDO_MANAGER};
 use corten_api::json::{Get, Value, json};
 use corten_api::meta;
 use corten_base::backoff::Backoff;
@@ -13,11 +13,11 @@ use futures::{StreamExt, stream};
 use http::Method;
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use super::fresh;
 use super::plan::{Action, Plan, Step};
 use super::taken::{Stage, stage};
+use super::{bindings, fresh};
 use crate::client::{CALLS_MAX, JSON, Remote, Reply};
-use crate::history::CLAIMS;
+use crate::history::{CLAIMS, Filter, NAMESPACES, Scope};
 use crate::object::Address;
 
 /// Together about 15 s: time for a new quota's status, a new account, or a role to reach every server.
@@ -28,13 +28,21 @@ const NOT_YET: [&str; 2] = [
     "status unknown for quota",
     "error looking up service account",
 ];
+/// The field manager that creates a namespace whose name another one has had since. The history takes a creation by
+/// `UNDO_MANAGER` to continue the last namespace of that name, which may be another tenant's.
+const EARLIER_MANAGER: &str = "corten-undo-earlier";
 
 impl Plan {
     /// Makes the writes, and reports each finished step. Returns what has turned out other than planned.
     ///
     /// It stops before the workloads if something that they need has failed. Otherwise it does all that it can.
     pub async fn execute(&self, remote: &Remote, mut done: impl FnMut(&Step)) -> Vec<String> {
-        let (mut problems, mut failed) = (Vec::new(), BTreeSet::new());
+        let mut problems = Box::pin(bindings::unlisted(remote, &self.steps, &self.warnings)).await;
+        if !problems.is_empty() {
+            problems.push("stopped, because the plan did not show that".to_owned());
+            return problems;
+        }
+        let mut failed = BTreeSet::new();
         for steps in self
             .steps
             .chunk_by(|a, b| stage(&a.address) == stage(&b.address))
@@ -57,6 +65,8 @@ impl Plan {
                     }
                 }
             }
+            // A binding may have come between that check and the write of its role.
+            problems.extend(Box::pin(bindings::unlisted(remote, steps, &self.warnings)).await);
             if !failed.is_empty() && stage(&steps[0].address) <= Stage::Claims {
                 problems.extend((self.steps.len() > 1).then(|| "stopped before any workload could start without it; remove the cause, and run the undo again".to_owned()));
                 return problems;
@@ -91,17 +101,11 @@ impl Plan {
 async fn write(remote: &Remote, step: &Step) -> Result<Vec<String>> {
     let notes = match &step.action {
         Action::Finish => Vec::new(),
-        Action::Create(object) => create(remote, &step.address, object.clone()).await?,
+        Action::Create(object) => create(remote, step, object.clone()).await?,
         Action::Update(fields) => {
-            return update(
-                remote,
-                &step.address,
-                meta::uid(&step.object),
-                fields,
-                false,
-            )
-            .await
-            .map(|()| Vec::new());
+            return update(remote, &step.address, &step.object, fields, false)
+                .await
+                .map(|()| Vec::new());
         }
     };
     if step.address.resource == CLAIMS {
@@ -110,7 +114,6 @@ async fn write(remote: &Remote, step: &Step) -> Result<Vec<String>> {
     Ok(notes)
 }
 
-/// Sends a write, again while its failure may pass by itself. Each of them has a precondition, so none is applied twice.
 async fn send(
     remote: &Remote,
     method: Method,
@@ -118,8 +121,20 @@ async fn send(
     body: &Value,
     is_dry: bool,
 ) -> Result<Reply> {
+    send_as(remote, UNDO_MANAGER, method, address, body, is_dry).await
+}
+
+/// Sends a write, again while its failure may pass by itself. Each of them has a precondition, so none is applied twice.
+async fn send_as(
+    remote: &Remote,
+    manager: &str,
+    method: Method,
+    address: &Address,
+    body: &Value,
+    is_dry: bool,
+) -> Result<Reply> {
     let path = format!(
-        "{}?fieldManager={UNDO_MANAGER}{}",
+        "{}?fieldManager={manager}{}",
         address.path(),
         if is_dry { "&dryRun=All" } else { "" }
     );
@@ -139,14 +154,16 @@ async fn send(
     }
 }
 
-/// Sets the fields. Fails if one of them has changed since the plan was made; other changes are kept.
+/// Sets the fields. Fails if one of them has changed since the plan saw `seen`. Other changes are kept, except that a role or
+/// a binding is only written as planned.
 pub(super) async fn update(
     remote: &Remote,
     address: &Address,
-    uid: &str,
+    seen: &Value,
     fields: &[Field],
     is_dry: bool,
 ) -> Result<()> {
+    let (uid, planned) = (meta::uid(seen), fresh::with_fields(seen, fields));
     for _ in 0..ATTEMPTS_MAX {
         let mut object = remote
             .get(address)
@@ -160,6 +177,10 @@ pub(super) async fn update(
             bail!("{} has changed meanwhile", field.name());
         }
         fields.iter().for_each(|it| it.apply(&mut object));
+        ensure!(
+            !fresh::has_other_rights(&address.resource, &object, &planned),
+            "the rights that it grants have changed meanwhile"
+        );
         match send(remote, Method::PUT, address, &object, is_dry).await? {
             reply if reply.code == 409 => {}
             reply => return reply.success().map(drop),
@@ -205,18 +226,39 @@ async fn rebind(remote: &Remote, step: &Step) -> Result<()> {
     bail!("others keep changing its volume")
 }
 
-async fn create(remote: &Remote, address: &Address, mut object: Value) -> Result<Vec<String>> {
+/// The field manager that brings back the namespace with this UID. `changes` are those of its name, newest first.
+pub(super) fn namespace_manager(uid: &str, changes: &[Change]) -> &'static str {
+    match changes.first() {
+        Some(last) if last.object.uid == uid => UNDO_MANAGER,
+        _ => EARLIER_MANAGER,
+    }
+}
+
+async fn create(remote: &Remote, step: &Step, mut object: Value) -> Result<Vec<String>> {
+    let (address, collection) = (&step.address, step.address.collection());
+    let manager = if address.resource == NAMESPACES {
+        let filter = Filter::newest(address, 1);
+        let last = Box::pin(remote.changes(Scope::Cluster, &filter)).await?;
+        namespace_manager(meta::uid(&step.object), &last.items)
+    } else {
+        UNDO_MANAGER
+    };
     let mut notes = Vec::new();
     loop {
-        let reply = send(remote, Method::POST, &address.collection(), &object, false).await?;
+        let reply = send_as(remote, manager, Method::POST, &collection, &object, false).await?;
         if reply.code == 409 {
+            // It may be another tenant's, which only a new plan can tell.
+            ensure!(
+                address.resource != NAMESPACES,
+                "it has been created meanwhile"
+            );
             let live = remote
                 .get(address)
                 .await?
                 .context("it exists and is gone in turns")?;
             let fields = fresh::overwriting(&address.resource, &live, &object);
             if fresh::is_blank_default(address, &live) {
-                update(remote, address, meta::uid(&live), &fields, false).await?;
+                update(remote, address, &live, &fields, false).await?;
             } else {
                 // An attempt without a response may have created it.
                 ensure!(
@@ -251,7 +293,11 @@ pub(super) fn is_unfinished(live: &Value) -> bool {
     live.at("metadata")
         .list("managedFields")
         .iter()
-        .any(|it| it["manager"] == UNDO_MANAGER)
+        .any(is_by_undo)
+}
+
+fn is_by_undo(entry: &Value) -> bool {
+    matches!(entry.text("manager"), UNDO_MANAGER | EARLIER_MANAGER)
 }
 
 async fn finish_all(remote: &Remote, steps: Vec<&Step>, problems: &mut Vec<String>) -> Result<()> {
@@ -326,7 +372,7 @@ fn managers(old: &[Value], live: &[Value]) -> Value {
             .cloned(),
     );
     all.extend(others);
-    all.retain(|it| it["manager"] != UNDO_MANAGER);
+    all.retain(|it| !is_by_undo(it));
     if all.is_empty() {
         json!([{}])
     } else {

@@ -8,11 +8,13 @@ use corten_api::meta;
 use corten_api::rules::keys::DEPLOYMENT_REVISION;
 use corten_api::rules::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
 
+use super::taken::RBAC_SUFFIX;
 use crate::history::{CLAIMS, VOLUMES};
 use crate::object::Address;
 
 pub(super) const SERVICES: &str = "services";
 const JOBS: &str = "jobs.batch";
+const NODES: &str = "nodes";
 
 /// The object to create. It has no owners yet: they come later and get new UIDs, and meanwhile it would be collected.
 pub(super) fn object(resource: &str, deleted: &Value) -> Value {
@@ -40,6 +42,8 @@ pub(super) fn object(resource: &str, deleted: &Value) -> Value {
             &[BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE],
         ),
         VOLUMES => remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]),
+        // Another node may have these ranges by now.
+        NODES => remove(&mut object, "/spec", &["podCIDR", "podCIDRs"]),
         "podgroups.scheduling.k8s.io" => remove(&mut object, "/spec", &["priority"]),
         "pods" => {
             // Admission computes these, and refuses other values. A binding has no field manager.
@@ -94,6 +98,7 @@ pub(super) fn overwriting(resource: &str, live: &Value, wanted: &Value) -> Vec<F
                 (_, "metadata", "ownerReferences" | "finalizers", _)
                 | (SERVICES, "spec", "clusterIP" | "clusterIPs", _)
                 | ("pods", "spec", "nodeName", _)
+                | (NODES, "spec", "podCIDR" | "podCIDRs", _)
                 | (VOLUMES, "spec", "claimRef", _)
                 | (CLAIMS, "spec", "volumeName" | "storageClassName", _) => true,
                 (CLAIMS, "metadata", "annotations", [Segment::Key(name)]) => {
@@ -107,6 +112,23 @@ pub(super) fn overwriting(resource: &str, live: &Value, wanted: &Value) -> Vec<F
     let mut fields = diff(live, wanted);
     fields.retain(|it| !is_assigned(it));
     fields
+}
+
+/// A copy of `object` in which the fields have their new values.
+pub(super) fn with_fields(object: &Value, fields: &[Field]) -> Value {
+    let mut object = object.clone();
+    fields.iter().for_each(|it| it.apply(&mut object));
+    object
+}
+
+/// Whether `object` is a role or a binding that differs from `version` outside its metadata.
+///
+/// The server has checked each version against the rights of its writer. A mixture of two can grant more than either, and
+/// would be checked only against the rights of the user who undoes.
+pub(super) fn has_other_rights(resource: &str, object: &Value, version: &Value) -> bool {
+    let is_metadata =
+        |it: &Field| matches!(it.path.first(), Some(Segment::Key(key)) if key == "metadata");
+    resource.ends_with(RBAC_SUFFIX) && !diff(object, version).iter().all(is_metadata)
 }
 
 pub(super) fn is_token(object: &Value) -> bool {

@@ -27,7 +27,7 @@ pub struct Options {
     pub to: Option<u64>,
     /// The revision of one update to take back instead. Later changes of other fields stay.
     pub change: Option<u64>,
-    /// Whether what was created or changed since may be overwritten.
+    /// Whether what was created or changed since may be overwritten, and an earlier namespace's objects may come back.
     pub force: bool,
     /// Whether finished Jobs and pods are created, and so run, again.
     pub rerun_jobs: bool,

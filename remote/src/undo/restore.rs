@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use corten_api::history::{Change, Operation, SECRETS};
 use corten_api::json::{Get, Value};
 use corten_api::meta;
@@ -11,17 +11,21 @@ use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, Service};
 
+use super::earlier::Earlier;
 use super::fresh;
 use super::plan::{Action, Options, Plan, Step};
-use super::taken::{Since, Stage, stage, taken};
+use super::taken::{Since, Stage, content_namespace, stage, taken};
 use crate::client::{CALLS_MAX, Remote};
 use crate::history::{CLAIMS, Changes, DEFINITIONS, Filter, NAMESPACES, Scope, is_purged_volume};
 use crate::object::Address;
 
 struct Planner<'a> {
     remote: &'a Remote,
+    root: &'a Change,
     options: Options,
     plan: Plan,
+    /// The namespaces that are left for a later run.
+    postponed: BTreeSet<String>,
     /// Whether objects can be created in each collection.
     creatable: BTreeMap<Address, Result<(), String>>,
     /// The namespaces and definitions that the plan creates, or that exist.
@@ -45,8 +49,13 @@ pub(super) async fn plan(remote: &Remote, root: &Change, options: Options) -> Re
     } else {
         Since::Nothing
     };
+    let all = Vec::from_iter(deletions.iter().map(|it| it.0));
+    let earlier = Earlier::among(remote, all).await?;
+    earlier.check(root, options)?;
+    deletions.retain(|(it, _)| options.force || !earlier.has(it));
+    let (address, set) = (Address::changed_by(root), root.before.as_ref());
     let mut needed = definitions(remote, &deletions).await?;
-    needed.extend(deleted_claims(remote, &Address::changed_by(root), root.before.as_ref()).await?);
+    needed.extend(deleted_claims(remote, &address, set, earlier.has(root)).await?);
     needed.retain(|it| {
         !deletions
             .iter()
@@ -56,14 +65,14 @@ pub(super) async fn plan(remote: &Remote, root: &Change, options: Options) -> Re
     deletions
         .sort_by_cached_key(|(it, _)| (stage(&Address::changed_by(it)), Address::changed_by(it)));
 
-    let (address, plan) = (
-        Address::changed_by(root),
-        heading(remote, root, later.warnings.clone(), options).await,
-    );
+    let mut plan = heading(remote, root, later.warnings.clone(), options).await;
+    earlier.note(&mut plan, options);
     let mut planner = Planner {
         remote,
+        root,
         options,
         plan,
+        postponed: BTreeSet::new(),
         creatable: BTreeMap::new(),
         present: BTreeSet::new(),
         allocated: None,
@@ -77,6 +86,8 @@ pub(super) async fn plan(remote: &Remote, root: &Change, options: Options) -> Re
     for ((deletion, since), live) in deletions.iter().zip(live) {
         planner.add(deletion, *since, live?).await?;
     }
+    let (steps, postponed) = (&mut planner.plan.steps, &planner.postponed);
+    steps.retain(|it| !postponed.contains(&it.address.namespace));
     planner.check_owners().await;
     let mut plan = planner.plan;
     if plan.steps.is_empty() {
@@ -139,19 +150,14 @@ async fn heading(remote: &Remote, root: &Change, hidden: Vec<String>, options: O
     plan
 }
 
-/// Where the content and the dependents of an object can be; empty for all namespaces.
-fn content_namespace(root: &Change) -> &str {
-    match root.object.resource.as_str() {
-        NAMESPACES => &root.object.name,
-        _ => &root.metadata.namespace,
-    }
-}
-
 /// The deleted claims that a StatefulSet's replicas would replace with empty ones. None for other kinds.
+///
+/// Those of an earlier namespace count only if the StatefulSet `is_earlier` too, even with `--force`.
 pub(super) async fn deleted_claims(
     remote: &Remote,
     address: &Address,
     set: Option<&Value>,
+    is_earlier: bool,
 ) -> Result<Vec<Change>> {
     let Some(spec) = set.map(|it| it.at("spec")).filter(|it| {
         address.resource == "statefulsets.apps" && !it.is_empty_at("volumeClaimTemplates")
@@ -185,6 +191,9 @@ pub(super) async fn deleted_claims(
             && it.operation == Operation::Delete
             && is_used(&it.object.name)
     });
+    let all = Vec::from_iter(&changes);
+    let earlier = Earlier::among(remote, all).await?;
+    changes.retain(|it| is_earlier || !earlier.has(it));
     Ok(changes)
 }
 
@@ -240,6 +249,14 @@ async fn definitions(remote: &Remote, deletions: &[(&Change, Since)]) -> Result<
     Ok(found)
 }
 
+/// Whether the rest can come back without this object's namespace. The objects of a namespaced kind need only their own.
+pub(super) fn can_postpone(root: &Change, address: &Address) -> bool {
+    let is_namespaced = |it: &Value| it.at("spec").text("scope") == "Namespaced";
+    root.object.resource == DEFINITIONS
+        && root.before.as_ref().is_some_and(is_namespaced)
+        && !address.namespace.is_empty()
+}
+
 impl Planner<'_> {
     async fn add(&mut self, deletion: &Change, since: Since, live: Option<Value>) -> Result<()> {
         let address = Address::changed_by(deletion);
@@ -251,11 +268,17 @@ impl Planner<'_> {
             return Ok(());
         };
         let action = match (live, since) {
-            (Some(live), _) if meta::is_deleting(&live) => {
-                bail!(
-                    "{address} is still being deleted. Wait until it is gone; `corten why {}` says what it waits for",
+            (Some(_), Since::LeftOut) => None,
+            (None, Since::LeftOut) => {
+                self.plan.warnings.push(format!(
+                    "{address} grants rights, and does not come back with its owner; `corten undo {}` brings it back",
                     address.arguments()
-                )
+                ));
+                None
+            }
+            (Some(live), _) if meta::is_deleting(&live) => {
+                self.postpone(&address)?;
+                None
             }
             (Some(live), Since::Restored) => {
                 // An object without fields has no manager that would show it.
@@ -288,6 +311,21 @@ impl Planner<'_> {
                 action,
             });
         }
+        Ok(())
+    }
+
+    /// For an object that is still being deleted. Nothing of its namespace may start without it.
+    fn postpone(&mut self, address: &Address) -> Result<()> {
+        let why = format!(
+            "{address} is still being deleted. Wait until it is gone; `corten why {}` says what it waits for",
+            address.arguments()
+        );
+        ensure!(can_postpone(self.root, address), "{why}");
+        let namespace = &address.namespace;
+        self.plan
+            .missing
+            .push(format!("all in namespace {namespace}: {why}"));
+        self.postponed.insert(namespace.clone());
         Ok(())
     }
 

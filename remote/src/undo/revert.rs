@@ -34,6 +34,7 @@ pub(super) async fn change(remote: &Remote, change: &Change, options: Options) -
         );
         field.old = field.of(&live).clone();
     }
+    check_rights(change, &live, &fields)?;
     let age = corten_why::age(change.metadata.creation_timestamp, Timestamp::now());
     let title = format!(
         "Take back what {} changed {age} ago, in revision {}:",
@@ -41,6 +42,19 @@ pub(super) async fn change(remote: &Remote, change: &Change, options: Options) -
         change.revision()
     );
     update(remote, title, address, live, fields).await
+}
+
+/// Refuses, even with `--force`, to give a role or a binding a content that it has never had as a whole.
+pub(super) fn check_rights(change: &Change, live: &Value, fields: &[Field]) -> Result<()> {
+    let after = fresh::with_fields(live, fields);
+    let mut versions = change.before.iter().chain([live]);
+    ensure!(
+        versions.any(|it| !fresh::has_other_rights(&change.object.resource, &after, it)),
+        "{} has changed again since revision {}, and a mixture of versions could grant more than either; --to goes back to a whole version",
+        Address::changed_by(change),
+        change.revision()
+    );
+    Ok(())
 }
 
 /// Makes the live object what `version.before` is.
@@ -76,7 +90,7 @@ async fn update(
             ..Plan::default()
         });
     }
-    execute::update(remote, &address, meta::uid(&live), &fields, true)
+    execute::update(remote, &address, &live, &fields, true)
         .await
         .with_context(|| format!("{address} cannot be changed back"))?;
     let owner = meta::controller_of(&live).map(|it| {
@@ -85,9 +99,8 @@ async fn update(
             it.kind, it.name
         )
     });
-    let mut after = live.clone();
-    fields.iter().for_each(|it| it.apply(&mut after));
-    let claims = super::restore::deleted_claims(remote, &address, Some(&after)).await?;
+    let after = fresh::with_fields(&live, &fields);
+    let claims = super::restore::deleted_claims(remote, &address, Some(&after), false).await?;
     let lost = |it| {
         format!(
             "the data of a deleted claim, unless you first run `corten undo {}`",

@@ -12,6 +12,8 @@ use corten_api::{kinds, meta};
 use crate::history::{CLAIMS, DEFINITIONS, NAMESPACES};
 use crate::object::Address;
 
+pub(super) const RBAC_SUFFIX: &str = ".rbac.authorization.k8s.io";
+
 /// The stages of an undo. Objects of one stage do not need each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
@@ -35,6 +37,9 @@ pub(super) enum Since {
     Restored,
     /// An undo has created it, and somebody has deleted that one.
     DeletedAgain,
+    /// It does not matter: it grants rights, and only an owner reference ties it to the deletion. Its author chose that
+    /// reference, and may have lost these rights since.
+    LeftOut,
 }
 
 pub(super) fn stage(address: &Address) -> Stage {
@@ -50,6 +55,14 @@ pub(super) fn stage(address: &Address) -> Stage {
         (_, "pods" | "replicationcontrollers" | "horizontalpodautoscalers") => Stage::Workloads,
         _ if matches!(group, "apps" | "batch") => Stage::Workloads,
         _ => Stage::Configuration,
+    }
+}
+
+/// Where the content and the dependents of an object can be; empty for all namespaces.
+pub(super) fn content_namespace(root: &Change) -> &str {
+    match root.object.resource.as_str() {
+        NAMESPACES => &root.object.name,
+        _ => &root.metadata.namespace,
     }
 }
 
@@ -80,6 +93,7 @@ pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Chang
         _ => false,
     };
     let (mut found, mut uids) = (vec![root], BTreeSet::from([root.object.uid.as_str()]));
+    let mut left_out = BTreeSet::new();
     // A dependent is deleted after its owner, so one pass finds those of any depth.
     for change in later
         .iter()
@@ -94,13 +108,18 @@ pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Chang
         let namespace = &root.metadata.namespace;
         let is_dependent = (namespace.is_empty() || change.metadata.namespace == *namespace)
             && owners.into_iter().any(|it| uids.contains(it.text("uid")));
-        if (is_dependent || (contains(change) && change.revision() < end))
-            && uids.insert(&change.object.uid)
-        {
+        let is_content = contains(change) && change.revision() < end;
+        if (is_dependent || is_content) && uids.insert(&change.object.uid) {
             found.push(change);
+            if !is_content && change.object.resource.ends_with(RBAC_SUFFIX) {
+                left_out.insert(change.revision());
+            }
         }
     }
     let since = |deletion: &Change| {
+        if left_out.contains(&deletion.revision()) {
+            return Since::LeftOut;
+        }
         let after = by_name
             .get(&key(deletion))
             .into_iter()

@@ -1,10 +1,11 @@
 //! The pure parts of an undo, over histories in a short notation. `e2e/tests/undo` has the rest.
 
-use corten_api::history::{Change, UNDO_MANAGER};
+use corten_api::history::{Change, UNDO_MANAGER, diff};
 use corten_api::json::json;
 
 use super::choose::{Choice, choose};
 use super::taken::taken;
+use super::{bindings, execute, fresh, restore, revert};
 use crate::object::Address;
 
 /// Changes from the oldest, which has revision 1. Each is `OPERATION BY OBJECT [OWNER]`, and an object `resource/name#uid`.
@@ -127,4 +128,179 @@ fn an_owner_takes_no_dependent_of_another_namespace() {
     let found = taken(&all[2], &all);
     let uids = Vec::from_iter(found.iter().map(|(it, _)| it.object.uid.as_str()));
     assert_eq!(uids, ["configmaps/a#1", "secrets/own#1"]);
+}
+
+#[test]
+fn rights_come_back_with_their_namespace_but_not_with_their_owner() {
+    let binding = "rolebindings.rbac.authorization.k8s.io/b#1";
+    for (root, since) in [
+        ("configmaps/a#1", "LeftOut"),
+        ("namespaces/shop#1", "Nothing"),
+    ] {
+        assert_eq!(
+            went_with(
+                1,
+                &format!("Delete ann {root}, Delete system {binding} {root}")
+            ),
+            format!("{root} Nothing, {binding} {since}")
+        );
+    }
+}
+
+#[test]
+fn a_role_is_only_given_a_version_that_it_has_had() {
+    let role = |label: &str, verb: &str, resource: &str| {
+        let rule = json!({"verbs": [verb], "resources": [resource]});
+        json!({"metadata": {"labels": {"a": label}}, "rules": [rule]})
+    };
+    let before = role("1", "get", "pods");
+    let (relabeled, changed) = (role("2", "get", "pods"), role("1", "list", "pods"));
+    let roles = "roles.rbac.authorization.k8s.io";
+    for (resource, after, live, is_allowed) in [
+        (roles, &changed, role("2", "list", "pods"), true),
+        (roles, &relabeled, role("2", "list", "services"), true),
+        (roles, &changed, role("1", "list", "services"), false),
+        (
+            "a.example.com",
+            &changed,
+            role("1", "list", "services"),
+            true,
+        ),
+    ] {
+        let mut change = history(&format!("Update ann {resource}/a#1")).remove(0);
+        change.before = Some(before.clone());
+        let result = revert::check_rights(&change, &live, &diff(after, &before));
+        assert_eq!(result.is_ok(), is_allowed, "{resource}: {live}");
+    }
+}
+
+#[test]
+fn bindings_that_are_newer_than_the_old_rules_of_their_role_are_found() {
+    let role = |verb: &str| json!({"metadata": {}, "rules": [{"verbs": [verb]}]});
+    let mut changes = history("Create ann, Update ann, Update bob, Update bob, Delete bob");
+    for (change, verb) in changes.iter_mut().zip(["get", "get", "list", "list"]) {
+        change.before = Some(role(verb));
+    }
+    changes[4].before = None;
+    let address = Address {
+        kind: "Role".to_owned(),
+        resource: "roles.rbac.authorization.k8s.io".to_owned(),
+        name: "a".to_owned(),
+        ..Address::default()
+    };
+    let binding = |revision: &str, kind: &str, name: &str| json!({"metadata": {"name": revision, "resourceVersion": revision}, "roleRef": {"kind": kind, "name": name}});
+    let all = [
+        binding("2", "Role", "a"),
+        binding("4", "Role", "a"),
+        binding("6", "Role", "a"),
+        binding("7", "Role", "b"),
+        binding("8", "ClusterRole", "a"),
+    ];
+    for (verb, expected) in [("get", "6"), ("list", "4 6"), ("watch", "2 4 6")] {
+        let end = bindings::last_had(&address, &role(verb), &changes);
+        let found = bindings::later(&address, end, &all, &[]);
+        let found = Vec::from_iter(found.into_iter().map(|it| it.1));
+        assert_eq!(found.join(" "), expected, "{verb}");
+    }
+}
+
+#[test]
+fn a_newer_binding_counts_even_if_it_was_deleted() {
+    let address = Address {
+        kind: "Role".to_owned(),
+        name: "a".to_owned(),
+        ..Address::default()
+    };
+    // The record of revision N has the version N - 1, which is terminating if the system deletes it.
+    let mut changes = history(
+        "Create bob b/old#1, Delete bob b/old#1, Create bob b/new#1, Delete bob b/new#1, Delete system b/old#1",
+    );
+    for before in changes.iter_mut().filter_map(|it| it.before.as_mut()) {
+        *before = json!({"metadata": before["metadata"].clone(), "roleRef": {"kind": "Role", "name": "a"}});
+    }
+    changes[2].before = None;
+    let found = bindings::later(&address, 1, &[], &changes);
+    assert_eq!(Vec::from_iter(found), [("shop", "new")]);
+}
+
+#[test]
+fn the_order_of_keys_grants_nothing() {
+    let one = json!({"subjects": [{"kind": "User", "name": "ann"}]});
+    let other = json!({"subjects": [{"name": "ann", "kind": "User"}]});
+    assert!(bindings::covers(&one, &other));
+}
+
+#[test]
+fn a_binding_comes_back_only_to_rules_that_its_subjects_had() {
+    let version = |key: &str, item: &str, from: u64| json!({"metadata": {"resourceVersion": from.to_string()}, key: [{"name": item}]});
+    let record = |key: &str, item: &str, from: u64, until: u64| {
+        let mut change = history("Delete ann").remove(0);
+        change.metadata.name = until.to_string();
+        change.before = Some(version(key, item, from));
+        change
+    };
+    let (binding, role) = (version("subjects", "bob", 0), version("rules", "all", 0));
+    let changes = [
+        record("rules", "few", 20, 30),
+        record("rules", "all", 10, 20),
+    ];
+    let live = version("rules", "all", 40);
+    for (subject, from, until, expected) in [
+        ("bob", 11, 21, true),
+        ("bob", 9, 19, true),
+        ("bob", 41, 42, true),
+        ("ann", 11, 21, false),
+        ("bob", 5, 9, false),
+        ("bob", 21, 29, false),
+        ("bob", 31, 39, false),
+    ] {
+        let own = [record("subjects", subject, from, until)];
+        let found = bindings::coexisted(&binding, &own, &role, &changes, Some(&live));
+        assert_eq!(found, expected, "{subject} {from}..{until}");
+    }
+}
+
+#[test]
+fn taking_rules_away_grants_nothing() {
+    let few = json!({"rules": [{"verbs": ["get"]}]});
+    let more = json!({"rules": [{"verbs": ["list"]}, {"verbs": ["get"]}]});
+    assert!(bindings::covers(&more, &few));
+    assert!(!bindings::covers(&few, &more));
+}
+
+#[test]
+fn only_the_last_namespace_of_a_name_is_continued_by_an_undo() {
+    let all = history(
+        "Delete ann namespaces/shop#1, Create bob namespaces/shop#2, Delete bob namespaces/shop#2",
+    );
+    let manager = |uid: &str| execute::namespace_manager(uid, &all);
+    assert_eq!(manager("namespaces/shop#2"), UNDO_MANAGER);
+    assert_ne!(manager("namespaces/shop#1"), UNDO_MANAGER);
+}
+
+#[test]
+fn a_terminating_object_of_a_definition_holds_up_only_its_namespace() {
+    for (resource, scope, namespace, expected) in [
+        (crate::history::DEFINITIONS, "Namespaced", "shop", true),
+        (crate::history::DEFINITIONS, "Namespaced", "", false),
+        (crate::history::DEFINITIONS, "Cluster", "shop", false),
+        ("dbs.example.com", "Namespaced", "shop", false),
+    ] {
+        let mut root = history(&format!("Delete ann {resource}/a#1")).remove(0);
+        root.before = Some(json!({"spec": {"scope": scope}}));
+        let address = Address {
+            namespace: namespace.to_owned(),
+            ..Address::default()
+        };
+        assert_eq!(restore::can_postpone(&root, &address), expected);
+    }
+}
+
+#[test]
+fn a_node_neither_gets_its_old_pod_ranges_nor_loses_its_new_ones() {
+    let node =
+        |range: &str| json!({"metadata": {}, "spec": {"podCIDR": range, "podCIDRs": [range]}});
+    let object = fresh::object("nodes", &node("10.244.1.0/24"));
+    assert_eq!(object["spec"], json!({}));
+    assert!(fresh::overwriting("nodes", &node("10.244.2.0/24"), &object).is_empty());
 }

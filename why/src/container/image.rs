@@ -7,7 +7,7 @@ use serde_json::json;
 use super::Subject;
 use crate::finding::{Cause, ObjectRef, kubectl};
 use crate::request::Resource;
-use crate::text::{or_empty, quote};
+use crate::text::{or_empty, quote, quote_name};
 
 /// The name that is suggested for a new pull Secret.
 const PULL_SECRET: &str = "registry-credentials";
@@ -97,7 +97,8 @@ fn credentials(subject: &Subject<'_>, image: &str, were_refused: bool) -> Cause 
     let case = subject.case;
     let namespace = &case.object.namespace;
     let create = |name: &str| {
-        let (kubectl, name, server) = (kubectl(namespace), quote(name), quote(registry(image)));
+        let (kubectl, name, server) =
+            (kubectl(namespace), quote_name(name), quote(registry(image)));
         format!(
             "{kubectl} create secret docker-registry {name} --docker-server={server} --docker-username=<USER> --docker-password=<PASSWORD>"
         )
