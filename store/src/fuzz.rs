@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 const CASES: u64 = 2_000;
 /// Time limit of one case on a busy machine; catches endless loops.
 const CASE_TIME: Duration = Duration::from_secs(20);
-/// Limit of a single allocation in bytes. The limits of zstd windows and rows are below it.
+/// Limit of a single allocation in bytes. The limits of zstd windows and rows do not exceed it.
 const ALLOCATION_MAX: usize = 64 << 20;
 
 /// Reads a number from an environment variable.

@@ -3,6 +3,8 @@
 //! Invariant: the newest good backup and the one just taken are always kept, regardless of clocks, names and the
 //! requested count. Unrecognized files are never touched.
 
+use std::collections::HashMap;
+
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
@@ -49,6 +51,7 @@ fn read_manifests(
 ) -> BoxFuture<'_, Result<Vec<StoredBackup>, LocationError>> {
     Box::pin(async move {
         let items = location.list().await?;
+        let sizes = sizes_by_name(&items);
         let mut kept = Vec::new();
         for item in &items {
             let Some(file) = manifest::file_of(&item.name) else {
@@ -64,9 +67,7 @@ fn read_manifests(
             };
             match Manifest::decode(&bytes) {
                 Ok(manifest) if manifest.file == file => {
-                    let is_it =
-                        |item: &&Item| item.name == file && item.bytes == manifest.stored_bytes;
-                    let good = items.iter().any(|item| is_it(&item));
+                    let good = sizes.get(manifest.file.as_str()) == Some(&manifest.stored_bytes);
                     kept.push(StoredBackup { manifest, good });
                 }
                 Ok(_) => {
@@ -102,17 +103,19 @@ pub fn retain<'a>(
         for name in &cleared {
             location.remove(name).await?;
         }
-        let ours = |kept: &&StoredBackup| {
-            kept.good
-                && kept.manifest.cluster_id == newest.cluster_id
-                && !removed.contains(&kept.manifest.file)
-        };
+        let ours =
+            |kept: &&StoredBackup| kept.good && kept.manifest.cluster_id == newest.cluster_id;
         Ok(Retained {
-            good: kept.iter().filter(ours).count(),
+            good: kept.iter().filter(ours).count() - removed.len(),
             removed,
             cleared,
         })
     })
+}
+
+/// Whoever can write to the location chooses the number of files, so they are not searched one by one.
+fn sizes_by_name(items: &[Item]) -> HashMap<&str, u64> {
+    HashMap::from_iter(items.iter().map(|item| (item.name.as_str(), item.bytes)))
 }
 
 fn newer(a: &Manifest, b: &Manifest) -> std::cmp::Ordering {
@@ -138,13 +141,14 @@ fn superfluous(kept: &[StoredBackup], keep: usize, newest: &Manifest) -> Vec<Str
 
 /// Temporary files and backups without a manifest that are older than `STALE_AFTER`.
 fn stale_files(items: &[Item], now: Timestamp) -> Vec<String> {
+    let sizes = sizes_by_name(items);
     let old = |item: &&Item| {
         item.modified
             .is_some_and(|at| now.duration_since(at) > STALE_AFTER)
     };
     let orphan = |item: &&Item| {
         let name = manifest::name_of(&item.name);
-        manifest::is_backup(&item.name) && !items.iter().any(|item| item.name == name)
+        manifest::is_backup(&item.name) && !sizes.contains_key(name.as_str())
     };
     let temporary = |item: &&Item| {
         let ours = item.name.strip_prefix('.');

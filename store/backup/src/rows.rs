@@ -12,6 +12,7 @@ use std::io::{self, BufReader, Read};
 
 use bytes::Bytes;
 use corten_store_core::backend::{self, Backend, BackendError, Batch, Keyspace};
+use corten_store_core::check::REQUEST_BYTES_LIMIT;
 use corten_store_core::{Facts, Inspector, Revision};
 use sha2::{Digest as _, Sha256};
 
@@ -24,8 +25,8 @@ pub const ROWS: &str = "rows";
 
 const MAGIC: &[u8; 8] = b"CORTENB1";
 const END: u8 = 0xff;
-/// No row is longer: a log entry carries at most 1.5 MiB. Without it a few compressed bytes could claim gigabytes.
-const ROW_BYTES_MAX: usize = 16 << 20;
+/// No row is longer: escaping at most doubles a key. Without a limit a few compressed bytes could claim gigabytes.
+const ROW_BYTES_MAX: usize = 2 * REQUEST_BYTES_LIMIT;
 /// Rows per write batch during a restore.
 const RESTORE_ROWS: usize = 4096;
 /// Bytes per write batch during a restore.
@@ -233,5 +234,17 @@ fn cut(error: io::Error) -> RestoreError {
         RestoreError::Damaged("it is cut short")
     } else {
         RestoreError::Io(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_of_the_largest_request_can_be_read() {
+        let read = |len: usize| take_row(&mut io::repeat(7), u32::try_from(len).unwrap());
+        assert!(read(REQUEST_BYTES_LIMIT).is_ok());
+        assert!(read(ROW_BYTES_MAX + 1).is_err());
     }
 }

@@ -18,6 +18,8 @@ use crate::{error::Error, span::Span};
 pub const TXN_OPS_MAX: usize = 128;
 /// etcd's default for `--max-request-bytes`: what a log entry may carry.
 pub const REQUEST_BYTES_MAX: usize = 1536 * 1024;
+/// The largest `--max-request-bytes`. The size limits of messages and backups follow from it.
+pub const REQUEST_BYTES_LIMIT: usize = 32 << 20;
 /// The longest time to live that etcd grants, in seconds.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 

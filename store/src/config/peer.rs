@@ -5,7 +5,7 @@ use std::io;
 use http::Uri;
 
 /// Far above the largest client request with its envelope; bounds what a broken peer can make this one allocate.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 2 * corten_store_core::check::REQUEST_BYTES_LIMIT;
 
 /// A parsed peer URL.
 #[derive(Debug, Clone, PartialEq, Eq)]

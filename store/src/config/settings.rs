@@ -5,14 +5,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use corten_base::tls::{Admitted, TlsFiles};
+use corten_store_core::check::REQUEST_BYTES_LIMIT;
 use corten_store_core::compactor::Retention;
 
-use super::peer::{MESSAGE_BYTES_MAX, PeerUrl};
+use super::peer::PeerUrl;
 use super::{CompactionMode, Config, ConfigError, prefixes};
 use crate::replica::usage::PrefixQuota;
 
-/// The largest --max-request-bytes: a request and what goes with it must fit into a message between members.
-const REQUEST_BYTES_LIMIT: usize = MESSAGE_BYTES_MAX / 2;
 /// The largest --max-txn-ops: applying compares each put with each deletion, which takes tenths of a second here.
 const TXN_OPS_LIMIT: usize = 1 << 14;
 

@@ -18,12 +18,15 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 
 use crate::config::{Config, ConfigError, Settings};
-use crate::disk::sync_dir;
+use crate::disk::{Disk as _, HostDisk, sync_dir};
 use crate::raft::identity::{self, Identity, IdentityError};
+use crate::raft::known_peers;
+use crate::raft::mark;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::tables::Tables as _;
 use crate::raft::types::{LogId, MemberId, Node, StoredMembership};
 use crate::raft::wal::{Wal, WalError, WalOptions};
+use crate::recovery::repair::{log, tables};
 use crate::recovery::restore::{self, RestoreError, Restored};
 use crate::rocks::{Rocks, RocksOptions};
 use probe::{Answer, Answers};
@@ -76,7 +79,7 @@ pub enum Refusal {
         names: String,
     },
     /// The cluster never had more than this member.
-    #[error("this member is the only voter of its cluster: nothing is lost, start it as it is")]
+    #[error("this member is the only voter of its cluster: start it as it is, or restore a backup")]
     Alone,
     /// An unreachable member may still run behind a network partition.
     #[error(
@@ -87,6 +90,11 @@ pub enum Refusal {
     /// A member that was declared lost responds.
     #[error("{0} was declared lost, but answers: stop it for good first, or recover from it")]
     NotLost(String),
+    /// A peer responds that only the missing log listed, so no quorum can be ruled out.
+    #[error(
+        "{0} answers, and may have a quorum that this member no longer knows of: stop it for good first, or recover from it"
+    )]
+    Unlisted(String),
     /// Another survivor has a more recent log.
     #[error(
         "{name} has a later log, up to term {theirs_term} index {theirs_index}; this one ends at term {ours_term} index \
@@ -120,6 +128,11 @@ pub enum Refusal {
         "this member's data was found to differ from the others' (alarm CORRUPT); recover from another one"
     )]
     Corrupt,
+    /// Its log is missing, or its log or its tables are marked as damaged.
+    #[error(
+        "this member's data is damaged ({0}), so acknowledged writes may be missing; recover from another one"
+    )]
+    Damaged(String),
 }
 
 impl Refusal {
@@ -128,12 +141,16 @@ impl Refusal {
     pub fn is_about_data(&self) -> bool {
         matches!(
             self,
-            Self::BetterSurvivor { .. } | Self::Unclear(_) | Self::Learner | Self::Corrupt
+            Self::BetterSurvivor { .. }
+                | Self::Unclear(_)
+                | Self::Learner
+                | Self::Corrupt
+                | Self::Damaged(_)
         )
     }
 }
 
-/// Why nothing was recovered. Nothing was changed then.
+/// Why nothing was recovered. No data was changed then.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The configuration is invalid.
@@ -193,12 +210,17 @@ fn hint(refusals: &[Refusal]) -> &'static str {
 /// What the survivor has.
 struct Survivor {
     identity: Identity,
-    wal: Wal,
+    /// `None` if the log is missing.
+    wal: Option<Wal>,
+    /// The log's lock, if there is no log to hold it.
+    _lock: Option<Box<dyn Send + Sync>>,
     rocks: Arc<Rocks>,
     membership: StoredMembership,
     /// The last entry, in the log or in the state.
     last: LogId,
     corrupt: bool,
+    /// What would make the member repair itself at its start.
+    damage: Option<String>,
 }
 
 impl Survivor {
@@ -212,26 +234,45 @@ impl Survivor {
                 expected: settings.config.name.clone(),
             }));
         }
-        // First, because the WAL lock shows whether the member is running.
-        let wal = Wal::open(WalOptions::new(dir.join("wal")))?;
-        let rocks = Arc::new(Rocks::open(&dir.join("state"), RocksOptions::default())?);
+        let (log_dir, state_dir) = (dir.join(log::WAL), dir.join(tables::STATE));
+        // First, because the WAL lock shows whether the member is running. Opening would create a missing log, and the
+        // empty one would hide the loss from then on.
+        let (wal, lock) = if log::is_there(dir) {
+            (Some(Wal::open(WalOptions::new(&log_dir))?), None)
+        } else if state_dir.exists() {
+            let lock = std::fs::create_dir_all(&log_dir)
+                .and_then(|()| HostDisk.lock(&log_dir.join("LOCK")))
+                .map_err(|source| WalError::Io {
+                    dir: log_dir.clone(),
+                    source,
+                })?;
+            (None, Some(lock))
+        } else {
+            return Err(RecoverError::NoData(dir.clone()));
+        };
+        let damage = mark::get(&log_dir)
+            .or_else(|| wal.is_none().then(|| "the log is gone".to_owned()))
+            .or_else(|| Rocks::marked(&state_dir));
+        let rocks = Arc::new(Rocks::open(&state_dir, RocksOptions::default())?);
         let (store, writer) = Store::open(Arc::clone(&rocks) as Arc<dyn Backend>)?;
         let applied = writer.applied();
-        let membership = replay::membership(&wal, &writer)?;
+        let membership = replay::membership(wal.as_ref(), &writer)?;
         let corrupt = store.alarms().is_ok_and(|alarms| {
             alarms.iter().any(|alarm| {
                 alarm.member_id == identity.member.0 && alarm.alarm() == AlarmType::Corrupt
             })
         });
         let applied = applied.map(|at| LogId::new_term_index(at.term, at.index));
-        let last = wal.bounds().1.max(applied);
+        let last = wal.as_ref().and_then(|wal| wal.bounds().1).max(applied);
         Ok(Self {
             identity,
             wal,
+            _lock: lock,
             rocks,
             membership,
             last: last.ok_or_else(|| RecoverError::NoData(dir.clone()))?,
             corrupt,
+            damage,
         })
     }
 
@@ -250,6 +291,24 @@ impl Survivor {
             .map(|(id, node)| (*id, node.clone()))
             .collect()
     }
+
+    /// Without a log the membership may be outdated. These are the last known peers that it lacks, named by their first
+    /// URL. Their ids are unknown, so they are numbered.
+    fn unlisted(&self, dir: &Path) -> BTreeMap<MemberId, Node> {
+        if self.wal.is_some() {
+            return BTreeMap::new();
+        }
+        let mut peers = known_peers::known(dir);
+        for (_, node) in self.membership.membership().nodes() {
+            peers.remove(&node.peer_urls);
+        }
+        let nodes = peers.into_iter().map(|peer_urls| Node {
+            name: peer_urls.first().cloned().unwrap_or_default(),
+            peer_urls,
+            ..Node::default()
+        });
+        (0..).map(MemberId).zip(nodes).collect()
+    }
 }
 
 /// Makes a one-member cluster of the directory of the member that `config` describes, or says why that would be unsafe. The
@@ -264,7 +323,16 @@ pub fn recover<'a>(
         let node = survivor.node(survivor.identity.member);
         let node = node.ok_or(RecoverError::NotAMember)?.clone();
         let answers = probe::all(&settings, survivor.identity.cluster, survivor.others()).await;
-        let objections = objections(&survivor, &answers, recovery);
+        let mut objections = objections(&survivor, &answers, recovery);
+        let unlisted = survivor.unlisted(&config.data_dir);
+        let unlisted = probe::all(&settings, survivor.identity.cluster, unlisted).await;
+        for (peer, answer) in unlisted.into_values() {
+            if answer.is_there() {
+                objections.push(Refusal::Unlisted(peer.name));
+            } else if !recovery.lost.contains(&peer.name) {
+                objections.push(Refusal::NotDeclaredLost(peer.name));
+            }
+        }
         let overrule = recovery.accept_data_loss && objections.iter().all(Refusal::is_about_data);
         if !objections.is_empty() && !overrule {
             return Err(RecoverError::Refused(objections));
@@ -274,7 +342,9 @@ pub fn recover<'a>(
             make(&survivor, &settings, dir, recovery.how)
         })?;
         survivor.rocks.close();
-        survivor.wal.close();
+        if let Some(wal) = &survivor.wal {
+            wal.close();
+        }
         let set_aside = swap(&building, &config.data_dir)
             .map_err(|error| RecoverError::Swap(config.data_dir.clone(), error))?;
         Ok(Recovered {
@@ -327,7 +397,8 @@ fn objections(survivor: &Survivor, answers: &Answers, recovery: &Recovery) -> Ve
             .iter()
             .any(|lost| *lost == name || *lost == id.to_string());
         match answer {
-            Answer::Silent if !declared && voters.contains(id) => {
+            // A missing log may have promoted a learner.
+            Answer::Silent if !declared && (voters.contains(id) || survivor.wal.is_none()) => {
                 found.push(Refusal::NotDeclaredLost(name));
             }
             Answer::Silent => {}
@@ -354,6 +425,7 @@ fn objections(survivor: &Survivor, answers: &Answers, recovery: &Recovery) -> Ve
     if survivor.corrupt {
         found.push(Refusal::Corrupt);
     }
+    found.extend(survivor.damage.clone().map(Refusal::Damaged));
     found
 }
 
@@ -383,7 +455,10 @@ fn make(
         survivor.rocks.checkpoint(&copy)?;
         copy.keep();
         let rocks = Arc::new(Rocks::open(state, RocksOptions::default())?);
-        let done = replay::replay(&survivor.wal, &rocks, u64::MAX);
+        let done = match &survivor.wal {
+            Some(wal) => replay::replay(wal, &rocks, u64::MAX),
+            None => Ok(0),
+        };
         if done.is_err() {
             rocks.close();
         }

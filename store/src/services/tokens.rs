@@ -52,9 +52,13 @@ pub(crate) fn check(auth: &Auth, token: &str, now: i64) -> Option<String> {
     let (end, rest) = rest.split_first_chunk::<8>()?;
     let (since, name) = rest.split_first_chunk::<8>()?;
     let name = std::str::from_utf8(name).ok()?;
+    let user = auth.user(name)?;
+    // Tokens are issued only for a password, so one for a user without a password is forged.
+    let has_password = !user.no_password && !user.password_hash.is_empty();
     let good = *version == VERSION
+        && has_password
         && now < i64::from_be_bytes(*end)
-        && auth.user(name)?.since == u64::from_be_bytes(*since);
+        && user.since == u64::from_be_bytes(*since);
     good.then(|| name.to_owned())
 }
 
@@ -164,6 +168,20 @@ mod tests {
             let changed = URL_SAFE_NO_PAD.encode(&raw);
             assert_eq!(users.owner(&changed, 1_000), None, "byte {at}");
             raw[at] ^= 1;
+        }
+    }
+
+    #[test]
+    fn a_user_without_a_password_has_no_valid_token() {
+        let mut users = Users::new();
+        for (name, hash, no_password) in [("a", "", true), ("b", "", false), ("c", "hash", true)] {
+            users.change(Change::UserAdd(pb::AuthUserPassword {
+                name: name.to_owned(),
+                password_hash: hash.to_owned(),
+                no_password,
+            }));
+            let token = issue(&users.store.auth(), name, 0, TTL).expect("the user is there");
+            assert_eq!(users.owner(&token, 1), None, "{name}");
         }
     }
 

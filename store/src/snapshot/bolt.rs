@@ -18,6 +18,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use bytes::{Buf as _, Bytes};
+use corten_store_core::check::REQUEST_BYTES_LIMIT;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
@@ -36,8 +37,8 @@ const IS_BUCKET: u32 = 0x01;
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 9..=16;
 /// A tree of this depth would hold more than any disk.
 const DEPTH_MAX: u32 = 32;
-/// Size limit of a page with its overflow pages; far above etcd's largest pair.
-const RUN_BYTES_MAX: u64 = 32 << 20;
+/// Size limit of a page with its overflow pages. The writer may put two of the largest pairs on one.
+const RUN_BYTES_MAX: u64 = 3 * REQUEST_BYTES_LIMIT as u64;
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]

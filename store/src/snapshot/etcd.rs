@@ -109,7 +109,8 @@ fn check_hash(source: &dyn Source) -> Result<(), EtcdError> {
 pub(crate) fn read(source: &dyn Source, backend: &dyn Backend) -> Result<u64, EtcdError> {
     let bolt = Bolt::open(source)?;
     let mut importer = Importer::new(backend);
-    users::read(&bolt, &mut importer)?;
+    let file_hash = source.read(source.len()?.saturating_sub(HASH_LEN), 32)?;
+    users::read(&bolt, &file_hash, &mut importer)?;
     each(&bolt, "lease", |_, value| {
         let lease = Lease::decode(value).map_err(|_| EtcdError::Row("a lease"))?;
         let record = LeaseRecord {
@@ -312,6 +313,23 @@ pub(crate) mod tests {
         // Otherwise a token of one member would mean nothing to the others.
         assert_eq!(auth.token_key().len(), 32);
         assert_eq!(auth.token_key(), open().auth().token_key());
+    }
+
+    #[test]
+    fn the_token_key_does_not_follow_from_the_users_alone() {
+        let token_key = |key: &str| {
+            let mut buckets = vec![("key", vec![(name(2, 0, false), kv(key, 2, 2, 1, 0))])];
+            buckets.extend(users());
+            let mut file = bolt::tests::file(&buckets);
+            let hash = Sha256::digest(&file);
+            file.extend_from_slice(&hash);
+            let backend = Arc::new(MemoryBackend::new());
+            read(&Bytes::from(file), backend.as_ref()).expect("read");
+            let auth = Store::open(backend).expect("opened").0.auth();
+            auth.token_key().clone()
+        };
+        assert_eq!(token_key("a"), token_key("a"));
+        assert_ne!(token_key("a"), token_key("b"));
     }
 
     #[test]

@@ -228,7 +228,7 @@ async fn before_a_parting() -> (Processes, [usize; 3], u64) {
 /// Asks the member `at` for a removal that cannot be committed, and gives up once the member to remove has it in its WAL.
 async fn begin_removal(processes: &Processes, at: usize, (goes, id): (usize, u64)) {
     let wal = || {
-        let files = super::repair::files(&processes.data_dir(goes), ".wal");
+        let files = super::repair::damage::files(&processes.data_dir(goes), ".wal");
         Vec::from_iter(
             files
                 .iter()

@@ -3,9 +3,10 @@
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::{RecoverError, Recovery, Refounding, Refusal, recover};
 use etcd::cluster_client::ClusterClient;
+use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 
-use super::harness::{try_put, wait_for};
+use super::harness::{Cluster, put, try_put, wait_for};
 use super::process::Processes;
 
 const BUMP: u64 = 1_000_000;
@@ -236,4 +237,61 @@ async fn recovery_from_a_damaged_log_is_refused() {
     empty.data_dir.push("nothing");
     let error = recover(&empty, &lost(&gone)).await.expect_err("empty");
     assert!(matches!(error, RecoverError::NoData(_)), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_from_a_marked_or_missing_log_needs_the_data_loss_accepted() {
+    let mut cluster = Cluster::configure(3);
+    cluster.start_all().await;
+    let leader = cluster.leader().await;
+    put(cluster.member(leader), "k", b"v").await;
+    cluster.stop_all().await;
+    let config = &cluster.configs[leader];
+    let mut recovery = lost(&["m0", "m1", "m2"]);
+    for marked in ["state", "wal"] {
+        let mark = config.data_dir.join(marked).join("DAMAGED");
+        std::fs::write(&mark, marked).expect("marked");
+        let found = refusals(recover(config, &recovery).await);
+        assert_eq!(found, [Refusal::Damaged(marked.to_owned())]);
+        std::fs::remove_file(&mark).expect("removed");
+    }
+    let wal = config.data_dir.join("wal");
+    std::fs::remove_dir_all(&wal).expect("removed");
+    let found = refusals(recover(config, &recovery).await);
+    assert_eq!(found, [Refusal::Damaged("the log is gone".to_owned())]);
+    let files = std::fs::read_dir(&wal).expect("listed").count();
+    assert_eq!(files, 1, "only the lock: an empty log would hide the loss");
+    recovery.accept_data_loss = true;
+    let done = recover(config, &recovery).await.expect("overruled");
+    assert_eq!(done.overruled, found);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_without_a_log_respects_its_lock_and_the_last_known_peers() {
+    let mut cluster = Cluster::configure(3);
+    cluster.start_all().await;
+    let leader = cluster.leader().await;
+    put(cluster.member(leader), "k", b"v").await;
+    cluster.stop_all().await;
+    let config = &cluster.configs[leader];
+    let mut recovery = lost(&["m0", "m1", "m2"]);
+    recovery.accept_data_loss = true;
+    let wal = config.data_dir.join("wal");
+    std::fs::remove_dir_all(&wal).expect("removed");
+
+    // A member holds the lock while it waits for the repair of its log.
+    std::fs::create_dir(&wal).expect("made");
+    let lock = std::fs::File::create(wal.join("LOCK")).expect("made");
+    flock(&lock, FlockOperation::LockExclusive).expect("locked");
+    let error = recover(config, &recovery).await.expect_err("it runs");
+    assert!(matches!(error, RecoverError::Log(_)), "{error}");
+    flock(&lock, FlockOperation::Unlock).expect("unlocked");
+
+    let added = "http://127.0.0.1:1".to_owned();
+    std::fs::write(config.data_dir.join("peers"), &added).expect("written");
+    let found = refusals(recover(config, &recovery).await);
+    let undeclared = Refusal::NotDeclaredLost(added.clone());
+    assert!(found.contains(&undeclared), "{found:?}");
+    recovery.lost.push(added);
+    recover(config, &recovery).await.expect("recovered");
 }

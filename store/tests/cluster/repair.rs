@@ -2,7 +2,9 @@
 //!
 //! Invariant: every write acknowledged before, during or after a repair ends up on all members, in the same order.
 
-use std::path::{Path, PathBuf};
+pub(super) mod damage;
+
+use std::path::Path;
 use std::time::Duration;
 
 use corten_base::ports::free_port;
@@ -16,6 +18,7 @@ use super::harness::{try_put, wait_for};
 use super::history::Followers;
 use super::linear::{Clients, check_linearizable};
 use super::process::Processes;
+use damage::{damage_log, damage_one_block, damage_tables, files, tables};
 
 /// Writes until the log has been purged several times, so that the tables alone hold what came first.
 async fn fill(processes: &Processes, entries: usize) {
@@ -30,75 +33,6 @@ async fn fill(processes: &Processes, entries: usize) {
             })
         });
         futures::future::join_all(puts).await;
-    }
-}
-
-/// A member's files with the given extension, largest first.
-pub(super) fn files(dir: &Path, ending: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let mut directories = vec![dir.to_owned()];
-    while let Some(directory) = directories.pop() {
-        for item in std::fs::read_dir(directory).expect("a folder") {
-            let path = item.expect("an item").path();
-            if path.is_dir() {
-                directories.push(path);
-            } else if path.to_str().is_some_and(|path| path.ends_with(ending)) {
-                found.push(path);
-            }
-        }
-    }
-    found.sort_by_cached_key(|path| std::cmp::Reverse(size(path)));
-    found
-}
-
-/// Corrupts `count` bytes of a file from the offset `from`.
-fn flip(path: &Path, from: usize, count: usize) {
-    let mut data = std::fs::read(path).expect("read");
-    data[from..from + count]
-        .iter_mut()
-        .for_each(|byte| *byte ^= 0x55);
-    std::fs::write(path, data).expect("written");
-}
-
-/// Flips bytes in the middle of what is in the log.
-fn damage_log(dir: &Path) {
-    let log = files(&dir.join("wal"), ".wal").pop().expect("a log");
-    let data = std::fs::read(&log).expect("read");
-    let end = data.iter().rposition(|byte| *byte != 0).expect("not empty");
-    flip(&log, end / 2, 16);
-}
-
-/// The table files that RocksDB has recorded in its MANIFEST. It deletes the file of an unfinished flush at its next start, so
-/// damage to that one would go unnoticed.
-fn tables(dir: &Path) -> Vec<PathBuf> {
-    let modified = |path: &PathBuf| std::fs::metadata(path).and_then(|it| it.modified()).ok();
-    let mut found = files(&dir.join("state"), "");
-    let is_manifest = |path: &&PathBuf| path.to_string_lossy().contains("/MANIFEST-");
-    let recorded = found.iter().filter(is_manifest).filter_map(modified).max();
-    found.retain(|path| {
-        path.extension().is_some_and(|it| it == "sst")
-            && size(path) > 500
-            && modified(path) <= recorded
-    });
-    found
-}
-
-/// In bytes; 0 for a file that a running member has just deleted.
-fn size(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |it| it.len())
-}
-
-/// Makes the tables such that they do not open.
-fn damage_tables(dir: &Path) {
-    let tables = tables(dir);
-    assert!(!tables.is_empty(), "nothing was flushed yet");
-    for table in tables {
-        // The footer is what is read first.
-        flip(
-            &table,
-            usize::try_from(size(&table)).expect("small") - 40,
-            40,
-        );
     }
 }
 
@@ -248,10 +182,6 @@ async fn tables_that_do_not_open_are_replaced_under_the_old_log() {
     let dir = processes.data_dir(victim);
     assert!(!files(&dir.join("tables.corrupt-1"), "DAMAGED").is_empty());
     assert!(!dir.join("log.corrupt-1").exists() && !dir.join("repair").exists());
-}
-
-fn damage_one_block(dir: &Path) {
-    flip(&tables(dir)[0], 3_000, 16);
 }
 
 /// Regression: when a RocksDB compaction found the corrupt block first, all writes failed and the member exited.

@@ -21,7 +21,10 @@ use crate::rocks::Rocks;
 const READ_BYTES: usize = 4 << 20;
 
 /// The membership in effect: the last one in the log, else that of the state.
-pub(super) fn membership(wal: &Wal, writer: &Writer) -> Result<StoredMembership, RecoverError> {
+pub(super) fn membership(
+    wal: Option<&Wal>,
+    writer: &Writer,
+) -> Result<StoredMembership, RecoverError> {
     let unreadable = |error| RecoverError::Entry(std::io::Error::other(error));
     let mut found = match writer.membership() {
         None => StoredMembership::default(),
@@ -30,6 +33,9 @@ pub(super) fn membership(wal: &Wal, writer: &Writer) -> Result<StoredMembership,
                 .map_err(|error| RecoverError::Entry(std::io::Error::other(error)))?;
             codec::stored_membership(&message).map_err(unreadable)?
         }
+    };
+    let Some(wal) = wal else {
+        return Ok(found);
     };
     each(wal, writer.applied(), u64::MAX, |entry| {
         if let EntryPayload::Membership(value) = entry.payload {

@@ -26,7 +26,11 @@ struct Own {
     since: BTreeMap<Bytes, u64>,
 }
 
-pub(super) fn read(bolt: &Bolt<'_>, importer: &mut Importer<'_>) -> Result<(), EtcdError> {
+pub(super) fn read(
+    bolt: &Bolt<'_>,
+    file_hash: &[u8],
+    importer: &mut Importer<'_>,
+) -> Result<(), EtcdError> {
     let mut own = Own::default();
     each(bolt, OWN, |name, value| {
         if name == OWN_LEVEL {
@@ -49,10 +53,7 @@ pub(super) fn read(bolt: &Bolt<'_>, importer: &mut Importer<'_>) -> Result<(), E
     })?;
     // If etcd has changed the users since, our extra data is stale.
     let unchanged = own.head.enabled == users.enabled && own.head.revision == users.revision;
-    // Only somebody who has the file knows these hashes, so nobody else can derive the key.
-    let mut key = Sha256::new_with_prefix(TOKEN_KEY);
     each(bolt, "authUsers", |name, value| {
-        key.update(&value);
         let since = own.since.get(&name).filter(|_| unchanged);
         users.users.push(user(&value, since.copied())?);
         Ok(())
@@ -61,6 +62,8 @@ pub(super) fn read(bolt: &Bolt<'_>, importer: &mut Importer<'_>) -> Result<(), E
         users.roles.push(role(value)?);
         Ok(())
     })?;
+    // The hash covers the whole file. The users alone could be guessed if none has a salted password hash.
+    let key = Sha256::new_with_prefix(TOKEN_KEY).chain_update(file_hash);
     users.token_key = match (users.enabled, unchanged) {
         (false, _) => Bytes::new(),
         (true, true) => own.head.token_key,

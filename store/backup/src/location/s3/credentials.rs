@@ -53,23 +53,28 @@ impl Credentials {
     pub fn from_file(path: &Path) -> Result<Self, S3Error> {
         let failed = |error| S3Error::Credentials(path.to_owned(), error);
         let text = std::fs::read_to_string(path).map_err(failed)?;
-        let value = |wanted: &str| {
-            text.lines().find_map(|line| {
-                let (name, value) = line.split_once('=')?;
-                (name.trim() == wanted).then(|| value.trim().to_owned())
+        Self::parse(&text).ok_or_else(|| {
+            let what = "no section has both aws_access_key_id and aws_secret_access_key";
+            failed(io::Error::new(io::ErrorKind::InvalidData, what))
+        })
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        let mut sections = lines.split(|line| line.starts_with('['));
+        sections.find_map(|section| {
+            let value = |wanted: &str| {
+                section.iter().find_map(|line| {
+                    let (name, value) = line.split_once('=')?;
+                    (name.trim() == wanted).then(|| value.trim().to_owned())
+                })
+            };
+            Some(Self {
+                access_key: value("aws_access_key_id")?,
+                secret_key: value("aws_secret_access_key")?,
+                session_token: value("aws_session_token"),
             })
-        };
-        match (value("aws_access_key_id"), value("aws_secret_access_key")) {
-            (Some(access), Some(secret)) => Ok(Self::new(
-                &access,
-                &secret,
-                value("aws_session_token").as_deref(),
-            )),
-            _ => {
-                let what = "it lacks aws_access_key_id or aws_secret_access_key";
-                Err(failed(io::Error::new(io::ErrorKind::InvalidData, what)))
-            }
-        }
+        })
     }
 
     /// Fails if the access key or the session token cannot be sent in an HTTP header.
@@ -92,5 +97,23 @@ pub(super) fn check_header_text(setting: &'static str, text: &str) -> Result<(),
     match text.is_ascii() && HeaderValue::from_str(text).is_ok() {
         true => Ok(()),
         false => Err(S3Error::Setting(setting)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_keys_come_from_one_section() {
+        let whole = "aws_access_key_id = b\naws_secret_access_key = secret";
+        let sections =
+            format!("[a]\naws_access_key_id = a\n[b]\n{whole}\n[c]\naws_session_token = c");
+        for text in [whole, sections.as_str()] {
+            let found = Credentials::parse(text).unwrap();
+            assert_eq!(found.access_key, "b");
+            assert_eq!(found.secret_key, "secret");
+            assert_eq!(found.session_token, None);
+        }
     }
 }
