@@ -32,6 +32,8 @@ use corten::host::{self, Paths, detach};
 use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
+use rustix::fs::Mode;
+use rustix::process::umask;
 
 use access::Place;
 
@@ -160,6 +162,9 @@ enum Subcommands {
 }
 
 pub(crate) fn main() -> ExitCode {
+    // Whoever can write to the settings or the static pods' directory becomes root. A stricter umask is kept.
+    let others_write = Mode::WGRP | Mode::WOTH;
+    umask(umask(others_write) | others_write);
     let matches = help::grouped(Cli::command()).get_matches_from(kubectl::arguments());
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,

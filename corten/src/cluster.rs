@@ -309,3 +309,25 @@ pub(crate) fn address(family: Family) -> Result<IpAddr> {
         _ => bail!("cannot find this machine's address; give it with --node-ip"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use corten_api::rules::node::is_reserved_port;
+
+    /// Reads the source, because a list of the constants would not have the next new port either.
+    #[test]
+    fn every_port_of_a_role_is_reserved_on_nodes() {
+        let source = include_str!("cluster.rs");
+        let (_, module) = source.split_once("pub mod ports {").unwrap();
+        let ports: Vec<u16> = module
+            .lines()
+            .take_while(|line| *line != "}")
+            .filter_map(|line| line.split_once(": u16 = "))
+            .map(|(_, value)| value.trim_end_matches(';').parse().unwrap())
+            .collect();
+        assert!(ports.contains(&super::ports::RELEASES));
+        for port in ports {
+            assert!(is_reserved_port(port), "{port}");
+        }
+    }
+}

@@ -4,6 +4,8 @@
 # A first installation needs the builder's public key, and later ones use the keys that the host trusts. A key is never taken
 # from where the packages are. This script cannot vouch for itself: get it from a place that you trust.
 set -eu
+# Nobody else may change a download between its check and its use.
+umask go-w
 
 fail() { echo "install.sh: $*" >&2; exit 1; }
 
@@ -72,10 +74,9 @@ main() {
     done
     [ $# -gt 0 ] || fail "give the directory or URL that has SHA256SUMS and the packages"
     [ "$(id -u)" = 0 ] || fail "this must be run as root: try it with sudo"
-    # /tmp is often mounted noexec. apt reads the package as another user.
+    # /tmp is often mounted noexec.
     source="${1%/}" work="$(mktemp -d /opt/.corten.XXXXXX)" package=
     trap 'rm -rf "$work"' EXIT
-    chmod 755 "$work"
     shift
     architecture="$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')"
     fetch SHA256SUMS
@@ -86,6 +87,8 @@ main() {
     check_version
     fetch "$package"
     (cd "$work" && grep -F "  $package" SHA256SUMS | sha256sum --status -c) || fail "$package is damaged: its checksum differs"
+    # apt reads the package as another user. Until here, a link in the source could have led to a copy of a private file.
+    chmod 755 "$work"
     case "$package" in
         # A new host may have no package lists, or old ones.
         *.deb) { apt-get install -y "$work/$package" || { apt-get update; apt-get install -y "$work/$package"; }; } < /dev/null ;;

@@ -56,7 +56,7 @@ pub(super) struct Undo {
     /// Do not ask.
     #[arg(short, long)]
     yes: bool,
-    /// Overwrite what was created or changed again since.
+    /// Overwrite what was created or changed again since, and accept objects of an earlier namespace of the same name.
     #[arg(long)]
     force: bool,
     /// Also bring back finished Jobs and pods, which then run again.

@@ -20,10 +20,10 @@ new one; keep clients away from them."
 )]
 pub(super) struct RecoverQuorum {
     /// Permanently lost members, by name or ID. Every unreachable voter must be named: one that is only partitioned
-    /// would keep running beside the new cluster.
+    /// would keep running beside the new cluster. If this member's log is gone, the refusal also names peers by URL.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     lost: Vec<String>,
-    /// Proceed although another survivor has newer data, or this member is a learner or known to be corrupt.
+    /// Proceed although another survivor has newer data, or this member is a learner, corrupt or damaged.
     #[arg(long)]
     accept_data_loss: bool,
     /// Add this to the revision, so that the revisions of lost writes are not reused.

@@ -88,6 +88,12 @@ impl Restore {
             let found = corten_store_backup::list(&location).await?;
             match found.into_iter().find(|kept| kept.manifest.file == name) {
                 Some(kept) => {
+                    // A location can hold the backups of several clusters.
+                    println!(
+                        "backup {name}, taken at {} from cluster {}",
+                        kept.manifest.taken_at.strftime("%Y-%m-%dT%H:%M:%SZ"),
+                        kept.manifest.cluster_id
+                    );
                     corten_store_backup::verify_file(file.path(), &kept.manifest, &secret)
                         .with_context(|| format!("the backup {name} is not good"))?
                 }

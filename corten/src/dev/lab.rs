@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use nix::sys::signal::Signal;
 
@@ -61,8 +61,7 @@ impl Lab {
             );
         }
         let plan = Plan::new(dir, name, shape)?.with_stack(stack);
-        std::fs::create_dir_all(dir)?;
-        std::fs::write(dir.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
+        claim_directory(&plan)?;
         let lab = Self {
             plan,
             binary: binary.to_owned(),
@@ -77,8 +76,16 @@ impl Lab {
     pub fn open(dir: &Path, binary: &Path) -> Result<Self> {
         let text = std::fs::read(dir.join("plan.json"))
             .with_context(|| format!("there is no lab in {}", dir.display()))?;
+        let plan: Plan = serde_json::from_slice(&text)?;
+        // Every command acts on the plan's directory, and `delete` removes it.
+        ensure!(
+            plan.dir.canonicalize().ok() == Some(dir.canonicalize()?),
+            "{} has the plan of the lab in {}",
+            dir.display(),
+            plan.dir.display()
+        );
         Ok(Self {
-            plan: serde_json::from_slice(&text)?,
+            plan,
             binary: binary.to_owned(),
             role_env: Vec::new(),
         })
@@ -287,5 +294,45 @@ impl Lab {
         keep(net::delete(&self.plan));
         keep(process::remove_directory(&self.plan.dir));
         last
+    }
+}
+
+/// Writes the plan into its directory. `delete` removes all that is there, so only the hosts' directories may be prepared.
+fn claim_directory(plan: &Plan) -> Result<()> {
+    std::fs::create_dir_all(&plan.dir)?;
+    for entry in std::fs::read_dir(&plan.dir)? {
+        let path = entry?.path();
+        ensure!(
+            plan.hosts.iter().any(|host| plan.host_dir(host) == path),
+            "{} is no part of a lab; remove it, or give another --name",
+            path.display()
+        );
+    }
+    std::fs::write(plan.dir.join("plan.json"), serde_json::to_vec_pretty(plan)?)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lab_owns_only_the_directory_that_was_made_for_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let shape = Shape {
+            members: 1,
+            nodes: 1,
+            segments: 1,
+        };
+        let claim = |name: &str| claim_directory(&Plan::new(&at(name), name, shape).unwrap());
+        for name in ["own/h1", "other/data"] {
+            std::fs::create_dir_all(at(name)).unwrap();
+        }
+        claim("own").unwrap();
+        assert!(claim("other").is_err());
+        std::fs::copy(at("own/plan.json"), at("other/plan.json")).unwrap();
+        assert!(Lab::open(&at("own"), Path::new("corten")).is_ok());
+        assert!(Lab::open(&at("other"), Path::new("corten")).is_err());
     }
 }

@@ -7,6 +7,7 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::node::is_ready;
 use corten_client::options::ListOptions;
 use corten_client::{Client, ClientConfig};
+use corten_why::printable;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 /// A short report, read from the API. A worker may read `only` the pods of its own node.
@@ -35,8 +36,9 @@ pub async fn report(config: &ClientConfig, only: Option<&str>) -> Result<String>
         let name = node.metadata.name();
         writeln!(
             out,
-            "{name:<24} {ready:<10} {:<16} {version}",
-            address.unwrap_or_default()
+            "{name:<24} {ready:<10} {:<16} {}",
+            printable(&address.unwrap_or_default()),
+            printable(&version)
         )?;
         out.extend(why_not_ready(node).map(|why| format!("  {why}\n")));
     }
@@ -66,12 +68,13 @@ pub async fn report(config: &ClientConfig, only: Option<&str>) -> Result<String>
     for pod in pods.items.iter().filter(|pod| !is_fine(pod)) {
         let meta = &pod.metadata;
         let (namespace, name) = (meta.namespace(), meta.name());
-        writeln!(out, "  {namespace}/{name}: {}{}", phase(pod), reason(pod))?;
+        let state = printable(&format!("{}{}", phase(pod), reason(pod)));
+        writeln!(out, "  {namespace}/{name}: {state}")?;
     }
     Ok(out)
 }
 
-/// The message of a node's Ready condition, unless it is Ready.
+/// The message of a node's Ready condition, unless it is Ready. The node writes it, so control characters are escaped.
 pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
     let mut conditions = node
         .status
@@ -80,7 +83,7 @@ pub(crate) fn why_not_ready(node: &Node) -> Option<String> {
     (!is_ready(node)).then(|| {
         conditions
             .find(|it| it.type_ == "Ready")
-            .and_then(|it| it.message.clone())
+            .and_then(|it| it.message.as_deref().map(printable))
             .unwrap_or_default()
     })
 }
@@ -109,4 +112,29 @@ fn reason(pod: &Pod) -> String {
     unplaced
         .map(|c| format!(" ({})", c.message.clone().unwrap_or_default()))
         .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::{NodeCondition, NodeStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_message_of_a_node_has_no_control_characters() {
+        let condition = NodeCondition {
+            type_: "Ready".to_owned(),
+            status: "False".to_owned(),
+            message: Some("a\nb".to_owned()),
+            ..NodeCondition::default()
+        };
+        let node = Node {
+            status: Some(NodeStatus {
+                conditions: Some(vec![condition]),
+                ..NodeStatus::default()
+            }),
+            ..Node::default()
+        };
+        assert_eq!(why_not_ready(&node).as_deref(), Some("a\\u000ab"));
+    }
 }

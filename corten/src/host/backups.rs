@@ -1,11 +1,11 @@
 //! The daemon's task that backs up the store. Each server has its own slot in the period: three servers that each take a
 //! backup every six hours take them two hours apart.
 
-use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use corten_store_backup::{Credentials, Location, S3, S3Options, Secret, Source, TakeOptions};
 use jiff::Timestamp;
 
@@ -52,7 +52,9 @@ fn destination(installation: &Installation) -> Result<Location> {
     };
     let to = format!("{}/{}", to.trim_end_matches('/'), installation.host.name);
     if !to.starts_with("s3://") {
-        return Ok(directory(to.into()));
+        let location = directory(PathBuf::from(&to));
+        refuse_foreign_link(Path::new(&to), rustix::process::geteuid().as_raw())?;
+        return Ok(location);
     }
     let options = S3Options {
         endpoint: config.s3_endpoint.clone(),
@@ -75,6 +77,19 @@ fn directory(path: PathBuf) -> Location {
     // It usually exists. After any other error, each backup fails and names the path.
     let _ = std::fs::DirBuilder::new().mode(0o700).create(&path);
     Location::Directory(path)
+}
+
+/// Others may be able to write to a shared directory. Only a link that `user` owns is the operator's.
+fn refuse_foreign_link(path: &Path, user: u32) -> Result<()> {
+    let is_foreign = path
+        .symlink_metadata()
+        .is_ok_and(|it| it.is_symlink() && it.uid() != user);
+    ensure!(
+        !is_foreign,
+        "{} is another user's symbolic link; remove it",
+        path.display()
+    );
+    Ok(())
 }
 
 pub(crate) async fn run(context: Context) {
@@ -144,5 +159,16 @@ mod tests {
         let now: Timestamp = "2026-01-01T06:00:00Z".parse().unwrap();
         let hours = |rank| until_slot(Duration::from_secs(6 * 3600), rank, 3, now).as_secs() / 3600;
         assert_eq!([0, 1, 2].map(hours), [6, 2, 4]);
+    }
+
+    #[test]
+    fn the_directory_of_a_host_is_not_a_link_of_another_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("h1");
+        std::os::unix::fs::symlink(".", &link).unwrap();
+        let owner = link.symlink_metadata().unwrap().uid();
+        assert!(refuse_foreign_link(&link, owner + 1).is_err());
+        assert!(refuse_foreign_link(&link, owner).is_ok());
+        assert!(refuse_foreign_link(dir.path(), owner + 1).is_ok());
     }
 }

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Result;
-use corten_client::options::Patch;
-use corten_client::{Client, Target};
-use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
+use anyhow::{Result, bail};
+use corten_client::Client;
+use k8s_openapi::api::admissionregistration::v1::{MatchCondition, ValidatingAdmissionPolicy};
 use serde_json::{Value, json};
 
 use super::seed;
@@ -17,6 +16,8 @@ use super::seed;
 pub(crate) const POLICY: &str = "corten-new-nodes";
 /// An expression has at most 100,000 characters, and a name 253. A policy has at most 64 conditions.
 const NAMES_PER_CONDITION: usize = 300;
+/// An update conflicts with those for other tokens, and with the status that follows each.
+const ATTEMPTS: usize = 20;
 const MESSAGE: &str = "the CAs are being replaced, and this Node is new or was deleted; run `corten join` with a token from `corten token create node --name NAME`";
 
 /// Lets nodes register only under these names. Those of existing Nodes must be among them: an agent creates its Node at each
@@ -27,13 +28,35 @@ pub(crate) async fn restrict(client: &Client, names: &BTreeSet<String>) -> Resul
 
 /// Admits the name of a join token, if the policy exists. [`restrict`] keeps the condition, as it does not own it.
 pub(super) async fn admit(client: &Client, token_id: &str, name: &str) -> Result<()> {
-    let value = condition(&format!("token-{token_id}"), &[name]);
-    let patch =
-        Patch::Json(json!([{"op": "add", "path": "/spec/matchConditions/-", "value": value}]));
-    let target = Target::of::<ValidatingAdmissionPolicy>().named(POLICY);
-    match client.patch_raw(&target, &patch).await {
-        Err(error) if !error.is_not_found() => Err(error.into()),
-        _ => Ok(()),
+    for _ in 0..ATTEMPTS {
+        let found = client.get_opt::<ValidatingAdmissionPolicy>("", POLICY);
+        let Some(mut policy) = found.await? else {
+            return Ok(());
+        };
+        let spec = policy.spec.get_or_insert_default();
+        add_name(
+            spec.match_conditions.get_or_insert_default(),
+            token_id,
+            name,
+        );
+        match client.update(&policy).await {
+            Ok(_) => return Ok(()),
+            Err(error) if error.is_conflict() || error.is_not_found() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    bail!("the policy {POLICY} keeps changing; try again")
+}
+
+/// Tokens share a condition until it is full. It is named after the first of them.
+fn add_name(conditions: &mut Vec<MatchCondition>, token_id: &str, name: &str) {
+    let has_room = |it: &MatchCondition| it.expression.split(',').count() < NAMES_PER_CONDITION;
+    match conditions
+        .iter_mut()
+        .find(|it| it.name.starts_with("token-") && has_room(it))
+    {
+        Some(it) => it.expression = it.expression.replace(']', &format!(",{}]", json!(name))),
+        None => conditions.push(condition(&format!("token-{token_id}"), &[name])),
     }
 }
 
@@ -48,8 +71,11 @@ fn spec(names: &BTreeSet<String>) -> Value {
 }
 
 /// Exempts these Nodes, since a policy applies only if all its conditions hold.
-fn condition(name: &str, nodes: &[&str]) -> Value {
-    json!({"name": name, "expression": format!("!(object.metadata.name in {})", json!(nodes))})
+fn condition(name: &str, nodes: &[&str]) -> MatchCondition {
+    MatchCondition {
+        name: name.to_owned(),
+        expression: format!("!(object.metadata.name in {})", json!(nodes)),
+    }
 }
 
 #[cfg(test)]
@@ -64,5 +90,19 @@ mod tests {
         let texts = Vec::from_iter(conditions.iter().filter_map(|it| it["expression"].as_str()));
         assert!(texts.len() <= 32 && texts.iter().all(|it| it.len() <= 100_000));
         assert_eq!(texts.concat().matches('"').count(), 2 * names.len());
+    }
+
+    #[test]
+    fn tokens_share_a_condition_until_it_is_full() {
+        let mut conditions = vec![condition("nodes-0", &["s1"])];
+        for id in 0..=NAMES_PER_CONDITION {
+            add_name(&mut conditions, &id.to_string(), "w1");
+        }
+        let expected = [
+            condition("nodes-0", &["s1"]),
+            condition("token-0", &["w1"; NAMES_PER_CONDITION]),
+            condition("token-300", &["w1"]),
+        ];
+        assert_eq!(conditions, expected);
     }
 }

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use corten_api::kinds;
 use corten_client::options::Patch;
 use corten_client::{Client, Target};
+use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 
 use crate::cluster::identities::{ADMINS, SERVERS};
@@ -27,7 +28,21 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 
 /// Creates or updates all objects. The client needs cluster-admin's permissions.
 pub async fn apply(client: &Client, cluster: &ClusterConfig) -> Result<()> {
-    for object in objects() {
+    apply_with(client, cluster, objects()).await
+}
+
+/// Like [`apply`], but creates the ClusterRoleBindings only once per cluster, so that a revocation lasts.
+pub(crate) async fn reapply(client: &Client, cluster: &ClusterConfig) -> Result<()> {
+    // The ConfigMap is written last, and shares the bindings' fate in a restore or a reinstallation.
+    let objects = match client.get_opt::<ConfigMap>(NAMESPACE, CONFIG_MAP).await? {
+        Some(_) => updated_objects(),
+        None => objects(),
+    };
+    apply_with(client, cluster, objects).await
+}
+
+async fn apply_with(client: &Client, cluster: &ClusterConfig, objects: Vec<Value>) -> Result<()> {
+    for object in objects {
         apply_object(client, object).await?;
     }
     dns(client, &cluster.networks).await?;
@@ -113,6 +128,12 @@ fn objects() -> Vec<Value> {
     objects
 }
 
+fn updated_objects() -> Vec<Value> {
+    let mut objects = objects();
+    objects.retain(|object| object["kind"] != "ClusterRoleBinding");
+    objects
+}
+
 /// Lets workers follow a rotation of the CAs.
 pub(crate) fn rotation_readers() -> [Value; 2] {
     let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [ROTATION_CONFIG_MAP], "verbs": ["get", "list", "watch"]});
@@ -186,4 +207,18 @@ pub(crate) async fn apply_object(client: &Client, object: Value) -> Result<()> {
     applied
         .map(drop)
         .with_context(|| format!("cannot write {target}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_cluster_gets_the_binding_of_administrators() {
+        let binding = cluster_binding(ADMINS, "cluster-admin", ADMINS);
+        assert!(objects().contains(&binding));
+        let updated = updated_objects();
+        assert!(!updated.contains(&binding));
+        assert!(rotation_readers().iter().all(|it| updated.contains(it)));
+    }
 }

@@ -85,6 +85,12 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]
             )));
         }
     }
+    if roles.contains(&Role::NodeAgent) {
+        for program in ["crun", "runc"] {
+            let version = run(program, &["--version"], "").await.unwrap_or_default();
+            found.extend(old_runtime(program, &version));
+        }
+    }
     let clock = run(
         "timedatectl",
         &["show", "--property=NTPSynchronized", "--value"],
@@ -121,6 +127,26 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]
     );
     found.extend(firewalls(networks, ports.collect()).await);
     found
+}
+
+/// Only a warning, because distributions add fixes to old versions. `output` is that of `--version`.
+fn old_runtime(program: &str, output: &str) -> Option<Finding> {
+    let version = output.split_whitespace().nth(2)?;
+    let numbers: Vec<u32> = version
+        .split(|it: char| !it.is_ascii_digit())
+        .map_while(|it| it.parse().ok())
+        .collect();
+    let (fixed, name): (&[u32], &str) = match (program, numbers.as_slice()) {
+        (_, []) => return None,
+        ("crun", _) => (&[1, 15], "1.15"),
+        (_, [1, 3, ..]) => (&[1, 3, 3], "1.3.3"),
+        _ => (&[1, 2, 8], "1.2.8"),
+    };
+    (numbers.as_slice() < fixed).then(|| {
+        Finding::Warning(format!(
+            "{program} {version} may lack fixes for container escapes: install {name} or later"
+        ))
+    })
 }
 
 async fn of_node(installation: &Installation) -> Option<String> {
@@ -287,4 +313,25 @@ fn commands_to_open(chain: &str, ports: &[&str]) -> String {
 fn is_installed(program: &str) -> bool {
     std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
         .any(|dir| dir.join(program).is_file())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_runtime_that_is_known_to_be_old_gets_a_warning() {
+        for (program, version, is_old) in [
+            ("crun", "1.8.1", true),
+            ("crun", "1.15", false),
+            ("crun", "UNKNOWN", false),
+            ("runc", "1.1.5+ds1", true),
+            ("runc", "1.2.8", false),
+            ("runc", "1.3.0-0ubuntu2", true),
+            ("runc", "1.4.0", false),
+        ] {
+            let found = old_runtime(program, &format!("{program} version {version}\ncommit: 0"));
+            assert_eq!(found.is_some(), is_old, "{program} {version}");
+        }
+    }
 }

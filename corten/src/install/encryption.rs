@@ -82,6 +82,8 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
                 call(installation, server, Method::POST, step, &key).await?;
             }
         }
+        // A token from during the last round may still have the old key as its primary one.
+        refuse_joining_servers(installation, &all).await?;
         progress(
             "keys",
             "all servers have a new key; copy encryption.key to your safe place again",

@@ -166,6 +166,9 @@ async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
     let current = std::fs::read_to_string(&files.cert).unwrap_or_default();
     if installation.is_server() {
         certificates::issue(&installation)?;
+        if installation.host.stage == Stage::Starting {
+            server::refresh_keys(&installation, token).await?;
+        }
         return Ok(installation);
     }
     if token

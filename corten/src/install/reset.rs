@@ -106,7 +106,7 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
         .context("reset is incomplete (run it again)")?;
     progress(
         "host",
-        "reset; releases, logs, volumes and backups were kept",
+        "reset; releases, volumes and backups were kept; audit and container logs were deleted",
     );
     Ok(())
 }
@@ -129,8 +129,13 @@ fn refuse_to_delete_backups(installation: &Installation) -> Result<()> {
 }
 
 fn is_deleted(layout: &Layout, path: &Path) -> bool {
-    let emptied = [layout.data_dir(), layout.pki_dir()];
-    emptied.iter().any(|dir| path.starts_with(dir)) && !path.starts_with(layout.backup_dir())
+    let is_in = |path: &Path, data: &Path, pki: &Path| {
+        (path.starts_with(data) || path.starts_with(pki)) && !path.starts_with(data.join("backups"))
+    };
+    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let (data, pki) = (layout.data_dir(), layout.pki_dir());
+    // Either the path is a link that would be deleted, or links lead to files that would be.
+    is_in(path, &data, &pki) || is_in(&real(path), &real(&data), &real(&pki))
 }
 
 /// Removes this host's member, if it is one; returns what the remaining members tolerate.
@@ -409,6 +414,21 @@ mod tests {
         }
         remove_state(&layout).unwrap();
         assert!(!links.join("own").is_symlink() && links.join("other").is_symlink());
+    }
+
+    #[test]
+    fn backup_paths_are_detected_behind_a_linked_data_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let at = |name: &str| dir.path().join(name);
+        for name in ["var/lib", "disk/own", "disk/backups"] {
+            std::fs::create_dir_all(at(name)).unwrap();
+        }
+        std::os::unix::fs::symlink(at("disk"), layout.data_dir()).unwrap();
+        assert!(is_deleted(&layout, &at("disk/own")));
+        assert!(!is_deleted(&layout, &at("disk/backups")));
     }
 
     #[test]

@@ -192,22 +192,17 @@ impl<'a> Driver<'a> {
         .await?;
         encryption::refuse_joining_servers(self.installation, &membership::addresses(&members))
             .await?;
-        let mut names = BTreeSet::from_iter(self.servers.iter().cloned());
-        names.extend(
-            self.nodes
-                .list()
-                .iter()
-                .map(|it| it.metadata.name().to_owned()),
-        );
-        registration::restrict(&self.client, &names).await?;
-        objects::revoke(&self.client, &self.rotation.revoked).await?;
+        self.admit_known_nodes().await?;
+        objects::revoke(&self.client, &self.rotation.revoked, &self.nodes).await?;
         self.send_keys().await?;
         if self.rotation.phase == Phase::Trust {
             self.phase(Phase::Trust, Scope::All, "trust").await?;
             objects::delete_join_tokens(&self.client, self.progress).await?;
             tokio::time::sleep(RELOAD_DELAY).await;
             // Again, because only by now do all API servers apply the policy and refuse the tokens.
-            objects::remove_revoked(&self.client, &self.rotation.revoked).await?;
+            objects::remove_revoked(&self.client, &self.rotation.revoked, &self.nodes).await?;
+            // A Node that has registered before the policy applied must get past it when its agent restarts.
+            self.admit_known_nodes().await?;
         }
         if self.rotation.phase <= Phase::Sign {
             self.phase(Phase::Sign, Scope::Servers, "sign").await?;
@@ -231,9 +226,25 @@ impl<'a> Driver<'a> {
             objects::renew_token_secrets(&self.client, self.progress).await?;
         }
         self.phase(Phase::Retire, Scope::All, "retire").await?;
+        // Until the servers had retired, an old certificate for an unregistered name could make signing requests.
+        objects::remove_revoked(&self.client, &self.rotation.revoked, &self.nodes).await?;
         // A worker that joins with a token of the last minutes would trust the old CA as well.
         objects::delete_join_tokens(&self.client, self.progress).await?;
         self.phase(Phase::Retire, Scope::All, "retire").await
+    }
+
+    async fn admit_known_nodes(&self) -> Result<()> {
+        let mut names = BTreeSet::from_iter(self.servers.iter().cloned());
+        names.extend(
+            self.nodes
+                .list()
+                .iter()
+                .map(|it| it.metadata.name().to_owned()),
+        );
+        retry(STEP_TIMEOUT, async || {
+            registration::restrict(&self.client, &names).await
+        })
+        .await
     }
 
     async fn send_keys(&mut self) -> Result<()> {

@@ -143,10 +143,10 @@ impl Rotation {
         found.with_context(|| format!("the rotation has no {ca}"))
     }
 
-    /// Whether a host with this `ca.crt` has nothing left of the old CA.
+    /// Whether a host with this `ca.crt` trusts the new CA and no longer the old one. It may also have the operator's own.
     pub(crate) fn is_complete_for(&self, trusted: &str) -> bool {
-        self.certificate(CA)
-            .is_ok_and(|ca| split(ca) == split(trusted))
+        let is_trusted = |ca: &str| split(trusted).iter().any(|it| split(ca) == [it.as_str()]);
+        self.certificate(CA).is_ok_and(is_trusted) && !is_signed_by(&self.chain, trusted)
     }
 
     /// Whether it replaces the CAs that `earlier` has brought in.

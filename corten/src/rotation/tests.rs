@@ -178,3 +178,23 @@ fn a_host_never_goes_back_to_an_earlier_phase_or_to_an_abandoned_rotation() {
     assert!(journal(at(Phase::Sign)).precedes(&next));
     assert!(!journal(next).precedes(&at(Phase::Retire)));
 }
+
+#[test]
+fn a_rotation_stays_complete_when_the_operator_adds_a_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let servers = servers(&dir);
+    let rotation = begin(&servers).1;
+    let (old, own) = (
+        read(&servers[0], "ca.crt"),
+        Authority::create("own").unwrap(),
+    );
+    let (old, new, own) = (
+        old.as_str(),
+        rotation.certificate(CA).unwrap(),
+        own.cert_pem(),
+    );
+    assert!(rotation.is_complete_for(new));
+    assert!(rotation.is_complete_for(&[new, own].concat()));
+    assert!(!rotation.is_complete_for(&[old, new, own].concat()));
+    assert!(!rotation.is_complete_for(own));
+}

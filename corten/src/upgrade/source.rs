@@ -15,8 +15,10 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::Node;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio_rustls::server::TlsStream;
 
 use crate::cluster::identities::{APISERVER, SERVERS};
@@ -32,7 +34,13 @@ const RESPONSES_MAX: usize = 8;
 const HOSTS_MAX: usize = 2048;
 /// A host's next connection can arrive before its last one is closed.
 const CONNECTIONS_PER_HOST: usize = 2;
-/// For one request and its response: a host must take about 1 Mbit/s.
+/// Concurrent requests for Nodes. They are few, because the daemon's other tasks need the API too.
+const LOOKUPS_MAX: usize = 8;
+/// While the API is away, each connection is delayed by this. It includes the wait for one of [`LOOKUPS_MAX`].
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// For the head of the request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// For one response: a host must take about 1 Mbit/s.
 const TURN_MAX: Duration = Duration::from_secs(30);
 /// At boot the host's address may not be configured yet.
 const LISTEN_RETRY: Duration = Duration::from_secs(10);
@@ -56,6 +64,7 @@ async fn listen(context: &Context) -> Result<()> {
     let socket = TcpListener::bind((installation.host.ip, ports::RELEASES)).await?;
     let mut listener = TlsListener::start(socket, tls.into(), context.shutdown.clone())?;
     let turns = Arc::new(Semaphore::new(RESPONSES_MAX));
+    let lookups = Arc::new(Semaphore::new(LOOKUPS_MAX));
     let mut shares: HashMap<String, Arc<Semaphore>> = HashMap::new();
     while let Some((stream, _)) = listener.next().await {
         shares.retain(|_, share| share.available_permits() < CONNECTIONS_PER_HOST);
@@ -63,16 +72,28 @@ async fn listen(context: &Context) -> Result<()> {
             continue;
         };
         let share = shares
-            .entry(host)
+            .entry(host.clone())
             .or_insert_with(|| Arc::new(Semaphore::new(CONNECTIONS_PER_HOST)));
         let Ok(slot) = Arc::clone(share).try_acquire_owned() else {
             continue;
         };
-        let serving = Box::pin(serve(stream, installation.layout.clone()));
-        let turns = Arc::clone(&turns);
+        let serving = Box::pin(serve(
+            stream,
+            host.clone(),
+            installation.layout.clone(),
+            Arc::clone(&turns),
+        ));
+        let (client, lookups) = (context.client.clone(), Arc::clone(&lookups));
         spawn("release-connection", TaskKind::Connection, async move {
-            let _held = (slot, turns.acquire().await);
-            let _ = tokio::time::timeout(TURN_MAX, serving).await;
+            let _slot = slot;
+            // A node token yields certificates for any number of names that never register.
+            if let Some(node) = host.strip_prefix("system:node:")
+                && is_missing(&lookups, Box::pin(client.get_opt::<Node>("", node))).await
+            {
+                tracing::debug!(node, "refusing a release to a host without a Node");
+                return;
+            }
+            serving.await;
         });
     }
     Ok(())
@@ -86,8 +107,30 @@ fn host_name(stream: &TlsStream<TcpStream>) -> Option<String> {
     is_host.then_some(identity.common_name)
 }
 
-async fn serve(stream: TlsStream<TcpStream>, layout: Layout) {
+/// Whether the API says that there is no such Node. Releases are not secret, so without an answer the host is served.
+async fn is_missing(
+    lookups: &Semaphore,
+    lookup: impl Future<Output = corten_client::Result<Option<Node>>>,
+) -> bool {
+    let queued = async {
+        let _permit = lookups.acquire().await;
+        lookup.await
+    };
+    matches!(
+        tokio::time::timeout(LOOKUP_TIMEOUT, queued).await,
+        Ok(Ok(None))
+    )
+}
+
+/// Serves one request. It holds a turn only for the response, so an idle connection delays nobody.
+async fn serve<S>(stream: S, host: String, layout: Layout, turns: Arc<Semaphore>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (requested, granted) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let signals = (Arc::clone(&requested), Arc::clone(&granted));
     let service = service_fn(move |request: Request<Incoming>| {
+        let (requested, granted) = signals.clone();
         let (layout, path) = (layout.clone(), request.uri().path().to_owned());
         let range = request.headers().get(header::RANGE);
         let offset = range.and_then(|range| {
@@ -98,16 +141,88 @@ async fn serve(stream: TlsStream<TcpStream>, layout: Layout) {
                 .split_once('-')?;
             first.parse().ok()
         });
-        super::blocking(move || {
+        let respond = move || {
             transfer::respond(&layout, &path, offset.unwrap_or(0))
                 .inspect_err(|error| tracing::warn!(path, "cannot send a release: {error:#}"))
                 .map(|response| response.map(Full::new))
-        })
+        };
+        async move {
+            requested.notify_one();
+            granted.notified().await;
+            super::blocking(respond).await
+        }
     });
     let mut builder = http1::Builder::new();
     let connection = builder
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    // The client reports connection errors itself.
-    let _ = connection.await;
+    let deadline = async {
+        if tokio::time::timeout(HEAD_TIMEOUT, requested.notified())
+            .await
+            .is_ok()
+        {
+            let _turn = turns.acquire().await;
+            granted.notify_one();
+            tokio::time::sleep(TURN_MAX).await;
+            tracing::warn!(%host, "a host has not read its part of a release in time");
+        }
+    };
+    // Either arm ends the connection and its turn. The client reports connection errors itself.
+    tokio::select! {
+        biased;
+        _ = Box::pin(connection) => {}
+        () = deadline => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_holds_a_turn_only_from_its_request_to_its_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout {
+            root: dir.path().to_owned(),
+        };
+        let turns = Arc::new(Semaphore::new(1));
+        // The request fits, and the response does not.
+        let (mut client, stream) = tokio::io::duplex(32);
+        let mut serving = Box::pin(serve(stream, "w1".to_owned(), layout, Arc::clone(&turns)));
+        assert!(futures::poll!(&mut serving).is_pending());
+        assert_eq!(turns.available_permits(), 1);
+        client
+            .write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            .await
+            .unwrap();
+        let mut status = [0_u8; 12];
+        tokio::select! {
+            biased;
+            () = &mut serving => panic!("the response was not read yet"),
+            read = client.read_exact(&mut status) => assert!(read.is_ok()),
+        }
+        assert_eq!((&status, turns.available_permits()), (b"HTTP/1.1 404", 0));
+        drop(client);
+        serving.await;
+        assert_eq!(turns.available_permits(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_worker_is_refused_only_if_the_api_says_that_it_has_no_node() {
+        let away = corten_client::Error::Unavailable(Box::default());
+        let lookups = Semaphore::new(1);
+        assert!(Box::pin(is_missing(&lookups, ready(Ok(None)))).await);
+        assert!(!Box::pin(is_missing(&lookups, ready(Ok(Some(Node::default()))))).await);
+        assert!(!Box::pin(is_missing(&lookups, ready(Err(away)))).await);
+    }
+
+    #[tokio::test]
+    async fn the_lookup_timeout_includes_the_wait_for_a_permit() {
+        let lookups = Semaphore::new(0);
+        assert!(!Box::pin(is_missing(&lookups, ready(Ok(None)))).await);
+    }
 }

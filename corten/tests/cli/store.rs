@@ -200,6 +200,7 @@ async fn restore_whole(root: &Path, to: &str, key: &str) {
     fails(&with_wrong, 1, "wrong key file");
     let restored = ok(&restore);
     assert!(restored.contains("at revision 1021"), "{restored}");
+    assert!(restored.contains(".corten, taken at "), "{restored}");
     fails(&restore, 1, "is not empty");
     let running = new.start();
     assert_eq!(new.count().await, 20);

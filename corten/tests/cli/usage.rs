@@ -51,6 +51,20 @@ fn the_version_names_release_and_commit() {
 }
 
 #[test]
+fn the_umask_always_keeps_others_from_writing() {
+    // The stand-in for kubectl prints the umask that it inherits.
+    let script = r#"printf '#!/bin/sh\numask\n' > kubectl; chmod +x kubectl
+        for mask in 000 077; do umask $mask; PATH="$PWD" "$0" kubectl version; done"#;
+    let dir = tempfile::tempdir().expect("temp dir");
+    let out = Command::new("bash")
+        .args(["-c", script, env!("CARGO_BIN_EXE_corten")])
+        .current_dir(dir.path())
+        .output()
+        .expect("bash");
+    assert_eq!(text(&out.stdout), "0022\n0077\n", "{}", text(&out.stderr));
+}
+
+#[test]
 fn bash_completes_subcommands() {
     let script = r#"source <("$0" completion bash); COMP_WORDS=(corten ini) COMP_CWORD=1; _corten corten ini corten; echo $COMPREPLY"#;
     let out = Command::new("bash")

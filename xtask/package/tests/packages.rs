@@ -171,6 +171,17 @@ fn the_install_script_refuses_an_older_release_and_one_that_was_not_asked_for() 
 }
 
 #[test]
+fn the_install_script_keeps_its_copies_private_until_they_are_verified() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let script = format!(
+        "touch corten-99.0.0-amd64-glibc2.tar.zst corten-99.0.0-arm64-glibc2.tar.zst; sha256sum *.zst > SHA256SUMS
+         echo 'stat -c mode=%a .; exit 1' > sha256sum; chmod +x sha256sum
+         ! PATH=$PWD:$PATH sh '{SOURCE}/xtask/package/install.sh' --allow-unsigned ."
+    );
+    assert_eq!(sh(dir.path(), &script), "mode=700");
+}
+
+#[test]
 fn ssh_keygen_and_sha256sum_verify_every_file_of_both_packages() {
     let dir = binaries();
     package(dir.path(), "0.9.0");

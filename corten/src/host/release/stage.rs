@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -39,18 +39,16 @@ pub struct Checks {
 /// The file fails `checks`, is damaged, has no trusted signature, does not run on this host, or differs from a staged release
 /// of the same version.
 pub fn stage(layout: &Layout, file: &Path, checks: &Checks) -> Result<(Version, Basis)> {
-    if let Some(expected) = &checks.sha256 {
-        let actual = manifest::sha256(file)?;
-        ensure!(
-            actual.eq_ignore_ascii_case(expected),
-            "the file's SHA-256 is {actual}, not {expected}: download it again"
-        );
-    }
     let _lock = lock(layout)?;
     let scratch = layout.releases_dir().join(".staging");
     // Left by a run that was killed.
     let _ = fs::remove_dir_all(&scratch);
-    let staged = unpack(file, &scratch, checks.allow_unsigned)
+    let checked = match &checks.sha256 {
+        Some(expected) => checked_copy(file, expected, &scratch),
+        None => Ok(file.to_owned()),
+    };
+    let staged = checked
+        .and_then(|file| unpack(&file, &scratch.join("release"), checks.allow_unsigned))
         .and_then(|(version, dir)| install(layout, version, &dir, checks.allow_unsigned));
     let _ = fs::remove_dir_all(&scratch);
     staged.with_context(|| format!("cannot stage {}", file.display()))
@@ -60,6 +58,26 @@ pub fn stage(layout: &Layout, file: &Path, checks: &Checks) -> Result<(Version, 
 pub(super) fn lock(layout: &Layout) -> Result<File> {
     fs::create_dir_all(layout.releases_dir())?;
     crate::cluster::lock::acquire(&layout.run_dir(), "stage.lock")
+}
+
+/// Returns a private copy in `scratch` that has the `expected` SHA-256. The file itself could change after a check.
+fn checked_copy(file: &Path, expected: &str, scratch: &Path) -> Result<PathBuf> {
+    let (source, path) = (File::open(file)?, scratch.join("file"));
+    fs::create_dir_all(scratch)?;
+    let mut copy = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path)?;
+    let size = source.metadata()?.len();
+    super::require_space(&copy, size)?;
+    std::io::copy(&mut source.take(size), &mut copy)?;
+    let actual = manifest::sha256(&path)?;
+    ensure!(
+        actual.eq_ignore_ascii_case(expected),
+        "the file's SHA-256 is {actual}, not {expected}: download it again"
+    );
+    Ok(path)
 }
 
 /// Returns the release's version, and its directory at or below `scratch`.
@@ -194,4 +212,20 @@ fn reported_version(launcher: &Path) -> Result<Version> {
         }
     };
     ask().context("the release does not run on this host (stage a build for its architecture and glibc there)")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_changes_after_its_checksum_passed_is_not_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("file");
+        fs::write(&file, "checked").unwrap();
+        let sum = manifest::sha256(&file).unwrap();
+        let copy = checked_copy(&file, &sum, &dir.path().join("scratch")).unwrap();
+        fs::write(&file, "changed").unwrap();
+        assert_eq!(fs::read_to_string(copy).unwrap(), "checked");
+    }
 }

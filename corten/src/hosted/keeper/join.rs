@@ -72,6 +72,6 @@ async fn seed(plane: &ControlPlane) -> Result<Client> {
         networks: plane.networks(),
         ..ClusterConfig::default()
     };
-    crate::host::seed::apply(&client, &cluster).await?;
+    crate::host::seed::reapply(&client, &cluster).await?;
     Ok(client)
 }

@@ -59,6 +59,27 @@ pub(super) async fn enroll(
     Ok(())
 }
 
+/// Fetches the keys again unless this host is a member by now. Only a token or a member holds off a key rotation, so the
+/// keys of an interrupted run may be outdated.
+pub(super) async fn refresh_keys(installation: &Installation, token: &JoinToken) -> Result<()> {
+    let store = installation.store();
+    let members = retry(STEP_TIMEOUT, async || store.members().await).await?;
+    if is_added(&members, &installation.host) {
+        return Ok(());
+    }
+    keys::claim(token, &installation.layout)
+        .await
+        .context("cannot fetch the current keys; run this again with a new server token")?
+        .save(installation)
+}
+
+/// Whether this host has a member of its own. The one that it replaces may have the same address.
+fn is_added(members: &[Member], host: &HostConfig) -> bool {
+    members.iter().any(|member| {
+        peer_ip(member) == Some(host.ip) && host.replaces != Some(format!("{:x}", member.id))
+    })
+}
+
 /// Checks name, address and size against the members that stay; returns the member to replace.
 fn validate<'a>(
     members: &'a [Member],
@@ -161,6 +182,19 @@ pub(super) async fn become_member(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_member_that_a_host_replaces_is_not_its_own() {
+        let mut host = Installation::example(std::path::Path::new("/")).host;
+        let members = [Member {
+            id: 26,
+            peer_ur_ls: vec![url(host.ip, ports::STORE_PEER)],
+            ..Member::default()
+        }];
+        assert!(is_added(&members, &host) && !is_added(&[], &host));
+        host.replaces = Some("1a".to_owned());
+        assert!(!is_added(&members, &host));
+    }
 
     #[test]
     fn only_a_replacement_may_reuse_a_name_or_address_or_exceed_five() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use corten_api::rules::MetaExt;
+use corten_client::cache::Cache;
 use corten_client::options::{ListOptions, Patch};
 use corten_client::{Client, Error, Object, ObjectName, PartialObject, Target};
 use k8s_openapi::api::admissionregistration::v1::{
@@ -33,7 +34,11 @@ const AUTHENTICATION: &str = "extension-apiserver-authentication";
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Keeps these workers from registering again and from requesting certificates.
-pub(super) async fn revoke(client: &Client, nodes: &BTreeSet<String>) -> Result<()> {
+pub(super) async fn revoke(
+    client: &Client,
+    nodes: &BTreeSet<String>,
+    registered: &Cache<Node>,
+) -> Result<()> {
     if nodes.is_empty() {
         return Ok(());
     }
@@ -43,7 +48,7 @@ pub(super) async fn revoke(client: &Client, nodes: &BTreeSet<String>) -> Result<
     let validation = json!({"expression": format!("!(request.userInfo.username in {})", json!(users)), "message": "this node was revoked"});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
     seed::apply_policy(client, POLICY, spec).await?;
-    remove_revoked(client, nodes).await
+    remove_revoked(client, nodes, registered).await
 }
 
 fn users_of(nodes: &BTreeSet<String>) -> Vec<String> {
@@ -54,17 +59,21 @@ fn users_of(nodes: &BTreeSet<String>) -> Vec<String> {
     )
 }
 
-/// Deletes the Nodes of revoked workers, and the signing requests that they or the holders of join tokens have made. The new
-/// CA would otherwise sign those that are still open.
-pub(super) async fn remove_revoked(client: &Client, nodes: &BTreeSet<String>) -> Result<()> {
+/// Deletes the Nodes of revoked workers, and the signing requests that they, unregistered nodes or the holders of join tokens
+/// have made. The new CA would otherwise sign those that are still open.
+pub(super) async fn remove_revoked(
+    client: &Client,
+    nodes: &BTreeSet<String>,
+    registered: &Cache<Node>,
+) -> Result<()> {
     for node in nodes {
         retry(STEP_TIMEOUT, async || purge::<Node>(client, node).await).await?;
     }
-    let users = users_of(nodes);
+    let is_admitted = |node: &str| !nodes.contains(node) && registered.get("", node).is_some();
     let target = Target::of::<CertificateSigningRequest>();
     let all = ListOptions::default();
     for request in listing::list(client, target, all, strip_request, LIST_TIMEOUT).await? {
-        if is_open_for(&request, &users) {
+        if is_open_for(&request, is_admitted) {
             let name = request.metadata.name();
             retry(STEP_TIMEOUT, async || {
                 purge::<CertificateSigningRequest>(client, name).await
@@ -84,13 +93,16 @@ fn strip_request(request: &mut CertificateSigningRequest) {
     };
 }
 
-/// Whether it has no certificate yet, and is of one of these users or of a join token.
-fn is_open_for(request: &CertificateSigningRequest, users: &[String]) -> bool {
+/// Whether it has no certificate yet, and is of a node that is not admitted or of a join token.
+fn is_open_for(request: &CertificateSigningRequest, is_admitted: impl Fn(&str) -> bool) -> bool {
     let is_issued = request
         .status
         .as_ref()
         .is_some_and(|it| it.certificate.is_some());
-    let is_refused = |user: &String| users.contains(user) || user.starts_with("system:bootstrap:");
+    let is_refused = |user: &String| match user.strip_prefix("system:node:") {
+        Some(node) => !is_admitted(node),
+        None => user.starts_with("system:bootstrap:"),
+    };
     !is_issued && request.spec.username.as_ref().is_some_and(is_refused)
 }
 
@@ -211,19 +223,23 @@ mod tests {
 
     #[test]
     fn a_signing_request_is_judged_without_what_its_author_can_enlarge() {
-        let users = ["system:node:w1".to_owned()];
         for (user, status, is_deleted) in [
             ("system:node:w1", json!({}), true),
             ("system:bootstrap:abcdef", json!({}), true),
             ("system:node:w1", json!({"certificate": "YQ=="}), false),
             ("system:node:w2", json!({}), false),
+            ("alice", json!({}), false),
         ] {
             let request = json!({"metadata": {"name": "a", "finalizers": ["example.com/hold"]},
                 "spec": {"request": "YQ==", "signerName": "example.com/a", "username": user}, "status": status});
             let mut request: CertificateSigningRequest = serde_json::from_value(request).unwrap();
             strip_request(&mut request);
             assert!(request.metadata.finalizers.is_none() && request.spec.request.0.is_empty());
-            assert_eq!(is_open_for(&request, &users), is_deleted, "{user}");
+            assert_eq!(
+                is_open_for(&request, |node| node == "w2"),
+                is_deleted,
+                "{user}"
+            );
         }
     }
 }
