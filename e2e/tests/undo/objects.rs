@@ -92,6 +92,7 @@ fn changes_are_shown_and_taken_back_within_the_users_rights() -> Result<()> {
         stateful_set,
         definitions,
         dependents,
+        earlier_namespace,
         bad_input,
         rolling,
         rolling_of_other_kinds,
@@ -356,6 +357,25 @@ fn dependents(shell: &Shell<'_>) -> Result<()> {
     )?;
     shell.run("corten undo sa/robot --yes")?;
     shell.until(who, is_robot).map(drop)
+}
+
+fn earlier_namespace(shell: &Shell<'_>) -> Result<()> {
+    step("objects of an earlier namespace of the same name come back only with --force");
+    shell.run(
+        "kubectl create namespace reused; kubectl -n reused create secret generic old
+        kubectl delete namespace reused --timeout=200s; kubectl create namespace reused",
+    )?;
+    for object in ["secret/old -n reused", "namespace/reused"] {
+        let undo = format!("corten undo {object} --yes");
+        shell.expect(&undo, 2, &["an earlier namespace reused", "--force"])?;
+    }
+    shell
+        .expect(
+            "corten undo secret/old -n reused --yes --force",
+            0,
+            &["warning:", "Done"],
+        )
+        .map(drop)
 }
 
 fn bad_input(shell: &Shell<'_>) -> Result<()> {

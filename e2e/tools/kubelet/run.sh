@@ -64,7 +64,8 @@ failSwapOn: false
 oomScoreAdj: 0
 registryPullQPS: 0
 imageGCHighThresholdPercent: 100
-evictionHard: {memory.available: 1Mi}
+# The kubelet merges this with its defaults, which evict pods from a disk that has 15% free.
+evictionHard: {memory.available: 1Mi, nodefs.available: 1Mi, imagefs.available: 1Mi}
 END
 containerd --config containerd.toml &> containerd.log &
 until [ -S /run/containerd/containerd.sock ]; do kill -0 $!; sleep 0.1; done

@@ -8,11 +8,19 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	request "k8s.io/apiserver/pkg/endpoints/request"
 	"k8s.io/apiserver/pkg/registry/rest"
+	"k8s.io/apiserver/pkg/util/feature"
 	"k8s.io/kubernetes/pkg/api/legacyscheme"
 	core "k8s.io/kubernetes/pkg/apis/core"
 	_ "k8s.io/kubernetes/pkg/apis/core/install"
 	"k8s.io/kubernetes/pkg/registry/core/pod"
 )
+
+// Corten has gang scheduling on by default.
+func init() {
+	if err := feature.DefaultMutableFeatureGate.Set("GenericWorkload=true"); err != nil {
+		panic(err)
+	}
+}
 
 // faults are what a new pod is refused for, each as "field: message"; one without a field is that the body cannot be read.
 func faults(body []byte) []string {
