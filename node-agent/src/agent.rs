@@ -154,7 +154,7 @@ fn serve_admin(admin: AdminServer, address: SocketAddr, stop: Shutdown) {
 async fn adopt_all(context: &Arc<NodeContext>, workers: &Workers) -> Allocator {
     let mut allocator = Allocator::new(context.clone(), workers.clone());
     for dir in worker::stored_pods(&context.paths.data_dir) {
-        match worker::read_record(&dir) {
+        match crate::paths::read_pod(&dir) {
             Some(pod) => {
                 let uid = PodRef::of(&pod).uid;
                 // An agent of release 0.1 has recorded whatever it was sent.

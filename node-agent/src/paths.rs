@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use corten_api::codec::Decode;
 use corten_api::rules::MetaExt;
 use corten_api::rules::qos::QosClass;
 use k8s_openapi::api::core::v1::Pod;
@@ -104,6 +105,11 @@ pub fn volume_dir(pod_dir: &Path, plugin: &str, name: &str) -> PathBuf {
             |it| it.join(format!("volumes/kubernetes.io~{plugin}")),
         )
         .join(name)
+}
+
+/// The object that an agent has kept in a pod's directory; `None` if it is absent or cannot be read.
+pub fn read_pod(pod_dir: &Path) -> Option<Pod> {
+    Pod::from_json(&std::fs::read(pod_dir.join("pod.json")).ok()?).ok()
 }
 
 /// The parent of the mounts of sub-paths.

@@ -36,8 +36,7 @@ use crate::traits::{PodRef, PodView, PreparedVolume};
 use context::NodeContext;
 
 pub use layout::{
-    Run, images_in_use, read_allocation, read_record, remove_ended_layers, runs, stored_pods,
-    write_allocation,
+    Run, images_in_use, read_allocation, remove_ended_layers, runs, stored_pods, write_allocation,
 };
 
 /// Events waiting for a worker. Senders wait when it is full: nothing is lost.

@@ -46,7 +46,7 @@ impl Reservation {
         if !is_running(pod_dir, boot) {
             return Ok(None);
         }
-        Ok(crate::worker::read_record(pod_dir).as_ref().map(Self::of))
+        Ok(crate::paths::read_pod(pod_dir).as_ref().map(Self::of))
     }
 }
 

@@ -172,7 +172,7 @@ async fn take_run(
 
 /// What the API last showed counts until a probe says otherwise: adoption must not make a ready pod unready.
 fn restore_probes(shared: &Arc<Shared>, container: &mut ContainerMachine) {
-    let Some(pod) = super::read_record(&shared.pod_dir()) else {
+    let Some(pod) = crate::paths::read_pod(&shared.pod_dir()) else {
         return;
     };
     let Some(status) = pod.status else { return };

@@ -20,7 +20,6 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corten_api::codec::Decode;
 use corten_api::rules::quantity::ResourceList;
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, PodStatus, ResourceRequirements};
 use serde::{Deserialize, Serialize};
@@ -148,11 +147,6 @@ pub(super) fn write_record(shared: &Shared, pod: &Pod) {
     if let Err(error) = written {
         tracing::error!(pod = %shared.pod_ref, %error, "the pod's record could not be written");
     }
-}
-
-/// The object that an earlier agent kept.
-pub fn read_record(pod_dir: &Path) -> Option<Pod> {
-    Pod::from_json(&std::fs::read(pod_dir.join("pod.json")).ok()?).ok()
 }
 
 /// Checkpoints a pod's allocation durably, because the stored pod may request more than was granted.
