@@ -15,4 +15,4 @@ pub(crate) mod websocket;
 use std::time::Duration;
 
 /// Deadline of a request, after which it fails with 504. Watches and streams have none.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

@@ -15,7 +15,7 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_json::Value;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION, USER_AGENT};
 use http::{HeaderValue, Method, Request, Response};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::LengthLimitError;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
@@ -195,8 +195,8 @@ impl Client {
         let call = self.describe(&request);
         let exchange = Box::pin(async {
             let (head, body) = self.exchange(request).await?.into_parts();
-            match Limited::new(body, limit_bytes).collect().await {
-                Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+            match corten_base::body::read(body, limit_bytes).await {
+                Ok(body) => Ok(Response::from_parts(head, body)),
                 Err(error) if error.is::<LengthLimitError>() => {
                     Err(format!("the response is larger than {limit_bytes} bytes"))
                 }

@@ -1,6 +1,8 @@
 //! Runs a host program to completion with stdin, captured output and a timeout. For the tools (`ip`, `nft`,
 //! `conntrack`, OCI runtimes) whose stable interface is their command line.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -40,6 +42,30 @@ pub enum CommandError {
         /// Its standard error.
         message: String,
     },
+}
+
+/// A file that was released with the running program, by its path from that program's directory.
+pub fn packaged(name: &str) -> Option<PathBuf> {
+    beside(&std::env::current_exe().ok()?, name)
+}
+
+/// Links and other users' files and directories do not count, because the executable may lie in a directory that all can write to.
+fn beside(executable: &Path, name: &str) -> Option<PathBuf> {
+    let path = executable.parent()?.join(name);
+    let owner = executable.metadata().map_or(0, |it| it.uid());
+    let of_owner = |path: &Path| {
+        let found = path.symlink_metadata().ok();
+        found.filter(|it| [0, owner].contains(&it.uid()))
+    };
+    (of_owner(path.parent()?)?.is_dir() && of_owner(&path)?.is_file()).then_some(path)
+}
+
+/// The first file of this name in the directories of `PATH`.
+pub fn in_path(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
+    std::env::split_paths(&path)
+        .map(|dir| dir.join(name))
+        .find(|file| file.is_file())
 }
 
 /// Runs a program with arguments and input; returns its standard output. Dropping the future kills the program.
@@ -116,6 +142,20 @@ pub fn run_within(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_or_a_file_of_another_user_is_no_part_of_the_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        for (name, owner) in [("corten", 1), ("same", 1), ("root", 0), ("other", 2)] {
+            std::fs::write(at(name), "").unwrap();
+            std::os::unix::fs::chown(at(name), Some(owner), None).unwrap();
+        }
+        std::os::unix::fs::symlink("same", at("link")).unwrap();
+        let names = ["same", "root", "other", "link", "absent"];
+        let found = names.iter().filter_map(|it| beside(&at("corten"), it));
+        assert_eq!(Vec::from_iter(found), [at("same"), at("root")]);
+    }
 
     #[tokio::test]
     async fn stdin_is_passed_and_stdout_is_returned() {

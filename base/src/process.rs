@@ -7,12 +7,16 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::config;
 use crate::shutdown::Shutdown;
 use crate::telemetry::{self, TelemetryConfig};
+
+/// As in the systemd units.
+const FILES_WANTED: u64 = 1 << 20;
 
 /// Why a role could not start or go on.
 pub type Failure = Box<dyn Error + Send + Sync>;
@@ -44,7 +48,7 @@ impl Common {
             if self.dump_config {
                 return Ok(write!(std::io::stdout(), "{}", config::to_table(&config)?)?);
             }
-            let _guard = telemetry::init(&self.telemetry, name)?;
+            let _guard = init(&self.telemetry, name)?;
             let shutdown = Shutdown::new();
             shutdown.on_signals()?;
             let result = role(config, shutdown).await;
@@ -61,6 +65,32 @@ impl Common {
             }
         }
     }
+}
+
+/// What every process that serves does first: [`raise_file_limit`] and [`telemetry::init`], whose guard and errors it returns.
+pub fn init(
+    config: &TelemetryConfig,
+    name: &'static str,
+) -> Result<telemetry::Guard, telemetry::TelemetryError> {
+    raise_file_limit();
+    telemetry::init(config, name)
+}
+
+/// Raises the limit of open files as far as this process may, and returns it. The usual soft limit of 1,024 is less than
+/// one client's share of a port.
+pub fn raise_file_limit() -> u64 {
+    let hard = getrlimit(Resource::Nofile).maximum;
+    // Only `CAP_SYS_RESOURCE` allows the first.
+    for maximum in [hard.max(Some(FILES_WANTED)), hard] {
+        let limit = Rlimit {
+            current: maximum,
+            maximum,
+        };
+        if setrlimit(Resource::Nofile, limit).is_ok() {
+            break;
+        }
+    }
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 #[expect(
@@ -81,6 +111,16 @@ fn chain(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_opens_more_files_than_its_inherited_soft_limit() {
+        let mut limit = getrlimit(Resource::Nofile);
+        limit.current = Some(1_024);
+        setrlimit(Resource::Nofile, limit).unwrap();
+        let _guard = init(&TelemetryConfig::default(), "test");
+        let files = (0..2_000).map(|_| std::fs::File::open("/dev/null"));
+        files.collect::<Result<Vec<_>, _>>().unwrap();
+    }
 
     #[test]
     fn an_error_is_printed_with_its_causes() {

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::client::Client;
 use self::observer::Observer;
@@ -174,18 +173,10 @@ pub async fn run(args: &Args) -> Result<()> {
 
 fn raise_file_limit(nodes: usize) -> Result<()> {
     // Each node is a connection, here and in the API server, which inherits the limit.
-    let maximum = getrlimit(Resource::Nofile).maximum;
     ensure!(
-        maximum.is_none_or(|it| it > nodes as u64 + 200),
+        corten_base::process::raise_file_limit() > nodes as u64 + 200,
         "{nodes} nodes need a higher `ulimit -Hn`"
     );
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )?;
     Ok(())
 }
 

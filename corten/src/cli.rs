@@ -31,7 +31,7 @@ use corten::dev::{apply, bench, up};
 use corten::host::{self, Paths, detach};
 use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
-use corten_base::telemetry::{self, TelemetryConfig};
+use corten_base::telemetry::TelemetryConfig;
 use rustix::fs::Mode;
 use rustix::process::umask;
 
@@ -255,7 +255,7 @@ async fn run_async(
             ..
         } => up_foreground(&paths, node_ip, &networks, telemetry).await,
         Subcommands::Role { role, config } => {
-            let _guard = telemetry::init(telemetry, role.name())?;
+            let _guard = corten_base::process::init(telemetry, role.name())?;
             let shutdown = Shutdown::new();
             shutdown.on_signals()?;
             Box::pin(roles::run(role, &config, shutdown)).await
@@ -316,7 +316,7 @@ async fn up_foreground(
     telemetry: &TelemetryConfig,
 ) -> Result<()> {
     host::require_root()?;
-    let _guard = telemetry::init(telemetry, "corten")?;
+    let _guard = corten_base::process::init(telemetry, "corten")?;
     if let Some(pid) = detach::running(paths) {
         bail!("a cluster is running already (pid {pid})");
     }

@@ -15,7 +15,7 @@ use anyhow::Result;
 use corten_api::rules::ip::PerFamily;
 use corten_base::config::with_flags;
 use corten_base::shutdown::Shutdown;
-use corten_base::telemetry::{self, TelemetryConfig};
+use corten_base::telemetry::TelemetryConfig;
 use corten_base::tls::TlsFiles;
 use corten_client::ClientConfig;
 use ipnet::IpNet;
@@ -81,7 +81,7 @@ impl Hosted {
     /// Runs the component until SIGTERM. `given` are the matches of `corten hosted`.
     pub async fn run(self, telemetry: &TelemetryConfig, given: &clap::ArgMatches) -> Result<()> {
         let Self { plane, component } = self;
-        let _guard = telemetry::init(telemetry, component.name())?;
+        let _guard = corten_base::process::init(telemetry, component.name())?;
         let shutdown = Shutdown::new();
         shutdown.on_signals()?;
         match component {

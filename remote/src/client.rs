@@ -12,7 +12,6 @@ use corten_why::{Question, Report, Request, Response, Snapshot};
 use futures::{StreamExt, stream};
 use http::Method;
 use http::header::{ACCEPT, CONTENT_TYPE, WARNING};
-use http_body_util::{BodyExt, Limited};
 use hyper_util::client::proxy::matcher::Matcher;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use parking_lot::Mutex;
@@ -309,11 +308,9 @@ impl Remote {
     ) -> Result<Reply> {
         let exchange = async {
             let (head, body) = self.open(method, path, accept, body).await?.into_parts();
-            let body = Limited::new(body, bytes)
-                .collect()
+            let body = corten_base::body::read(body, bytes)
                 .await
-                .map_err(|error| anyhow::anyhow!(error))?
-                .to_bytes();
+                .map_err(|error| anyhow::anyhow!(error))?;
             let warning = |it: &http::HeaderValue| {
                 serde_json::from_str(it.to_str().ok()?.strip_prefix("299 - ")?).ok()
             };

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
 use corten_base::shutdown::Shutdown;
-use corten_base::telemetry::{self, TelemetryConfig};
+use corten_base::telemetry::TelemetryConfig;
 use corten_store::{Config, Refounding, Store};
 use corten_store_backup::Secret;
 
@@ -104,7 +104,7 @@ fn run() -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     let result = runtime.block_on(async {
-        let _guard = telemetry::init(&args.telemetry, "corten-store")?;
+        let _guard = corten_base::process::init(&args.telemetry, "corten-store")?;
         let shutdown = Shutdown::new();
         shutdown.on_signals()?;
         let store = Store::build(config).await?;

@@ -24,7 +24,7 @@ use corten_json::Value;
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::header::{TRANSFER_ENCODING, UPGRADE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
 pub use agent::Agents;
@@ -35,7 +35,7 @@ pub(super) use proxy::forwarded_headers;
 use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::user::Caller;
-use crate::http::request::{Body, empty};
+use crate::http::request::{Body, empty, relayed};
 use crate::objects::{Objects, Resource};
 
 /// The handler of streaming subresources.
@@ -229,7 +229,7 @@ async fn forward(
     }
     // With its own headers, a node could serve pages and set cookies in the API server's origin.
     let (head, body) = reply.into_parts();
-    let mut response: Response<Body> = Response::new(body.map_err(Into::into).boxed_unsync());
+    let mut response: Response<Body> = Response::new(relayed(body));
     *response.status_mut() = head.status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
@@ -250,10 +250,8 @@ fn require_failure(status: StatusCode) -> Result<(), Status> {
 /// Converts the agent's plain-text error into a Status.
 async fn refusal(reply: Response<Incoming>) -> Status {
     let code = reply.status().as_u16();
-    let body = Limited::new(reply.into_body(), REFUSAL_BYTES_MAX)
-        .collect()
-        .await;
-    let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).trim().to_owned());
+    let body = corten_base::body::read(reply.into_body(), REFUSAL_BYTES_MAX).await;
+    let text = body.map(|body| String::from_utf8_lossy(&body).trim().to_owned());
     let text = text.unwrap_or_default();
     match code {
         400 => Status::bad_request(text),

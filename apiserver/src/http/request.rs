@@ -41,6 +41,14 @@ pub fn empty() -> Body {
         .boxed_unsync()
 }
 
+/// A peer's body, to be passed on. Its frames are copied, because send queues count payload and a slice would keep a whole
+/// read buffer.
+pub(crate) fn relayed(body: hyper::body::Incoming) -> Body {
+    body.map_frame(|frame| frame.map_data(|data| Bytes::copy_from_slice(&data)))
+        .map_err(BoxError::from)
+        .boxed_unsync()
+}
+
 /// A request as the pipeline sees it. The strings are percent-decoded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestInfo {

@@ -13,7 +13,7 @@ use corten::host::units::Unit;
 use corten::host::{self, certificates, probe, releases, render, token};
 use corten::install::{check, encryption, init, join, member, reset, rotate};
 use corten_base::shutdown::Shutdown;
-use corten_base::telemetry::{self, TelemetryConfig};
+use corten_base::telemetry::TelemetryConfig;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Subcommands {
@@ -193,7 +193,7 @@ impl Subcommands {
                 if let Some(subcommand) = subcommand {
                     return subcommand.run(&installation).await;
                 }
-                let _guard = telemetry::init(telemetry, "host")?;
+                let _guard = corten_base::process::init(telemetry, "host")?;
                 let shutdown = Shutdown::new();
                 shutdown.on_signals()?;
                 Box::pin(daemon::run(installation, shutdown)).await

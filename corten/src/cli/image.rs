@@ -48,7 +48,11 @@ impl Subcommands {
                     .map(|it| (names(&it), it.size_bytes, it.id))
                     .collect();
                 all.sort();
-                let width = all.iter().map(|it| it.0.len()).max().unwrap_or(0);
+                let width = all
+                    .iter()
+                    .map(|it| it.0.len().min(1_000))
+                    .max()
+                    .unwrap_or(0);
                 println!("{:width$}  {:>9}  ID", "NAME", "SIZE");
                 for (names, bytes, id) in all {
                     println!("{names:width$}  {:>6.1} MB  {id}", bytes as f64 / 1e6);

@@ -23,16 +23,10 @@ pub(super) fn arguments() -> Vec<OsString> {
 
 /// Replaces this process with kubectl. Returns only on failure.
 pub(super) fn exec(kubeconfig: &Path, arguments: &[OsString]) -> Result<()> {
-    let packaged = super::binary()?.with_file_name("kubectl");
-    // A link to this program is no kubectl.
-    let is_packaged = packaged.symlink_metadata().is_ok_and(|it| it.is_file());
+    let packaged = corten_base::command::packaged("kubectl");
     let missing = "this build has no kubectl: install the package, or kubectl itself";
-    anyhow::ensure!(is_packaged || !is_program_name(), missing);
-    let mut command = Command::new(if is_packaged {
-        packaged
-    } else {
-        "kubectl".into()
-    });
+    anyhow::ensure!(packaged.is_some() || !is_program_name(), missing);
+    let mut command = Command::new(packaged.unwrap_or_else(|| "kubectl".into()));
     if corten_remote::falls_back_to(kubeconfig) {
         command.env("KUBECONFIG", kubeconfig);
     }

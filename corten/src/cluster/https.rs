@@ -6,7 +6,7 @@ use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
 use http::{Request, Response, header};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -54,9 +54,9 @@ where
         .send_request(request.map(Full::new))
         .await?
         .into_parts();
-    let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+    let body = corten_base::body::read(body, BODY_BYTES_MAX).await;
     Ok(Response::from_parts(
         head,
-        body.map_err(|error| anyhow!(error))?.to_bytes(),
+        body.map_err(|error| anyhow!(error))?,
     ))
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use corten_base::admin::{AdminServer, Readiness};
 use corten_base::shutdown::Shutdown;
-use corten_base::telemetry::{self, TelemetryConfig};
+use corten_base::telemetry::TelemetryConfig;
 use jiff::Timestamp;
 
 use crate::hosted::members::{self, Connection, Consistency};
@@ -68,7 +68,7 @@ struct Keeper {
 
 /// Reconciles until SIGTERM. Fails only at the start, outside a pod with a service account.
 pub async fn run(options: Options, telemetry: &TelemetryConfig) -> Result<()> {
-    let _guard = telemetry::init(telemetry, "keeper")?;
+    let _guard = corten_base::process::init(telemetry, "keeper")?;
     let shutdown = Shutdown::new();
     shutdown.on_signals()?;
     let admin = AdminServer::new("keeper");

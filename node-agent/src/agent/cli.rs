@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use corten_base::config::{load, to_table, with_flags};
 use corten_base::shutdown::Shutdown;
-use corten_base::telemetry::{self, TelemetryConfig};
+use corten_base::telemetry::TelemetryConfig;
 use corten_client::{Client, ClientConfig};
 
 use crate::agent::Agent;
@@ -56,7 +56,7 @@ pub struct Args {
     /// The files of local volumes [default: /var/lib/corten/volumes]
     #[arg(long)]
     volume_dir: Option<PathBuf>,
-    /// OCI runtime executable; crun, else runc, by default.
+    /// OCI runtime executable; the release's runc by default.
     #[arg(long)]
     runtime: Option<PathBuf>,
     /// Parent of all pod cgroups [default: /corten]
@@ -176,7 +176,7 @@ fn release_memory() {
 }
 
 async fn run(config: Config) -> ExitCode {
-    let _telemetry = match telemetry::init(&config.telemetry, "corten-node-agent") {
+    let _telemetry = match corten_base::process::init(&config.telemetry, "corten-node-agent") {
         Ok(guard) => guard,
         Err(error) => return fail(&error),
     };

@@ -210,6 +210,8 @@ pub(crate) struct Opener<R> {
     ahead: Vec<u8>,
     counter: u64,
     ended: bool,
+    /// `chunk` may hold bytes that are not authentic.
+    has_failed: bool,
 }
 
 impl<R> std::fmt::Debug for Opener<R> {
@@ -259,6 +261,7 @@ impl<R: Read> Opener<R> {
             ahead: Vec::new(),
             counter: 0,
             ended: false,
+            has_failed: false,
         })
     }
 
@@ -315,8 +318,11 @@ impl<R: Read> Read for Opener<R> {
         if self.keys.is_none() {
             return self.from.read(buffer);
         }
+        if self.has_failed {
+            return Err(io::Error::other("an earlier read of the file has failed"));
+        }
         if self.given == self.chunk.len() && !self.ended {
-            self.next_chunk()?;
+            self.next_chunk().inspect_err(|_| self.has_failed = true)?;
         }
         let count = buffer.len().min(self.chunk.len() - self.given);
         buffer[..count].copy_from_slice(&self.chunk[self.given..self.given + count]);

@@ -14,13 +14,12 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_json::Value;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, LOCATION, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
-use http_body_util::BodyExt;
 
 use super::Aggregator;
 use crate::access::authn::front_proxy;
 use crate::access::user::{Caller, GROUP_MASTERS, User};
 use crate::handlers::streaming::{forwarded_headers, pipe};
-use crate::http::request::{Body, BoxError, decode, empty, query_pairs};
+use crate::http::request::{Body, decode, empty, query_pairs, relayed};
 use crate::http::respond::JSON;
 use crate::outbound::{self, Client, Destination, Identity, Options, Trust};
 
@@ -159,7 +158,7 @@ impl Backend {
             _ => {
                 response.headers_mut().remove(CONNECTION);
                 response.headers_mut().remove(TRANSFER_ENCODING);
-                Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()))
+                Ok(response.map(relayed))
             }
         }
     }

@@ -12,7 +12,6 @@ use corten_api::status::Status;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{TlsError, TlsFiles, client_config, peer_identity};
 use corten_json::Value;
-use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -79,8 +78,8 @@ impl Agents {
         if !response.status().is_success() {
             return Err(super::refusal(response).await);
         }
-        let body = Limited::new(response.into_body(), limit).collect().await;
-        Ok(body.map_err(Status::internal)?.to_bytes())
+        let body = corten_base::body::read(response.into_body(), limit).await;
+        body.map_err(Status::internal)
     }
 
     /// Connects to the node's agent. A caller that has checked what the node's host name resolves to passes that as `resolved`.

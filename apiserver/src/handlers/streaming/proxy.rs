@@ -16,7 +16,6 @@ use http::header::{CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, H
 use http::header::{TRANSFER_ENCODING, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -28,7 +27,7 @@ use tokio_rustls::TlsConnector;
 use super::pipe::pipe;
 use super::{DROPPED, Streaming, agent};
 use crate::access::user::Caller;
-use crate::http::request::{Body, BoxError, RequestInfo, empty, full};
+use crate::http::request::{Body, RequestInfo, empty, full, relayed};
 use crate::objects::Resource;
 use destination::{Destination, Name};
 
@@ -266,12 +265,11 @@ async fn back(
             .and_then(|length| length.parse::<usize>().ok())
             .is_none_or(|length| length <= PAGE_BYTES_MAX);
     if !is_page {
-        let body = body.map_err(BoxError::from).boxed_unsync();
-        return Ok(Response::from_parts(head, body));
+        return Ok(Response::from_parts(head, relayed(body)));
     }
-    let page = Limited::new(body, PAGE_BYTES_MAX).collect().await;
+    let page = corten_base::body::read(body, PAGE_BYTES_MAX).await;
     let page = page.map_err(|error| Status::service_unavailable(error.to_string()))?;
-    let page: Bytes = html::rewrite(&page.to_bytes(), prefix, host).into();
+    let page: Bytes = html::rewrite(&page, prefix, host).into();
     head.headers
         .insert(CONTENT_LENGTH, HeaderValue::from(page.len()));
     Ok(Response::from_parts(head, full(page)))

@@ -233,11 +233,7 @@ impl Cluster {
 
 /// Raises this process's limit of open files. Returns how many proxied connections it allows, at two files each.
 pub(super) fn connections_max() -> Result<usize> {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    let files = limit.maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
-    limit.current = limit.current.map(|current| current.max(files));
-    setrlimit(Resource::Nofile, limit)?;
+    let files = corten_base::process::raise_file_limit().min(FILES_MAX);
     Ok(usize::try_from(files * 9 / 20)?)
 }
 

@@ -1,16 +1,13 @@
 //! One client cannot use up the port. Each client has its own address on loopback; the API server's is 127.0.0.1.
 
 use corten_base::ports::connect_from;
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::*;
 
 #[tokio::test]
 async fn stalled_handshakes_of_one_client_do_not_delay_the_api_server() {
     // Both ends of each connection are in this process.
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).expect("the hard limit");
+    corten_base::process::raise_file_limit();
     let fixture = start(LOG).await;
     let mut stalled = Vec::new();
     // Within the limit of one client, so none of them is closed.

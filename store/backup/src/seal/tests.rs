@@ -63,6 +63,16 @@ fn no_byte_can_be_changed() {
 }
 
 #[test]
+fn nothing_is_read_after_a_damaged_chunk() {
+    let mut sealed = seal(&content(100), &key(1));
+    sealed[HEADER_BYTES] ^= 1;
+    let mut opener = Opener::begin(sealed.as_slice(), &key(1)).expect("a sound header");
+    for _ in 0..2 {
+        assert!(opener.read(&mut [0; 10]).is_err());
+    }
+}
+
+#[test]
 fn a_file_cut_anywhere_is_refused() {
     let sealed = seal(&content(2 * CHUNK_BYTES), &key(1));
     let chunk = CHUNK_BYTES + TAG_BYTES;

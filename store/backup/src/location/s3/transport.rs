@@ -10,7 +10,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::Method;
-use http_body_util::{BodyExt as _, Limited};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -93,8 +92,8 @@ impl HttpService for Transport {
 }
 
 async fn read_xml(body: HttpResponseBody) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
-    let body = Limited::new(body, XML_BYTES_MAX).collect();
-    Ok(tokio::time::timeout(TIMEOUT, body).await??.to_bytes())
+    let body = corten_base::body::read(body, XML_BYTES_MAX);
+    tokio::time::timeout(TIMEOUT, body).await?
 }
 
 /// Sets the kind by which `object_store` decides to retry. All our requests are safe to repeat, but an invalid
