@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use self::unify::{Unifier, instantiate};
 use crate::ast::{Access, Call, Expr, Fold, Kind};
+use crate::cost::Meter;
 use crate::decl::unescape;
 use crate::env::Env;
 use crate::error::Issue;
@@ -17,14 +18,15 @@ use crate::value::Value;
 
 type Checked<T = Type> = Result<T, Issue>;
 
-pub(crate) fn check(expr: &mut Expr, env: &Env) -> Checked<()> {
+pub(crate) fn check(expr: &mut Expr, env: &Env, meter: &mut Meter) -> Checked<()> {
     let mut checker = Checker {
         env,
         locals: Vec::new(),
         types: Unifier::default(),
     };
     let checked = checker.check(expr).map(|()| checker.finish(expr));
-    if checker.types.overflowed {
+    let charged = meter.allocate(checker.types.large_bytes);
+    if checker.types.overflowed || charged.is_err() {
         return Err(Issue::new(
             expr.offset,
             "the type of the expression is too complex",

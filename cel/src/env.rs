@@ -80,7 +80,7 @@ impl Env {
         self.compile_within(source, &mut bytes_left)
     }
 
-    /// The same for one of several expressions whose compiled regular expressions share `bytes_left`, at most 128 MiB.
+    /// The same for one of several expressions whose large types and regular expressions share `bytes_left`, at most 128 MiB.
     pub fn compile_within(
         &self,
         source: &str,
@@ -94,7 +94,7 @@ impl Env {
 
     fn program(&self, source: &str, meter: &mut Meter) -> Result<Program, Issue> {
         let mut root = parser::parse(source, self.bind)?;
-        checker::check(&mut root, self)?;
+        checker::check(&mut root, self, meter)?;
         let estimated_cost = estimate::of(&root, self);
         optimize::optimize(&mut root, meter)?;
         Ok(Program {

@@ -90,6 +90,10 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 return Err(failed("value is nested too deeply"));
             }
             Ok(value) => self.meter.allocate(value.unshared_bytes())?,
+            // A message that quotes a large value is copied like one.
+            Err(EvalError::Failed(message)) if message.len() > 1 << 10 => {
+                self.meter.allocate(message.len())?
+            }
             Err(EvalError::Failed(message)) => self.meter.visit(message.len())?,
             Err(_) => {}
         }

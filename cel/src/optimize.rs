@@ -7,11 +7,14 @@ use crate::error::Issue;
 use crate::eval::{self, bindings::Bindings};
 use crate::library::conversions;
 use crate::pattern::Pattern;
+use crate::types::Type;
 use crate::value::Value;
 
 pub(crate) fn optimize(expr: &mut Expr, meter: &mut Meter) -> Result<(), Issue> {
     for arg in &mut expr.args {
         optimize(arg, meter)?;
+        // From here on only the root's type is read.
+        arg.ty = Type::Dyn;
     }
     if let Some(value) = fold(expr, meter)? {
         expr.kind = Kind::Constant(value);

@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use regex::{Regex, RegexBuilder};
+use regex_automata::meta::{Config, Regex};
+use regex_automata::nfa::thompson::WhichCaptures;
 
 use crate::cost::Meter;
 use crate::error::{EvalError, failed};
@@ -15,6 +16,10 @@ const SOURCE_BYTES_MAX: usize = 64 << 10;
 /// To ignore case, `regex` visits each code point of a class. This many take about a tenth of a second.
 const FOLDED_MAX: usize = 16 * CODE_POINTS;
 const CODE_POINTS: usize = 0x11_0000;
+/// The ranges of the largest Unicode property, rounded up.
+const PROPERTY_BYTES: usize = 8 << 10;
+/// The syntax tree for one byte of source.
+const SOURCE_BYTE_COST: usize = 64;
 /// Go's limit on `x{n,m}`.
 const REPEAT_MAX: u32 = 1000;
 const POSIX_CLASSES: &str =
@@ -37,6 +42,8 @@ pub struct Pattern {
 pub struct PatternError {
     problem: &'static str,
     pattern: String,
+    /// What the attempt is charged as.
+    cost_bytes: usize,
 }
 
 const TOO_LARGE: &str = "expression too large";
@@ -52,6 +59,7 @@ impl Pattern {
         let error = |problem| PatternError {
             problem,
             pattern: source.to_owned(),
+            cost_bytes: SIZE_LIMITS[if problem == TOO_LARGE { 2 } else { 0 }],
         };
         if source.len() > SOURCE_BYTES_MAX {
             return Err(error(TOO_LARGE));
@@ -59,31 +67,40 @@ impl Pattern {
         let mut translator = Translator {
             rest: source,
             folded: None,
+            properties: 0,
             size: Size::default(),
         };
         let translated = translator.expression().map_err(error)?;
         let folded = translator.folded.unwrap_or(0);
-        if folded > FOLDED_MAX {
+        // `regex` does this work also for an expression that it then refuses.
+        let work =
+            folded.max(translator.properties * PROPERTY_BYTES + source.len() * SOURCE_BYTE_COST);
+        if work > FOLDED_MAX {
             return Err(error(TOO_LARGE));
         }
+        let mut refusal = error(TOO_LARGE);
         for size_limit in SIZE_LIMITS {
-            match RegexBuilder::new(&translated)
-                .size_limit(size_limit)
-                .build()
+            match Regex::builder()
+                .configure(limited(size_limit))
+                .build(&translated)
             {
                 Ok(regex) => {
                     return Ok(Pattern {
                         source: source.into(),
                         regex: Arc::new(regex),
-                        cost_bytes: size_limit.max(folded),
+                        cost_bytes: size_limit.max(work),
                         cost_per_byte: source.len().div_ceil(4) + translator.size.copies,
                     });
                 }
-                Err(regex::Error::CompiledTooBig(_)) => {}
-                Err(_) => return Err(error("invalid or unsupported syntax")),
+                Err(cause) if cause.size_limit().is_some() => {}
+                Err(_) => {
+                    refusal = error("invalid or unsupported syntax");
+                    break;
+                }
             }
         }
-        Err(error(TOO_LARGE))
+        refusal.cost_bytes = refusal.cost_bytes.max(work);
+        Err(refusal)
     }
 
     /// Whether the expression matches anywhere in `text`.
@@ -100,8 +117,7 @@ impl Pattern {
         let compiled = Pattern::new(source);
         meter.allocate(match &compiled {
             Ok(pattern) => pattern.cost_bytes,
-            Err(error) if error.problem == TOO_LARGE => SIZE_LIMITS[2],
-            Err(_) => SIZE_LIMITS[0],
+            Err(error) => error.cost_bytes,
         })?;
         compiled.map_err(|error| failed(error.to_string()))
     }
@@ -117,14 +133,27 @@ impl Pattern {
     }
 
     pub(crate) fn find_all<'t>(&self, text: &'t str) -> impl Iterator<Item = &'t str> {
-        self.regex.find_iter(text).map(|found| found.as_str())
+        self.regex.find_iter(text).map(|found| &text[found.range()])
     }
+}
+
+/// Leaves out the engines whose memory does not follow `size_limit`.
+fn limited(size_limit: usize) -> Config {
+    Config::new()
+        .nfa_size_limit(Some(size_limit))
+        .hybrid_cache_capacity(size_limit.min(2 << 20))
+        .which_captures(WhichCaptures::Implicit)
+        .auto_prefilter(false)
+        .onepass(false)
+        .backtrack(false)
 }
 
 struct Translator<'s> {
     rest: &'s str,
     /// The code points of the classes since the first flag `i`.
     folded: Option<usize>,
+    /// How many classes such as `\pL` it has.
+    properties: usize,
     size: Size,
 }
 
@@ -348,6 +377,7 @@ impl<'s> Translator<'s> {
             return Ok(None);
         }
         self.take(2);
+        self.properties += usize::from(letter.eq_ignore_ascii_case(&b'p'));
         let mut negated = letter.is_ascii_uppercase();
         if negated || letter == b'p' {
             self.fold(CODE_POINTS);
@@ -446,5 +476,21 @@ fn literal(c: char) -> String {
         c.to_string()
     } else {
         format!("\\x{{{:x}}}", u32::from(c))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_has_no_prefilter() {
+        assert!(!Pattern::new("apple|pear").unwrap().regex.is_accelerated());
+    }
+
+    #[test]
+    fn a_refused_pattern_is_charged_for_the_work_before_its_error() {
+        let valid = Pattern::new(r"(?i)\pN").unwrap();
+        assert!(Pattern::new(r"(?i)\pN\pQ").unwrap_err().cost_bytes >= valid.cost_bytes);
     }
 }

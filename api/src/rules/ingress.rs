@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use regex_automata::meta::Regex;
+use regex_automata::util::syntax;
 
 /// The controller that IngressClasses and GatewayClasses name to select the built-in ingress.
 pub const CONTROLLER: &str = "corten.dev/ingress";
@@ -44,7 +46,7 @@ const REGEX_BYTES_MAX: usize = 256 << 10;
 const REGEX_TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// Compiles a route's regular expression. It has RE2's syntax and matches bytes, in linear time. The error is one line.
-pub fn regex(text: &str) -> Result<regex::bytes::Regex, String> {
+pub fn regex(text: &str) -> Result<Regex, String> {
     if text.len() > REGEX_TEXT_BYTES_MAX {
         return Err(format!("it is longer than {REGEX_TEXT_BYTES_MAX} bytes"));
     }
@@ -53,27 +55,38 @@ pub fn regex(text: &str) -> Result<regex::bytes::Regex, String> {
 
 /// Like [`regex()`], with the size of its automaton in bytes, rounded up to a power of two of at least 1 KiB. The text may
 /// be longer, because the proxy wraps checked expressions and escapes literal paths, and those must still match.
-pub fn sized_regex(text: &str) -> Option<(regex::bytes::Regex, usize)> {
+pub fn sized_regex(text: &str) -> Option<(Regex, usize)> {
     // The library does not tell the size, but it stops compiling as soon as a limit is exceeded.
     (10..=REGEX_BYTES_MAX.ilog2())
         .map(|exponent| 1_usize << exponent)
         .find_map(|bytes| Some((compile(text, bytes).ok()?, bytes)))
 }
 
-fn compile(text: &str, bytes_max: usize) -> Result<regex::bytes::Regex, String> {
+fn compile(text: &str, bytes_max: usize) -> Result<Regex, String> {
     // The flag would override `unicode(false)`, and folding the case of a wide class takes 11 ms before any limit applies.
     if has_unicode_flag(text) {
         return Err("the flag u is not supported".to_owned());
     }
-    regex::bytes::RegexBuilder::new(text)
+    let config = Regex::config()
+        .utf8_empty(false)
+        // No size limit covers a prefilter.
+        .auto_prefilter(false)
+        .nfa_size_limit(Some(bytes_max))
+        .onepass_size_limit(Some(REGEX_BYTES_MAX))
+        .hybrid_cache_capacity(REGEX_BYTES_MAX);
+    let syntax = syntax::Config::new()
         .unicode(false)
-        .dot_matches_new_line(true)
-        .size_limit(bytes_max)
-        .dfa_size_limit(REGEX_BYTES_MAX)
-        .build()
+        .utf8(false)
+        .dot_matches_new_line(true);
+    Regex::builder()
+        .configure(config)
+        .syntax(syntax)
+        .build(text)
         .map_err(|error| {
+            let too_large = || format!("compiled, it is larger than {bytes_max} bytes");
             error
-                .to_string()
+                .syntax_error()
+                .map_or_else(too_large, ToString::to_string)
                 .rsplit("error: ")
                 .next()
                 .unwrap_or_default()
@@ -214,6 +227,11 @@ pub fn service_port<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_regular_expression_has_no_prefilter() {
+        assert!(!regex("apple|pear").unwrap().is_accelerated());
+    }
 
     #[test]
     fn an_expression_cannot_turn_on_unicode() {

@@ -1,10 +1,15 @@
 //! Type variables and their bindings. Unlike in textbook unification, `dyn` fits everything, and a bound variable
 //! widens when it meets a more general type. Invariant: one operation visits at most [`STEPS_MAX`] type nodes.
 
+use crate::cost::WORK_MAX;
 use crate::types::Type;
 
 /// Far more than any real type has nodes. It bounds both time and recursion.
 const STEPS_MAX: usize = 500;
+/// The types of ordinary expressions take fewer steps, and are not charged.
+const STEPS_FREE: usize = 16;
+/// A type node with its allocation.
+const NODE_BYTES: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Unifier {
@@ -12,6 +17,8 @@ pub(super) struct Unifier {
     /// What the running unification overwrote, to restore it on failure.
     undo: Vec<(usize, Option<Type>)>,
     steps: usize,
+    /// The charge for large types, of which each mention makes a copy.
+    pub(super) large_bytes: usize,
     /// Set once a type was too large. Results after that are meaningless.
     pub(super) overflowed: bool,
 }
@@ -53,7 +60,10 @@ impl Unifier {
 
     fn step(&mut self) -> bool {
         self.steps += 1;
-        self.overflowed |= self.steps > STEPS_MAX;
+        if self.steps > STEPS_FREE {
+            self.large_bytes += NODE_BYTES;
+        }
+        self.overflowed |= self.steps > STEPS_MAX || self.large_bytes > WORK_MAX;
         !self.overflowed
     }
 

@@ -53,7 +53,10 @@ fn text(args: &Args<'_, '_>) -> Result<String> {
     }
 }
 
-fn order(args: &Args<'_, '_>) -> Result<Ordering> {
+fn order(args: &mut Args<'_, '_>) -> Result<Ordering> {
+    // Each comparison parses the pre-releases.
+    args.meter
+        .allocate(args.values.iter().map(Value::byte_len).sum())?;
     match args.values {
         [Value::Semver(left), Value::Semver(right)] => Ok(left.precedence(right)),
         _ => Err(no_overload()),

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use corten_api::rules::gateway::objects::PathFilter;
-use regex::bytes::Regex;
+use regex_automata::meta::Regex;
 
 /// The whole match, and `$1` to `$9`.
 const GROUPS_MAX: usize = 10;
@@ -47,11 +47,12 @@ pub(crate) fn groups<'a>(path: &'a str, regex: &Regex) -> Vec<&'a str> {
         .chain([path.len()])
         .collect();
     let decoded = decode(path);
-    let captures = regex.captures(&decoded);
-    let all = captures.iter().flat_map(|it| it.iter().take(GROUPS_MAX));
+    let mut captures = regex.create_captures();
+    regex.captures(&decoded[..], &mut captures);
+    let all = captures.iter().take(GROUPS_MAX);
     all.map(|group| {
         group
-            .and_then(|it| path.get(offsets[it.start()]..offsets[it.end()]))
+            .and_then(|it| path.get(offsets[it.start]..offsets[it.end]))
             .unwrap_or_default()
     })
     .collect()

@@ -39,7 +39,11 @@ impl NodeSpec {
             .flatten()
         {
             for name in image.names.iter().flatten() {
-                images.insert(name.clone(), image.size_bytes.unwrap_or(0));
+                // A node can report any size, and scores add them up.
+                images.insert(
+                    name.clone(),
+                    image.size_bytes.unwrap_or(0).clamp(0, 1 << 48),
+                );
             }
         }
         let taints = spec.and_then(|spec| spec.taints.as_ref());

@@ -100,7 +100,8 @@ impl Selector {
         let result = self
             .0
             .eval(&bindings, budget)
-            .map_err(|error| error.to_string())?;
+            // It may quote a value of any size, and goes into the pod's status.
+            .map_err(|error| format!("{:.512}", error.to_string()))?;
         result.as_bool().ok_or_else(|| {
             format!(
                 "CEL result of type {} could not be converted to bool",
@@ -185,6 +186,18 @@ mod tests {
         let results = [0; 4].map(|_| compiler.compile("device.driver.matches('a')").err());
         let refusal = Some("the selectors are too large together".to_owned());
         assert_eq!(results, [None, None, refusal.clone(), refusal]);
+    }
+
+    #[test]
+    fn each_mention_of_a_large_type_is_charged() {
+        let charge = |value: &str| {
+            let mut compiler = Compiler::new(ApiLevel::LATEST);
+            let source = format!("cel.bind(a, {value:41}, size([a, a, a, a, a, a, a, a]) > 0)");
+            compiler.compile(&source).unwrap();
+            COMPILED_BYTES_MAX - compiler.bytes_left
+        };
+        let nested = format!("{}1{}", "[".repeat(20), "]".repeat(20));
+        assert!(charge(&nested) > 2 * charge("1"));
     }
 
     #[test]

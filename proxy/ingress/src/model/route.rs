@@ -6,7 +6,7 @@ use std::time::Duration;
 use corten_api::rules::gateway::objects::{CorsFilter, HeaderFilter, UrlFilter};
 use corten_api::rules::ingress::sized_regex;
 use ipnet::IpNet;
-use regex::bytes::Regex;
+use regex_automata::meta::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::Budget;
