@@ -17,6 +17,7 @@ mod mirror;
 mod origin;
 mod preamble;
 mod rate_limit;
+mod small_frames;
 mod table;
 mod tls;
 
@@ -38,7 +39,6 @@ use corten_base::process::Failure;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::telemetry::{self, TelemetryConfig};
 use nix::sys::prctl;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{Gid, Uid, setgid, setgroups, setuid};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -114,8 +114,7 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
 
 fn run(args: Args) -> Result<(), Failure> {
     let control = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files, files)?;
+    let files = corten_base::process::raise_file_limit();
     corten_base::tls::external::load_system_roots();
     drop_privileges(&args.dir).map_err(|error| format!("cannot drop privileges: {error}"))?;
     let _guard = telemetry::init(&args.telemetry, "corten-ingress")?;

@@ -165,6 +165,8 @@ fn answer(stream: TcpStream, health: watch::Receiver<Health>, slot: Permit) {
             });
             // Load balancers often disconnect early; that is not worth a log line.
             let _ = http1::Builder::new()
+                // Only reads have a timeout, and one response always fits into the socket's buffer.
+                .keep_alive(false)
                 .timer(TokioTimer::new())
                 .header_read_timeout(REQUEST_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), service)

@@ -155,6 +155,7 @@ KillMode={kill_mode}
 LimitNOFILE=1048576
 TasksMax=infinity
 OOMScoreAdjust=-999
+OOMPolicy=continue
 
 [Install]
 WantedBy=multi-user.target

@@ -297,6 +297,7 @@ impl Endpoint {
         }
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .max_header_list_size(HEADER_BYTES_MAX)
+            .max_send_buf_size(STREAM_WINDOW as usize)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(STREAM_WINDOW * STREAMS_MAX)
             .handshake(stream)

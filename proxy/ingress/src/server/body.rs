@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::backend::Lease;
 use super::connection::InFlight;
 use super::mirror;
+use super::small_frames::SmallFrames;
 use crate::model::Limits;
 
 type NextFrame = Poll<Option<Result<Frame<Bytes>, Failure>>>;
@@ -23,8 +24,8 @@ type NextFrame = Poll<Option<Result<Frame<Bytes>, Failure>>>;
 pub(super) enum RequestBody {
     #[default]
     Empty,
-    Client(Incoming, Arc<Mutex<Upload>>, Vec<mirror::Feed>),
-    Mirror(mirror::Copy),
+    Client(Incoming, Arc<Mutex<Upload>>, Vec<mirror::Feed>, SmallFrames),
+    Mirror(mirror::Copy, SmallFrames),
 }
 
 /// The progress of a request's body, for the task that waits for the response.
@@ -40,6 +41,7 @@ pub(super) struct Upload {
 pub(super) struct ResponseBody {
     pub(super) content: Content,
     pub(super) in_flight: InFlight,
+    pub(super) small: SmallFrames,
 }
 
 pub(super) enum Content {
@@ -63,12 +65,17 @@ impl RequestBody {
             deadline: Instant::now() + limits.send,
             error: None,
         };
-        Self::Client(body, Arc::new(Mutex::new(upload)), mirrors)
+        Self::Client(
+            body,
+            Arc::new(Mutex::new(upload)),
+            mirrors,
+            SmallFrames::default(),
+        )
     }
 
     pub(super) fn upload(&self) -> Option<Arc<Mutex<Upload>>> {
         match self {
-            Self::Client(_, upload, _) => Some(Arc::clone(upload)),
+            Self::Client(_, upload, ..) => Some(Arc::clone(upload)),
             _ => None,
         }
     }
@@ -79,11 +86,15 @@ impl Body for RequestBody {
     type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
-        let (body, upload, mirrors) = match &mut *self {
+        let (body, upload, mirrors, small) = match &mut *self {
             Self::Empty => return Poll::Ready(None),
-            Self::Mirror(copy) => return copy.poll_data(cx).map_ok(Frame::data),
-            Self::Client(body, upload, mirrors) => (body, upload, mirrors),
+            Self::Mirror(copy, small) => {
+                ready!(small.poll_ready(cx));
+                return copy.poll_data(cx).map_ok(|it| Frame::data(small.count(it)));
+            }
+            Self::Client(body, upload, mirrors, small) => (body, upload, mirrors, small),
         };
+        ready!(small.poll_ready(cx));
         let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
         let mut upload = upload.lock();
         // Trailers are dropped: they have not passed the checks of headers.
@@ -110,14 +121,14 @@ impl Body for RequestBody {
             } else {
                 upload.limits.send
             };
-        Poll::Ready(frame.map(Ok))
+        Poll::Ready(frame.map(|it| Ok(it.map_data(|data| small.count(data)))))
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
             Self::Client(body, ..) => body.is_end_stream(),
-            Self::Mirror(_) => false,
+            Self::Mirror(..) => false,
         }
     }
 
@@ -125,7 +136,7 @@ impl Body for RequestBody {
         match self {
             Self::Empty => SizeHint::with_exact(0),
             Self::Client(body, ..) => body.size_hint(),
-            Self::Mirror(_) => SizeHint::default(),
+            Self::Mirror(..) => SizeHint::default(),
         }
     }
 }
@@ -135,6 +146,8 @@ impl Body for ResponseBody {
     type Error = Failure;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
+        // The last frame has marked the response as blocked, and so it stays during this wait.
+        ready!(self.small.poll_ready(cx));
         let frame = match &mut self.content {
             Content::Text(text) => {
                 Poll::Ready((!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text)))))
@@ -148,7 +161,7 @@ impl Body for ResponseBody {
             entry.bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
         }
         self.in_flight.set_blocked(frame.is_ready());
-        frame
+        frame.map_ok(|it| it.map_data(|data| self.small.count(data)))
     }
 
     fn is_end_stream(&self) -> bool {

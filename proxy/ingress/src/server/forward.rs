@@ -75,7 +75,11 @@ pub(super) async fn respond(
         entry.status = Some(status.as_u16());
     }
     in_flight.set_blocked(true);
-    Ok(response.map(|content| ResponseBody { content, in_flight }))
+    Ok(response.map(|content| ResponseBody {
+        content,
+        in_flight,
+        small: Default::default(),
+    }))
 }
 
 async fn serve(

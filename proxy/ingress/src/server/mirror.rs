@@ -52,7 +52,7 @@ impl Budget {
         let (sender, receiver) = mpsc::channel(FRAMES_MAX);
         let body = match length {
             Some(0) => RequestBody::Empty,
-            _ => RequestBody::Mirror(Copy(receiver)),
+            _ => RequestBody::Mirror(Copy(receiver), Default::default()),
         };
         let (request, limits) = (
             request_for(&backend, head.clone(), body, length)?,
