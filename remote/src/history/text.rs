@@ -156,7 +156,8 @@ pub fn table<'a>(
             rows.iter()
                 .map(|row| row[it].chars().count())
                 .max()
-                .unwrap_or(0),
+                // `format!` panics at a very large width, and a field's name may have any length.
+                .map_or(0, |longest| longest.min(1_000)),
         )
     }));
     let line = |row: &[String; 6]| {

@@ -38,6 +38,20 @@ impl Earlier {
         Ok(Self(found))
     }
 
+    /// Fails if a namespace of these changes was created since they were checked. A plan would take it for the old one.
+    pub(super) async fn check_again(
+        remote: &Remote,
+        changes: Vec<&Change>,
+        options: Options,
+    ) -> Result<()> {
+        if !options.force
+            && let Some(name) = Self::among(remote, changes).await?.0.values().next()
+        {
+            bail!("the namespace {name} was created just now; run this again");
+        }
+        Ok(())
+    }
+
     pub(super) fn has(&self, change: &Change) -> bool {
         self.0.contains_key(&change.revision())
     }

@@ -41,7 +41,8 @@ pub(super) fn object(resource: &str, deleted: &Value) -> Value {
             "/metadata/annotations",
             &[BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE],
         ),
-        VOLUMES => remove(&mut object, "/spec/claimRef", &["uid", "resourceVersion"]),
+        // Without its UID, the reference would fit a later namespace's claim.
+        VOLUMES => remove(&mut object, "/spec/claimRef", &["resourceVersion"]),
         // Another node may have these ranges by now.
         NODES => remove(&mut object, "/spec", &["podCIDR", "podCIDRs"]),
         "podgroups.scheduling.k8s.io" => remove(&mut object, "/spec", &["priority"]),

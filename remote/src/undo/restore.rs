@@ -52,7 +52,8 @@ pub(super) async fn plan(remote: &Remote, root: &Change, options: Options) -> Re
     let all = Vec::from_iter(deletions.iter().map(|it| it.0));
     let earlier = Earlier::among(remote, all).await?;
     earlier.check(root, options)?;
-    deletions.retain(|(it, _)| options.force || !earlier.has(it));
+    deletions.retain(|(it, _)| (options.force || !earlier.has(it)) && !is_purged_volume(it));
+    let checked = Vec::from_iter(deletions.iter().map(|it| it.0));
     let (address, set) = (Address::changed_by(root), root.before.as_ref());
     let mut needed = definitions(remote, &deletions).await?;
     needed.extend(deleted_claims(remote, &address, set, earlier.has(root)).await?);
@@ -89,6 +90,7 @@ pub(super) async fn plan(remote: &Remote, root: &Change, options: Options) -> Re
     let (steps, postponed) = (&mut planner.plan.steps, &planner.postponed);
     steps.retain(|it| !postponed.contains(&it.address.namespace));
     planner.check_owners().await;
+    Box::pin(Earlier::check_again(remote, checked, options)).await?;
     let mut plan = planner.plan;
     if plan.steps.is_empty() {
         plan.title = format!(

@@ -19,6 +19,12 @@ pub(super) async fn change(remote: &Remote, change: &Change, options: Options) -
         .get(&address)
         .await?
         .with_context(|| format!("{address} does not exist"))?;
+    // The history has no creations and deletions of objects that a controller owns.
+    ensure!(
+        options.force || meta::uid(&live) == change.object.uid,
+        "revision {} is of an earlier {address}; --force applies it to the present one",
+        change.revision()
+    );
     let mut fields = Vec::from_iter(change.fields.iter().map(Field::inverse));
     fields.retain(|it| *it.of(&live) != it.new);
     // Each later `kubectl apply` has replaced this annotation, whichever fields it has changed.

@@ -81,17 +81,7 @@ pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Chang
         .get(&key(root))
         .and_then(|it| it.iter().find(|it| it.operation == Operation::Create));
     let end = again.map_or(u64::MAX, |it| it.revision());
-    let contains = |it: &Change| match root.object.resource.as_str() {
-        NAMESPACES => it.metadata.namespace == root.object.name,
-        DEFINITIONS => it.object.resource == root.object.name,
-        // These go with it, though they have no owner reference.
-        "services" => it.object.resource == "endpoints" && it.object.name == root.object.name,
-        "serviceaccounts" => it
-            .before
-            .as_ref()
-            .is_some_and(|it| meta::annotation(it, ACCOUNT_UID) == Some(&root.object.uid)),
-        _ => false,
-    };
+    let created = namespaces_created(root, later);
     let (mut found, mut uids) = (vec![root], BTreeSet::from([root.object.uid.as_str()]));
     let mut left_out = BTreeSet::new();
     // A dependent is deleted after its owner, so one pass finds those of any depth.
@@ -100,6 +90,13 @@ pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Chang
         .rev()
         .filter(|it| it.operation == Operation::Delete && it.revision() > root.revision())
     {
+        // A later namespace may be another tenant's, whatever owners its objects claim.
+        if created
+            .get(&change.metadata.namespace)
+            .is_some_and(|at| change.revision() > *at)
+        {
+            continue;
+        }
         let owners = change
             .before
             .iter()
@@ -108,7 +105,7 @@ pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Chang
         let namespace = &root.metadata.namespace;
         let is_dependent = (namespace.is_empty() || change.metadata.namespace == *namespace)
             && owners.into_iter().any(|it| uids.contains(it.text("uid")));
-        let is_content = contains(change) && change.revision() < end;
+        let is_content = contains(root, change) && change.revision() < end;
         if (is_dependent || is_content) && uids.insert(&change.object.uid) {
             found.push(change);
             if !is_content && change.object.resource.ends_with(RBAC_SUFFIX) {
@@ -132,6 +129,34 @@ pub(super) fn taken<'a>(root: &'a Change, later: &'a [Change]) -> Vec<(&'a Chang
         })
     };
     found.into_iter().map(|it| (it, since(it))).collect()
+}
+
+/// The revision at which each namespace was first created after `root`. `later` has the newest change first.
+fn namespaces_created<'a>(root: &Change, later: &'a [Change]) -> BTreeMap<&'a String, u64> {
+    later
+        .iter()
+        .filter(|it| it.object.resource == NAMESPACES && it.operation == Operation::Create)
+        .filter(|it| it.revision() > root.revision())
+        .map(|it| (&it.object.name, it.revision()))
+        .collect()
+}
+
+/// Whether the object of `change` goes with that of `root`, though it has no owner reference.
+fn contains(root: &Change, change: &Change) -> bool {
+    let object = &change.object;
+    match root.object.resource.as_str() {
+        NAMESPACES => change.metadata.namespace == root.object.name,
+        DEFINITIONS => object.resource == root.object.name,
+        "services" => object.resource == "endpoints" && object.name == root.object.name,
+        "serviceaccounts" => {
+            let account = change
+                .before
+                .as_ref()
+                .and_then(|it| meta::annotation(it, ACCOUNT_UID));
+            object.resource == "secrets" && account == Some(&root.object.uid)
+        }
+        _ => false,
+    }
 }
 
 fn key(change: &Change) -> (&str, &str, &str) {

@@ -110,6 +110,48 @@ fn a_namespace_takes_only_what_was_deleted_while_it_terminated() {
 }
 
 #[test]
+fn a_namespace_has_no_dependents_in_a_later_one_of_its_name() {
+    let changes =
+        "Delete ann namespaces/shop#1, Delete system secrets/a#1, Create bob namespaces/shop#2,
+        Delete system configmaps/x#1 namespaces/shop#1, Delete system configmaps/y#1 secrets/a#1";
+    assert_eq!(
+        went_with(1, changes),
+        "namespaces/shop#1 Nothing, secrets/a#1 Nothing"
+    );
+    let changes = "Delete ann namespaces/p#1, Delete system namespaces/shop#1 namespaces/p#1,
+        Create bob namespaces/shop#2, Delete system configmaps/x#1 namespaces/shop#1";
+    assert_eq!(
+        went_with(1, changes),
+        "namespaces/p#1 Nothing, namespaces/shop#1 Nothing"
+    );
+}
+
+#[test]
+fn only_secrets_go_with_the_service_account_that_they_name() {
+    for (resource, count) in [
+        ("secrets", 2),
+        ("rolebindings.rbac.authorization.k8s.io", 1),
+    ] {
+        let mut all = history(&format!(
+            "Delete bob serviceaccounts/a#1, Delete ann {resource}/b#1"
+        ));
+        let annotations = json!({"kubernetes.io/service-account.uid": all[1].object.uid});
+        all[0].before = Some(json!({"metadata": {"annotations": annotations}}));
+        assert_eq!(taken(&all[1], &all).len(), count, "{resource}");
+    }
+}
+
+#[test]
+fn a_restored_volume_waits_only_for_its_own_claim() {
+    let claim = json!({"namespace": "shop", "name": "data", "uid": "1"});
+    let volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": claim}});
+    assert_eq!(
+        fresh::object("persistentvolumes", &volume)["spec"],
+        volume["spec"]
+    );
+}
+
+#[test]
 fn an_owner_takes_its_dependents_of_any_depth() {
     let changes = "Delete ann dbs.example.com/a#1, Delete system statefulsets.apps/a#1 dbs.example.com/a#1, Delete bob secrets/other#1,
         Delete system persistentvolumeclaims/a#1 statefulsets.apps/a#1";
