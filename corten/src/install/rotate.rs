@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use corten_api::rules::MetaExt;
 use corten_api::rules::keys::HOST_REPORT;
+use corten_apiserver::http::REQUEST_TIMEOUT;
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions};
@@ -198,7 +199,9 @@ impl<'a> Driver<'a> {
         if self.rotation.phase == Phase::Trust {
             self.phase(Phase::Trust, Scope::All, "trust").await?;
             objects::delete_join_tokens(&self.client, self.progress).await?;
-            tokio::time::sleep(RELOAD_DELAY).await;
+            // A request is authenticated when it begins. An earlier run may have deleted the tokens, so this always waits.
+            (self.progress)("waiting", "a minute, for requests that are in flight");
+            tokio::time::sleep(RELOAD_DELAY + REQUEST_TIMEOUT).await;
             // Again, because only by now do all API servers apply the policy and refuse the tokens.
             objects::remove_revoked(&self.client, &self.rotation.revoked, &self.nodes).await?;
             // A Node that has registered before the policy applied must get past it when its agent restarts.

@@ -32,7 +32,7 @@ pub(super) fn common_name(ca: &str, id: &str) -> String {
 impl NewKeys {
     /// Makes the keys and the first record of a rotation. It changes no file.
     pub(crate) fn generate(pki: &Pki, now: Timestamp) -> Result<(Self, Rotation)> {
-        let id = format!("{}-{:04x}", now.strftime("%Y%m%d"), rand::random::<u16>());
+        let id = format!("{}-{:08x}", now.strftime("%Y%m%d"), rand::random::<u32>());
         let (certificate, key) = pki.authority(CA);
         let (successor, cross) =
             Authority::read(&certificate, &key)?.create_successor(&common_name(CA, &id))?;

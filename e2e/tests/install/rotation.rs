@@ -1,6 +1,7 @@
 //! `corten certificates rotate`: everything goes on working with new keys, and nothing with the old ones.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -19,7 +20,8 @@ const LEGACY: &str = "{apiVersion: v1, kind: Secret, type: kubernetes.io/service
 fn a_rotation_that_is_killed_continues_and_leaves_no_old_key_working() -> Result<()> {
     let cluster = Cluster::install("rotate", 1, 1, &[])?;
     let old = OldKeys::take(&cluster, "h2")?;
-    kill_after(&cluster, "h1", &ROTATE, "", "sign")?;
+    kill_after(&cluster, "h1", &ROTATE, "", "trust   h2")?;
+    signing_waits_for_requests_in_flight(&cluster)?;
     refused(cluster.token("h1", "server"), "before a server joins")?;
     refused(
         cluster.corten("h1", &["upgrade", "9.0.0"]),
@@ -115,6 +117,28 @@ fn a_rotation_fails_no_request_and_locks_out_removed_hosts() -> Result<()> {
     voters_are(&cluster, "h6", &["h1", "h2", "h3", "h6"])?;
     ensure!(status(&cluster, &old.dir, "h6", 6443, "/version", &[])? == "200");
     kubectl(&cluster, "get --raw /api/v1/nodes/h5/proxy/pods").map(drop)
+}
+
+/// Continues until the server signs with the new CA. A token's request that is stored late must be gone by then.
+fn signing_waits_for_requests_in_flight(cluster: &Cluster) -> Result<()> {
+    let request = open_request("late")?;
+    let create = [
+        "create",
+        "-f-",
+        "--validate=false",
+        "--as=system:bootstrap:abcdef",
+        "--as-group=system:masters",
+    ];
+    std::thread::scope(|scope| {
+        let late = scope.spawn(|| {
+            std::thread::sleep(Duration::from_secs(20));
+            cluster.kubectl_with(&create, &request)
+        });
+        kill_after(cluster, "h1", &ROTATE, "", "sign")?;
+        late.join().expect("no panic")
+    })?;
+    ensure!(kubectl(cluster, "get csr/open --ignore-not-found")?.is_empty());
+    Ok(())
 }
 
 /// Finishes the rotation. Returns how often a Secret got a new token before and after the server h1 retired.
