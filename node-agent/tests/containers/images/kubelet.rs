@@ -155,6 +155,17 @@ fn case(seed: u64) -> [Value; 4] {
     ]
 }
 
+/// Removes the lines that follow from the primary group.
+fn forget_groups(ours: &mut Vec<String>, theirs: &mut Vec<String>) {
+    // Only the group 102 lets others than the owner write to /data.
+    let is_member = |report: &[String]| report.iter().any(|it| it.starts_with("Gid:\t102"));
+    let access_differs = is_member(ours) != is_member(theirs);
+    for report in [ours, theirs] {
+        report.retain(|line| !access_differs || line != "touch: /data/x: Permission denied");
+        report.retain(|line| !line.starts_with("Gid:") && !line.starts_with("Groups:"));
+    }
+}
+
 fn only<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
     one.iter().filter(|it| !other.contains(it)).collect()
 }
@@ -211,9 +222,7 @@ async fn containers_see_what_they_see_under_the_kubelet() {
             .as_str()
             .is_some_and(|it| it.contains(':'))
         {
-            for report in [&mut ours, &mut theirs] {
-                report.retain(|line| !line.starts_with("Gid:") && !line.starts_with("Groups:"));
-            }
+            forget_groups(&mut ours, &mut theirs);
         }
         if ours != theirs {
             differences.push(format!(
