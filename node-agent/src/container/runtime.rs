@@ -385,9 +385,18 @@ impl ContainerRuntime for OciRuntime {
         if container.dir.exit().is_some() {
             return Ok(());
         }
+        let is_kill = signal == nix::sys::signal::Signal::SIGKILL as i32;
+        // While the runtime creates it, only its cgroup shows its processes.
+        if is_kill
+            && container.dir.started().is_none()
+            && let Ok(spec) = container.dir.spec()
+        {
+            let cgroups = self.cgroups.clone();
+            let _ = corten_base::tasks::blocking(move || cgroups.kill_all(&spec.cgroup_path)).await;
+        }
         let delivered = session::signal(&container.dir, signal).await.is_ok();
         // A supervisor that hangs or has too many clients takes the message without acting, so SIGKILL is also sent directly.
-        if delivered && signal != nix::sys::signal::Signal::SIGKILL as i32 {
+        if delivered && !is_kill {
             return Ok(());
         }
         if let Some(process) = container.dir.started().and_then(|it| it.process())

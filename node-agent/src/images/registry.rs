@@ -29,6 +29,8 @@ use hosts::Host;
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 /// Redirects and challenges on the way to one response.
 const HOPS_MAX: usize = 12;
+/// Origins whose tokens are kept. A registry has a few, but an image can name any number.
+const ORIGINS_MAX: usize = 16;
 /// How often a request is repeated while the host is busy.
 const RETRIES_MAX: u32 = 5;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
@@ -175,17 +177,25 @@ impl Endpoint {
                 (url, answered) = (next, false);
             } else if response.status() == StatusCode::UNAUTHORIZED
                 && !answered
-// A token server would see the node's headers or certificate, and the other host would get the token.
-&& (is_own || self.host.headers.is_empty() && self.host.client.is_none())
+                // A token server would see the node's headers or certificate, and the other host would get the token.
+                && (is_own || self.host.headers.is_empty() && self.host.client.is_none())
                 && let Some(answer) = challenge::answer(self, &response, login).await?
             {
-                self.authorizations.lock().insert(origin, answer);
+                self.remember(origin, answer);
                 answered = true;
             } else {
                 return Err(refusal(response, login).await);
             }
         }
         Err(RegistryError::Protocol("too many redirects"))
+    }
+
+    fn remember(&self, origin: String, answer: HeaderValue) {
+        let mut known = self.authorizations.lock();
+        if known.len() >= ORIGINS_MAX {
+            known.clear();
+        }
+        known.insert(origin, answer);
     }
 
     fn is_own(&self, url: &Url) -> bool {

@@ -1,11 +1,13 @@
 //! gRPC probes: one `grpc.health.v1.Health/Check` call on a new plaintext connection. The caller applies the timeout.
 
 use std::error::Error;
+use std::panic::AssertUnwindSafe;
 
 use corten_base::tasks::{TaskKind, spawn};
 use corten_proto::grpc::health::HealthCheckRequest;
 use corten_proto::grpc::health::health_check_response::ServingStatus;
 use corten_proto::grpc::health::health_client::HealthClient;
+use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -34,7 +36,10 @@ pub(super) async fn health(host: &str, port: u16, service: &str) -> Result<(), S
     let request = HealthCheckRequest {
         service: service.to_owned(),
     };
-    let response = HealthClient::new(channel).check(request).await;
+    let mut client = HealthClient::new(channel);
+    // tonic panics at some malformed responses, and then this probe would never run again.
+    let response = AssertUnwindSafe(client.check(request)).catch_unwind().await;
+    let response = response.map_err(|_| "error: malformed response")?;
     match response.map(|response| response.into_inner().status) {
         Ok(status) if status == i32::from(ServingStatus::Serving) => Ok(()),
         Ok(status) => Err(format!(

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -153,6 +154,15 @@ async fn fetch(request: &Request) -> Result<HttpResponse, Failure> {
     exchange(tls, request).await
 }
 
+/// The request target, with the characters encoded that a URI cannot have.
+fn target(path: &str) -> String {
+    const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    format!(
+        "/{}",
+        utf8_percent_encode(path.trim_start_matches('/'), ENCODED)
+    )
+}
+
 async fn exchange<S>(stream: S, request: &Request) -> Result<HttpResponse, Failure>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -166,7 +176,7 @@ where
             let _ = connection.await;
         },
     ));
-    let mut builder = http::Request::get(format!("/{}", request.path.trim_start_matches('/')));
+    let mut builder = http::Request::get(target(&request.path));
     let has = |name: &str| {
         request
             .headers
@@ -218,6 +228,12 @@ async fn read(response: http::Response<Incoming>) -> Result<HttpResponse, Failur
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_is_encoded_once() {
+        assert_eq!(target("a b/c?d=e"), "/a%20b/c?d=e");
+        assert_eq!(target("/a%20b"), "/a%20b");
+    }
 
     #[test]
     fn where_redirects_lead() {

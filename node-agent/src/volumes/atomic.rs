@@ -93,7 +93,10 @@ pub(super) fn read(dir: &Path, path: &str, bytes_max: usize) -> Option<Vec<u8>> 
     if !meta.is_file() || meta.len() > bytes_max as u64 {
         return None;
     }
-    let file = fs::File::open(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()?;
+    // The pod may own the file and hold a lease on it, for which a blocking open would wait.
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let again = format!("/proc/self/fd/{}", found.as_raw_fd());
+    let file = fs::File::from(rustix::fs::open(again, flags, Mode::empty()).ok()?);
     let mut content = Vec::new();
     file.take(meta.len()).read_to_end(&mut content).ok()?;
     Some(content)
@@ -204,6 +207,27 @@ pub(super) mod tests {
             owner: None,
         };
         write(dir, &BTreeMap::from([(path.to_owned(), file)]), None).unwrap();
+    }
+
+    #[test]
+    fn a_read_does_not_wait_for_a_lease() {
+        use std::process::{Command, Stdio};
+        let dir = tempfile::tempdir().unwrap();
+        write_one(dir.path(), "key", "a");
+        let script = "import fcntl, signal, sys; signal.signal(signal.SIGIO, signal.SIG_IGN); f = open('key'); \
+            fcntl.fcntl(f, fcntl.F_SETLEASE, fcntl.F_WRLCK); print(flush=True); sys.stdin.read()";
+        let mut holder = Command::new("python3")
+            .args(["-c", script])
+            .current_dir(&dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        holder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        assert_eq!(read(dir.path(), "key", 1), None);
+        assert!(crate::supervisor::text::read(dir.path().join("key")).is_err());
+        holder.wait().unwrap();
+        assert_eq!(read(dir.path(), "key", 1), Some(b"a".into()));
     }
 
     #[test]

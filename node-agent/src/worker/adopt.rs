@@ -28,6 +28,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
     if runs.is_empty() && shared.sandbox_record().is_none() {
         return;
     }
+    settle_starts(shared, &runs).await;
     let now = shared.context.now();
     machine.restart_all.first_attempts = read_first_attempts(&shared.pod_dir());
     adopt_sandbox(shared, machine).await;
@@ -56,6 +57,21 @@ pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
         .filter(|c| c.run().is_some())
         .count();
     tracing::info!(pod = %shared.pod_ref, running, "pod adopted");
+}
+
+/// Waits for the starts that an earlier agent has begun, all at once, and kills those that hang.
+async fn settle_starts(shared: &Shared, runs: &BTreeMap<String, Vec<u32>>) {
+    let runtime = &shared.context.runtime;
+    let starting = runs
+        .iter()
+        .filter_map(|(name, attempts)| Some(shared.container(name, *attempts.iter().max()?)))
+        .filter(|run| run.dir.is_supervised() && run.dir.started().is_none());
+    let settling = Vec::from_iter(starting).into_iter().map(|run| async move {
+        if matches!(runtime.recover(&run).await, Ok(None)) {
+            let _ = runtime.signal(&run, 9).await;
+        }
+    });
+    futures::future::join_all(settling).await;
 }
 
 /// The sandbox is kept when it is of this boot and the network still knows it. Volumes are always set up again: that is

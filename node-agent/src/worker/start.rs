@@ -2,8 +2,10 @@
 //!
 //! What its configuration needs is gathered by `inputs`.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corten_base::tasks::{self, TaskKind};
 use corten_base::trace;
@@ -22,6 +24,11 @@ use crate::pod::container::ContainerMachine;
 use crate::pod::{Event, PodMachine};
 use crate::supervisor::record::{ContainerDir, read_json, write_json};
 use crate::traits::ImageRecord;
+
+/// The kubelet's `runtimeRequestTimeout`.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a start may go on in a pod that is stopping.
+const START_GRACE: Duration = Duration::from_secs(10);
 
 /// One start.
 pub(super) struct Request {
@@ -202,9 +209,30 @@ async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutc
         stdin_once: request.spec.stdin_once == Some(true),
         log_path,
         deadline_file,
-        container,
+        container: container.clone(),
     };
-    runtime.start(start).await.map_err(|error| create(&error))
+    tokio::select! {
+        biased;
+        outcome = runtime.start(start) => outcome.map_err(|error| create(&error)),
+        never = kill_when_overdue(shared, &container) => match never {},
+    }
+}
+
+/// Makes a start fail that hangs in the OCI runtime. Until it ends, its pod can be neither deleted nor evicted.
+async fn kill_when_overdue(shared: &Shared, container: &Container) -> Infallible {
+    let stopped = async {
+        shared.stopping.cancelled().await;
+        tokio::time::sleep(START_GRACE).await;
+    };
+    let _ = tokio::time::timeout(START_TIMEOUT, stopped).await;
+    loop {
+        tracing::warn!(
+            container = container.id,
+            "killing a container whose start does not end"
+        );
+        let _ = shared.context.runtime.signal(container, 9).await;
+        tokio::time::sleep(START_GRACE).await;
+    }
 }
 
 /// Who the first process of an OCI configuration runs as.

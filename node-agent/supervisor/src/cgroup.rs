@@ -250,7 +250,7 @@ impl Cgroups {
         let write = || {
             wanted.iter().try_for_each(|(controller, name, value)| {
                 let file = self.file(controller, path, name);
-                file.map_or(Ok(()), |file| std::fs::write(file, value))
+                file.map_or(Ok(()), |file| crate::text::write(file, value))
             })
         };
         match limits.memory_bytes {
@@ -278,6 +278,16 @@ impl Cgroups {
         found.sort_unstable();
         found.dedup();
         found
+    }
+
+    /// Opens the files that [`Self::kill_all`] needs for writing. While they are open, nobody can delay it by a lease.
+    pub(crate) fn reserve_kill(&self, path: &str) -> Vec<File> {
+        let names = ["cgroup.procs", "cgroup.kill", "freezer.state"];
+        self.directories(path)
+            .iter()
+            .flat_map(|directory| names.map(|name| directory.join(name)))
+            .filter_map(|file| File::options().write(true).open(file).ok())
+            .collect()
     }
 
     /// Kills all processes in the cgroup; returns how many were signalled.
@@ -336,7 +346,7 @@ impl Cgroups {
         } else {
             "memory.max_usage_in_bytes"
         };
-        std::fs::read_to_string(self.file("memory", path, name)?)
+        crate::text::read(self.file("memory", path, name)?)
             .ok()?
             .trim()
             .parse()
@@ -455,7 +465,7 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 }
 
 fn keyed_value(file: &Path, key: &str) -> u64 {
-    value_of(&std::fs::read_to_string(file).unwrap_or_default(), key)
+    value_of(&crate::text::read(file).unwrap_or_default(), key)
 }
 
 fn value_of(text: &str, key: &str) -> u64 {

@@ -20,7 +20,14 @@ pub const STANDARD_POINTS: [&str; 3] = ["dev", "proc", "sys"];
 
 /// Gives this process a mount namespace of its own that still follows the host's mounts and unmounts.
 pub fn own_mount_namespace() -> io::Result<()> {
+    own_mount_namespace_sharing(&[]).map(drop)
+}
+
+/// The same, with clones of the mounts at these paths, which still propagate to the host.
+pub fn own_mount_namespace_sharing(paths: &[PathBuf]) -> io::Result<Shared> {
     unshare(CloneFlags::CLONE_NEWNS)?;
+    // Not earlier: mountinfo lists mounts by age, and runc would take a clone for the host's cgroup v1 hierarchy.
+    let shared = clone_mounts(paths)?;
     mount(
         None::<&str>,
         "/",
@@ -28,14 +35,13 @@ pub fn own_mount_namespace() -> io::Result<()> {
         MsFlags::MS_SLAVE | MsFlags::MS_REC,
         None::<&str>,
     )?;
-    Ok(())
+    Ok(shared)
 }
 
 /// Detached clones of host mounts that remain in the peer groups of the originals.
 pub struct Shared(Vec<(OwnedFd, bool)>);
 
-/// Clones the mounts at these paths. Call it before `own_mount_namespace`, which stops propagation to the host.
-pub fn clone_mounts(paths: &[PathBuf]) -> io::Result<Shared> {
+fn clone_mounts(paths: &[PathBuf]) -> io::Result<Shared> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_RECURSIVE;

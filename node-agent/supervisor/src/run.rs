@@ -111,11 +111,11 @@ struct Running {
     stdin_queue: Vec<u8>,
     stdin_closing: bool,
     exited: Option<(i32, Option<i32>)>,
+    _kill_files: Vec<File>,
 }
 
 fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Result<Running> {
-    let shared = mounts::clone_mounts(&spec.shared)?;
-    mounts::own_mount_namespace()?;
+    let shared = mounts::own_mount_namespace_sharing(&spec.shared)?;
     if let Some(point) = &spec.cover {
         mounts::cover(point)?;
     }
@@ -155,6 +155,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
     if let Some(file) = &spec.deadline_file {
         fence::enforce(file.clone(), cgroups.clone(), spec.cgroup_path.clone())?;
     }
+    let kill_files = cgroups.reserve_kill(&spec.cgroup_path);
     launch::start(spec)?;
     Ok(Running {
         spec: spec.clone(),
@@ -167,6 +168,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
         stdin_queue: Vec::new(),
         stdin_closing: false,
         exited: None,
+        _kill_files: kill_files,
     })
 }
 

@@ -104,6 +104,7 @@ impl Cluster {
             listen: ([127, 0, 0, 1], 0).into(),
             admin_listen: ([127, 0, 0, 1], 0).into(),
             pressure_disk_percent: 0,
+            runtime: crate::harness::oci_runtime(),
             ..Config::default()
         };
         let mut cluster = Self {

@@ -76,12 +76,10 @@ impl Node {
     pub fn with_supervisor(name: &str, dir: PathBuf, supervisor: &str) -> Self {
         let cgroups = Cgroups::detect().expect("cgroups");
         let prefix = format!("/corten-test-{name}-{}", std::process::id());
-        let runtime = std::env::var_os("CORTEN_TEST_RUNTIME")
-            .map(PathBuf::from)
-            .or_else(default_runtime);
-        let runtime = runtime.expect("crun or runc must be installed");
+        // A test may put a wrapper there.
+        let wrapper = Some(dir.join("wrapped-crun")).filter(|it| it.exists());
         let settings = OciSettings {
-            runtimes: [(String::new(), runtime)].into(),
+            runtimes: [(String::new(), wrapper.unwrap_or_else(oci_runtime))].into(),
             root: dir.join("run/oci"),
             supervisor: supervisor.into(),
             supervisor_cgroup: format!("{prefix}/supervisors"),
@@ -304,4 +302,12 @@ pub fn pid_of(node: &Node, pod: &Pod, container: &str, attempt: u32) -> i32 {
         .started()
         .expect("a started record")
         .pid
+}
+
+/// The host's OCI runtime, or the one that `CORTEN_TEST_RUNTIME` names.
+pub fn oci_runtime() -> PathBuf {
+    let named = std::env::var_os("CORTEN_TEST_RUNTIME").map(PathBuf::from);
+    named
+        .or_else(default_runtime)
+        .expect("crun or runc must be installed")
 }

@@ -1,12 +1,13 @@
 //! Graceful and forced termination.
 
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_node_agent::pod::Event;
 use serde_json::json;
 
-use crate::harness::{Node, first, is_running, pod, shell};
+use crate::harness::{Node, first, is_running, oci_runtime, pod, shell};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn term_is_enough_when_the_container_listens() {
@@ -94,5 +95,27 @@ async fn a_deadline_fails_the_pod() {
         .await;
     assert_eq!(status.reason.as_deref(), Some("DeadlineExceeded"));
     node.delete(&worker, &pod, 1).await;
+    node.clean_up();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_whose_start_hangs_in_the_runtime_can_be_deleted() {
+    let dir = Node::directory("hung");
+    let (wrapper, mark) = (dir.join("wrapped-crun"), dir.join("hangs"));
+    // Its `create` lasts as long as the container's first process.
+    let script = format!(
+        "#!/bin/sh\n{} \"$@\" || exit\ncase \"$*\" in *' create '*) touch {}
+         while grep -q . /proc/$(cat pid)/cmdline; do sleep 0.1; done; exit 1; esac",
+        oci_runtime().display(),
+        mark.display()
+    );
+    std::fs::write(&wrapper, script).expect("written");
+    std::fs::set_permissions(&wrapper, PermissionsExt::from_mode(0o755)).expect("a mode");
+    let node = Node::again("hung", dir);
+    let pod = pod("hung", json!({"containers": [shell("c", "true")]}));
+    let worker = node.start(&pod);
+    let hangs = async || mark.exists().then_some(());
+    corten_base::poll::until_within(Duration::from_secs(60), "the start", hangs).await;
+    node.delete(&worker, &pod, 0).await;
     node.clean_up();
 }

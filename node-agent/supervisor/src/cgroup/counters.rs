@@ -86,7 +86,7 @@ impl Cgroups {
 
     fn text(&self, controller: &str, path: &str, name: &str) -> String {
         let file = self.file(controller, path, name);
-        file.and_then(|file| std::fs::read_to_string(file).ok())
+        file.and_then(|file| crate::text::read(file).ok())
             .unwrap_or_default()
     }
 

@@ -73,7 +73,7 @@ fn whole_pages(bytes: i64) -> i64 {
 }
 
 fn read(file: &Path) -> Option<String> {
-    let text = std::fs::read_to_string(file).ok()?;
+    let text = crate::text::read(file).ok()?;
     Some(text.trim().to_owned())
 }
 

@@ -33,7 +33,7 @@ impl Cgroups {
     /// Returns false if this kernel has no such file.
     fn write_memory_file(&self, path: &str, name: &str, value: &str) -> io::Result<bool> {
         match self.file("memory", path, name).filter(|file| file.exists()) {
-            Some(file) => std::fs::write(file, value).map(|()| true),
+            Some(file) => crate::text::write(file, value).map(|()| true),
             None => Ok(false),
         }
     }
