@@ -41,6 +41,7 @@ setup-test: root setup-build ## Install the programs that `make test` needs
 	@xtask/setup/packages.sh run test
 	@xtask/setup/tools.sh cargo-nextest kubectl helm-4 etcd-3.6 etcdctl-3.5 etcdctl-3.6 etcdutl-3.6 h2spec nginx
 	@xtask/setup/gateway-api.sh >/dev/null
+	@$(ENV); add_runc "$$CARGO_TARGET_DIR/debug"
 
 # Otherwise make would expand the `$` of a regular expression.
 override ONLY := $(value ONLY)
@@ -74,11 +75,10 @@ fuzz: setup-build ## Feed mutated input to every decoder of the store and the AP
 
 soak: root setup-build ## Two hours of load and random faults on six hosts; fails if a role grows. MINUTES=, SEED=
 	@xtask/setup/packages.sh run python; xtask/setup/tools.sh kubectl
-	@$(ENV); optimize_rocksdb; step "building (release)"; \
-	  cargo build --release --locked --workspace --bin=corten{,-{store,apiserver,scheduler,controllers,node-agent,proxy}}; \
+	@$(ENV); build_optimized dist corten{,-{store,apiserver,scheduler,controllers,node-agent,proxy}}; add_runc "$$CARGO_TARGET_DIR/dist"; \
 	  examples/demo/image.sh "$$CORTEN_CACHE/demo.tar"; step "running the soak"; \
-	  python3 -B e2e/soak/soak.py --corten "$$CARGO_TARGET_DIR/release/corten" --image "$$CORTEN_CACHE/demo.tar" \
-	  --out "$$CARGO_TARGET_DIR/release/soak" --minutes "$(or $(MINUTES),120)" --seed "$(or $(SEED),1)"
+	  python3 -B e2e/soak/soak.py --corten "$$CARGO_TARGET_DIR/dist/corten" --image "$$CORTEN_CACHE/demo.tar" \
+	  --out "$$CARGO_TARGET_DIR/dist/soak" --minutes "$(or $(MINUTES),120)" --seed "$(or $(SEED),1)"
 
 bench: setup-test ## Measure Corten beside its peers: SUITE=machine, store, api, ...; ARGS=--help
 	@bench/run.sh "$(or $(SUITE),machine)" $(ARGS)
@@ -96,5 +96,5 @@ setup-build:
 # The tests' own build, so `make test` continues from it. The one test target makes cargo choose the features that tests have.
 build: root setup-build
 	@xtask/setup/packages.sh run
-	@$(ENV); step "building Corten"; cargo build --locked --workspace --bin corten --test cli; \
+	@$(ENV); add_runc "$$CARGO_TARGET_DIR/debug"; step "building Corten"; cargo build --locked --workspace --bin corten --test cli; \
 	  ln -sf "$$CARGO_TARGET_DIR/debug/corten" "$$CORTEN_CACHE/bin/corten"

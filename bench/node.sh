@@ -142,7 +142,6 @@ TXT
 if [ -n "$out" ]; then
     mkdir -p "$out"
     printf '# Supervisor memory per container\nload\tside\tfailed\tdirty KiB\tPSS KiB\tpage tables KiB\n%s' "$rows" > "$out/node.tsv"
-    optimize_rocksdb
-    cargo build --release --locked --workspace --bin corten-bench
-    "$CARGO_TARGET_DIR/release/corten-bench" plot "$out/node.tsv"
+    build_optimized dist corten-bench
+    "$CARGO_TARGET_DIR/dist/corten-bench" plot "$out/node.tsv"
 fi

@@ -12,12 +12,14 @@ args=("${@:2}")
 [ $# -gt 1 ] || [ "$profile" = dev ] || args=(--out docs/plots)
 
 build() {
-    [ "$profile" = dev ] || optimize_rocksdb
-    step "building ($profile)"
-    local targets=(--bin=corten-bench "${@/#/--bin=}")
-    # A test target makes cargo choose the features of the tests' build.
-    [ "$profile" != dev ] || targets+=(--test=cli)
-    cargo build --profile "$profile" --locked --workspace "${targets[@]}"
+    if [ "$profile" = dev ]; then
+        step "building ($profile)"
+        # A test target makes cargo choose the features of the tests' build.
+        cargo build --locked --workspace --test=cli --bin=corten-bench "${@/#/--bin=}"
+    else
+        build_optimized "$profile" corten-bench "$@"
+    fi
+    add_runc "$BUILT"
     step "measuring"
     echo "machine: $(nproc) cores, $(awk '/MemTotal/ {printf "%.0f GiB", $2/1048576}' /proc/meminfo), $(uname -r)"
 }

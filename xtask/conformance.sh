@@ -2,10 +2,12 @@
 # `make conformance`: FOCUS and SKIP are regular expressions of names, CONTENT is protobuf or json, PROCS tests run at the same
 # time, LOOK=1 leaves the table as it is. LABELS is a Ginkgo label filter. Other flags go through ARGS.
 . "$(dirname "$0")/setup/env.sh"
-optimize_rocksdb
-step "building (release)"
-cargo build --release --locked --workspace --bin corten --bin conformance
+build_optimized dist corten
+add_runc "$CARGO_TARGET_DIR/dist"
+export CORTEN_E2E_BINARY="$CARGO_TARGET_DIR/dist/corten"
+# A test target makes cargo choose the features of the tests' build.
+cargo build --locked --workspace --bin conformance --test cli
 read -ra args <<<"${ARGS:-}"
-exec "$CARGO_TARGET_DIR/release/conformance" --programs "$CORTEN_CACHE/conformance" --project "$CORTEN_ROOT" \
+exec "$CARGO_TARGET_DIR/debug/conformance" --programs "$CORTEN_CACHE/conformance" --project "$CORTEN_ROOT" \
     --labels "${LABELS-Conformance}" \
     --focus "${FOCUS:-}" --skip "${SKIP:-}" --content "${CONTENT:-protobuf}" --procs "${PROCS:-4}" ${LOOK:+--look} "${args[@]}"

@@ -1,20 +1,17 @@
 #!/usr/bin/env bash
-# `make package`: builds the binaries and kubectl for each architecture in ARCH, and hands them and its arguments to the packager.
+# `make package`: builds the binaries, kubectl and runc for each architecture in ARCH, and hands them and its arguments to the packager.
 . "$(dirname "$0")/setup/env.sh"
 cd "$CORTEN_ROOT"
-CORTEN_GIT_COMMIT="$(git rev-parse --short=12 HEAD)"
 
 # usage: build ARCH; prints the directory of the binaries. The subshell keeps its variables from the packager's own build.
 build() (
     use_architecture "$1"
-    optimize_rocksdb
-    step "building (dist, $1)"
-    export CORTEN_GIT_COMMIT
-    cargo build --profile dist --locked --workspace ${CORTEN_TARGET:+--target "$CORTEN_TARGET"} \
-        --bin=corten{,-{store,apiserver,scheduler,controllers,node-agent,proxy}}
+    build_optimized dist corten{,-{store,apiserver,scheduler,controllers,node-agent,proxy}}
     local out="$CARGO_TARGET_DIR/${CORTEN_TARGET:+$CORTEN_TARGET/}dist" kubectl="kubectl${CORTEN_TARGET:+-$1}"
-    xtask/setup/tools.sh "$kubectl"
+    xtask/setup/tools.sh "$kubectl" runc-notice
     cp "$CORTEN_CACHE/bin/$kubectl" "$out/kubectl"
+    cp "$CORTEN_CACHE/bin/runc-notice" "$out/"
+    add_runc "$out" "$1"
     echo "$out"
 )
 

@@ -53,7 +53,7 @@ install_for() {
     esac
 }
 
-# usage: run_long RECORD only|all FILTER RUN_FLAGS...; runs only the ignored tests that match, or all that do.
+# usage: run_long RECORD only|default|all FILTER RUN_FLAGS...; of the tests that match, it runs the ignored ones, the others, or all.
 # It skips the tests that are named in the file RECORD, and adds each one as it passes.
 run_long() {
     local tests test rest="" status=0
@@ -106,6 +106,8 @@ case "${1:-}" in
         run_long "$CORTEN_CACHE/passed-$sources" only 'all()' --test-threads 6
         # These have targets for speed that only hold on an idle machine, where their load also runs at full speed.
         run_long "$CORTEN_CACHE/passed-$sources" all 'binary(=cluster) & test(/^(crash|cuts|disk_faults|power)::/)' --test-threads 1
+        # In `make test` these use the host's crun, and only labs use the release's runc.
+        CORTEN_TEST_RUNTIME="$CARGO_TARGET_DIR/debug/runc" run_long "$CORTEN_CACHE/passed-$sources" default 'binary(=containers)' --test-threads 6
         echo "All long tests have passed at $(git describe --always --dirty). Record that in docs/testing.md." ;;
     *) echo "usage: test.sh short [REGEX] | long | suite NAME" >&2; exit 2 ;;
 esac

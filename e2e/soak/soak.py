@@ -54,7 +54,7 @@ class Lab:
         for host in SERVERS + WORKERS:
             directory = self.dir / host / "opt/corten" / version / "bin"
             directory.mkdir(parents=True)
-            for name in ["corten", *(f"corten-{role}" for role in ROLES)]:
+            for name in ["corten", "runc", *(f"corten-{role}" for role in ROLES)]:
                 shutil.copy(self.corten.with_name(name), directory)
 
     def start(self, image):

@@ -406,8 +406,11 @@ pub fn dist() -> PathBuf {
     std::env::var_os("CORTEN_DIST").map_or_else(|| default.into(), PathBuf::from)
 }
 
-/// The `corten` executable that was built beside this test.
+/// The `corten` executable that was built beside this test, or the one that `CORTEN_E2E_BINARY` names.
 pub fn binary() -> Result<PathBuf> {
+    if let Some(path) = std::env::var_os("CORTEN_E2E_BINARY") {
+        return Ok(path.into());
+    }
     let own = std::env::current_exe()?;
     let found = own
         .ancestors()

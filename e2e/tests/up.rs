@@ -58,8 +58,31 @@ fn run(machine: &Machine) -> Result<()> {
             .map(drop)
             .map_err(|e| e.to_string())
     })?;
+    runtime(machine)?;
     ingress(machine)?;
     crash(machine)
+}
+
+fn runtime(machine: &Machine) -> Result<()> {
+    step(
+        "containers run on a copy of the release's runc, and a volume keeps its mount's restrictions",
+    );
+    let shown = machine.kubectl(&["get", "nodes", "-o", "wide"])?;
+    ensure!(shown.contains("-runc"), "{shown}");
+    let data = machine.dir().join("data").display().to_string();
+    sh(&format!(
+        "grep -rq --include='*.json' '\"{data}/[a-z/]*bin/runc\"' {data}"
+    ))?;
+    let mount = machine.kubectl(&[
+        "exec",
+        "deployment/demo",
+        "--",
+        "grep",
+        " /dev/shm ",
+        "/proc/mounts",
+    ])?;
+    ensure!(mount.contains("rw,nosuid,nodev"), "{mount}");
+    Ok(())
 }
 
 fn ingress(machine: &Machine) -> Result<()> {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use corten_api::rules::ip::PerFamily;
+use corten_base::command::{in_path, packaged};
 use corten_base::telemetry::TelemetryConfig;
 use corten_client::ClientConfig;
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ pub struct Config {
     /// The files of local volumes.
     pub volume_dir: PathBuf,
     pub client: ClientConfig,
-    /// OCI runtime executable; empty means crun, else runc.
+    /// OCI runtime executable; empty means [`default_runtime`].
     pub runtime: PathBuf,
     /// RuntimeClass handler to executable.
     pub runtime_handlers: BTreeMap<String, PathBuf>,
@@ -269,16 +270,18 @@ impl Config {
             }
             runtimes.insert(String::new(), default);
         }
+        // RuntimeClasses from release 0.1 may name it, as it was the default then.
+        if let Some(crun) = in_path("crun") {
+            runtimes.entry("crun".to_owned()).or_insert(crun);
+        }
         runtimes
     }
 }
 
-/// The default runtime of this host: crun when there is one (it starts containers in half the time), else runc.
+/// The file name of the OCI runtime in a release.
+pub const PACKAGED_RUNTIME: &str = "runc";
+
+/// The release's runc: docs/decisions/0052. A build without one takes the host's crun, else its runc.
 pub fn default_runtime() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/sbin:/usr/bin:/sbin:/bin".into());
-    ["crun", "runc"].iter().find_map(|name| {
-        std::env::split_paths(&path)
-            .map(|dir| dir.join(name))
-            .find(|file| file.is_file())
-    })
+    packaged(PACKAGED_RUNTIME).or_else(|| ["crun", "runc"].into_iter().find_map(in_path))
 }

@@ -11,7 +11,8 @@ fail() { echo "install.sh: $*" >&2; exit 1; }
 
 fetch() {
     case "$source" in
-        *://*) curl -fsSL --retry 3 -o "$work/$1" "$source/$1" ;;
+        # At most 1 GiB, in blocks of 512 bytes: nothing is verified yet, and the store may share this disk.
+        *://*) (ulimit -f 2097152 2> /dev/null; curl -fsSL --retry 3 -o "$work/$1" "$source/$1") ;;
         *) cp "$source/$1" "$work/" ;;
     esac || fail "cannot get $source/$1"
 }

@@ -42,6 +42,23 @@ use_architecture() {
     "$CORTEN_ROOT/xtask/setup/packages.sh" "cross-$1"
     (cd "$CORTEN_ROOT" && rustup -q target add "$CORTEN_TARGET")
 }
+# usage: add_runc DIRECTORY [ARCH]; puts the release's OCI runtime beside a build's binaries.
+add_runc() {
+    local tool="runc-${2:-$(dpkg --print-architecture)}"
+    "$CORTEN_ROOT/xtask/setup/tools.sh" "$tool"
+    install -C -D "$CORTEN_CACHE/bin/$tool" "$1/runc"
+}
+# usage: build_optimized PROFILE BINARY...; packages, benchmarks, soak and conformance share one build through this.
+build_optimized() (
+    local profile="$1"
+    shift
+    optimize_rocksdb
+    step "building ($profile${CORTEN_TARGET:+, $CORTEN_TARGET})"
+    # A new value rebuilds every crate, so commits that cannot change the binaries do not count.
+    local others=(':(exclude)'{'*.md','*/tests/*',bench,docs,e2e,findings,xtask,Makefile,.config})
+    export CORTEN_GIT_COMMIT="${CORTEN_GIT_COMMIT:-$(git log -1 --format=%h --abbrev=12 -- "${others[@]}")}"
+    cargo build --profile "$profile" --locked --workspace ${CORTEN_TARGET:+--target "$CORTEN_TARGET"} "${@/#/--bin=}"
+)
 # usage: install_backports ARGUMENT...; Debian 12's backports are used for this once, and not added to the host's sources.
 install_backports() {
     printf 'deb http://deb.debian.org/debian %s main\n' bookworm{,-backports} > "$CORTEN_CACHE/backports.list"

@@ -5,13 +5,13 @@
 want=()
 for group in "$@"; do
     case "$group" in
-        build) want+=(build-essential clang libclang-dev pkg-config git ca-certificates make) ;;
+        build) want+=(build-essential clang libclang-dev libseccomp-dev pkg-config git ca-certificates make) ;;
         check) want+=(shellcheck) ;;
         package) want+=(openssh-client) ;;
         # The image gets the libraries of the other architecture's own packages: those of the cross compiler have no security updates.
         cross-amd64 | cross-arm64) arch="${group#*-}"
             dpkg --print-foreign-architectures | grep -qx "$arch" || dpkg --add-architecture "$arch"
-            want+=("crossbuild-essential-$arch" "libc6:$arch" "libstdc++6:$arch") ;;
+            want+=("crossbuild-essential-$arch" "libc6:$arch" "libstdc++6:$arch" "libseccomp-dev:$arch") ;;
         run) want+=(procps curl crun runc nftables conntrack iproute2 e2fsprogs mount busybox-static) ;;
         test) want+=(docker-registry skopeo jq etcd-client openssl postgresql prometheus python3 zstd socat iptables dnsmasq-base tinyproxy-bin)
             want+=(containernetworking-plugins xfsprogs openssh-client chromium chromium-driver python3-selenium)

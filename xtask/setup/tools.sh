@@ -25,9 +25,16 @@ go_build() {
     case "$name" in
         kubectl* | kube-*) flags+=" -X $v.gitVersion=v1.$version -X $v.gitMajor=1 -X $v.gitMinor=$minor" ;;
         flanneld) cgo=1 ;;
+        # Corten takes no checkpoints. The other tags are those of runc's own Makefile, without the optional libpathrs.
+        runc-*) cgo=1 command=(build -buildmode=pie -tags "seccomp runc_nocriu urfave_cli_no_template godbus_no_tcp") ;;
         gateway-conformance | oracle-autoscaler) command=(test -c -vet=off) ;;
     esac
     (cd "$module" && CGO_ENABLED=$cgo GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
+}
+
+# usage: runc_for CPU; its name has the architecture, so that it does not hide the host's runc.
+runc_for() {
+    GOARCH="${name#*-}" CC="$1-linux-gnu-gcc" PKG_CONFIG_LIBDIR="/usr/lib/$1-linux-gnu/pkgconfig" go_tool runc github.com/opencontainers/runc
 }
 
 # usage: go_file MODULE_DIRECTORY MODULE PATH; the tool is a file of a module that a program is built from.
@@ -124,6 +131,9 @@ for name in "$@"; do
         prometheus-static) once 2.34.0 conda_build 2.34.0 prometheus prometheus ;;
         python-clients) once "$(digest "$tools/python")" python_clients ;;
         rclone) once 1.73.3 conda_build 1.73.3 ;;
+        runc-amd64) runc_for x86_64 ;;
+        runc-arm64) runc_for aarch64 ;;
+        runc-notice) once "$(digest "$tools/runc")" go_file runc github.com/opencontainers/runc NOTICE ;;
         snapshot-controller) go_tool "$name" $csi/external-snapshotter/v8/cmd/snapshot-controller ;;
         snapshot-manifests) once "$(digest "$tools/snapshot-controller")" snapshot_manifests ;;
         traefik) once 3.7.1 conda_build 3.7.1 ;;

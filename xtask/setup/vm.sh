@@ -23,7 +23,7 @@ for n in 1 2; do
         Gateway=192.168.9.254 DNS=192.168.9.254 IPv6AcceptRA=no | write "etc/systemd/network/vm$n.network"
 done
 packages=(initramfs-tools zstd systemd-sysv systemd-resolved dbus udev apparmor openssh-server curl procps
-    busybox-static crun nftables conntrack iproute2 e2fsprogs ca-certificates)
+    busybox-static nftables conntrack iproute2 e2fsprogs ca-certificates)
 disabled=(apt-daily.timer apt-daily-upgrade.timer)
 if [ "$arch" = amd64 ]; then
     packages+=(linux-image-amd64 ufw firewalld docker.io)

@@ -7,23 +7,32 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use corten_base::command::packaged;
+use corten_node_agent::config::PACKAGED_RUNTIME;
 
 use super::layout::Layout;
 use super::units::Unit;
 use crate::cluster::roles::Role;
 
-/// Installs the running executable as a release unless its version is installed already; returns the version.
+/// Installs the running executable and its OCI runtime as a release unless its version is installed already; returns the version.
 pub fn install_running(layout: &Layout) -> Result<String> {
     let version = corten_base::version::version().to_owned();
     let bin = layout.release_dir(&version).join("bin");
     if !bin.join("corten").exists() {
-        install(&std::env::current_exe()?, &bin)
-            .with_context(|| format!("cannot install the release into {}", bin.display()))?;
+        // The launcher comes last, because it marks the release as complete.
+        let runtime = packaged(PACKAGED_RUNTIME).map(|path| (path, PACKAGED_RUNTIME));
+        for (program, name) in runtime
+            .into_iter()
+            .chain([(std::env::current_exe()?, "corten")])
+        {
+            install(&program, &bin, name)
+                .with_context(|| format!("cannot install the release into {}", bin.display()))?;
+        }
     }
     Ok(version)
 }
 
-fn install(executable: &Path, bin: &Path) -> std::io::Result<()> {
+fn install(executable: &Path, bin: &Path, name: &str) -> std::io::Result<()> {
     fs::create_dir_all(bin)?;
     let partial = bin.join("corten.partial");
     super::remove_path(&partial)?;
@@ -31,11 +40,15 @@ fn install(executable: &Path, bin: &Path) -> std::io::Result<()> {
     let metadata = fs::metadata(executable)?;
     let only_root_writes = metadata.uid() == 0 && metadata.mode() & 0o022 == 0;
     if !only_root_writes || fs::hard_link(executable, &partial).is_err() {
-        fs::copy(executable, &partial)?;
-        fs::set_permissions(&partial, fs::Permissions::from_mode(0o755))?;
-        File::open(&partial)?.sync_all()?;
+        // `fs::copy` would give it the original's mode at first.
+        let mut copy = File::create_new(&partial)?;
+        std::io::copy(&mut File::open(executable)?, &mut copy)?;
+        copy.set_permissions(fs::Permissions::from_mode(0o755))?;
+        copy.sync_all()?;
     }
-    fs::rename(partial, bin.join("corten"))
+    fs::rename(&partial, bin.join(name))?;
+    // `rename` keeps both names if they are links to one file, as after an interrupted installation.
+    super::remove_path(&partial)
 }
 
 /// Points a unit's link to an installed release. The unit runs it from its next start.
@@ -117,7 +130,7 @@ mod tests {
         for version in ["1.0.0", "1.1.0"] {
             let file = dir.path().join(version);
             fs::write(&file, version).unwrap();
-            install(&file, &layout.release_dir(version).join("bin")).unwrap();
+            install(&file, &layout.release_dir(version).join("bin"), "corten").unwrap();
             activate(&layout, Unit::Host, version).unwrap();
             assert_eq!(
                 fs::read_to_string(layout.launcher(Unit::Host)).unwrap(),

@@ -2,11 +2,12 @@
 //!
 //! What Corten copes with by itself is not reported: swap, a DNS server, a forward policy of drop.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
 use anyhow::Result;
-use corten_base::command::run;
+use corten_base::command::{in_path, run};
 use corten_node_agent::cgroup::Cgroups;
 use corten_node_agent::network::{cni, firewall};
 use k8s_openapi::api::core::v1::Node;
@@ -66,30 +67,22 @@ pub async fn all(layout: &Layout) -> Result<Vec<Finding>> {
 /// What holds before and after an installation.
 pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]) -> Vec<Finding> {
     let mut found: Vec<_> = kernel().await.into_iter().map(Finding::Problem).collect();
-    let runtime = match roles.contains(&Role::NodeAgent) {
-        true => Some((&["crun", "runc"][..], "crun")),
-        // The plugin `portmap` calls it.
-        false => networks
-            .plugin
-            .is_built_in()
-            .then_some((&["iptables"][..], "iptables")),
-    };
-    for (programs, package) in [(&["ip"][..], "iproute2"), (&["nft"], "nftables")]
+    let has_agent = roles.contains(&Role::NodeAgent);
+    // The plugin `portmap` calls it.
+    let iptables =
+        (!has_agent && networks.plugin.is_built_in()).then_some(("iptables", "iptables"));
+    for (program, package) in [("ip", "iproute2"), ("nft", "nftables")]
         .into_iter()
-        .chain(runtime)
+        .chain(iptables)
     {
-        if !programs.iter().any(|it| is_installed(it)) {
+        if !is_installed(program) {
             found.push(Finding::Problem(format!(
-                "{} is not in PATH: apt-get install {package}",
-                programs.join(" or ")
+                "{program} is not in PATH: apt-get install {package}"
             )));
         }
     }
-    if roles.contains(&Role::NodeAgent) {
-        for program in ["crun", "runc"] {
-            let version = run(program, &["--version"], "").await.unwrap_or_default();
-            found.extend(old_runtime(program, &version));
-        }
+    if has_agent {
+        found.extend(runtimes(layout).await);
     }
     let clock = run(
         "timedatectl",
@@ -129,22 +122,45 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]
     found
 }
 
-/// Only a warning, because distributions add fixes to old versions. `output` is that of `--version`.
-fn old_runtime(program: &str, output: &str) -> Option<Finding> {
-    let version = output.split_whitespace().nth(2)?;
+/// Checks the default OCI runtime, and those that the operator has named.
+async fn runtimes(layout: &Layout) -> Vec<Finding> {
+    // Faults in this file are reported when the role's settings are rendered.
+    let text = std::fs::read_to_string(layout.role_overrides(Role::NodeAgent)).unwrap_or_default();
+    let config: corten_node_agent::Config = toml::from_str(&text).unwrap_or_default();
+    let Some(default) = config.resolved_runtimes().remove("") else {
+        let text =
+            "this build has no runc, and PATH has neither crun nor runc: install the package";
+        return vec![Finding::Problem(text.to_owned())];
+    };
+    let mut found = Vec::new();
+    for path in BTreeSet::from_iter(config.runtime_handlers.values().chain([&default])) {
+        match run(&path.to_string_lossy(), &["--version"], "").await {
+            Ok(output) => found.extend(old_runtime(&output)),
+            Err(error) if *path == default => found.push(Finding::Problem(error.to_string())),
+            Err(error) => found.push(Finding::Warning(error.to_string())),
+        }
+    }
+    found
+}
+
+/// Only a warning, because distributions add fixes to old versions. `output` is that of `--version`. The versions are
+/// those that fix CVE-2026-47766 and CVE-2026-41579, by the projects' changelogs.
+fn old_runtime(output: &str) -> Option<Finding> {
+    let mut words = output.split_whitespace();
+    let (program, version) = (words.next()?, words.nth(1)?);
     let numbers: Vec<u32> = version
         .split(|it: char| !it.is_ascii_digit())
         .map_while(|it| it.parse().ok())
         .collect();
     let (fixed, name): (&[u32], &str) = match (program, numbers.as_slice()) {
-        (_, []) => return None,
-        ("crun", _) => (&[1, 15], "1.15"),
-        (_, [1, 3, ..]) => (&[1, 3, 3], "1.3.3"),
-        _ => (&[1, 2, 8], "1.2.8"),
+        ("crun", [_, ..]) => (&[1, 28], "1.28"),
+        ("runc", [1, 4, ..]) => (&[1, 4, 3], "1.4.3"),
+        ("runc", [_, ..]) => (&[1, 3, 6], "1.3.6"),
+        _ => return None,
     };
     (numbers.as_slice() < fixed).then(|| {
         Finding::Warning(format!(
-            "{program} {version} may lack fixes for container escapes: install {name} or later"
+            "{program} {version} may lack fixes for container escapes: use the package's runc, or {name} or later"
         ))
     })
 }
@@ -311,8 +327,7 @@ fn commands_to_open(chain: &str, ports: &[&str]) -> String {
 }
 
 fn is_installed(program: &str) -> bool {
-    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
-        .any(|dir| dir.join(program).is_file())
+    in_path(program).is_some()
 }
 
 #[cfg(test)]
@@ -323,14 +338,16 @@ mod tests {
     fn only_a_runtime_that_is_known_to_be_old_gets_a_warning() {
         for (program, version, is_old) in [
             ("crun", "1.8.1", true),
-            ("crun", "1.15", false),
+            ("crun", "1.28", false),
             ("crun", "UNKNOWN", false),
             ("runc", "1.1.5+ds1", true),
-            ("runc", "1.2.8", false),
+            ("runc", "1.3.6", false),
             ("runc", "1.3.0-0ubuntu2", true),
-            ("runc", "1.4.0", false),
+            ("runc", "1.4.0", true),
+            ("runc", "1.6.1", false),
+            ("runsc", "1.0", false),
         ] {
-            let found = old_runtime(program, &format!("{program} version {version}\ncommit: 0"));
+            let found = old_runtime(&format!("{program} version {version}\ncommit: 0"));
             assert_eq!(found.is_some(), is_old, "{program} {version}");
         }
     }

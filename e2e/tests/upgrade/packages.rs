@@ -57,8 +57,11 @@ fn package(dir: &Path) -> Result<()> {
     let script = format!(
         r#"echo 'int puts(const char *); int main(void) {{ puts("corten 0.9.0"); }}' | cc -x c -o program -
         for name in {}; do cp program $name; done
-        objcopy --dump-section .go.buildinfo=info "$(command -v kubectl)" kubectl
-        objcopy --add-section .go.buildinfo=info program kubectl
+        for tool in kubectl runc-$(dpkg --print-architecture); do
+            objcopy --dump-section .go.buildinfo=info "$(command -v $tool)" ${{tool%-*}}
+            objcopy --add-section .go.buildinfo=info program ${{tool%-*}}
+        done
+        touch runc-notice
         ssh-keygen -q -t ed25519 -N '' -f key"#,
         BINARIES.join(" ")
     );

@@ -33,7 +33,7 @@ pub(crate) fn build(
          Architecture: {arch}\n\
          Maintainer: The Corten Authors\n\
          Installed-Size: {kibibytes}\n\
-         Depends: libc6 (>= 2.{glibc_minor}), libgcc-s1, libstdc++6, ca-certificates, conntrack, e2fsprogs, iproute2, mount, nftables, crun | runc\n\
+         Depends: libc6 (>= 2.{glibc_minor}), libgcc-s1, libseccomp2 (>= 2.5), libstdc++6, ca-certificates, conntrack, e2fsprogs, iproute2, mount, nftables\n\
          Provides: corten\n\
          Section: admin\n\
          Priority: optional\n\

@@ -44,6 +44,9 @@ pub const BINARIES: [&str; 7] = [
     "corten-proxy",
 ];
 
+/// Other projects' programs, which are shipped unchanged.
+const GO_PROGRAMS: [&str; 2] = ["kubectl", "runc"];
+
 impl Release {
     /// Writes all packages and the signed `SHA256SUMS` into `out`. Returns file names with sizes in bytes.
     pub fn write_all(&self, signer: &Signer, out: &Path) -> Result<Vec<(String, usize)>> {
@@ -92,15 +95,16 @@ impl Release {
 
     /// The files of one architecture, with their names.
     fn packages(&self, binaries: &Path, signer: &Signer) -> Result<[(String, Vec<u8>); 4]> {
-        let programs = BINARIES.map(|name| binaries.join(name));
-        let (kubectl, architecture) = (binaries.join("kubectl"), Architecture::of(&programs[0])?);
+        let names = BINARIES.into_iter().chain(GO_PROGRAMS);
+        let programs = Vec::from_iter(names.map(|name| binaries.join(name)));
+        let architecture = Architecture::of(&programs[0])?;
         let (version, arch) = (&self.version, architecture.name);
-        for program in programs.iter().chain([&kubectl]) {
+        for program in &programs {
             let is_alike = Architecture::of(program)? == architecture;
             ensure!(is_alike, "{} is not for {arch}", program.display());
         }
         let glibc = elf::glibc_minor(&programs)?;
-        let sbom = sbom::build(self, &BINARIES, &kubectl, architecture)?;
+        let sbom = sbom::build(self, &BINARIES, &programs[BINARIES.len()..], architecture)?;
         let files = self.host_files(binaries, signer, &sbom)?.tar(self.mtime)?;
         Ok([
             (
@@ -129,9 +133,15 @@ impl Release {
                 elf::stripped(&binaries.join(name))?,
             );
         }
-        tree.executable(
-            &format!("{prefix}/bin/kubectl"),
-            host::read(&binaries.join("kubectl"))?,
+        for name in GO_PROGRAMS {
+            tree.executable(
+                &format!("{prefix}/bin/{name}"),
+                host::read(&binaries.join(name))?,
+            );
+        }
+        tree.file(
+            &format!("{prefix}/share/NOTICE.runc"),
+            host::read(&binaries.join("runc-notice"))?,
         );
         tree.file(&format!("{prefix}/share/LICENSE"), self.licence()?);
         for (to, from) in [

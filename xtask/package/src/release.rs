@@ -12,7 +12,7 @@ const LICENCE_TEXT: &str = "/usr/share/common-licenses/Apache-2.0";
 /// The inputs of all packages.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Release {
-    /// Directory with the binaries and upstream's kubectl; one for each architecture.
+    /// Directory with the binaries, kubectl, runc and `runc-notice`; one for each architecture.
     #[arg(long, required = true)]
     pub binaries: Vec<PathBuf>,
     /// Root of the repository.

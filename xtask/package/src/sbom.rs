@@ -1,5 +1,5 @@
-//! The software bill of materials, in CycloneDX 1.6: crates, the C libraries inside them, kubectl with its Go modules, and the
-//! Debian packages in the image. Compilers, build scripts, macros and tests are not shipped, and not listed.
+//! The software bill of materials, in CycloneDX 1.6: crates, the C libraries inside them, kubectl and runc with their Go modules,
+//! and the Debian packages in the image. Compilers, build scripts, macros and tests are not shipped, and not listed.
 //!
 //! Invariant: it has no time, serial number or path, so the same inputs give the same bytes.
 
@@ -7,7 +7,7 @@ mod cargo;
 mod go;
 mod graph;
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -25,12 +25,14 @@ const IMAGE_PACKAGES: [&str; 4] = ["ca-certificates", "libc6", "libgcc-s1", "lib
 pub(crate) fn build(
     release: &Release,
     roots: &[&str],
-    kubectl: &Path,
+    go_programs: &[PathBuf],
     architecture: Architecture,
 ) -> Result<Vec<u8>> {
     let mut graph = Graph::default();
     let mut direct = cargo::add(&mut graph, &release.source, roots, architecture.cpu)?;
-    direct.push(go::add(&mut graph, kubectl)?);
+    for program in go_programs {
+        direct.push(go::add(&mut graph, program)?);
+    }
     let rustc = output(
         Command::new("rustc")
             .arg("--version")

@@ -30,8 +30,10 @@ fn binaries() -> TempDir {
     }
     sh(
         dir.path(),
-        "objcopy --dump-section .go.buildinfo=info \"$(command -v kubectl)\" kubectl; \
-         objcopy --add-section .go.buildinfo=info /bin/echo kubectl; \
+        "for tool in kubectl runc-$(dpkg --print-architecture); do \
+           objcopy --dump-section .go.buildinfo=info \"$(command -v $tool)\" ${tool%-*}; \
+           objcopy --add-section .go.buildinfo=info /bin/echo ${tool%-*}; \
+         done; touch runc-notice; \
          for key in key next; do ssh-keygen -q -t ed25519 -N '' -f $key; done",
     );
     dir
@@ -205,7 +207,7 @@ fn the_sbom_has_the_crates_c_libraries_and_go_modules_that_are_shipped() {
     let jq = |filter: &str| sh(dir.path(), &format!("jq -r '{filter}' *.cdx.json"));
     let names = jq(r#".components[] | select(.version | test("^v?[0-9]")) | .name"#);
     let has = |name| names.lines().any(|line| line == name);
-    let shipped = "corten-supervisor openraft rocksdb lz4 zstd jemalloc aws-lc kubectl k8s.io/client-go stdlib libc6";
+    let shipped = "corten-supervisor openraft rocksdb lz4 zstd jemalloc aws-lc kubectl k8s.io/client-go runc github.com/opencontainers/runc stdlib libc6";
     for name in shipped.split(' ') {
         assert!(has(name), "{name}");
     }

@@ -91,7 +91,7 @@ fn unpack(file: &Path, scratch: &Path, allow_unsigned: bool) -> Result<(Version,
         );
         let launcher = scratch.join("bin/corten");
         fs::create_dir_all(scratch.join("bin"))?;
-        fs::copy(file, &launcher)?;
+        std::io::copy(&mut File::open(file)?, &mut File::create_new(&launcher)?)?;
         fs::set_permissions(&launcher, fs::Permissions::from_mode(0o755))?;
         return Ok((reported_version(&launcher)?, scratch.to_owned()));
     }

@@ -17,7 +17,7 @@ use crate::host::layout::Layout;
 use crate::host::releases;
 
 /// Below a release's directory: the keys that it trusts for the releases after it.
-const SHIPPED_KEYS: &str = "share/release-keys";
+const SHIPPED_KEYS: &str = "../share/release-keys";
 /// A manifest and its signature are read into memory before they are verified. They have some kilobytes.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
@@ -148,9 +148,7 @@ fn keys_file(layout: &Layout) -> Result<PathBuf> {
     if own.symlink_metadata().is_ok() {
         return Ok(own);
     }
-    let program = std::env::current_exe()?;
-    let shipped = program.ancestors().nth(2).map(|it| it.join(SHIPPED_KEYS));
-    Ok(shipped.filter(|file| file.exists()).unwrap_or(own))
+    Ok(corten_base::command::packaged(SHIPPED_KEYS).map_or(Ok(own), std::fs::canonicalize)?)
 }
 
 fn in_use(layout: &Layout) -> Vec<Version> {

@@ -1,5 +1,6 @@
 //! The services of a real host: images, volumes, devices, the pod network and the OCI runtime.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use k8s_openapi::api::core::v1::Node;
 use super::{BuildError, Services, addresses, setting};
 use crate::api::ClusterApi;
 use crate::cgroup::Cgroups;
-use crate::config::Config;
+use crate::config::{Config, PACKAGED_RUNTIME};
 use crate::container::runtime::{OciRuntime, OciSettings, binary};
 use crate::container::sandbox::share_mounts_of;
 use crate::devices::Devices;
@@ -249,9 +250,28 @@ fn supervisor_binary(config: &Config) -> PathBuf {
     })
 }
 
+/// The runtimes by handler, with a lasting copy in place of the release's.
+fn runtimes(config: &Config) -> BTreeMap<String, PathBuf> {
+    let mut runtimes = config.resolved_runtimes();
+    let Some(packaged) = corten_base::command::packaged(PACKAGED_RUNTIME) else {
+        return runtimes;
+    };
+    match binary::install_runtime(&config.data_dir, &packaged) {
+        Ok(copy) => {
+            for path in runtimes.values_mut().filter(|it| **it == packaged) {
+                path.clone_from(&copy);
+            }
+        }
+        Err(error) => tracing::warn!(
+            "keep this release while its containers run, as its runtime cannot be copied: {error}"
+        ),
+    }
+    runtimes
+}
+
 fn oci_runtime(config: &Config) -> Result<OciRuntime, BuildError> {
     let cgroups = Cgroups::detect().map_err(|error| setting("cgroups")(&error))?;
-    let runtimes = config.resolved_runtimes();
+    let runtimes = runtimes(config);
     if !runtimes.contains_key("") {
         let cause = "neither crun nor runc is installed, and `runtime` is not set";
         return Err(setting("runtime")(&cause));

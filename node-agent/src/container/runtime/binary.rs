@@ -1,5 +1,6 @@
-//! Installs the embedded supervisor and pause binary in the data directory (docs/decisions/0013). Invariant: the
-//! installed file is complete and matches this agent's version.
+//! Installs the programs that containers need for their whole life in the data directory: the embedded supervisor and
+//! pause binary (docs/decisions/0013), and the release's OCI runtime. Invariant: an installed file is complete and
+//! matches this agent's version.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -8,14 +9,25 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
+use crate::config::PACKAGED_RUNTIME;
+
 /// Made by the build script.
 const EMBEDDED: &[u8] = include_bytes!(env!("CORTEN_SUPERVISOR_BINARY"));
 
 /// Writes the binary below `data_dir` if needed, and returns its path. Running processes keep their older binary. Fails
 /// on a noexec file system.
 pub fn install(data_dir: &Path) -> io::Result<PathBuf> {
-    let path = data_dir.join("bin/corten-supervisor");
+    write(data_dir, "corten-supervisor", EMBEDDED)
+}
+
+/// Like [`install`], for the release's runtime. A container records its runtime's path, and may outlive the release.
+pub fn install_runtime(data_dir: &Path, packaged: &Path) -> io::Result<PathBuf> {
+    write(data_dir, PACKAGED_RUNTIME, &std::fs::read(packaged)?)
+}
+
+fn write(data_dir: &Path, name: &str, program: &[u8]) -> io::Result<PathBuf> {
     let directory = data_dir.join("bin");
+    let path = directory.join(name);
     std::fs::create_dir_all(&directory)?;
     if statvfs(&directory)?
         .f_flag
@@ -24,12 +36,12 @@ pub fn install(data_dir: &Path) -> io::Result<PathBuf> {
         let cause = format!("{} is mounted with noexec", data_dir.display());
         return Err(io::Error::other(cause));
     }
-    if std::fs::read(&path).is_ok_and(|present| present == EMBEDDED) {
+    if std::fs::read(&path).is_ok_and(|present| present == program) {
         return Ok(path);
     }
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
-    file.write_all(EMBEDDED)?;
+    file.write_all(program)?;
     file.set_permissions(Permissions::from_mode(0o755))?;
     // Not synced: a file torn by a power loss is replaced at the next start.
     drop(file);

@@ -22,7 +22,8 @@ const TERMINAL: TerminalSize = TerminalSize {
     width: 80,
     height: 24,
 };
-/// Grandchildren may hold the pipes open after a command ended; its output ends this much later.
+/// Grandchildren may hold the pipes open after a command ended; its output ends this much later. That holds for crun:
+/// runc itself waits for them.
 const OUTPUT_DRAIN: Duration = Duration::from_millis(500);
 /// A command waits this often, at this interval, for the pod's creation lock.
 const CREATION_POLLS: u32 = 500;

@@ -165,7 +165,7 @@ fn process(inputs: &ContainerInputs<'_>) -> Result<Process, SpecError> {
         .set_terminal(Some(tty))
         .set_args(Some(args))
         .set_env(Some(env))
-        .set_cwd(cwd.into())
+        .set_cwd(PathBuf::from("/").join(cwd))
         .set_capabilities(Some(capabilities::sets(granted)))
         .set_rlimits(Some(vec![files]))
         .set_no_new_privileges(Some(no_new_privileges))
@@ -332,12 +332,21 @@ fn limits(inputs: &ContainerInputs<'_>, privileged: bool) -> LinuxResources {
         let mut memory = LinuxMemory::default();
         memory.set_limit(Some(bytes));
         all.set_memory(Some(memory));
-        if inputs.host.cgroup_v2 {
-            // An OOM kill takes down the whole container, as with the kubelet.
-            all.set_unified(Some(
-                [("memory.oom.group".to_owned(), "1".to_owned())].into(),
-            ));
-        }
+    }
+    if inputs.host.cgroup_v2 {
+        // Runtimes differ in how they convert shares, and a resize must use the same scale.
+        let weight = (
+            "cpu.weight",
+            crate::cgroup::cpu_weight_of_shares(numbers.cpu_shares),
+        );
+        // An OOM kill takes down the whole container, as with the kubelet.
+        let oom_group = numbers.memory_limit_bytes.map(|_| ("memory.oom.group", 1));
+        let files = oom_group.into_iter().chain([weight]);
+        all.set_unified(Some(
+            files
+                .map(|(name, value)| (name.to_owned(), value.to_string()))
+                .collect(),
+        ));
     }
     let huge = resources::huge_page_limits(inputs.container);
     if !huge.is_empty() && inputs.host.huge_pages {

@@ -89,7 +89,8 @@ pub fn list(
     let access = if options.read_only_root { "ro" } else { "rw" };
     let bind = |source: &Path, destination: &str, more: &[&str]| {
         let mut words = vec!["rbind"];
-        words.extend_from_slice(more);
+        // With `rw`, runc since 1.2 clears the `ro`, `nosuid`, `nodev` and `noexec` of the source's mount.
+        words.extend(more.iter().filter(|it| **it != "rw"));
         // Anybody may write to the shared memory, whoever its owner is; and old kernels cannot map a tmpfs.
         words.extend((options.mapped && source != files.shm).then_some(MAPPED));
         mount("bind", source, destination, &words)

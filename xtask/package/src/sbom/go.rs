@@ -1,4 +1,4 @@
-//! kubectl's part of the bill of materials. Invariant: it lists what the Go linker has recorded in the executable itself.
+//! The Go programs' part of the bill of materials. Invariant: it lists what the Go linker has recorded in the executable itself.
 
 use std::path::Path;
 
@@ -12,20 +12,23 @@ use crate::host::{read, sha256};
 /// After this header come the length of the toolchain's version in one byte, that version, and the modules as lines of text.
 const HEADER_BYTES: usize = 32;
 
-/// Adds kubectl and its modules; returns its reference.
-pub(super) fn add(graph: &mut Graph, kubectl: &Path) -> Result<String> {
-    let info = elf::section(kubectl, ".go.buildinfo")?;
+/// Adds kubectl or runc, and its modules; returns its reference.
+pub(super) fn add(graph: &mut Graph, path: &Path) -> Result<String> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let info = elf::section(path, ".go.buildinfo")?;
     let toolchain = info
         .get(HEADER_BYTES..)
         .and_then(<[u8]>::split_first)
         .and_then(|(length, rest)| rest.get(..usize::from(*length)))
         .and_then(|name| str::from_utf8(name).ok()?.strip_prefix("go"))
-        .context("kubectl does not name its Go toolchain")?;
+        .with_context(|| format!("{name} does not name its Go toolchain"))?;
     let text = String::from_utf8_lossy(&info);
     let mut modules = Vec::new();
     for line in text.lines() {
         match line.split('\t').collect::<Vec<_>>()[..] {
-            ["dep", name, version, ..] => modules.push((name, version)),
+            // Our wrapper around kubectl has no release.
+            ["mod", name, ..] if name.starts_with("corten.dev/") => {}
+            ["mod" | "dep", name, version, ..] => modules.push((name, version)),
             // A replacement follows the module that it replaces.
             ["=>", name, version, ..] => {
                 modules.pop();
@@ -37,13 +40,15 @@ pub(super) fn add(graph: &mut Graph, kubectl: &Path) -> Result<String> {
     // The module k8s.io/kubectl v0.37.2 is kubectl 1.37.2.
     let version = modules
         .iter()
-        .find(|(name, _)| *name == "k8s.io/kubectl")
-        .and_then(|(_, version)| version.strip_prefix("v0."))
-        .context("kubectl is not built from k8s.io/kubectl: use xtask/setup/tools.sh kubectl")?;
+        .find(|(module, _)| module.rsplit('/').next() == Some(&name))
+        .and_then(|(_, version)| version.strip_prefix("v0.").or(version.strip_prefix("v1.")))
+        .with_context(|| {
+            format!("{name} is not built from its module: use xtask/setup/tools.sh")
+        })?;
     let mut more = licensed("Apache-2.0");
     more["type"] = json!("application");
-    more["hashes"] = json!([{"alg": "SHA-256", "content": sha256(&read(kubectl)?)}]);
-    let program = graph.add("generic", "kubectl", &format!("1.{version}"), more);
+    more["hashes"] = json!([{"alg": "SHA-256", "content": sha256(&read(path)?)}]);
+    let program = graph.add("generic", &name, &format!("1.{version}"), more);
     for (name, version) in modules.into_iter().chain([("stdlib", toolchain)]) {
         let module = graph.add("golang", name, version, json!({}));
         graph.depend(&program, module);

@@ -6,6 +6,15 @@ use super::*;
 use crate::host::capabilities::CapabilityMask;
 
 fn check(pod_spec: Value, container: Value, image: &ImageConfig) -> Result<Value, SpecError> {
+    check_on(false, pod_spec, container, image)
+}
+
+fn check_on(
+    cgroup_v2: bool,
+    pod_spec: Value,
+    container: Value,
+    image: &ImageConfig,
+) -> Result<Value, SpecError> {
     let mut spec = pod_spec;
     spec["containers"] = json!([container]);
     let pod: Pod =
@@ -16,7 +25,7 @@ fn check(pod_spec: Value, container: Value, image: &ImageConfig) -> Result<Value
         oom_score_adj_floor: 0,
         nofile_hard: 20_000,
         memory_bytes: 1 << 34,
-        cgroup_v2: false,
+        cgroup_v2,
         seccomp_default: false,
         user_namespaces: true,
         recursive_read_only: true,
@@ -117,6 +126,18 @@ fn environment_and_identity() {
         .filter_map(|n| n["type"].as_str())
         .collect();
     assert_eq!(kinds, ["mount", "network", "uts", "pid"]);
+}
+
+#[test]
+fn cpu_weight_and_working_directory_do_not_depend_on_the_runtime() {
+    let container =
+        json!({"name": "c", "workingDir": "w", "resources": {"requests": {"cpu": "1"}}});
+    let config = check_on(true, json!({}), container, &image()).expect("a configuration");
+    assert_eq!(
+        config["linux"]["resources"]["unified"],
+        json!({"cpu.weight": "39"})
+    );
+    assert_eq!(config["process"]["cwd"], "/w");
 }
 
 #[test]
