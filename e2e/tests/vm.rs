@@ -34,10 +34,11 @@ fn the_package_works_on_real_hosts() {
         worker,
         dir,
     };
-    let stages: [Stage; 10] = [
+    let stages: [Stage; 11] = [
         ("boot and install", |it| install(&mut it.server, ".deb")),
         ("init and pods", Hosts::init),
         ("confinement", Hosts::confinement),
+        ("a container's cgroup", Hosts::cgroup),
         ("unit restarts", Hosts::restarts),
         ("nftables, Docker and ufw", Hosts::firewalls),
         ("a second machine", Hosts::join),
@@ -170,6 +171,24 @@ impl Hosts {
                  [ $(cat corten.slice/cpu.weight) = 800 ]; [ -d corten.slice/corten-store.service ]
                  ! findmnt -lt tmpfs | grep corten",
             )
+            .map(drop)
+    }
+
+    /// Leases on its files delay neither the agent's statistics nor a kill. The tests' own kernel may have no such leases.
+    fn cgroup(&mut self) -> Result<()> {
+        let id = self.kubectl(
+            "get pod db -o jsonpath={.status.containerStatuses[0].containerID}",
+            &[],
+        )?;
+        let lease = r#"use Fcntl "F_WRLCK"; $SIG{IO} = "IGNORE"; $F_SETLEASE = 1024;
+            open K, "cgroup.procs" or die $!; fcntl K, $F_SETLEASE, F_WRLCK and die "leased";
+            open S, "cpu.stat" or die $!; fcntl S, $F_SETLEASE, F_WRLCK or die $!;
+            system "timeout 40 kubectl get --raw /api/v1/nodes/vm1/proxy/stats/summary" and die"#;
+        let id = id.trim().trim_start_matches("corten://");
+        self.server
+            .run(&format!(
+                "cd /sys/fs/cgroup/kubepods/*/pod*/{id}; perl -e '{lease}'"
+            ))
             .map(drop)
     }
 
