@@ -77,6 +77,16 @@ pub fn txn_ops(request: &TxnRequest) -> usize {
     longest + nested.max().unwrap_or_default()
 }
 
+/// The levels of transactions in a request, at least 1.
+pub fn txn_depth(request: &TxnRequest) -> usize {
+    let ops = request.success.iter().chain(&request.failure);
+    let nested = ops.map(|op| match &op.request {
+        Some(Request::RequestTxn(nested)) => txn_depth(nested),
+        _ => 0,
+    });
+    1 + nested.max().unwrap_or_default()
+}
+
 /// Validates a Txn and its nested transactions. The proposer checks the size.
 pub fn txn(request: &TxnRequest) -> Result<(), Error> {
     shape(request)?;

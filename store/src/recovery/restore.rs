@@ -153,7 +153,8 @@ pub(crate) fn build_beside<T, E: From<RestoreError>>(
 ) -> Result<(PathBuf, T), E> {
     let failed = |error| RestoreError::Io(target.to_owned(), error);
     std::fs::create_dir_all(parent(target)).map_err(failed)?;
-    let mut building = target.to_owned().into_os_string();
+    // This drops a trailing slash.
+    let mut building = PathBuf::from_iter(target).into_os_string();
     building.push(BUILDING);
     let building = PathBuf::from(building);
     // What an interrupted attempt has left.

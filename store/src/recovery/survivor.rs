@@ -472,7 +472,7 @@ fn make(
 fn swap(new: &Path, dir: &Path) -> io::Result<PathBuf> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
     let at = Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
-    let mut aside = dir.to_owned().into_os_string();
+    let mut aside = PathBuf::from_iter(dir).into_os_string();
     aside.push(format!(".before-recovery-{at}"));
     let aside = PathBuf::from(aside);
     renameat_with(CWD, new, CWD, dir, RenameFlags::EXCHANGE)?;

@@ -13,6 +13,7 @@ use corten_proto::etcd::etcdserverpb::{
 use corten_store_core::{Error, Revision, Store, level};
 use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::access::Options;
@@ -22,6 +23,9 @@ use crate::metrics::calls::Calls;
 use crate::offload::offload;
 use crate::replica::usage::{OverQuota, Reservation};
 use crate::replica::{ProposeError, Replica};
+
+/// Each holds its result in memory, and shares the blocking pool with Raft's log.
+const LONG_READS_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct Context {
@@ -34,6 +38,7 @@ struct Inner {
     options: Options,
     passwords: Passwords,
     calls: Calls,
+    reads: Arc<Semaphore>,
 }
 
 impl Context {
@@ -44,6 +49,7 @@ impl Context {
             options,
             passwords: Passwords::new(options.bcrypt_cost),
             calls,
+            reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
         };
         Self {
             inner: Arc::new(inner),
@@ -183,7 +189,9 @@ impl Context {
         read: impl FnOnce(&Store) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Status> {
         let store = self.store().clone();
-        let joined = offload(move || read(&store)).await;
+        // The thread holds it, because it outlives a cancelled request.
+        let turn = Arc::clone(&self.inner.reads).acquire_owned().await;
+        let joined = offload(move || (read(&store), turn).0).await;
         joined
             .map_err(|error| Status::internal(format!("corten: read failed: {error}")))?
             .map_err(refused)

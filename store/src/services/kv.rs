@@ -15,6 +15,9 @@ use super::access::Origin;
 use super::context::{Context, mismatch, refused};
 use crate::metrics::calls::counted;
 
+/// prost decodes 100 levels, of which a transaction takes two. The log entry and the reply add theirs, and must stay readable.
+const TXN_DEPTH_MAX: usize = 32;
+
 pub(super) struct Kv(pub(super) Context);
 
 counted! {
@@ -90,7 +93,9 @@ impl Kv {
         request: Request<TxnRequest>,
     ) -> Result<Response<TxnResponse>, Status> {
         let (origin, request) = Origin::split(request);
-        if check::txn_ops(&request) > self.0.options().txn_ops_max {
+        if check::txn_ops(&request) > self.0.options().txn_ops_max
+            || check::txn_depth(&request) > TXN_DEPTH_MAX
+        {
             return Err(refused(Error::TooManyOps));
         }
         check::txn(&request).map_err(refused)?;

@@ -3,6 +3,8 @@
 //! Knows no users. Invariant: hashing is slow on purpose, so it runs off the async threads, and only so much at once that
 //! logins cannot take the machine.
 
+use std::sync::Arc;
+
 use corten_store_core::Error;
 use tokio::sync::Semaphore;
 use tonic::Status;
@@ -15,12 +17,12 @@ const CONCURRENCY_MAX: usize = 2;
 /// Makes and compares hashes.
 pub(super) struct Passwords {
     cost: u32,
-    turns: Semaphore,
+    turns: Arc<Semaphore>,
 }
 
 impl Passwords {
     pub(super) fn new(cost: u32) -> Self {
-        let turns = Semaphore::new(CONCURRENCY_MAX);
+        let turns = Arc::new(Semaphore::new(CONCURRENCY_MAX));
         Self { cost, turns }
     }
 
@@ -51,8 +53,12 @@ impl Passwords {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         let stopped = |_| Status::unavailable("etcdserver: server stopped");
-        let _turn = self.turns.acquire().await.map_err(stopped)?;
-        let done = tokio::task::spawn_blocking(work).await;
+        // The thread holds it, because it outlives a cancelled request.
+        let turn = Arc::clone(&self.turns)
+            .acquire_owned()
+            .await
+            .map_err(stopped)?;
+        let done = tokio::task::spawn_blocking(move || (work(), turn).0).await;
         done.map_err(|error| Status::internal(format!("corten: hashing failed: {error}")))
     }
 }

@@ -72,3 +72,32 @@ async fn each_member_enforces_its_own_limits_and_applies_what_others_accepted() 
     }
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nested_transaction_is_applied_or_refused_at_every_depth() {
+    let mut cluster = Cluster::configure(3);
+    cluster.start_all().await;
+    cluster.leader().await;
+    let mut inner = Request::RequestPut(PutRequest {
+        key: "k".into(),
+        ..Default::default()
+    });
+    for depth in 1..=52 {
+        let request = TxnRequest {
+            success: vec![RequestOp {
+                request: Some(inner),
+            }],
+            ..Default::default()
+        };
+        for member in cluster.members.values() {
+            let send = async || member.kv().txn(request.clone()).await;
+            match depth {
+                ..=32 => drop(wait_for("the reply", async || send().await.ok()).await),
+                _ => drop(send().await.expect_err("too deep")),
+            }
+        }
+        inner = Request::RequestTxn(request);
+    }
+    put(cluster.member(0), "k", b"v").await;
+    cluster.stop_all().await;
+}

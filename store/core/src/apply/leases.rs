@@ -100,7 +100,7 @@ impl Pending {
             let Some(mut record) = lease_rows::get(&self.view, id)? else {
                 continue;
             };
-            record.remaining = checkpoint.remaining_ttl.clamp(0, record.ttl);
+            record.remaining = checkpoint.remaining_ttl.min(record.ttl).max(0);
             self.view.batch.put(
                 Keyspace::Meta,
                 codec::lease_row(id).to_vec(),
