@@ -131,6 +131,12 @@ impl<'c, 'a> Args<'c, 'a> {
         self.values[position].as_str().ok_or_else(no_overload)
     }
 
+    /// A string that is parsed or searched for. That is work for each byte, which upstream's cost does not count.
+    fn processed_str(&mut self, position: usize) -> Result<&'c str> {
+        let text = self.str(position)?;
+        self.meter.allocate(text.len()).map(|()| text)
+    }
+
     fn int(&self, position: usize) -> Result<i64> {
         match self.values[position] {
             Value::Int(int) => Ok(int),

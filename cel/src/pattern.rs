@@ -59,7 +59,8 @@ impl Pattern {
         let error = |problem| PatternError {
             problem,
             pattern: source.to_owned(),
-            cost_bytes: SIZE_LIMITS[if problem == TOO_LARGE { 2 } else { 0 }],
+            cost_bytes: SIZE_LIMITS[if problem == TOO_LARGE { 2 } else { 0 }]
+                .max(source.len().min(SOURCE_BYTES_MAX) * SOURCE_BYTE_COST),
         };
         if source.len() > SOURCE_BYTES_MAX {
             return Err(error(TOO_LARGE));
@@ -336,7 +337,8 @@ impl<'s> Translator<'s> {
         if let Some((name, _)) = self
             .rest
             .strip_prefix("[:")
-            .and_then(|rest| rest.split_once(":]"))
+            // Names are short, and searching all the rest each time would be quadratic.
+            .and_then(|rest| rest[..rest.floor_char_boundary(32)].split_once(":]"))
         {
             let known = POSIX_CLASSES
                 .split(' ')

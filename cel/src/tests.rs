@@ -157,6 +157,16 @@ fn comparing_nested_values_counts_as_work() {
 }
 
 #[test]
+fn a_new_list_is_charged_for_the_bytes_that_it_decodes() {
+    let (json, decl) = (json!(["AAAA".repeat(1000)]), Decl::list(Decl::bytes()));
+    let Ok(Value::List(list)) = Value::typed(&json, &decl) else {
+        panic!("not a list");
+    };
+    let joined = Value::List(list.concat(&list, &mut Meter::default()).unwrap());
+    assert_eq!(joined.unshared_bytes(), 2 * (size_of_val(&joined) + 3000));
+}
+
+#[test]
 fn the_deepest_accepted_expressions_fit_the_stack_of_a_thread() {
     let shapes = [
         ("(", "1", ")", 99),
@@ -231,4 +241,22 @@ proptest! {
     fn no_text_panics(text in r#"[-a-cxu0-2é'"\\(){}\[\].,:?+*!=%/ ]{0,12}"#) {
         let _ = (closed(&text), Pattern::new(&text), corten_syntax::formats::is_uri(&format!("a://{text}")));
     }
+}
+
+#[test]
+fn the_text_that_a_function_parses_or_searches_for_counts_as_work() {
+    let (env, text) = (
+        Env::new().variable("s", Decl::string()),
+        json!("x".repeat(1 << 20)),
+    );
+    let bindings = Bindings::new().value("s", Value::from_json(&text));
+    let is_cheap = |times| {
+        eval(
+            &env,
+            &bindings,
+            &format!("lists.range({times}).all(i, bool(s) || true)"),
+        )
+        .is_ok()
+    };
+    assert_eq!([10, 200].map(is_cheap), [true, false]);
 }

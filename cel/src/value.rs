@@ -142,7 +142,7 @@ impl<'a> Value<'a> {
     /// The heap bytes that nothing else refers to, not counting nested values: what making this value allocated.
     pub(crate) fn unshared_bytes(&self) -> usize {
         let owners = match self {
-            Value::List(list) => return list.unshared_len() * size_of::<Self>(),
+            Value::List(list) => return list.unshared_bytes(),
             Value::String(Text::Shared(text)) => Arc::strong_count(text),
             Value::Bytes(bytes) => Arc::strong_count(bytes),
             Value::Check(_, check) => Arc::strong_count(check),

@@ -2,6 +2,8 @@
 //!
 //! Invariant: alias expansion is limited.
 
+mod budget;
+
 use std::borrow::Cow;
 
 use serde_saphyr::{Deserializer, DuplicateKeyPolicy, Error, NonFiniteFloatPolicy, Options};
@@ -17,6 +19,8 @@ fn options() -> Options {
     let mut options = Options::default();
     // The visitor reports duplicates; the last one wins, as in JSON.
     options.duplicate_keys = DuplicateKeyPolicy::LastWins;
+    // Otherwise the number of consecutive comments has a limit.
+    options.emit_comments = false;
     options.legacy_octal_numbers = true;
     options.non_finite_float_policy = NonFiniteFloatPolicy::Reject;
     if let Some(budget) = &mut options.budget {
@@ -36,6 +40,7 @@ pub(super) fn from_yaml<T>(
     let mut bytes = Cow::Borrowed(bytes);
     let mut quoted = 0;
     loop {
+        budget::check(&bytes).map_err(failure)?;
         let error = match first_document(&bytes, &read) {
             Ok(value) => return Ok(value),
             Err(error) => error,
@@ -47,9 +52,13 @@ pub(super) fn from_yaml<T>(
                 text.insert(word.start, b'"');
                 quoted += 1;
             }
-            None => return Err(format!("error converting YAML to JSON: yaml: {error}")),
+            None => return Err(failure(error)),
         }
     }
+}
+
+fn failure(error: impl std::fmt::Display) -> String {
+    format!("error converting YAML to JSON: yaml: {error}")
 }
 
 fn first_document<T>(
@@ -80,7 +89,9 @@ fn word_at(error: &Error, bytes: &[u8]) -> Option<std::ops::Range<usize>> {
     };
     let start = usize::try_from(location.span().byte_offset()?).ok()?;
     let word = start..start + value.len();
-    let is_number = value.contains(|c: char| c.is_ascii_digit());
+    // Quotes around more than a word could change the document's structure.
+    let is_number =
+        value.contains(|c: char| c.is_ascii_digit()) && !value.contains(char::is_whitespace);
     (is_number && bytes.get(word.clone()) == Some(value.as_bytes())).then_some(word)
 }
 
@@ -101,4 +112,20 @@ pub(super) fn first_duplicate(bytes: &[u8]) -> Option<String> {
         "line {}: key {key:?} already set in map",
         location.line()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use corten_json::{Value, json};
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[test]
+    fn any_number_of_comments_may_stand_before_an_item() {
+        let comments = "  # note\n".repeat(200);
+        let text = format!("a:\n{comments}  -\n{comments}    b: [\n{comments}     1]");
+        let read = from_yaml(text.as_bytes(), |yaml| Value::deserialize(yaml));
+        assert_eq!(read, Ok(json!({"a": [{"b": [1]}]})));
+    }
 }

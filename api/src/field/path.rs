@@ -4,6 +4,9 @@
 
 use std::fmt;
 
+/// The keys of a custom object have no limit, and each finding below one repeats it.
+const SEGMENT_BYTES_MAX: usize = 1024;
+
 /// A field path, as a segment linked to its parent.
 #[derive(Clone, Copy)]
 pub struct Path<'a> {
@@ -63,15 +66,16 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// The path as in `spec.ports[0]`; empty for the object itself.
+    /// The path as in `spec.ports[0]`; empty for the object itself. Very long names and keys are cut.
     pub fn text(&self) -> String {
         let above = self.parent.map(Path::text).unwrap_or_default();
+        let cut = |text: &'a str| &text[..text.floor_char_boundary(SEGMENT_BYTES_MAX)];
         match self.segment {
             Segment::Root => above,
-            Segment::Child(name) if above.is_empty() => name.to_owned(),
-            Segment::Child(name) => format!("{above}.{name}"),
+            Segment::Child(name) if above.is_empty() => cut(name).to_owned(),
+            Segment::Child(name) => format!("{above}.{}", cut(name)),
             Segment::Index(index) => format!("{above}[{index}]"),
-            Segment::Key(key) => format!("{above}[{key}]"),
+            Segment::Key(key) => format!("{above}[{}]", cut(key)),
         }
     }
 }
@@ -81,5 +85,19 @@ impl fmt::Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.text();
         f.write_str(if text.is_empty() { "<nil>" } else { &text })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_segments_are_cut_between_characters() {
+        let (long, cut) = ("€".repeat(400), "€".repeat(341));
+        assert_eq!(
+            Path::new(&long).child(&long).key(&long).text(),
+            format!("{cut}.{cut}[{cut}]")
+        );
     }
 }

@@ -85,6 +85,7 @@ fn merge_maps(mut target: Map, mut patch: Map, known: MapSchema) -> Result<Map, 
     }
     lists::apply_orders(&mut target, &mut patch, known)?;
     super::remove_nulled(&mut target, &patch);
+    let mut removed = HashSet::new();
     for (key, value) in patch {
         if let Some(name) = key.strip_prefix(DELETE_FROM_PRIMITIVES) {
             if let (Some(Value::Array(items)), Value::Array(gone)) = (target.get_mut(name), &value)
@@ -95,20 +96,23 @@ fn merge_maps(mut target: Map, mut patch: Map, known: MapSchema) -> Result<Map, 
             continue;
         }
         if !value.is_null() {
-            merge_field(&mut target, key, value, known)?;
+            let old = target.get_mut(&key).map(Value::take);
+            match merge_field(old, value, known.rule(&key))? {
+                Some(merged) => drop(target.insert(key, merged)),
+                None => drop(removed.insert(key)),
+            }
         }
+    }
+    // Removing them one by one would take quadratic time.
+    if !removed.is_empty() {
+        target.retain(|key, _| !removed.contains(key));
     }
     Ok(target)
 }
 
-fn merge_field(
-    target: &mut Map,
-    key: Text,
-    value: Value,
-    known: MapSchema,
-) -> Result<(), PatchError> {
-    let rule = known.rule(&key);
-    let merged = match (target.get_mut(&key).map(Value::take), value) {
+/// `None` if the field is removed.
+fn merge_field(old: Option<Value>, value: Value, rule: Rule) -> Result<Option<Value>, PatchError> {
+    Ok(match (old, value) {
         (Some(Value::Object(old)), Value::Object(new)) if !rule.strategy.replace => {
             Some(Value::Object(merge_maps(old, new, rule.known)?))
         }
@@ -116,16 +120,7 @@ fn merge_field(
             Some(Value::Array(lists::merge(old, new, rule)?))
         }
         (_, new) => without_directives(new),
-    };
-    match merged {
-        Some(merged) => {
-            target.insert(key, merged);
-        }
-        None => {
-            target.remove(&key);
-        }
-    }
-    Ok(())
+    })
 }
 
 /// Strips nulls and directives from a newly added value. A map with `$patch` is dropped entirely.

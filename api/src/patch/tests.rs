@@ -52,6 +52,14 @@ fn a_deletion_takes_all_items_of_its_key_and_a_change_the_first() {
 }
 
 #[test]
+fn a_merge_key_may_be_repeated_only_so_often() {
+    let pod = |times| json!({"spec": {"containers": vec![json!({"name": "a"}); times]}});
+    let gvk = GroupVersionKind::from_static("", "v1", "Pod");
+    let applies = |times| strategic_merge_patch(&gvk, &pod(1), &pod(times)).is_ok();
+    assert_eq!([32, 33].map(applies), [true, false]);
+}
+
+#[test]
 fn json_patches_are_bounded() {
     let copies: Vec<Value> = ["/b", "/c", "/d"]
         .map(|path| json!({"op": "copy", "from": "/a", "path": path}))

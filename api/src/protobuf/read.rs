@@ -26,7 +26,8 @@ type Result<T> = std::result::Result<T, Malformed>;
 /// A protobuf decoding error.
 struct Malformed(&'static str);
 
-/// Decodes a body. `expected` supplies the type if the envelope has none.
+/// Decodes a body. `expected` supplies the type if the envelope has none, and its empty kind accepts any.
+/// Of another kind only `apiVersion` and `kind` are read, for the caller to refuse: some kinds take far more memory than others.
 pub fn parse(body: &[u8], expected: &GroupVersionKind) -> std::result::Result<Value, Status> {
     read(body, expected).map_err(|Malformed(why)| {
         Status::bad_request(format!("the body is not valid protobuf: {why}"))
@@ -75,7 +76,9 @@ fn read(body: &[u8], expected: &GroupVersionKind) -> Result<Value> {
         object.insert("apiVersion", api_version.into());
         object.insert("kind", kind.into());
     }
-    message(raw, ty, &mut Vec::new(), &mut object, 0)?;
+    if expected.kind.is_empty() || ["", "DeleteOptions", &expected.kind].contains(&kind) {
+        message(raw, ty, &mut Vec::new(), &mut object, 0)?;
+    }
     Ok(Value::Object(object))
 }
 

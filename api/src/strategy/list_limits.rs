@@ -25,7 +25,7 @@ const FIELD: Limit = Limit {
 };
 
 /// For the spec of a pod or of a pod template.
-const POD_SPEC: [Limit; 3] = [
+const POD_SPEC: [Limit; 6] = [
     Limit {
         what: "volumes",
         max: 1_000,
@@ -34,9 +34,31 @@ const POD_SPEC: [Limit; 3] = [
     Limit {
         what: "containers, including init and ephemeral containers",
         max: 1_000,
+        count: |spec| containers(spec).count(),
+    },
+    Limit {
+        what: "resource claims",
+        max: 128,
+        count: |spec| spec.list("resourceClaims").len(),
+    },
+    Limit {
+        what: "references to resource claims in all its containers",
+        max: 1_000,
         count: |spec| {
-            let lists = ["containers", "initContainers", "ephemeralContainers"];
-            lists.iter().map(|key| spec.list(key).len()).sum()
+            containers(spec)
+                .map(|it| it.at("resources").list("claims").len())
+                .sum()
+        },
+    },
+    Limit {
+        what: "pod certificates",
+        max: 64,
+        count: |spec| {
+            let sources = spec
+                .list("volumes")
+                .iter()
+                .flat_map(|it| it.at("projected").list("sources"));
+            sources.filter(|it| it.has("podCertificate")).count()
         },
     },
     Limit {
@@ -45,8 +67,39 @@ const POD_SPEC: [Limit; 3] = [
     },
 ];
 
+/// For a claim's `devices.config`. Components parse the parameters, which upstream's keep as bytes.
+const DEVICE_CONFIG: Limit = Limit {
+    what: "JSON values",
+    max: 4_000,
+    count: values,
+};
+
+/// For the spec of a LimitRange, all of which applies to each container of a pod.
+const LIMIT_RANGE: Limit = Limit {
+    max: 500,
+    ..DEVICE_CONFIG
+};
+
+/// For the spec of a ResourceQuota. Each scope reads the whole pod.
+const QUOTA: Limit = Limit {
+    what: "scopes",
+    max: 100,
+    count: |spec| {
+        spec.list("scopes").len() + spec.at("scopeSelector").list("matchExpressions").len()
+    },
+};
+
 /// Checks an object. `old` is null for a create.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut Errors) {
+    match new.text("kind") {
+        "ResourceClaim" => DEVICE_CONFIG.check("spec.devices.config", new, old, errors),
+        "ResourceClaimTemplate" => {
+            DEVICE_CONFIG.check("spec.spec.devices.config", new, old, errors)
+        }
+        "LimitRange" => LIMIT_RANGE.check("spec", new, old, errors),
+        "ResourceQuota" => QUOTA.check("spec", new, old, errors),
+        _ => {}
+    }
     let pod_spec = match new.text("kind") {
         "Pod" => "spec",
         "PodTemplate" => "template.spec",
@@ -78,6 +131,20 @@ impl Limit {
             let detail = format!("may have at most {} {}, not {count}", self.max, self.what);
             errors.forbidden(&Path::new(path), detail);
         }
+    }
+}
+
+fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
+    let lists = ["containers", "initContainers", "ephemeralContainers"];
+    lists.into_iter().flat_map(|key| spec.list(key))
+}
+
+/// The number of values inside this one, at any depth.
+fn values(value: &Value) -> usize {
+    match value {
+        Value::Object(fields) => fields.values().map(|it| 1 + values(it)).sum(),
+        Value::Array(items) => items.iter().map(|it| 1 + values(it)).sum(),
+        _ => 0,
     }
 }
 
@@ -124,6 +191,9 @@ mod tests {
                 let sources = json!({"projected": {"sources": list(9_999 + over)}});
                 for spec in [
                     json!({"volumes": list(1_000 + over)}),
+                    json!({"resourceClaims": list(128 + over)}),
+                    json!({"containers": [{"resources": {"claims": list(1_000 + over)}}]}),
+                    json!({"volumes": [{"projected": {"sources": vec![json!({"podCertificate": {"keyPath": "k"}}); 64 + over]}}]}),
                     json!({"containers": list(998), "initContainers": list(1), "ephemeralContainers": list(1 + over)}),
                     json!({"volumes": [sources], "dnsConfig": {"searches": ["a", "b"]}}),
                 ] {
@@ -159,6 +229,26 @@ mod tests {
         for (volumes, errors) in [(1_001, 0), (1_002, 0), (1_003, 1)] {
             new["spec"]["volumes"] = list(volumes);
             assert_eq!(check(&new, &old).len(), errors, "{volumes}");
+        }
+    }
+
+    #[test]
+    fn what_is_repeated_for_each_pod_has_a_limit_of_its_own() {
+        for over in [0, 1] {
+            let claim = json!({"devices": {"config": [{"opaque": list(3_998 + over)}]}});
+            for (kind, spec) in [
+                ("ResourceClaim", claim.clone()),
+                ("ResourceClaimTemplate", json!({"spec": claim})),
+                ("LimitRange", json!({"limits": list(499 + over)})),
+                (
+                    "ResourceQuota",
+                    json!({"scopes": ["BestEffort"], "scopeSelector": {"matchExpressions": list(99 + over)}}),
+                ),
+            ] {
+                let object = json!({"kind": kind, "spec": spec});
+                assert_eq!(check(&object, &Value::Null).len(), over, "{kind}");
+                assert!(check(&object, &object).is_empty());
+            }
         }
     }
 }

@@ -80,14 +80,14 @@ pub(super) fn split_exponent(scientific: &str) -> Option<(&str, i32)> {
 
 /// The cases that all conversions share: a value of the target type stays, and a string is parsed.
 fn convert<'a>(
-    args: &Args<'_, 'a>,
+    args: &mut Args<'_, 'a>,
     parse: fn(&str) -> Option<Value<'static>>,
 ) -> Result<Value<'a>> {
     let target = args.overload.result.name();
     if args.values[0].type_name() == target {
         return Ok(args.values[0].clone());
     }
-    parse(args.str(0)?)
+    parse(args.processed_str(0)?)
         .ok_or_else(|| failed(format!("type conversion error from 'string' to '{target}'")))
 }
 

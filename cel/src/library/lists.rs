@@ -154,7 +154,10 @@ fn flatten_into<'a>(
     for item in list.iter() {
         match item? {
             Value::List(inner) if levels > 0 => flatten_into(flat, &inner, levels - 1, meter)?,
-            other => flat.push(other),
+            other => {
+                meter.allocate(other.unshared_bytes())?;
+                flat.push(other);
+            }
         }
     }
     Ok(())

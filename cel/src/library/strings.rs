@@ -132,7 +132,7 @@ fn char_at<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
 fn index_of<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
     let (text, wanted, from) = (
         args.str(0)?,
-        args.str(1)?,
+        args.processed_str(1)?,
         args.optional_int(2)?.unwrap_or(0),
     );
     let from = from.min(length(text));
@@ -144,7 +144,7 @@ fn index_of<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
 }
 
 fn last_index_of<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
-    let (text, wanted) = (args.str(0)?, args.str(1)?);
+    let (text, wanted) = (args.str(0)?, args.processed_str(1)?);
     let end = match args.optional_int(2)? {
         None => text.len(),
         Some(from) if from < 0 => return Err(out_of_range(from)),
@@ -171,7 +171,12 @@ fn substring<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
 }
 
 fn replace<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
-    let (text, old, new, limit) = (args.str(0)?, args.str(1)?, args.str(2)?, limit(args, 3)?);
+    let (text, old, new, limit) = (
+        args.str(0)?,
+        args.processed_str(1)?,
+        args.str(2)?,
+        limit(args, 3)?,
+    );
     args.meter.allocate(
         text.matches(old)
             .take(limit)
@@ -182,7 +187,7 @@ fn replace<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
 }
 
 fn split<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
-    let (text, separator, limit) = (args.str(0)?, args.str(1)?, limit(args, 2)?);
+    let (text, separator, limit) = (args.str(0)?, args.processed_str(1)?, limit(args, 2)?);
     args.meter
         .allocate_values(text.matches(separator).take(limit).count())?;
     if !separator.is_empty() {

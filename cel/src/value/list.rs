@@ -52,9 +52,16 @@ impl<'a> List<'a> {
         }
     }
 
-    pub(super) fn unshared_len(&self) -> usize {
+    /// Items of the format `byte` count too, because each list that is built from JSON decodes them anew.
+    pub(super) fn unshared_bytes(&self) -> usize {
         match &self.items {
-            Items::Built(built) if Arc::strong_count(built) == 1 => built.values.len(),
+            Items::Built(built) if Arc::strong_count(built) == 1 => {
+                let decoded = built
+                    .values
+                    .iter()
+                    .filter(|it| matches!(it, Value::Bytes(_)));
+                size_of_val(&built.values[..]) + decoded.map(Value::unshared_bytes).sum::<usize>()
+            }
             _ => 0,
         }
     }

@@ -94,9 +94,9 @@ impl Strategy for CsiNode {
             driver
         };
         let path = Path::new("spec.drivers");
-        let stored = by_name(old.at("spec").list("drivers"));
+        let mut stored = by_name(old.at("spec").list("drivers"));
         for driver in new.at("spec").list("drivers") {
-            if let Some(before) = stored.get(driver.text("name")).copied() {
+            if let Some(before) = stored.remove(driver.text("name")) {
                 immutable(&fixed(driver), &fixed(before), &path, errors);
             }
         }

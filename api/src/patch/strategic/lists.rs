@@ -13,19 +13,22 @@ use super::{
 };
 use crate::patch::PatchError;
 
+/// Each repeat of a merge key goes through all the lists of its item again.
+const REPEATS_MAX: usize = 32;
+
 /// Merges every list for which the patch holds a `$setElementOrder`, and takes both out of the patch.
 pub(super) fn apply_orders(
     target: &mut Map,
     patch: &mut Map,
     known: MapSchema,
 ) -> Result<(), PatchError> {
-    let orders: Vec<_> = patch
-        .keys()
-        .filter(|key| key.starts_with(SET_ELEMENT_ORDER))
-        .cloned()
-        .collect();
-    for directive in orders {
-        let order = patch.remove(&directive).unwrap_or_default();
+    let mut orders = Vec::new();
+    patch.retain(|key, order| {
+        let is_order = key.starts_with(SET_ELEMENT_ORDER);
+        orders.extend(is_order.then(|| (key.clone(), order.take())));
+        !is_order
+    });
+    for (directive, order) in orders {
         let name = &directive[SET_ELEMENT_ORDER.len()..];
         let rule = known.rule(name);
         if !rule.strategy.merge {
@@ -150,6 +153,7 @@ fn merge_items(
         merged.clear();
         positions.clear();
     }
+    let mut merges: HashMap<usize, usize> = HashMap::new();
     for change in changes {
         let directive = change.get(PATCH).and_then(Value::as_str).map(str::to_owned);
         match directive.as_deref() {
@@ -176,6 +180,13 @@ fn merge_items(
         let found = positions.get(&key).and_then(|same| same.first()).copied();
         match (found, change) {
             (Some(at), Value::Object(change)) => {
+                let times = merges.entry(at).or_default();
+                *times += 1;
+                if *times > REPEATS_MAX {
+                    return Err(malformed(format!(
+                        "a merge key is repeated more than {REPEATS_MAX} times"
+                    )));
+                }
                 let item = match merged[at].take() {
                     Some(Value::Object(item)) => item,
                     _ => Map::new(),

@@ -174,7 +174,8 @@ fn validate_ips(spec: &Value, at: &Path<'_>, errors: &mut Errors) -> bool {
     if ips.len() > 2 {
         errors.invalid(at, spec.at("clusterIPs"), "may only hold up to 2 values");
     }
-    if valid && ips.len() > 1 && (1..ips.len()).any(|i| family_of(&ips[i]) == family_of(&ips[0])) {
+    let first = ips.first().and_then(family_of);
+    if valid && ips.iter().skip(1).any(|ip| family_of(ip) == first) {
         let detail = "may specify no more than one IP for each IP family";
         errors.invalid(at, spec.at("clusterIPs"), detail);
     }

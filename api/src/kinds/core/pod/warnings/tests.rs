@@ -65,3 +65,13 @@ fn warnings_about_pairs_are_bounded() {
         assert_eq!(found.len(), WARNINGS_MAX);
     }
 }
+
+#[test]
+fn long_names_and_paths_are_shortened() {
+    let long = "x".repeat(2_000);
+    let source =
+        json!({"name": long.as_str(), "items": [{"path": "a"}, {"path": format!("a/{long}")}]});
+    let pod = json!({"spec": {"volumes": [{"name": "v", "projected": {"sources": [{"configMap": source}]}}]}});
+    let found = warnings(&pod, &Path::ROOT);
+    assert!(matches!(&found[..], [one] if one.len() < 1024), "{found:?}");
+}

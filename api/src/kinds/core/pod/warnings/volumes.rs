@@ -6,7 +6,9 @@ use super::Warnings;
 use crate::field::Path;
 use crate::json::Get;
 use crate::kinds::core::persistent_volume_claim;
-use crate::quote::quote;
+
+/// Names and paths have no limit here, and are copied for each file and each warning.
+const SHOWN_BYTES_MAX: usize = 256;
 
 /// Volume sources that no longer work, with the version since when.
 const GONE: [(&str, &str); 9] = [
@@ -51,6 +53,10 @@ pub(super) fn warnings(spec: &Value, path: &Path<'_>, found: &mut Warnings) {
     for volume in spec.list("volumes") {
         overlaps(volume, found);
     }
+}
+
+fn quote(text: &str) -> String {
+    crate::quote::quote(&text[..text.floor_char_boundary(SHOWN_BYTES_MAX)])
 }
 
 /// A file of a volume, and what it comes from where there are several sources.

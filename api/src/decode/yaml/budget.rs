@@ -1,0 +1,134 @@
+//! Limits the memory that reading a YAML document can take, beyond the library's own budget.
+
+use std::collections::HashMap;
+
+use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle};
+
+/// Kubernetes gives no tag a meaning but those of the core schema.
+const TAG_BYTES_MAX: usize = 128;
+/// The sum of the nodes of all collections that may be buffered, with aliases expanded.
+const WEIGHT_MAX: usize = 100_000;
+/// So much text counts as one more node.
+const NODE_BYTES: usize = 100;
+
+#[derive(Clone, Copy, Default)]
+struct Subtree {
+    nodes: usize,
+    weight: usize,
+}
+
+/// A collection whose end has not been read.
+struct Open {
+    tree: Subtree,
+    anchor: Option<usize>,
+    is_mapping: bool,
+    is_buffered: bool,
+    children: usize,
+}
+
+/// Checks the first document. It also fails for wrong syntax, but leaves a wrong encoding to the reader.
+pub(super) fn check(bytes: &[u8]) -> Result<(), String> {
+    // Most bodies of server-side apply are JSON, which is never buffered and much faster to scan.
+    if serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok() {
+        return Ok(());
+    }
+    let text = str::from_utf8(bytes).unwrap_or_default();
+    match weight(text.strip_prefix('\u{feff}').unwrap_or(text))? {
+        ..=WEIGHT_MAX => Ok(()),
+        _ => Err(
+            "the document is too large for keys that are not strings; quote them, or send JSON"
+                .to_owned(),
+        ),
+    }
+}
+
+/// 0 if all keys are strings.
+fn weight(text: &str) -> Result<usize, String> {
+    let (mut open, mut anchors, mut has_other_keys) = (Vec::<Open>::new(), HashMap::new(), false);
+    let mut options = Options::default();
+    options.emit_comments = false;
+    for event in Parser::new_from_str_with_options(text, options) {
+        let (event, _) = event.map_err(|error| error.to_string())?;
+        if event
+            .tag()
+            .is_some_and(|it| it.handle().len() + it.suffix().len() > TAG_BYTES_MAX)
+        {
+            return Err(format!("a tag is longer than {TAG_BYTES_MAX} bytes"));
+        }
+        let mut tree = Subtree {
+            nodes: 1,
+            weight: 0,
+        };
+        let mut anchor = event.anchor_id();
+        match &event {
+            Event::Scalar(text, ..) => tree.nodes += text.len() / NODE_BYTES,
+            Event::Alias(id) => tree = anchors.get(id).copied().unwrap_or(tree),
+            Event::MappingStart(..) | Event::SequenceStart(..) => {
+                let is_mapping = matches!(event, Event::MappingStart(..));
+                open.push(Open {
+                    tree,
+                    anchor,
+                    is_mapping,
+                    is_buffered: !is_mapping
+                        && (anchor.is_some() || open.last().is_some_and(|it| !it.is_mapping)),
+                    children: 0,
+                });
+                continue;
+            }
+            Event::MappingEnd | Event::SequenceEnd => {
+                (tree, anchor) = open
+                    .pop()
+                    .map(|it| (it.tree, it.anchor))
+                    .unwrap_or_default()
+            }
+            _ => continue,
+        }
+        anchors.extend(anchor.map(|id| (id, tree)));
+        let Some(parent) = open.last_mut() else {
+            return Ok(if has_other_keys { tree.weight } else { 0 });
+        };
+        if parent.is_mapping && parent.children % 2 == 0 && !is_string(&event) {
+            (has_other_keys, parent.is_buffered) = (true, true);
+        }
+        let weight = tree
+            .weight
+            .saturating_add(tree.nodes * usize::from(parent.is_buffered));
+        parent.children += 1;
+        parent.tree.nodes = parent.tree.nodes.saturating_add(tree.nodes);
+        parent.tree.weight = parent.tree.weight.saturating_add(weight);
+    }
+    Ok(0)
+}
+
+/// It errs toward false.
+fn is_string(event: &Event<'_>) -> bool {
+    let is_word =
+        |text: &str| text.starts_with(|it: char| it.is_alphabetic() || "./$".contains(it));
+    matches!(event, Event::Scalar(text, style, _, None) if *style != ScalarStyle::Plain || is_word(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_weigh_once_for_each_buffered_collection_around_them() {
+        for (text, expected) in [
+            ("", 0),
+            ("a: [[1], {'80': 2}]", 0),
+            ("a: {80: [b, c]}", 4),
+            ("80: [[a]]\n---\n]", 5),
+            ("a: &x {k: v}\nb: {<<: *x}", 4),
+        ] {
+            assert_eq!(weight(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn long_tags_and_heavy_documents_are_refused() {
+        let tagged = |length| weight(&format!("a: !{} v", "t".repeat(length))).is_ok();
+        assert_eq!([100, 200].map(tagged), [true, false]);
+        let list = |items| check(format!("80: [{}]", "a,".repeat(items)).as_bytes()).is_ok();
+        assert_eq!([99_998, 99_999].map(list), [true, false]);
+    }
+}
