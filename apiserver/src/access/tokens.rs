@@ -225,9 +225,10 @@ impl Tokens {
 
 /// The requested audiences that the token also has.
 fn accepted(asked: &[String], named: Vec<String>) -> Result<Vec<String>, TokenError> {
+    let has = std::collections::BTreeSet::from_iter(&named);
     let accepted: Vec<String> = asked
         .iter()
-        .filter(|audience| named.contains(audience))
+        .filter(|audience| has.contains(audience))
         .cloned()
         .collect();
     match accepted.is_empty() {

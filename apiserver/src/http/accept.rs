@@ -9,6 +9,8 @@ use http::{HeaderMap, HeaderName};
 
 /// Further ranges are ignored, because matching is quadratic.
 const RANGES_MAX: usize = 64;
+/// The same for the parameters of one range.
+const PARAMETERS_MAX: usize = 16;
 
 /// All ranges of a header, in order of preference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +83,10 @@ impl<'a> Range<'a> {
             parameters: Vec::new(),
             quality: 1000,
         };
-        for (key, value) in parts.filter_map(|part| part.split_once('=')) {
+        for (key, value) in parts
+            .filter_map(|part| part.split_once('='))
+            .take(PARAMETERS_MAX)
+        {
             let (key, value) = (key.trim(), value.trim().trim_matches('"'));
             if key.eq_ignore_ascii_case("q") {
                 range.quality = quality(value);
@@ -212,5 +217,11 @@ mod tests {
             let taken = accept.choose(&OFFERS, |range, _| Some(range.parameter("as") == "Table"));
             assert_eq!(taken, Some(table), "{header}");
         }
+    }
+
+    #[test]
+    fn a_range_keeps_only_its_first_parameters() {
+        let range = format!("a/b{}", ";k=v".repeat(20));
+        assert_eq!(Range::parse(&range).parameters.len(), 16);
     }
 }

@@ -146,43 +146,37 @@ impl PendingUpgrade {
 }
 
 /// Sends the body to its end, unless the client leaves before.
-async fn send_body<S>(socket: WebSocketStream<S>, mut body: Body, framing: Framing)
+async fn send_body<S>(mut socket: WebSocketStream<S>, mut body: Body, framing: Framing)
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static,
 {
-    let (mut sink, mut source) = socket.split();
     let sending = async {
         let mut rest = BytesMut::new();
-        while let Some(Ok(frame)) = body.frame().await {
-            let Ok(chunk) = frame.into_data() else {
-                continue;
-            };
-            for message in messages(framing, &mut rest, chunk) {
-                if sink.send(message).await.is_err() {
-                    return;
+        while rest.len() <= LINE_BYTES_MAX {
+            tokio::select! {
+                biased;
+                frame = body.frame() => {
+                    let Some(Ok(frame)) = frame else {
+                        let (code, reason) = (CloseCode::Normal, "".into());
+                        return socket.close(Some(CloseFrame { code, reason })).await.ok();
+                    };
+                    let Ok(chunk) = frame.into_data() else { continue };
+                    for message in messages(framing, &mut rest, chunk) {
+                        socket.send(message).await.ok()?;
+                    }
+                }
+                // Reading answers pings and sees a close. Each answer is written before more is read.
+                read = socket.next() => {
+                    read?.ok()?;
+                    socket.flush().await.ok()?;
                 }
             }
-            if rest.len() > LINE_BYTES_MAX {
-                return;
-            }
         }
-        let normal = CloseFrame {
-            code: CloseCode::Normal,
-            reason: "".into(),
-        };
-        let _ = sink.send(Message::Close(Some(normal))).await;
+        None
     };
-    // Read on, so that pings are answered and a close is seen.
-    let leaving = async { while let Some(Ok(_)) = source.next().await {} };
-    tokio::select! {
-        biased;
-        () = sending => {}
-        () = leaving => {}
-    }
+    sending.await;
     drop(body); // a watch need not wait for the client's close frame
-    if let Ok(socket) = sink.reunite(source) {
-        linger::close(socket.into_inner()).await;
-    }
+    linger::close(socket.into_inner()).await;
 }
 
 /// The messages that this chunk completes. `rest` buffers an incomplete line.
@@ -206,6 +200,30 @@ fn messages(framing: Framing, rest: &mut BytesMut, chunk: Bytes) -> Vec<Message>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_is_read_only_as_fast_as_it_reads() {
+        let (near, far) = tokio::io::duplex(64);
+        let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        let server = WebSocketStream::from_raw_socket(far, Role::Server, None).await;
+        let idle = http_body_util::StreamBody::new(futures::stream::pending()).boxed_unsync();
+        spawn(
+            "test",
+            TaskKind::Connection,
+            send_body(server, idle, Framing::Lines),
+        );
+        let pings = async {
+            for _ in 0..100 {
+                client.send(Message::Ping("a".into())).await.unwrap();
+            }
+        };
+        let hour = std::time::Duration::from_secs(3600);
+        assert!(tokio::time::timeout(hour, pings).await.is_err());
+        assert_eq!(
+            client.next().await.unwrap().unwrap(),
+            Message::Pong("a".into())
+        );
+    }
 
     #[test]
     fn messages_end_where_events_end() {

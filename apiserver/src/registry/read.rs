@@ -328,6 +328,10 @@ impl Page<'_> {
         let mut query = RangeQuery::paged(&low);
         query.start = start.max(low);
         query.revision = Some(self.revision);
+        // A short page has paid for few objects. If they do not match, the following ranges grow.
+        if let Ok(limit @ 1..) = i64::try_from(self.limit) {
+            query.limit = query.limit.min(limit);
+        }
         let (mut items, mut bytes) = (Vec::new(), 0);
         loop {
             let range = match store.range(&query).await {

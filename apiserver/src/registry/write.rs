@@ -32,6 +32,8 @@ use crate::storage::{Committed, Revision, Stored, Txn};
 const STORE_BYTES_MAX: usize = 1536 << 10;
 /// Room below that limit for a deletion mark, and for the longer header of another encryption key.
 const RESERVED_BYTES: usize = 4 << 10;
+/// Lists, watch events and reviews wrap an object in further levels, and must be readable too.
+const RESERVED_LEVELS: usize = 4;
 
 /// One attempt to write an object.
 pub(super) struct Write<'a> {
@@ -433,7 +435,10 @@ impl Write<'_> {
                 .default_changes(&mut object, old.unwrap_or(&Value::Null));
         }
         // What is stored must be readable. JSON inside protobuf, defaults and managedFields add levels to a body's own.
-        if object.is_deeper_than(Value::DEPTH_MAX) {
+        let is_deep = |it: &Value| it.is_deeper_than(Value::DEPTH_MAX - RESERVED_LEVELS);
+        if is_deep(&object)
+            && (object.is_deeper_than(Value::DEPTH_MAX) || !old.is_some_and(is_deep))
+        {
             return Err(Status::bad_request("exceeded max depth"));
         }
         meta::set_revision(&mut object, None);

@@ -42,6 +42,8 @@ pub fn rules_for(policy: &Policy, user: &User, namespace: &str) -> Vec<Rule> {
 
 /// Up to this many groups or bindings are not checked for repeats. Few users have more.
 const FEW: usize = 16;
+/// A namespace's name is a DNS label.
+const NAMESPACE_BYTES_MAX: usize = 63;
 
 /// The group, or else the user.
 fn subject(user: &User, group: Option<&str>) -> Subject {
@@ -58,17 +60,15 @@ fn bindings_for<'a>(
     user: &'a User,
     namespace: &'a str,
 ) -> impl Iterator<Item = (&'a Arc<Binding>, Option<&'a str>)> {
-    // The client of an access review chooses the groups.
+    // The client of an access review chooses the groups, and the namespace that is copied for each.
+    let is_namespace = (1..=NAMESPACE_BYTES_MAX).contains(&namespace.len());
     let mut seen = HashSet::new();
     let groups = user.groups.iter().map(String::as_str);
     let groups = groups.filter(|group| user.groups.len() <= FEW || seen.insert(*group));
     let mut found: Vec<(&Arc<Binding>, Option<&str>)> = Vec::new();
     for group in std::iter::once(None).chain(groups.map(Some)) {
         let subject = subject(user, group);
-        for scope in [""]
-            .into_iter()
-            .chain((!namespace.is_empty()).then_some(namespace))
-        {
+        for scope in [""].into_iter().chain(is_namespace.then_some(namespace)) {
             found.extend(policy.bindings_of(scope, &subject).map(|it| (it, group)));
         }
     }

@@ -4,6 +4,7 @@
 //! definition or path, and without APIServices nothing is decoded.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use http::header::{ACCEPT, CONTENT_TYPE, ETAG, VARY};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::{Aggregator, Routes, discovery};
@@ -30,10 +31,12 @@ const INCOMPLETE_TTL: Duration = Duration::from_secs(60);
 /// The last merged document for each media type. The locks make concurrent requests share one merge.
 #[derive(Default)]
 pub(super) struct Cache {
-    groups: Mutex<HashMap<HeaderValue, Merged>>,
-    v2: Mutex<HashMap<HeaderValue, Merged>>,
-    v3_index: Mutex<HashMap<HeaderValue, Merged>>,
+    groups: Arc<Mutex<ByMediaType>>,
+    v2: Arc<Mutex<ByMediaType>>,
+    v3_index: Arc<Mutex<ByMediaType>>,
 }
+
+type ByMediaType = HashMap<HeaderValue, Merged>;
 
 #[derive(Clone)]
 struct Merged {
@@ -147,11 +150,12 @@ impl Merge<'_> {
         media_type: &HeaderValue,
     ) -> Result<Merged, Status> {
         let (aggregator, document) = (self.aggregator, self.document.clone());
-        let mut cache = match document {
-            Document::Groups | Document::Group(_) => aggregator.merged.groups.lock().await,
-            Document::V2 { .. } => aggregator.merged.v2.lock().await,
-            Document::V3Index => aggregator.merged.v3_index.lock().await,
+        let cache = match document {
+            Document::Groups | Document::Group(_) => &aggregator.merged.groups,
+            Document::V2 { .. } => &aggregator.merged.v2,
+            Document::V3Index => &aggregator.merged.v3_index,
         };
+        let cache = Arc::clone(cache).lock_owned().await;
         // The generation is read before what it stands for, so that a concurrent change outdates the result.
         let sources = (
             local.headers().get(ETAG).cloned(),
@@ -176,23 +180,30 @@ impl Merge<'_> {
             _ => Vec::new(),
         };
         let expires = expiry(&remote, Instant::now());
-        let bytes = tokio::task::spawn_blocking(move || merge(&document, &local, &routes, &remote));
-        let bytes = Bytes::from(
-            bytes
-                .await
-                .map_err(Status::internal)?
-                .map_err(Status::internal)?,
-        );
-        let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(&bytes)));
-        let merged = Merged {
-            sources,
-            bytes,
-            etag: etag.try_into().map_err(Status::internal)?,
-            expires,
+        let make = move || {
+            let bytes = merge(&document, &local, &routes, &remote).map_err(Status::internal)?;
+            let etag = format!("\"{}\"", hex::encode_upper(Sha256::digest(&bytes)));
+            Ok(Merged {
+                sources,
+                bytes: bytes.into(),
+                etag: etag.try_into().map_err(Status::internal)?,
+                expires,
+            })
         };
-        cache.insert(media_type.clone(), merged.clone());
-        Ok(merged)
+        fill(cache, media_type.clone(), make).await
     }
+}
+
+/// The thread owns the lock and stores the result, because it outlives a cancelled request.
+async fn fill(
+    mut cache: OwnedMutexGuard<ByMediaType>,
+    media_type: HeaderValue,
+    make: impl FnOnce() -> Result<Merged, Status> + Send + 'static,
+) -> Result<Merged, Status> {
+    let store = move || make().inspect(|merged| drop(cache.insert(media_type, merged.clone())));
+    tokio::task::spawn_blocking(store)
+        .await
+        .map_err(Status::internal)?
 }
 
 /// The path prefix and OpenAPI v2 document of each available backend; empty where it has none.
@@ -273,7 +284,26 @@ fn merge_v2(document: &mut Value, path_prefix: &str, remote: &Value) {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn the_merge_of_a_cancelled_request_keeps_the_lock_and_serves_the_next() {
+        let (cache, (go, gate)) = (Cache::default().v2, std::sync::mpsc::sync_channel(1));
+        let make = move || {
+            Ok(Merged {
+                sources: (None, 0),
+                bytes: gate.recv().map_err(Status::internal)?,
+                etag: HeaderValue::from(1),
+                expires: None,
+            })
+        };
+        let request = fill(Arc::clone(&cache).lock_owned().await, respond::JSON, make);
+        assert!(request.now_or_never().is_none() && cache.try_lock().is_err());
+        go.send(Bytes::from("{}")).unwrap();
+        assert_eq!(cache.lock().await.values().next().unwrap().bytes, "{}");
+    }
 
     #[test]
     fn only_a_document_that_lacks_a_backends_part_expires() {

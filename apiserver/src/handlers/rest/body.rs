@@ -74,7 +74,7 @@ pub(crate) async fn read(mut body: Body) -> Result<Bytes, Status> {
 pub(crate) fn delete_options(bytes: &[u8], media_type: MediaType) -> Result<Value, Status> {
     let mut options = match media_type {
         MediaType::Text(encoding) => decode::parse(bytes, encoding)?,
-        MediaType::Protobuf => return protobuf::parse(bytes, &DELETE_OPTIONS),
+        MediaType::Protobuf => protobuf::parse(bytes, &DELETE_OPTIONS)?,
     };
     let kind = options.text("kind");
     if !matches!(kind, "" | "DeleteOptions") {

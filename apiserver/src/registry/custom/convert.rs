@@ -25,8 +25,8 @@ use crate::storage::cache::{Caches, Item};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A list is converted in reviews of about this many bytes, which bounds the memory of parsed objects.
 const REVIEW_BYTES: usize = 1 << 20;
-/// A response may be this many times as large as its request, or as large as one object.
-const GROWTH_MAX: usize = 4;
+/// A response may be this many times as large as its request, or as large as one object. Go's encoder alone makes six bytes of a `<`.
+const GROWTH_MAX: usize = 4 * 6;
 
 /// Converts objects of all custom kinds.
 pub(in crate::registry) struct Converter {

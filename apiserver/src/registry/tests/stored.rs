@@ -115,10 +115,13 @@ async fn an_empty_patch_in_a_converted_version_writes_nothing() {
 }
 
 #[tokio::test]
-async fn an_object_too_deep_to_read_back_is_not_stored() {
+async fn an_object_too_deep_to_read_back_from_a_review_is_not_stored() {
     let api = TestApi::start().await;
     let target = Target::of("apps", "controllerrevisions", "default", "").unwrap();
-    for (levels, refusal) in [(Value::DEPTH_MAX, Some(400)), (Value::DEPTH_MAX - 1, None)] {
+    for (levels, refusal) in [
+        (Value::DEPTH_MAX - 4, Some(400)),
+        (Value::DEPTH_MAX - 5, None),
+    ] {
         let data = (0..levels).fold(json!(0), |inner, _| json!({"a": inner}));
         let object = json!({"metadata": {"name": "a"}, "revision": 1, "data": data});
         let created = api

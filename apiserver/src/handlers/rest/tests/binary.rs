@@ -29,8 +29,8 @@ async fn get(api: &TestApi, path: &str, accept: &[(&str, &str)]) -> (String, Byt
 }
 
 fn read(bytes: &[u8]) -> Value {
-    let unknown = GroupVersionKind::from_static("", "v1", "Unknown");
-    protobuf::parse(bytes, &unknown).unwrap()
+    let any = GroupVersionKind::from_static("", "v1", "");
+    protobuf::parse(bytes, &any).unwrap()
 }
 
 #[tokio::test]
