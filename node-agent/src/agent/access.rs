@@ -18,6 +18,8 @@ pub(super) struct Access {
     pub(super) context: Arc<NodeContext>,
     pub(super) workers: Workers,
     pub(super) rates: Arc<Rates>,
+    /// Held by the threads that read usage, because they outlive a cancelled request.
+    pub(super) readers: Arc<tokio::sync::Semaphore>,
 }
 
 impl Access {
@@ -137,7 +139,9 @@ impl PodAccess for Access {
             }
         }
         let disks = context.disks.read(&context.paths, asked, age_max).await;
+        let turn = Arc::clone(&self.readers).acquire_owned().await;
         let read = move || {
+            let _turn = turn;
             usage::read(
                 &context.node_name,
                 &context.paths,

@@ -192,6 +192,7 @@ async fn servers(
     stop: &Shutdown,
 ) -> Result<(AgentServer, AdminServer), BuildError> {
     let access = Arc::new(Access {
+        readers: Arc::new(tokio::sync::Semaphore::new(16)),
         context: context.clone(),
         workers: workers.clone(),
         rates: Arc::default(),

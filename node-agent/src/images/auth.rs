@@ -20,6 +20,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent)
         .with_decode_allow_trailing_bits(true),
 );
+/// The logins that a pull takes from its pod's Secrets. It tries each, and keeps their errors.
+const LOGINS_MAX: usize = 64;
 
 /// One way to log in to a registry.
 #[derive(Clone)]
@@ -100,10 +102,15 @@ impl Keyring {
         let secret = parsed.source;
         let Some(uid) = &secret.uid else { return };
         let before = self.logins.len();
+        if before >= LOGINS_MAX {
+            return;
+        }
         self.add_parsed(
             &format!("Secret {:?}", secret.name),
             parsed.entries.as_ref(),
         );
+        self.logins.truncate(LOGINS_MAX);
+        self.problems.truncate(LOGINS_MAX);
         for login in &mut self.logins[before..] {
             let parts = match &login.secret {
                 Secret::Password { username, password } => json!([username, password]),

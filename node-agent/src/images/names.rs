@@ -7,8 +7,14 @@ use oci_spec::distribution::{ParseError, Reference};
 
 use super::digest::Digest;
 
+/// The library limits only the repository, and each container holds all names of its image.
+const NAME_BYTES_MAX: usize = 1024;
+
 /// Reads a name; `whole` of the result is the one name under which the store keeps the image.
 pub(super) fn parse(image: &str) -> Result<Reference, ParseError> {
+    if image.len() > NAME_BYTES_MAX {
+        return Err(ParseError::NameTooLong);
+    }
     // The library cannot parse an IPv6 registry, so the rest is parsed with a placeholder.
     let ipv6 = split_ipv6(image);
     let named: Reference = ipv6.map_or_else(
@@ -88,5 +94,11 @@ mod tests {
         ] {
             assert!(parse(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn the_registry_counts_toward_the_length_of_a_name() {
+        let is_valid = |labels| parse(&format!("{}test/app", "a.".repeat(labels))).is_ok();
+        assert_eq!([100, 512].map(is_valid), [true, false]);
     }
 }

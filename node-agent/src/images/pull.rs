@@ -27,6 +27,8 @@ use crate::traits::{ImageError, ImageRecord};
 
 /// Concurrent downloads of one image, as in containerd.
 const CONCURRENT_LAYERS_MAX: usize = 3;
+/// Of a layer's own `urls`. The error of each is kept until the pull ends.
+const LAYER_URLS_MAX: usize = 8;
 /// Complete layers go into the store at this interval. Each commit syncs the file system, and a kill loses the rest.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -340,6 +342,7 @@ impl Pull<'_> {
         sources.extend(
             blob.urls
                 .iter()
+                .take(LAYER_URLS_MAX)
                 .filter_map(|url| self.endpoints.first().zip(Url::parse(url).ok())),
         );
         let partial = self.download_path(blob);

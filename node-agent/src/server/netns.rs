@@ -42,7 +42,10 @@ async fn sockets(netns: Option<&Path>) -> io::Result<[io::Result<TcpSocket>; 2]>
         .spawn(move || {
             let create = || -> io::Result<_> {
                 if let Some(path) = netns {
-                    setns(std::fs::File::open(path)?, CloneFlags::CLONE_NEWNET)?;
+                    setns(
+                        crate::supervisor::text::open(path)?,
+                        CloneFlags::CLONE_NEWNET,
+                    )?;
                 }
                 Ok([TcpSocket::new_v4(), TcpSocket::new_v6()])
             };

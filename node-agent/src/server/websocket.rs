@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use super::remote::{self, BACKLOG, Output, Remote, terminal_size};
 use crate::traits::{StreamSession, TerminalSize};
@@ -30,6 +30,8 @@ const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
+/// Many times the largest message, each of which is written before the next.
+const UNSENT_BYTES_MAX: usize = 1 << 20;
 /// Middle boxes cut idle connections after a minute or more.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -89,7 +91,8 @@ impl Framing {
 }
 
 pub(super) async fn accept(upgraded: Upgraded) -> Socket {
-    WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await
+    let config = WebSocketConfig::default().max_write_buffer_size(UNSENT_BYTES_MAX);
+    WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await
 }
 
 /// Carries one session over the socket to its end.

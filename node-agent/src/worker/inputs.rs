@@ -264,14 +264,14 @@ async fn service_links(
     for _ in 0..SERVICES_POLLS {
         if let Some(services) = shared.context.api.services(&shared.pod_ref.namespace) {
             return in_turn(shared, request, move |_, request| {
-                let links = env::service_links(&request.pod, &services);
+                let links = env::service_links(&request.pod, &services)?;
                 if read_json(&record).ok().as_ref() != Some(&links) {
                     // Without the record, a start after the next boot needs the API.
                     let _ = write_json_durably(&record, &links);
                 }
-                links
+                Ok(links)
             })
-            .await;
+            .await?;
         }
         tokio::time::sleep(SERVICES_POLL).await;
     }

@@ -29,6 +29,8 @@ use crate::traits::ImageRecord;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a start may go on in a pod that is stopping.
 const START_GRACE: Duration = Duration::from_secs(10);
+/// A pod's status repeats the groups for each container.
+const GROUPS_SHOWN_MAX: usize = 256;
 
 /// One start.
 pub(super) struct Request {
@@ -189,14 +191,7 @@ async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutc
             .paths
             .log_path(&shared.pod_ref, &request.spec.name, request.attempt);
     let handler = handler(shared, request).await?;
-    let run = RunRecord {
-        handler: Some(handler.clone()),
-        image: request.image.clone(),
-        asked: request.asked.clone(),
-        resources: request.spec.resources.clone(),
-        pod_limits: Some(pod_limits(&request.pod, &request.spec.name)),
-        user: user_of(&config),
-    };
+    let run = record_of(request, handler.clone(), &config);
     write_json(&container.dir.path("run.json"), &run).map_err(|error| create(&error))?;
     report_user(shared, request, run.user).await;
     let start = StartRequest {
@@ -235,10 +230,30 @@ async fn kill_when_overdue(shared: &Shared, container: &Container) -> Infallible
     }
 }
 
+fn record_of(request: &Request, handler: String, config: &Spec) -> RunRecord {
+    // Each run reads back a copy of its own, and needs no more of it.
+    let mut image = request.image.clone();
+    image.config = Arc::new(crate::traits::ImageConfig {
+        stop_signal: image.config.stop_signal.chars().take(32).collect(),
+        ..Default::default()
+    });
+    RunRecord {
+        handler: Some(handler),
+        image,
+        asked: request.asked.clone(),
+        resources: request.spec.resources.clone(),
+        pod_limits: Some(pod_limits(&request.pod, &request.spec.name)),
+        user: user_of(config),
+    }
+}
+
 /// Who the first process of an OCI configuration runs as.
 fn user_of(config: &Spec) -> Option<LinuxContainerUser> {
     let user = config.process().as_ref()?.user();
-    let groups = user.additional_gids().as_ref();
+    let groups = user
+        .additional_gids()
+        .as_ref()
+        .filter(|it| it.len() <= GROUPS_SHOWN_MAX);
     Some(LinuxContainerUser {
         uid: user.uid().into(),
         gid: user.gid().into(),

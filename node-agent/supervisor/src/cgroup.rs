@@ -269,18 +269,20 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Processes in the cgroup and below it.
+    /// Processes in the cgroup and below it. It waits for no file, whatever they have done to their cgroups.
     pub fn pids(&self, path: &str) -> Vec<i32> {
         let mut found = Vec::new();
         for directory in self.directories(path) {
-            collect_pids(&directory, &mut found);
+            if collect_pids(&directory, &mut found).is_err() {
+                found.extend(pids_from_proc(path));
+            }
         }
         found.sort_unstable();
         found.dedup();
         found
     }
 
-    /// Opens the files that [`Self::kill_all`] needs for writing. While they are open, nobody can delay it by a lease.
+    /// Opens the files that [`Self::kill_all`] needs for writing. While they are open, nobody can take a lease on them.
     pub(crate) fn reserve_kill(&self, path: &str) -> Vec<File> {
         let names = ["cgroup.procs", "cgroup.kill", "freezer.state"];
         self.directories(path)
@@ -290,27 +292,19 @@ impl Cgroups {
             .collect()
     }
 
-    /// Kills all processes in the cgroup; returns how many were signalled.
-    pub fn kill_all(&self, path: &str) -> usize {
-        let pids = self.pids(path);
+    /// Kills all processes in the cgroup and below it.
+    pub fn kill_all(&self, path: &str) {
         // v2 kills the whole tree at once, which a process that forks cannot outrun.
         if let Self::V2 { root } = self {
             let file = root.join(path.trim_start_matches('/')).join("cgroup.kill");
-            if file.exists() && std::fs::write(file, "1").is_ok() {
-                return pids.len();
+            if file.exists() && crate::text::write(file, "1").is_ok() {
+                return;
             }
         }
-        for directory in self.directories(path) {
-            let members = || {
-                let mut found = Vec::new();
-                collect_pids(&directory, &mut found);
-                found
-            };
-            for batch in members().chunks(KILL_BATCH) {
-                Process::among(batch, members)
-                    .iter()
-                    .for_each(Process::kill);
-            }
+        for batch in self.pids(path).chunks(KILL_BATCH) {
+            Process::among(batch, || self.pids(path))
+                .iter()
+                .for_each(Process::kill);
         }
         // On v1 a frozen process dies only once it is thawed.
         if let Self::V1 { controllers, .. } = self
@@ -318,7 +312,6 @@ impl Cgroups {
         {
             thaw(&root.join(path.trim_start_matches('/')));
         }
-        pids.len()
     }
 
     /// Kills one process, if it is in the cgroup or below it.
@@ -419,8 +412,21 @@ fn enable_controllers(group: &Path) {
     }
 }
 
-fn collect_pids(directory: &Path, found: &mut Vec<i32>) {
-    let text = std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+/// Slower than the cgroups' own lists. The paths there have a prefix if only a subtree of the hierarchy is mounted.
+fn pids_from_proc(path: &str) -> impl Iterator<Item = i32> {
+    let path = format!("{path}/");
+    crate::process::all_pids().filter(move |pid| {
+        let groups = crate::text::read(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+        groups.replace('\n', "/\n").contains(&path)
+    })
+}
+
+/// Fails if one of the lists exists and cannot be read now.
+fn collect_pids(directory: &Path, found: &mut Vec<i32>) -> io::Result<()> {
+    let text = match crate::text::read(directory.join("cgroup.procs")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        other => other?,
+    };
     found.extend(
         text.lines()
             .filter_map(|line| line.parse::<i32>().ok())
@@ -432,14 +438,15 @@ fn collect_pids(directory: &Path, found: &mut Vec<i32>) {
         .filter_map(Result::ok)
     {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect_pids(&entry.path(), found);
+            collect_pids(&entry.path(), found)?;
         }
     }
+    Ok(())
 }
 
 /// Thaws a v1 cgroup and all below it, since each may have been frozen by itself.
 fn thaw(directory: &Path) {
-    let _ = std::fs::write(directory.join("freezer.state"), "THAWED");
+    let _ = crate::text::write(directory.join("freezer.state"), "THAWED");
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             thaw(&entry.path());

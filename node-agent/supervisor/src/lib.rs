@@ -43,16 +43,24 @@ mod pause;
 mod run;
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
 pub use pause::pause_main;
 
-/// Entry point of `supervise --bundle DIR`; `args` are the arguments after the word `supervise`.
+/// Entry point of `supervise --bundle DIR` and `supervise --relay`; `args` are the arguments after the word `supervise`.
 pub fn supervise_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let mut args = args.into_iter();
     let dir = match (args.next(), args.next()) {
         (Some(flag), Some(dir)) if flag == "--bundle" => PathBuf::from(dir),
+        (Some(flag), None) if flag == "--relay" => {
+            return relay().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        }
         _ => {
             eprintln!("usage: supervise --bundle DIR");
             return ExitCode::from(64);
@@ -63,6 +71,28 @@ pub fn supervise_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => {
             eprintln!("supervisor of {}: {error}", dir.display());
             ExitCode::FAILURE
+        }
+    }
+}
+
+/// Copies stdin to stdout without buffering. Unlike `io::copy`, it never holds the locks of both pipes.
+fn relay() -> io::Result<()> {
+    let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let mut output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let mut buffer = vec![0; 64 << 10];
+    loop {
+        let mut fds = [
+            PollFd::new(input.as_fd(), PollFlags::POLLIN),
+            PollFd::new(output.as_fd(), PollFlags::empty()),
+        ];
+        poll(&mut fds, PollTimeout::NONE)?;
+        // The output has no reader any more.
+        if fds[1].any() == Some(true) {
+            return Ok(());
+        }
+        match input.read(&mut buffer)? {
+            0 => return Ok(()),
+            count => output.write_all(&buffer[..count])?,
         }
     }
 }

@@ -4,7 +4,6 @@
 //! namespaces, with an empty root.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -43,7 +42,7 @@ pub fn pause_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Makes the PID namespace with its first process, and prints the pid of that.
 fn hold(run: &Path) -> io::Result<()> {
     let open = |name: &str| match run.join(name) {
-        path if is_pinned(&path) => File::open(path).map(Some),
+        path if is_pinned(&path) => crate::text::open(path).map(Some),
         _ => Ok(None),
     };
     let (user, others) = (open("user")?, [open("ipc")?, open("uts")?, open("net")?]);

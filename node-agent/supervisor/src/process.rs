@@ -19,6 +19,12 @@ pub struct Process {
     pidfd: OwnedFd,
 }
 
+/// The PIDs of all processes.
+pub(crate) fn all_pids() -> impl Iterator<Item = i32> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|it| it.file_name().to_str()?.parse().ok())
+}
+
 impl Process {
     fn unverified(pid: i32) -> Option<Self> {
         let number = Pid::from_raw(pid.max(0))?;
@@ -75,9 +81,7 @@ impl Process {
 
     /// Kills the process group that it leads, unless it has ended.
     pub fn kill_group(&self) {
-        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = entries.filter_map(|it| it.file_name().to_str()?.parse::<i32>().ok());
-        let members: Vec<Self> = pids.filter_map(|it| Self::in_group(it, self.pid)).collect();
+        let members = Vec::from_iter(all_pids().filter_map(|it| Self::in_group(it, self.pid)));
         if self.is_running() {
             members.iter().for_each(Self::kill);
         }
@@ -85,7 +89,7 @@ impl Process {
 
     /// Opens an entry of its directory in /proc, such as `ns/pid`. Fails if it has ended.
     pub fn open(&self, entry: &str) -> io::Result<File> {
-        let file = File::open(format!("/proc/{}/{entry}", self.pid))?;
+        let file = crate::text::open(format!("/proc/{}/{entry}", self.pid))?;
         match self.is_running() {
             true => Ok(file),
             false => Err(io::ErrorKind::NotFound.into()),

@@ -9,7 +9,12 @@ use std::path::Path;
 /// The content of a file, with U+FFFD for what is not UTF-8. Fails if somebody holds a lease on it, as root in a container may
 /// on the files of its cgroup.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
-    read_from(without_waiting().read(true).open(path)?)
+    read_from(open(path)?)
+}
+
+/// Like `File::open`, but fails as [`read`] does. It is also for a container's namespaces.
+pub fn open(path: impl AsRef<Path>) -> io::Result<File> {
+    without_waiting().read(true).open(path)
 }
 
 /// Like `fs::write`, but fails as [`read`] does.

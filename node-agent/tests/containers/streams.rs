@@ -33,6 +33,26 @@ async fn exec_streams() {
         stderr: true,
         tty: false,
     };
+    // The agent shares no pipe with a container.
+    let list = words(&[
+        "sh",
+        "-c",
+        "for fd in 0 1 2; do readlink /proc/self/fd/$fd; done",
+    ]);
+    let mut listing = runtime
+        .exec_stream(&target, &list, &request)
+        .await
+        .expect("exec");
+    let (mut pipes, stdout) = (String::new(), listing.stdout.as_mut().expect("stdout"));
+    stdout.read_to_string(&mut pipes).await.expect("read");
+    assert_eq!(pipes.matches("pipe:").count(), 3, "{pipes}");
+    for own in std::fs::read_dir("/proc/self/fd")
+        .expect("a list")
+        .flatten()
+    {
+        let own = own.path().read_link().unwrap_or_default();
+        assert!(pipes.lines().all(|it| own.as_os_str() != it), "{own:?}");
+    }
     let command = words(&["sh", "-c", "cat; echo err >&2; exit 7"]);
     let mut session = runtime
         .exec_stream(&target, &command, &request)

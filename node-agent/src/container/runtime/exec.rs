@@ -2,7 +2,6 @@
 //! arguments: same user, environment, capabilities and filters.
 
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 
 use corten_base::tasks::{self, TaskKind};
@@ -135,11 +134,9 @@ pub(super) async fn sync(
     command: &[String],
     timeout: Option<Duration>,
 ) -> Result<Option<ExecOutput>, RuntimeError> {
-    let (mut call, files) = prepare(runtime, container, command, false).await?;
-    let mut child = call
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
+    let (call, files) = prepare(runtime, container, command, false).await?;
+    let mut child = runtime
+        .spawn_piped(call)
         .map_err(RuntimeError::io("starting exec"))?;
     drop(child.stdin.take());
     let (mut out, mut err) = (child.stdout.take(), child.stderr.take());
@@ -234,8 +231,9 @@ pub(super) async fn stream(
             exit,
         });
     }
-    call.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = call.spawn().map_err(RuntimeError::io("starting exec"))?;
+    let mut child = runtime
+        .spawn_piped(call)
+        .map_err(RuntimeError::io("starting exec"))?;
     let stdin = child.stdin.take().filter(|_| request.stdin);
     let stdout = keep_or_drain(child.stdout.take(), request.stdout);
     let stderr = keep_or_drain(child.stderr.take(), request.stderr);

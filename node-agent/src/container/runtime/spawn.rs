@@ -1,11 +1,13 @@
 //! Starting helper processes: supervisors, and runtime calls that must not see a hybrid cgroup tree.
 
 use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use tokio::io::AsyncReadExt;
-use tokio::process::Command;
+use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 
 use super::{OciRuntime, RuntimeError};
 use crate::supervisor::record::{ContainerDir, SuperviseSpec};
@@ -81,6 +83,38 @@ impl OciRuntime {
             .stdin(Stdio::piped());
         hide(&mut command, spec.cover.clone(), spec.users.is_some());
         command
+    }
+
+    /// Starts a [`Self::command`] with three pipes that no container has. Whoever has one end of a pipe can block every use
+    /// of the other, and so a thread of the agent. runc relays by itself; crun passes its streams on.
+    pub(super) fn spawn_piped(&self, mut call: Command) -> io::Result<Child> {
+        let program = Path::new(call.as_std().get_program())
+            .file_name()
+            .unwrap_or_default();
+        if program.as_encoded_bytes().starts_with(b"runc") {
+            return call.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        }
+        // A relay ends with its input or its output, and Tokio reaps it.
+        let relayed_pipe = || -> io::Result<(OwnedFd, OwnedFd)> {
+            let ((input, writer), (reader, output)) = (io::pipe()?, io::pipe()?);
+            Command::new(&self.settings.supervisor)
+                .args(["supervise", "--relay"])
+                .stdin(input)
+                .stdout(output)
+                .spawn()?;
+            Ok((reader.into(), writer.into()))
+        };
+        let (stdin, stdout, stderr) = (relayed_pipe()?, relayed_pipe()?, relayed_pipe()?);
+        let mut child = call
+            .stdin(stdin.0)
+            .stdout(stdout.1)
+            .stderr(stderr.1)
+            .spawn()?;
+        drop(call);
+        child.stdin = Some(ChildStdin::from_std(stdin.1.into())?);
+        child.stdout = Some(ChildStdout::from_std(stdout.0.into())?);
+        child.stderr = Some(ChildStderr::from_std(stderr.0.into())?);
+        Ok(child)
     }
 
     /// Runs a short runtime command; its failure is only logged (deleting what is gone fails, and that is fine).

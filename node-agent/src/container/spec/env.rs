@@ -64,22 +64,26 @@ pub fn references(container: &Container) -> (Vec<String>, Vec<String>) {
 }
 
 /// The variables that a pod gets for `default/kubernetes` and, unless it declines, for the Services of its namespace.
-pub fn service_links(pod: &Pod, services: &[Arc<Service>]) -> BTreeMap<String, String> {
+/// Fails if they alone exceed the [`Budget`].
+pub fn service_links(
+    pod: &Pod,
+    services: &[Arc<Service>],
+) -> Result<BTreeMap<String, String>, SpecError> {
     let namespace = pod.metadata.namespace();
     let links = pod
         .spec
         .as_ref()
         .and_then(|spec| spec.enable_service_links)
         .unwrap_or(true);
-    let mut variables = BTreeMap::new();
+    let mut env = Environment::default();
     for service in services {
         let place = service.metadata.namespace();
         let master = place == "default" && service.metadata.name.as_deref() == Some("kubernetes");
         if master || links && place == namespace {
-            service_variables(service, &mut variables);
+            service_variables(service, &mut env)?;
         }
     }
-    variables
+    Ok(env.variables.into_iter().collect())
 }
 
 /// The container's variables in order (without the image's). Later names replace earlier ones in place.

@@ -54,12 +54,18 @@ impl PodMachine {
     }
 
     /// Whether a container must wait for another. Containers start one by one, each after the previous one's postStart
-    /// hook has finished or its start has failed, and first starts precede restarts. Ephemeral containers are exempt,
-    /// because they may be debugging a hanging hook.
+    /// hook has finished or its start has failed, and first starts precede restarts. Ephemeral containers wait only
+    /// for each other, because they may be debugging a hanging hook.
     fn is_blocked(&self, at: usize, now: Now) -> bool {
         let container = &self.containers[at];
         if container.kind == ContainerKind::Ephemeral {
-            return false;
+            /// Each start holds its configuration and pull secrets in memory.
+            const STARTING_MAX: usize = 4;
+            let others = self
+                .containers
+                .iter()
+                .filter(|it| it.kind == container.kind && it.is_starting());
+            return others.count() >= STARTING_MAX;
         }
         let runs_again = container.ended().is_some();
         self.containers.iter().any(|other| match &other.state {

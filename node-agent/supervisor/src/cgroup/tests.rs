@@ -151,11 +151,11 @@ fn v2_counters_and_kills() {
         ),
         (1_500_000, 5000, 3000, 3)
     );
-    assert_eq!(
-        cgroups.kill_all("/p/c"),
-        0,
+    assert!(
+        cgroups.pids("/p/c").is_empty(),
         "0 is a process of another namespace"
     );
+    cgroups.kill_all("/p/c");
     let killed = std::fs::read_to_string(group.join("cgroup.kill"));
     assert_eq!(killed.expect("written"), "1");
 }
@@ -186,6 +186,36 @@ fn only_a_member_of_the_cgroup_is_killed() {
         process.signal(rustix::process::Signal::TERM);
         assert_eq!(child.wait().expect("a status").signal(), Some(signal));
     }
+}
+
+#[test]
+fn members_are_found_without_waiting_for_a_list_or_needing_one() {
+    let (real, path) = (
+        Cgroups::detect().expect("cgroups"),
+        format!("/corten-lists-{}", std::process::id()),
+    );
+    let sleeping = ["/c/below", "/c2"].map(|group| {
+        let child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .expect("a process");
+        real.create(&format!("{path}{group}")).expect("made");
+        real.enter(&format!("{path}{group}"), child.id())
+            .expect("moved");
+        child
+    });
+    let (dir, cgroups) = v2();
+    let group = dir.path().join(&path[1..]).join("c");
+    std::fs::create_dir_all(group.join("below/cgroup.procs")).expect("an unreadable list");
+    nix::unistd::mkfifo(&group.join("cgroup.procs"), nix::sys::stat::Mode::S_IRWXU)
+        .expect("a FIFO");
+    let (found, member) = (cgroups.pids(&format!("{path}/c")), sleeping[0].id());
+    real.kill_all(&path);
+    for mut child in sleeping {
+        assert!(!child.wait().expect("a status").success());
+    }
+    real.remove(&path).expect("removed");
+    assert_eq!(found, [member.cast_signed()]);
 }
 
 fn v1() -> (tempfile::TempDir, Cgroups) {

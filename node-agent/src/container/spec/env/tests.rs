@@ -30,7 +30,7 @@ fn env_of(
     let sources = EnvSources {
         config_maps: [("m".to_owned(), Arc::new(map))].into(),
         secrets: BTreeMap::new(),
-        service_links: service_links(&pod(), &[Arc::new(service)]),
+        service_links: service_links(&pod(), &[Arc::new(service)])?,
     };
     let facts = PodFacts {
         node_name: "n1".to_owned(),
@@ -118,4 +118,13 @@ fn even_empty_variables_use_up_the_budget() {
     let mut set = || env.set(String::new(), String::new());
     assert!((0..200_000).all(|_| set().is_ok()));
     assert!((0..200_000).any(|_| set().is_err()));
+}
+
+#[test]
+fn the_variables_of_services_count_toward_the_budget_as_they_are_made() {
+    let spec = json!({"clusterIP": "10.0.0.1", "ports": [{"port": 80}]});
+    let service = json!({"metadata": {"name": "a", "namespace": "shop"}, "spec": spec});
+    let service: Arc<Service> = Arc::new(serde_json::from_value(service).expect("a service"));
+    let fits = |count| service_links(&pod(), &vec![Arc::clone(&service); count]).is_ok();
+    assert_eq!([5_000, 20_000].map(fits), [true, false]);
 }

@@ -4,10 +4,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use rustix::fs::{Advice, SeekFrom, fadvise, ioctl_ficlone, seek};
 use rustix::io::Errno;
@@ -17,25 +20,49 @@ use crate::host::mounts::ignore_absent;
 use crate::volumes::csi::run;
 
 const CHUNK_BYTES: usize = 1 << 20;
-/// It thaws when its stdin closes, which the end of the agent does too.
-const FREEZE: &str = r#"trap '' HUP INT TERM PIPE; fsfreeze --freeze "$1" || exit; echo frozen; read -r _; fsfreeze --unfreeze "$1""#;
+/// A freeze first writes all dirty pages, which can take minutes on a slow disk.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(300);
+/// It thaws when its stdin closes, which the end of the agent does too. It locks the record for as long as it runs.
+const FREEZE: &str = r#"trap '' HUP INT TERM PIPE; exec 3<"$2"; flock 3; fsfreeze --freeze "$1" || exit; echo frozen; read -r _; fsfreeze --unfreeze "$1""#;
 
 /// A frozen file system: it is consistent on its device, and writes wait until this is dropped.
-struct Freeze<'a>(Child, &'a Path);
+pub(super) struct Freeze(Child, PathBuf);
 
-impl<'a> Freeze<'a> {
-    /// `record` names the mount point meanwhile, in case the helper is killed together with the agent.
-    fn of(mount_point: &str, record: &'a Path) -> io::Result<Self> {
-        fs::write(record, mount_point)?;
-        let mut command = Command::new("sh");
-        command
-            .args(["-c", FREEZE, "freeze", mount_point])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        let mut freeze = Self(command.process_group(0).spawn()?, record);
-        let mut line = String::new();
-        BufReader::new(freeze.0.stdout.take().ok_or(ErrorKind::BrokenPipe)?)
-            .read_line(&mut line)?;
+impl Freeze {
+    /// `record` names the mount point until the helper has ended, in case that is killed together with the agent.
+    pub(super) fn of(
+        mount_point: &str,
+        record: &Path,
+        script: &str,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        let pending = || {
+            io::Error::new(
+                ErrorKind::TimedOut,
+                "the source cannot be frozen, because a write to it does not end; restart its pod",
+            )
+        };
+        if !thaw(record) {
+            return Err(pending());
+        }
+        let (output, stdout) = UnixStream::pair()?;
+        output.set_read_timeout(Some(timeout))?;
+        let helper = fs::write(record, mount_point).and_then(|()| {
+            Command::new("sh")
+                .args(["-c", script, "freeze", mount_point])
+                .arg(record)
+                .stdin(Stdio::piped())
+                .stdout(OwnedFd::from(stdout))
+                .process_group(0)
+                .spawn()
+        });
+        let helper = helper.inspect_err(|_| drop(fs::remove_file(record)))?;
+        let (freeze, mut line) = (Self(helper, record.to_owned()), String::new());
+        if BufReader::new(output).read_line(&mut line).is_err() {
+            // The kernel cannot cancel a freeze. The helper thaws when it completes, and other copies need not wait for that.
+            std::thread::Builder::new().spawn(move || drop(freeze))?;
+            return Err(pending());
+        }
         match line.trim() {
             "frozen" => Ok(freeze),
             _ => Err(io::Error::other(
@@ -45,18 +72,22 @@ impl<'a> Freeze<'a> {
     }
 }
 
-impl Drop for Freeze<'_> {
+impl Drop for Freeze {
     fn drop(&mut self) {
         // This closes its stdin first.
         if self.0.wait().is_ok_and(|it| it.code().is_some()) {
-            let _ = fs::remove_file(self.1);
+            let _ = fs::remove_file(&self.1);
+        } else {
+            thaw(&self.1);
         }
-        thaw(self.1);
     }
 }
 
-/// Thaws the file system that `record` names, if there is such a record.
-pub(super) fn thaw(record: &Path) {
+/// Thaws the file system that `record` names, if there is such a record. False if its helper still runs, which will do that.
+pub(super) fn thaw(record: &Path) -> bool {
+    if File::open(record).is_ok_and(|it| it.try_lock_shared().is_err()) {
+        return false;
+    }
     if let Ok(mount_point) = fs::read_to_string(record) {
         // It fails if the helper or a reboot has done it.
         let _ = run(
@@ -65,10 +96,11 @@ pub(super) fn thaw(record: &Path) {
         );
         let _ = fs::remove_file(record);
     }
+    true
 }
 
 /// Writes the data of `source` into the empty `target`, leaving holes for the rest, for as long as it `is_wanted`.
-/// `scratch` and `record` are free names beside it.
+/// `scratch` is a free name beside it, and `record` the freeze record of `source`.
 pub(super) fn copy(
     source: &Path,
     is_block: bool,
@@ -94,7 +126,7 @@ pub(super) fn copy(
             )?;
             Some(points)
                 .filter(|it| !it.is_empty())
-                .map(|it| Freeze::of(&it, record))
+                .map(|it| Freeze::of(&it, record, FREEZE, FREEZE_TIMEOUT))
                 .transpose()?
         }
         None => None,

@@ -167,8 +167,9 @@ impl csi::node_server::Node for Driver {
     ) -> Reply<csi::NodeUnstageVolumeResponse> {
         let target = path(&call.get_ref().staging_target_path)?;
         self.on_volume(&call.get_ref().volume_id, move |volume| {
-            mounts::unmount_tree(&target)?;
-            volume.detach().map(|()| csi::NodeUnstageVolumeResponse {})
+            volume
+                .unmount(&target)
+                .map(|()| csi::NodeUnstageVolumeResponse {})
         })
         .await
     }
@@ -182,6 +183,7 @@ impl csi::node_server::Node for Driver {
         let block = mount_options(call.volume_capability.as_ref())?.is_none();
         self.on_volume(&call.volume_id, move |volume| {
             if !mounts::is_mounted(&target) {
+                volume.check_thawed()?;
                 if block {
                     bind_device(volume, &target)
                 } else {

@@ -13,15 +13,15 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{BATCH, CHECK, Driver, copy};
+use super::{BATCH, CHECK, Driver};
 use crate::volumes::csi::Storage;
 
 /// After a failed copy, its source is left alone for this many times as long as it may have been frozen.
 const BACKOFF_FACTOR: u32 = 20;
 
 pub(super) async fn keep(storage: Arc<Storage>, driver: Driver, volumes: Cache<PersistentVolume>) {
-    let record = driver.pool.freeze_record();
-    drop(corten_base::tasks::blocking(move || copy::thaw(&record)).await);
+    let pool = driver.pool.clone();
+    drop(corten_base::tasks::blocking(move || pool.thaw_all()).await);
     volumes.wait_synced().await;
     let mut backoff = HashMap::new();
     loop {

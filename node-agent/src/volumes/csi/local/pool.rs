@@ -115,9 +115,13 @@ impl Pool {
         Ok(files.filter_map(named).collect())
     }
 
-    /// It exists while a volume is frozen. There is one copy at a time.
-    pub(super) fn freeze_record(&self) -> PathBuf {
-        self.state().join("frozen")
+    /// Thaws what a killed agent has left frozen. Earlier releases had one record, without a volume's name.
+    pub(super) fn thaw_all(&self) {
+        for file in fs::read_dir(self.state()).into_iter().flatten().flatten() {
+            if file.file_name().to_string_lossy().ends_with("frozen") {
+                copy::thaw(&file.path());
+            }
+        }
     }
 
     fn state(&self) -> PathBuf {
@@ -225,7 +229,7 @@ impl Volume {
                 &source.image(),
                 block,
                 file,
-                [&self.state("clone"), &self.pool.freeze_record()],
+                [&self.state("clone"), &source.state("frozen")],
                 is_wanted,
             )?;
             if !block && (bytes > size || source.state("growing").exists()) {
@@ -363,6 +367,24 @@ impl Volume {
 
     pub(super) fn detach(&self) -> io::Result<()> {
         LoopDevice::find(&self.image())?.map_or(Ok(()), LoopDevice::detach)
+    }
+
+    /// Fails while a freeze is pending. Whatever then writes to the volume cannot be interrupted.
+    pub(super) fn check_thawed(&self) -> io::Result<()> {
+        match copy::thaw(&self.state("frozen")) {
+            false => Err(io::Error::new(
+                ErrorKind::ResourceBusy,
+                "the volume is not thawed yet",
+            )),
+            true => Ok(()),
+        }
+    }
+
+    /// Unmounts it and releases its device. Fails while a freeze is pending, because thawing needs the mount point.
+    pub(super) fn unmount(&self, target: &Path) -> io::Result<()> {
+        self.check_thawed()?;
+        mounts::unmount_tree(target)?;
+        self.detach()
     }
 
     /// Deletes the data. It needs no space, so it works on a full disk. A pod that was deleted by force keeps its

@@ -3,7 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::time::Duration;
 
+use super::copy::Freeze;
 use super::pool::{Pool, Volume};
 use crate::host::mounts;
 
@@ -197,7 +199,7 @@ fn a_source_is_thawed_after_a_cancelled_copy_and_after_a_killed_one() {
     let Fixture { volume, target, .. } = &fixture();
     volume.create(32 * MIB, false, false).unwrap();
     volume.mount(target, &[]).unwrap();
-    let (copy, record) = (beside(volume, "copy"), volume.pool.freeze_record());
+    let (copy, record) = (beside(volume, "copy"), volume.state("frozen"));
     let left = record.with_extension("left");
     let cancel = || fs::copy(&record, &left).is_err();
     assert!(
@@ -207,6 +209,46 @@ fn a_source_is_thawed_after_a_cancelled_copy_and_after_a_killed_one() {
     assert!(!copy.image().exists() && !record.exists());
     // Freezing fails while it is frozen, and thawing while it is not.
     sh(&format!("fsfreeze --freeze {}", target.display()));
-    super::copy::thaw(&left);
+    fs::rename(left, record).unwrap();
+    volume.pool.thaw_all();
     sh(&format!("! fsfreeze --unfreeze {}", target.display()));
+}
+
+#[test]
+fn a_freeze_that_does_not_complete_holds_up_only_copies_of_its_volume() {
+    let Fixture {
+        volume,
+        target,
+        dir,
+    } = &fixture();
+    volume.create(16 * MIB, false, true).unwrap();
+    volume.mount(target, &[]).unwrap();
+    let gate = dir.path().join("gate").display().to_string();
+    sh(&format!("mkfifo {gate}"));
+    let (pause, record) = (Duration::from_millis(10), volume.state("frozen"));
+    let slow = Freeze::of(
+        &gate,
+        &record,
+        r#"exec 3<"$2"; flock 3; read -r _ < "$1""#,
+        pause,
+    );
+    // It opens once the helper has its lock.
+    let gate = fs::File::create(gate).unwrap();
+    let clone = || beside(volume, "copy").create_from(volume, 16 * MIB, false, true, &|| true);
+    let failures = [slow.err(), clone().err()].map(|it| it.map(|it| it.kind()));
+    let other = Freeze::of(
+        "",
+        &beside(volume, "other").state("frozen"),
+        "echo frozen",
+        Duration::from_secs(600),
+    );
+    let stays_mounted = volume.unmount(target).is_err() && mounts::is_mounted(target);
+    drop(gate);
+    assert_eq!(failures, [Some(std::io::ErrorKind::TimedOut); 2]);
+    assert!(other.is_ok() && stays_mounted);
+    while record.exists() {
+        std::thread::sleep(pause);
+    }
+    clone().unwrap();
+    volume.unmount(target).unwrap();
 }
