@@ -1,4 +1,4 @@
-//! A limit on concurrent connections or requests, in total and for each client. A client is an IP address.
+//! A limit on concurrent connections or requests, in total and for each client. A client is an IP address, or another key.
 //!
 //! Invariant: a client is in the table only while it holds a permit or waits for one.
 
@@ -11,30 +11,30 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Hands out permits. Clones share them.
 #[derive(Clone)]
-pub struct ClientLimit(Arc<Shared>);
+pub struct ClientLimit<K = IpAddr>(Arc<Shared<K>>);
 
 /// Counts toward both limits until it is dropped.
-pub struct Permit {
+pub struct Permit<K: Ord = IpAddr> {
     _total: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
-    _client: Client,
+    _client: Client<K>,
 }
 
-struct Shared {
+struct Shared<K> {
     total: Arc<Semaphore>,
     per_client: usize,
     /// Each client's semaphore, and the number of its [`Client`] values.
-    clients: Mutex<BTreeMap<IpAddr, (Arc<Semaphore>, usize)>>,
+    clients: Mutex<BTreeMap<K, (Arc<Semaphore>, usize)>>,
 }
 
-/// Keeps an address in the table.
-struct Client {
-    shared: Arc<Shared>,
-    address: IpAddr,
+/// Keeps a key in the table.
+struct Client<K: Ord> {
+    shared: Arc<Shared<K>>,
+    key: K,
 }
 
-impl ClientLimit {
-    /// At most `total` permits at once, and `per_client` of them for one address.
+impl<K: Ord + Clone> ClientLimit<K> {
+    /// At most `total` permits at once, and `per_client` of them for one key.
     pub fn new(total: usize, per_client: usize) -> Self {
         Self(Arc::new(Shared {
             total: Arc::new(Semaphore::new(total)),
@@ -44,8 +44,8 @@ impl ClientLimit {
     }
 
     /// A permit, unless one of the limits is reached.
-    pub fn try_acquire(&self, address: IpAddr) -> Option<Permit> {
-        let (client, own) = self.enter(address);
+    pub fn try_acquire(&self, key: K) -> Option<Permit<K>> {
+        let (client, own) = self.enter(key);
         let own = own.try_acquire_owned().ok()?;
         Some(Permit {
             _total: Arc::clone(&self.0.total).try_acquire_owned().ok()?,
@@ -56,8 +56,8 @@ impl ClientLimit {
 
     /// Waits for a permit. What a client asks beyond its own limit delays no other client. The caller must bound the
     /// number of those who wait. Cancel-safe.
-    pub async fn acquire(&self, address: IpAddr) -> Permit {
-        let (client, own) = self.enter(address);
+    pub async fn acquire(&self, key: K) -> Permit<K> {
+        let (client, own) = self.enter(key);
         let own = own.acquire_owned().await;
         let total = Arc::clone(&self.0.total).acquire_owned().await;
         Permit {
@@ -67,24 +67,24 @@ impl ClientLimit {
         }
     }
 
-    fn enter(&self, address: IpAddr) -> (Client, Arc<Semaphore>) {
+    fn enter(&self, key: K) -> (Client<K>, Arc<Semaphore>) {
         let shared = Arc::clone(&self.0);
         let mut clients = self.0.clients.lock();
         let (own, users) = clients
-            .entry(address)
+            .entry(key.clone())
             .or_insert_with(|| (Arc::new(Semaphore::new(shared.per_client)), 0));
         *users += 1;
-        (Client { shared, address }, Arc::clone(own))
+        (Client { shared, key }, Arc::clone(own))
     }
 }
 
-impl Drop for Client {
+impl<K: Ord> Drop for Client<K> {
     fn drop(&mut self) {
         let mut clients = self.shared.clients.lock();
-        if let Some((_, users)) = clients.get_mut(&self.address) {
+        if let Some((_, users)) = clients.get_mut(&self.key) {
             *users -= 1;
             if *users == 0 {
-                clients.remove(&self.address);
+                clients.remove(&self.key);
             }
         }
     }

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use corten_api::selector::LabelSelector;
 use corten_base::admin::{AdminServer, LoopLog};
+use corten_base::limit::ClientLimit;
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions, Change, Changes};
@@ -101,6 +102,8 @@ pub struct Shell {
     leadership: Leadership,
     binder: Binder,
     reporter: Reporter,
+    /// One write at a time for each ResourceClaim.
+    claim_writes: ClientLimit<corten_client::ObjectName>,
     metrics: Metrics,
     log: LoopLog,
     next_tick: Instant,
@@ -220,6 +223,7 @@ impl Shell {
             log,
             next_tick: Instant::now(),
             next_sweep: Instant::now(),
+            claim_writes: ClientLimit::new(tokio::sync::Semaphore::MAX_PERMITS, 1),
             was_leading: false,
         }
     }

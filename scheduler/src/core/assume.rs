@@ -43,8 +43,9 @@ pub fn assume(
         for new in reservations
             .iter_mut()
             .filter(|it| cluster.devices.allocation_of(&it.claim).is_none())
+            .filter_map(|it| it.new_allocation.as_mut())
         {
-            complete(&mut new.allocation);
+            complete(Arc::make_mut(new));
         }
         cluster.devices.assume(pod, reservations);
     }

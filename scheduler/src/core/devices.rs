@@ -37,8 +37,8 @@ pub enum Update {
 pub struct Reservation {
     /// Without a UID, it is yet to be created.
     pub claim: Arc<ResourceClaim>,
-    /// New, or the one that the claim has.
-    pub allocation: AllocationResult,
+    /// `None` if the claim has one. The pods of a gang share it.
+    pub new_allocation: Option<Arc<AllocationResult>>,
     /// For the pod's status, if this is the claim for its extended resources.
     pub mappings: Option<Vec<ContainerExtendedResourceRequest>>,
 }
@@ -57,11 +57,18 @@ pub struct Devices {
 /// An allocation that no watch event has shown yet.
 #[derive(Clone, Debug)]
 struct AssumedAllocation {
-    allocation: AllocationResult,
+    allocation: Arc<AllocationResult>,
     /// The UIDs of the pods that write it.
     pods: Vec<String>,
     /// Their PodGroup. Its pods are placed before anything is written, so they cannot wait for the event as others do.
     group: Option<ObjectName>,
+}
+
+impl Reservation {
+    /// The allocation that the claim has or will get.
+    pub fn allocation(&self) -> Option<&AllocationResult> {
+        allocation(&self.claim).or(self.new_allocation.as_deref())
+    }
 }
 
 impl Devices {
@@ -107,20 +114,20 @@ impl Devices {
 
     /// The claim's stored or assumed allocation.
     pub fn allocation_of<'a>(&'a self, claim: &'a ResourceClaim) -> Option<&'a AllocationResult> {
-        allocation(claim).or_else(|| Some(&self.assumed.get(&ObjectName::of(claim))?.allocation))
+        allocation(claim).or_else(|| Some(&*self.assumed.get(&ObjectName::of(claim))?.allocation))
     }
 
     /// Holds the devices of new allocations while the pod's pre-bind step writes them.
     pub fn assume(&mut self, pod: &PodInfo, reservations: &[Reservation]) {
-        for new in reservations
-            .iter()
-            .filter(|it| allocation(&it.claim).is_none())
-        {
+        for new in reservations {
+            let Some(allocation) = &new.new_allocation else {
+                continue;
+            };
             let assumed = self
                 .assumed
                 .entry(ObjectName::of(&*new.claim))
                 .or_insert_with(|| AssumedAllocation {
-                    allocation: new.allocation.clone(),
+                    allocation: Arc::clone(allocation),
                     pods: Vec::new(),
                     group: pod.group.clone(),
                 });

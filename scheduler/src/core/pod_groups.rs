@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use corten_api::rules::{MetaExt, pod_group};
 use corten_client::ObjectName;
+use corten_client::message::shortened;
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 
 use super::pod::PodInfo;
@@ -99,7 +100,8 @@ impl PodGroups {
                 if pod.scheduler_name != first.scheduler_name {
                     Some(format!(
                         "{ALL} .spec.schedulerName set, got: {:?} and {:?}",
-                        pod.scheduler_name, first.scheduler_name
+                        shortened(&*pod.scheduler_name),
+                        first.scheduler_name
                     ))
                 } else if pod.priority != priority {
                     Some(format!(

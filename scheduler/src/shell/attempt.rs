@@ -123,6 +123,7 @@ impl Shell {
         reason: &'static str,
         message: String,
     ) -> Report {
+        let message = corten_client::message::shortened(message);
         let cached = self.caches.pods.get(&pod.namespace, &pod.name);
         Report {
             pod: Arc::clone(pod),

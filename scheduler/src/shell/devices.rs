@@ -85,6 +85,7 @@ impl Shell {
             client: self.caches.storage.client.clone(),
             recorder: self.binder.recorder.clone(),
             claims: self.resource_claims(),
+            writes: self.claim_writes.clone(),
             pods: self.caches.pods.clone(),
             pod: Arc::clone(pod),
         }

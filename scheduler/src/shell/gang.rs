@@ -284,7 +284,7 @@ impl Shell {
                 name: name.clone(),
                 uid: spec.uid.clone(),
                 reason,
-                message,
+                message: corten_client::message::shortened(message),
             });
         }
     }

@@ -145,15 +145,14 @@ pub fn reservations(
             .filter(|pick| pick.alternative.claim == position)
             .cloned()
             .collect();
-        let new = || request::allocation_of(requested(claim), &picks, &node.name);
+        let new = || match cluster.devices.assumed.get(&ObjectName::of(&***claim)) {
+            Some(assumed) => Arc::clone(&assumed.allocation),
+            None => Arc::new(request::allocation_of(requested(claim), &picks, &node.name)),
+        };
         let is_extended = extended_claim.iter().any(|it| Arc::ptr_eq(it, claim));
         Reservation {
             claim: Arc::clone(claim),
-            allocation: cluster
-                .devices
-                .allocation_of(claim)
-                .cloned()
-                .unwrap_or_else(new),
+            new_allocation: super::allocation(claim).is_none().then(new),
             mappings: is_extended.then(|| Layout::new(&pod.device_requests, &resources).mappings),
         }
     });

@@ -164,7 +164,7 @@ impl<'d> Inventory<'d> {
             .values()
             .filter_map(|claim| allocation(claim));
         let allocated = stored
-            .chain(devices.assumed.values().map(|it| &it.allocation))
+            .chain(devices.assumed.values().map(|it| &*it.allocation))
             .flat_map(results);
         for result in allocated.filter(|result| result.admin_access != Some(true)) {
             let held = inventory.held.entry(id_of(result)).or_default();

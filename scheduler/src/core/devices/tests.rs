@@ -71,7 +71,7 @@ fn schedule(cluster: &mut Cluster, name: &str, devices: &Value) -> String {
             let reservations = filter::reservations(cluster, &pod, slot).unwrap();
             cluster.devices.assume(&pod, &reservations);
             Vec::from_iter(
-                results(&reservations[0].allocation)
+                results(reservations[0].allocation().expect("an allocation"))
                     .iter()
                     .map(|it| &*it.device),
             )

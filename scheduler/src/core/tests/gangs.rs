@@ -164,3 +164,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_message_for_each_pod_of_a_group_shortens_what_it_quotes() {
+    let (mut scenario, long) = (Scenario::new(), "x".repeat(10_000));
+    let placed = format!(r#"pod b group=g on=n spec={{"schedulerName": "{long}"}}"#);
+    for line in ["node n", "group g min=2", "pod a group=g", &placed] {
+        scenario.line(line);
+    }
+    let message = scenario.attempt("g");
+    assert!(message.contains("schedulerName") && message.len() < 3_000);
+}

@@ -9,6 +9,7 @@ use corten_api::rules::selector::{LabelMap, selects};
 use corten_api::rules::storage::volume::NodeAffinity;
 use corten_api::rules::storage::{self, NO_PROVISIONER, claim, format_size, local, volume};
 use corten_client::ObjectName;
+use corten_client::message::shortened;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 
@@ -173,8 +174,9 @@ impl<'a> Demand<'a> {
             if let Some(name) = claim::bound_volume(claim) {
                 let missing = || {
                     format!(
-                        "persistentvolumeclaim {:?} bound to non-existent persistentvolume {name:?}",
-                        used.name.name
+                        "persistentvolumeclaim {:?} bound to non-existent persistentvolume {:?}",
+                        used.name.name,
+                        shortened(name)
                     )
                 };
                 bound.push(NodeAffinity::of(
@@ -488,7 +490,10 @@ fn usable_claim<'a>(
         None if used.ephemeral => Err(format!(
             "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
         )),
-        None => Err(format!("persistentvolumeclaim {name:?} not found")),
+        None => Err(format!(
+            "persistentvolumeclaim {:?} not found",
+            shortened(name)
+        )),
         Some(it) if it.metadata.deletion_timestamp.is_some() => {
             Err(format!("persistentvolumeclaim {name:?} is being deleted"))
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use corten_api::rules::MetaExt;
 use corten_api::rules::devices::{self, FINALIZER, allocation, binding, extended};
+use corten_base::limit::ClientLimit;
 use corten_client::cache::Cache;
 use corten_client::events::{EventKind, Recorder};
 use corten_client::options::Patch;
@@ -23,7 +24,7 @@ use crate::shell::bind::reference;
 
 pub(super) const NOT_FINALIZED: &str =
     "device classes serve extended resources only after the cluster's upgrade is finalized";
-/// Pods that share a claim write it at the same time. One that runs out of attempts is scheduled again.
+/// Controllers and drivers write a claim too. A pod that runs out of attempts is scheduled again.
 const ATTEMPTS_MAX: u32 = 10;
 /// Grows with each attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -36,6 +37,8 @@ pub(super) struct Writer {
     pub(super) client: Client,
     pub(super) recorder: Recorder,
     pub(super) claims: Cache<ResourceClaim>,
+    /// Pods that share a claim take turns. Otherwise each would hold copies of it, and all but one would conflict.
+    pub(super) writes: ClientLimit<ObjectName>,
     pub(super) pods: Cache<CachedPod>,
     pub(super) pod: Arc<PodInfo>,
 }
@@ -90,6 +93,7 @@ impl Writer {
             return Ok(());
         }
         for claim in claims {
+            let _turn = self.writes.acquire(ObjectName::of(&**claim)).await;
             let mut changed = ResourceClaim::clone(claim);
             let status = changed.status.get_or_insert_default();
             let consumers = status.reserved_for.get_or_insert_default();
@@ -108,7 +112,13 @@ impl Writer {
             let created = self.client.create(&*wanted.claim).await;
             wanted.claim = Arc::new(created.map_err(|error| error.to_string())?);
         }
-        let mut latest = ResourceClaim::clone(&wanted.claim);
+        let name = ObjectName::of(&*wanted.claim);
+        let _turn = self.writes.acquire(name.clone()).await;
+        let newer = self
+            .claims
+            .get_named(&name)
+            .filter(|it| Revision::of(&it.metadata) > Revision::of(&wanted.claim.metadata));
+        let mut latest = ResourceClaim::clone(newer.as_ref().unwrap_or(&wanted.claim));
         let result = reserve(&self.client, &self.pod, wanted, &mut latest).await;
         self.wait_until_cached(&latest).await;
         result
@@ -198,7 +208,7 @@ async fn reserve(
 ) -> Result<(), String> {
     let mut result = Ok(());
     for attempt in 1..=ATTEMPTS_MAX {
-        let expected = [allocation(&wanted.claim), Some(&wanted.allocation)];
+        let expected = [allocation(&wanted.claim), wanted.allocation()];
         if latest.metadata.uid != wanted.claim.metadata.uid
             || latest.metadata.deletion_timestamp.is_some()
         {
@@ -237,7 +247,7 @@ async fn write(
             .push(FINALIZER.to_owned());
         claim = client.update(&claim).await?;
     }
-    claim.status.get_or_insert_default().allocation = Some(wanted.allocation.clone());
+    claim.status.get_or_insert_default().allocation = wanted.allocation().cloned();
     devices::reserve(&mut claim, &pod.name, &pod.uid);
     *latest = client.update_status(&claim).await?;
     Ok(())
