@@ -13,6 +13,8 @@ use crate::services;
 
 /// Maximum addresses per Endpoints object, same as upstream. EndpointSlices have the full list.
 pub(super) const MAX_ADDRESSES: usize = 1_000;
+/// Ports times addresses, since each address can have a subset of its own with all ports.
+const OFFERS_MAX: usize = 100_000;
 
 /// Subsets, and whether some addresses did not fit.
 #[derive(Debug, Default, PartialEq)]
@@ -33,9 +35,10 @@ pub(super) fn of(service: &Service, pods: &[Arc<Pod>]) -> Found {
         }
     }
     candidates.retain(|(pod, _)| address_of(service, pod).is_some());
-    let truncated = candidates.len() > MAX_ADDRESSES;
+    let most = (OFFERS_MAX / services::ports(service).count().max(1)).clamp(1, MAX_ADDRESSES);
+    let truncated = candidates.len() > most;
     candidates.sort_by_key(|(_, ready)| !ready); // the sort is stable: ready ones stay in order of name
-    candidates.truncate(MAX_ADDRESSES);
+    candidates.truncate(most);
 
     let mut offers: BTreeMap<PortKey, Vec<Offer>> = BTreeMap::new();
     for (index, (pod, ready)) in candidates.iter().enumerate() {

@@ -139,3 +139,13 @@ fn more_than_a_thousand_are_cut_and_marked() {
         [550, 450]
     );
 }
+
+#[test]
+fn a_service_with_very_many_ports_lists_fewer_addresses() {
+    let mut service = service();
+    let ports = &mut service.spec.as_mut().unwrap().ports;
+    *ports = Some(vec![ports.as_ref().unwrap()[0].clone(); 200]);
+    let pod = Arc::new(pod("a", 80, true));
+    let is_cut = |pods| subsets::of(&service, &vec![Arc::clone(&pod); pods]).truncated;
+    assert_eq!([500, 501].map(is_cut), [false, true]);
+}

@@ -26,6 +26,8 @@ pub(super) fn groups(
     pods: &[Arc<Pod>],
     zones: &BTreeMap<String, String>,
 ) -> Vec<Group> {
+    // Each group's slices repeat the Service's ports and labels.
+    let most = std::cell::LazyCell::new(|| crate::pods::burst(usize::MAX, service));
     let mut all = Vec::new();
     for family in families(service) {
         let mut of_family: Vec<Group> = Vec::new();
@@ -35,6 +37,12 @@ pub(super) fn groups(
                 continue;
             };
             let numbers = services::port_numbers(service, pod);
+            if !of_family.is_empty()
+                && !positions.contains_key(&numbers)
+                && of_family.len() >= *most
+            {
+                continue;
+            }
             let position = *positions.entry(numbers).or_insert_with_key(|numbers| {
                 of_family.push(Group {
                     family: family.clone(),

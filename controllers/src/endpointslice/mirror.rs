@@ -139,7 +139,11 @@ impl Controller for Mirrors {
             return Plan::of(live.map(|slice| Action::delete(&**slice)));
         };
         let subsets = endpoints.subsets.iter().flatten();
-        let groups = subsets.flat_map(groups).collect();
+        // Each slice repeats the labels and annotations.
+        let mut copied = ObjectMeta::default();
+        set_metadata(endpoints, &mut copied);
+        let most = crate::pods::burst(usize::MAX, &copied);
+        let groups = subsets.flat_map(groups).take(most).collect();
         let placed = place::place(groups, live.map(|slice| (**slice).clone()).collect());
         let mut plan = Plan::nothing();
         let label = |meta: &mut ObjectMeta| set_metadata(endpoints, meta);

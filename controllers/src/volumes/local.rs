@@ -1,6 +1,7 @@
 //! The binder's plans for local volumes: provisioning, expansion and the trash. They write only API objects; the node agent
 //! creates and grows the file when a pod mounts the volume.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -280,7 +281,7 @@ fn new_volume(
             "finalizers": [local::FINALIZER],
         },
         "spec": {
-            "accessModes": claim::access_modes(claim),
+            "accessModes": BTreeSet::from_iter(claim::access_modes(claim)),
             "capacity": {"storage": format_size(local::size_for(claim::requested(claim)))},
             "claimRef": reference(claim),
             "csi": {

@@ -13,6 +13,7 @@ use corten_client::events::{EventKind, Recorder};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
 use k8s_openapi::api::core::v1::ConfigMap;
+use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::RwLock;
 use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -27,6 +28,8 @@ use crate::host::allow_queries;
 /// Concurrently forwarded UDP queries, in total and per source address, so that one pod cannot use them all. With an
 /// upstream that answers in 20 ms, one pod can still ask 12,000 times a second.
 const FORWARDS: usize = 1_024;
+/// Answers that wait for a neighbor count against it. Linux doubles it, which covers the queues of its 1,024 neighbors.
+const SEND_BUFFER_BYTES: usize = 128 << 20;
 const FORWARDS_OF_ONE: usize = 256;
 /// Concurrent TCP connections, in total and per source address, so that one pod cannot use them all.
 const TCP_CLIENTS: usize = 1_024;
@@ -67,6 +70,8 @@ pub async fn serve(
     let tcp = TcpListener::bind(addr).await?;
     allow_queries(&*udp)?;
     allow_queries(&tcp)?;
+    // Best effort: it needs a capability of the first user namespace.
+    let _ = setsockopt(&*udp, sockopt::SndBufForce, &SEND_BUFFER_BYTES);
     let server = Arc::new(Server {
         current: RwLock::default(),
         zone,

@@ -217,7 +217,9 @@ pub(super) fn parse(chain: &[u8], key: &[u8]) -> Result<Certificate, String> {
         .iter()
         .flat_map(|it| &it.value.general_names)
         .filter_map(|name| match name {
-            GeneralName::DNSName(name) if !name.is_empty() && !name.starts_with('.') => {
+            GeneralName::DNSName(name)
+                if (1..=253).contains(&name.len()) && !name.starts_with('.') =>
+            {
                 Some(name.to_ascii_lowercase())
             }
             _ => None,

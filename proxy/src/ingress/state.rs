@@ -14,7 +14,6 @@ use corten_client::ObjectName;
 use corten_ingress::model::{Backend, Config, Ports};
 use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use self::nodes::Nodes;
 use super::index::Index;
@@ -35,7 +34,7 @@ pub(super) struct State {
     nodes: Nodes,
     pub(super) routes: Routes,
     backends: OrdMap<String, Arc<Backend>>,
-    /// The addresses in the slices of each backend.
+    /// The addresses in the slices of each Service that is a backend.
     addresses: Index<String, IpAddr>,
     /// The addresses and TCP ports of LoadBalancer Services. Their rules act before any socket would.
     load_balancers: Index<ObjectName, SocketAddr>,
@@ -105,9 +104,25 @@ impl State {
             let mut slices = view.sources.slices.by_index(BY_SERVICE, service);
             slices.retain(|it| it.endpoints.iter().any(|all| !all.is_empty()));
             let by_port = ByPort::new(slices.iter().map(|it| &**it));
+            let (namespace, name) = service.split_once('/').unwrap_or_default();
+            let is_too_large = view
+                .sources
+                .services
+                .get(namespace, name)
+                .is_some_and(|it| is_too_large(&it, &slices));
             for key in keys {
-                self.resolve(key.clone(), &slices, &by_port, view);
+                self.resolve(key.clone(), &by_port, is_too_large, view);
             }
+            let is_used =
+                !is_too_large && self.backend_keys(&format!("{service}:")).next().is_some();
+            let endpoints = slices
+                .iter()
+                .filter(|_| is_used)
+                .flat_map(|it| it.endpoints.iter().flatten());
+            self.addresses.set(
+                &service.to_owned(),
+                endpoints.filter_map(|it| meant_ip(it.addresses.first()?)),
+            );
         }
         secrets
     }
@@ -234,14 +249,11 @@ impl State {
                 ),
             }
         }
-        for range in ranges {
-            backends.extend(
-                self.addresses
-                    .by_value()
-                    .range(range)
-                    .flat_map(|(_, keys)| keys)
-                    .cloned(),
-            );
+        let found = ranges
+            .into_iter()
+            .flat_map(|it| self.addresses.by_value().range(it));
+        for service in BTreeSet::from_iter(found.flat_map(|(_, services)| services)) {
+            backends.extend(self.backend_keys(&format!("{service}:")));
         }
         if served != self.nodes.serves() {
             objects.extend(self.routes.all_objects(sources));
@@ -258,16 +270,9 @@ impl State {
             .take_while(move |key| key.starts_with(prefix))
     }
 
-    fn resolve(
-        &mut self,
-        key: String,
-        slices: &[Arc<EndpointSlice>],
-        by_port: &ByPort<'_>,
-        view: &View<'_>,
-    ) {
+    fn resolve(&mut self, key: String, by_port: &ByPort<'_>, is_too_large: bool, view: &View<'_>) {
         self.backends.remove(&key);
         let Some(reference) = self.routes.services.get(&key) else {
-            self.addresses.set(&key, []);
             return;
         };
         let (name, port) = (&reference.name, reference.port_name());
@@ -283,10 +288,7 @@ impl State {
                 name.name, SETTINGS.0, SETTINGS.1
             );
             (reference.resolve_host(view.inputs), problem)
-        } else if service
-            .as_deref()
-            .is_some_and(|it| is_too_large(it, slices))
-        {
+        } else if is_too_large {
             let problem = format!("Service {name} has too many ports times endpoints");
             (None, problem)
         } else {
@@ -301,12 +303,6 @@ impl State {
                 format!("Service {name} is missing, has no TCP port {port}, or is an ExternalName"),
             )
         };
-        let used = slices.iter().filter(|_| backend.is_some());
-        let endpoints = used.flat_map(|it| it.endpoints.iter().flatten());
-        self.addresses.set(
-            &key,
-            endpoints.filter_map(|it| meant_ip(it.addresses.first()?)),
-        );
         let message = backend.is_none().then_some(problem);
         if backend.is_some() || matches!(reference.used_by, Use::Ingress(_)) {
             self.backends

@@ -17,7 +17,7 @@ const ITEMS_MAX: usize = 20_000;
 const STEPS_MAX: usize = 50_000_000;
 /// The steps for an address or range that is kept in memory. That allows two million of them, or about 100 MiB.
 pub(super) const ENTRY_STEPS: usize = 25;
-/// In elements of hash sets. nft must load them, beside those of other namespaces, well within its timeout of 30 s.
+/// In elements of hash sets. nft must load them, beside those of other namespaces, within seconds.
 const ELEMENTS_MAX: usize = 500_000;
 /// What each prefix of a range counts as, because the kernel copies an interval set as it grows. That allows about
 /// 20,000 pairs of CIDR and port.

@@ -169,7 +169,8 @@ impl AuthUrl {
         let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let authority = match host {
             "$host" | "$http_host" | "$best_http_host" => None,
-            _ if host.contains(['$', '@']) => return None,
+            // A DNS name and a port. Each of the Ingress's hosts has a copy.
+            _ if host.len() > 260 || host.contains(['$', '@']) => return None,
             _ => Some(host.to_ascii_lowercase().parse().ok()?),
         };
         let target = Template::parse(&format!("/{}", target.trim_start_matches('/')))?;
