@@ -11,7 +11,7 @@ use corten_api::rules::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Event};
 use serde_json::Value;
 
-use crate::finding::{Cause, Finding, Output, under};
+use crate::finding::{Cause, FINDINGS_MAX, Finding, Output, under};
 use crate::owner::{Case, containers};
 use crate::request::PodCall;
 use crate::text::{or_empty, quote};
@@ -46,6 +46,9 @@ pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
     };
     let mut found = Vec::new();
     for (position, spec) in containers(case.spec).enumerate() {
+        if found.len() >= FINDINGS_MAX {
+            break;
+        }
         let Some(status) = statuses().find(|it| it.name == spec.name) else {
             continue;
         };

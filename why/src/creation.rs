@@ -88,7 +88,10 @@ impl Refusal<'_> {
         let name = between(self.message, "failed quota: ", ":")?;
         // As in "must specify limits.cpu for: a,b; requests.cpu for: a".
         let mut resources: Vec<(&str, Value)> = Vec::new();
-        for entry in between(self.message, "must specify ", "\n")?.split("; ") {
+        // Anybody can write an event, and its names are compared with each other.
+        let entries =
+            between(self.message, "must specify ", "\n").filter(|it| it.len() <= 16 << 10)?;
+        for entry in entries.split("; ") {
             let (key, names) = entry.split_once(" for: ")?;
             let (field, resource) = key.split_once('.').unwrap_or(("requests", key));
             for name in names.split(',') {

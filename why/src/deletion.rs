@@ -11,7 +11,7 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::json;
 
 use crate::discovery::{self, Served};
-use crate::finding::{Cause, Finding, ObjectRef, under};
+use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, under};
 use crate::node;
 use crate::owner::Workload;
 use crate::snapshot::{Lookup, Snapshot};
@@ -88,7 +88,13 @@ impl Search<'_> {
         }
         // Finalizers may be waiting for what was found above.
         if found.is_empty() {
-            for (position, finalizer) in meta.finalizers.iter().flatten().enumerate() {
+            for (position, finalizer) in meta
+                .finalizers
+                .iter()
+                .flatten()
+                .enumerate()
+                .take(FINDINGS_MAX)
+            {
                 let known = match finalizer.as_str() {
                     FINALIZER_CLAIM => self.claim_users(object),
                     FINALIZER_POD_GROUP => self.group_members(object),

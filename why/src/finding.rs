@@ -15,6 +15,10 @@ use crate::text::{is_name, quote};
 /// Starts each call of kubectl. The report puts the user's `--context` and the like in place of the NUL, which no quoted
 /// word contains.
 pub(crate) const KUBECTL: &str = "kubectl\0";
+/// Of the items of one list, such as ports or finalizers. Lists nest, so findings would otherwise multiply.
+pub(crate) const FINDINGS_MAX: usize = 32;
+/// An event's message or a list of labels can have a megabyte.
+const EVIDENCE_CHARS_MAX: usize = 4096;
 
 /// The name of an object of any kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -217,7 +221,9 @@ impl Cause {
 
     pub(crate) fn lines(mut self, lines: impl IntoIterator<Item = String>) -> Self {
         // A message with a newline of its own could pass for the next step.
-        let lines = lines.into_iter().map(|line| line.trim().replace('\n', " "));
+        let lines = lines
+            .into_iter()
+            .map(|line| format!("{:.EVIDENCE_CHARS_MAX$}", line.trim()).replace('\n', " "));
         self.evidence.extend(lines.filter(|line| !line.is_empty()));
         self
     }

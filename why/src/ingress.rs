@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServicePort};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
 use serde_json::{Value, json};
 
-use crate::finding::{Cause, Finding, ObjectRef, kubectl, under};
+use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, kubectl, under};
 use crate::node::expiry;
 use crate::request::Resource;
 use crate::service::{self, Access, Client};
@@ -70,6 +70,9 @@ pub(crate) fn findings(
         is_thorough,
     };
     for backend in backends(ingress) {
+        if found.len() >= FINDINGS_MAX {
+            break;
+        }
         found.extend(under(
             &object,
             "gives 503",
@@ -338,6 +341,9 @@ pub(crate) fn route(snapshot: &Snapshot, route: &Route, is_thorough: bool) -> Ve
             .enumerate()
             .filter(|(_, it)| it.reference.is("", "Service") && it.weight != Some(0))
         {
+            if found.len() >= FINDINGS_MAX {
+                break;
+            }
             let (named, pointer) = (
                 &backend.reference,
                 format!("/spec/rules/{rule}/backendRefs/{position}"),

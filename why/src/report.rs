@@ -15,6 +15,9 @@ use crate::text::{arguments, list, printable};
 
 /// Shorter values, such as `1` or `yes`, would hide every other word of a log.
 const SECRET_BYTES_MIN: usize = 4;
+/// The values of Secrets times the bytes in which they are searched.
+const SEARCHED_BYTES_MAX: usize = 1 << 28;
+const LEFT_OUT: &str = "Its output is left out, because it may hold values of Secrets.";
 /// Findings for which the history is read. Each takes a call or two.
 const WITH_CHANGE_MAX: usize = 20;
 const LINE_CHARS_MAX: usize = 400;
@@ -281,7 +284,7 @@ fn redacted(snapshot: &Snapshot, output: &Output) -> Vec<String> {
             .map(|name| snapshot.lookup::<Secret>(namespace, name)),
     );
     let Some(secrets) = secrets.into_iter().collect::<Option<Vec<_>>>() else {
-        return vec!["Its output is left out, because it may hold values of Secrets.".to_owned()];
+        return vec![LEFT_OUT.to_owned()];
     };
     let mut values = Vec::new();
     for secret in secrets {
@@ -306,6 +309,9 @@ fn redacted(snapshot: &Snapshot, output: &Output) -> Vec<String> {
     } else {
         &output.message
     };
+    if values.len() * (message.len() + tail.len()) > SEARCHED_BYTES_MAX {
+        return vec![LEFT_OUT.to_owned()];
+    }
     let lines = message
         .lines()
         .chain(tail.lines())

@@ -17,7 +17,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use serde_json::json;
 
-use crate::finding::{Cause, Finding, ObjectRef, Severity, under};
+use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, Severity, under};
 use crate::owner::Workload;
 use crate::request::Resource;
 use crate::snapshot::Snapshot;
@@ -143,6 +143,9 @@ impl Subject<'_> {
             .flatten()
             .filter(|it| self.access.port.is_none_or(|number| number == it.port))
         {
+            if found.len() >= FINDINGS_MAX {
+                break;
+            }
             let cause = port::cause(self, port, &ready);
             found.extend(under(
                 &self.object,
@@ -366,7 +369,12 @@ impl Subject<'_> {
 /// For each pair of the selector the most similar of `labels`, and their mean similarity from 0 to 1. It is 0 unless every
 /// pair has a match, because fewer labels could select the pods of other workloads too.
 fn closest_labels(selector: &LabelMap, labels: &LabelMap) -> (f64, LabelMap) {
+    /// Each pair costs two edit distances.
+    const PAIRS_MAX: usize = 1_000;
     let (mut sum, mut chosen) = (0.0, BTreeMap::new());
+    if selector.len() * labels.len() > PAIRS_MAX {
+        return (sum, chosen);
+    }
     for (key, value) in selector {
         // Most workloads have the same keys, so the value counts more.
         let scored = labels.iter().map(|pair| {

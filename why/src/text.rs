@@ -44,6 +44,10 @@ pub fn age(then: Timestamp, now: Timestamp) -> String {
 
 /// How alike two names are, from 0 to 1.
 pub(crate) fn similarity(a: &str, b: &str) -> f64 {
+    // No name or label key is longer, and the distance is quadratic.
+    if a.len().max(b.len()) > 512 {
+        return 0.0;
+    }
     let score = strsim::normalized_damerau_levenshtein(a, b);
     // Generated names and those of charts add a long suffix or prefix.
     let is_part = a.len().min(b.len()) > 2 && (a.contains(b) || b.contains(a));

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::resources::amount;
 use crate::claim;
-use crate::finding::{Cause, Finding, kubectl};
+use crate::finding::{Cause, FINDINGS_MAX, Finding, kubectl};
 use crate::owner::Case;
 use crate::snapshot::Lookup;
 use crate::text::{list, or_empty};
@@ -27,6 +27,7 @@ pub(super) fn unusable_claims(Case { snapshot, pod, .. }: &Case<'_>) -> Vec<Find
     let found = claims.flat_map(|(_, name)| claim::named(snapshot, namespace, &name));
     found
         .filter(|it| it.cause.reason != claim::WAITS_FOR_POD)
+        .take(FINDINGS_MAX)
         .collect()
 }
 
