@@ -193,7 +193,11 @@ pub async fn scheduled(
                 next()
             }
             Err(failure) => {
-                let delay = backoff.next_delay();
+                let delay = match failure {
+                    // Each retry would add a backup that cannot be removed either.
+                    Failure::NotRetained(..) => next(),
+                    _ => backoff.next_delay(),
+                };
                 let error = anyhow::Error::from(failure);
                 tracing::error!(again_in = ?delay, "{error:#}");
                 admin.readiness().set(CHECK, Err(format!("{error:#}")));
