@@ -213,3 +213,10 @@ async fn events_that_cannot_be_written_count_as_dropped() {
     writer.await.unwrap();
     assert_eq!(log.dropped.get(), 2);
 }
+
+#[test]
+fn the_first_rules_of_a_policy_may_be_commented_out() {
+    let comments = "# - level: None\n".repeat(40);
+    let head = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:";
+    Policy::parse(&format!("{head}\n{comments}- level: Metadata")).unwrap();
+}
