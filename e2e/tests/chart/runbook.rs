@@ -22,7 +22,7 @@ fn every_procedure_of_the_runbook_keeps_the_data() {
         release.join_and_deploy()?;
         release.hosted("create secret generic kept --from-literal=k=v")?;
         keeper_logs(release, "finalized the store's cluster level")?;
-        revoke_the_token(release)?;
+        join_again(release)?;
         lose_the_pki_secret(release)?;
         roll_back_a_bad_image(release)?;
         // On the way back up, two pods find the data of removed members.
@@ -73,6 +73,23 @@ fn revoke_the_token(release: &Release) -> Result<()> {
     eventually("true", || {
         Ok((release.secret("a-join", "token")? != token).to_string())
     })
+}
+
+fn join_again(release: &Release) -> Result<()> {
+    let uid = || release.hosted("get node h2 -o jsonpath={.metadata.uid}");
+    let before = uid()?;
+    release.cluster.corten("h2", &["reset", "--force"])?;
+    revoke_the_token(release)?;
+    let secret = release.hosted(
+        "get secrets -n kube-system --field-selector type=bootstrap.kubernetes.io/token -o name",
+    )?;
+    let name = r#"{"stringData":{"corten-node-name":"h2"}}"#;
+    release.hosted(&format!("patch -n kube-system {} -p {name}", secret.trim()))?;
+    release
+        .cluster
+        .join("h2", &release.secret("a-join", "token")?, &[])?;
+    ensure!(uid()? == before, "the Node was replaced");
+    revoke_the_token(release)
 }
 
 fn lose_the_pki_secret(release: &Release) -> Result<()> {
