@@ -34,7 +34,13 @@ fn main() {
         .status()
         .expect("cargo can be started");
     assert!(status.success(), "the supervisor's binary was not built");
-    let binary = out.join(target).join("supervisor/corten-supervisor");
+    // A build of another release in the same target directory replaces the shared file, and this script would not run again.
+    let binary = own.join("corten-supervisor");
+    std::fs::copy(
+        out.join(target).join("supervisor/corten-supervisor"),
+        &binary,
+    )
+    .expect("the supervisor's binary can be copied");
     println!(
         "cargo::rustc-env=CORTEN_SUPERVISOR_BINARY={}",
         binary.display()
