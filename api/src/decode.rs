@@ -27,6 +27,7 @@ pub use scalar::read_bytes;
 pub use unicode::repair_json;
 use walk::StrictError;
 use yaml::from_yaml;
+pub use yaml::parse_config;
 
 /// Bodies larger than this are rejected with 413 by the caller, before they are read.
 pub const BODY_BYTES_MAX: usize = 3 << 20;

@@ -6,6 +6,7 @@ mod budget;
 
 use std::borrow::Cow;
 
+use serde::de::DeserializeOwned;
 use serde_saphyr::{Deserializer, DuplicateKeyPolicy, Error, NonFiniteFloatPolicy, Options};
 
 use super::DEPTH_MAX;
@@ -15,12 +16,21 @@ const QUOTED_MAX: usize = 16;
 /// Several times what the store takes as one object.
 const EXPANDED_BYTES_MAX: usize = 8 << 20;
 
+/// Otherwise the number of consecutive comments has a limit.
+fn without_comments() -> Options {
+    serde_saphyr::options! { emit_comments: false }
+}
+
+/// Parses an administrator's configuration file, in YAML or JSON. Unlike in a request, a duplicate key is an error.
+/// The error has the line and column.
+pub fn parse_config<T: DeserializeOwned>(text: &str) -> Result<T, String> {
+    serde_saphyr::from_str_with_options(text, without_comments()).map_err(|error| error.to_string())
+}
+
 fn options() -> Options {
-    let mut options = Options::default();
+    let mut options = without_comments();
     // The visitor reports duplicates; the last one wins, as in JSON.
     options.duplicate_keys = DuplicateKeyPolicy::LastWins;
-    // Otherwise the number of consecutive comments has a limit.
-    options.emit_comments = false;
     options.legacy_octal_numbers = true;
     options.non_finite_float_policy = NonFiniteFloatPolicy::Reject;
     if let Some(budget) = &mut options.budget {

@@ -89,10 +89,7 @@ impl Selection {
 impl Policy {
     /// Parses YAML or JSON. The error names the invalid field or rule.
     pub fn parse(text: &str) -> Result<Self, String> {
-        // Otherwise the number of consecutive comments has a limit.
-        let options = serde_saphyr::options! { emit_comments: false };
-        let policy: Self = serde_saphyr::from_str_with_options(text, options)
-            .map_err(|error| error.to_string())?;
+        let policy: Self = corten_api::decode::parse_config(text)?;
         if policy.api_version != "audit.k8s.io/v1"
             || policy.kind != "Policy"
             || policy.rules.is_empty()

@@ -83,10 +83,7 @@ struct IssuerSettings {
 impl Configuration {
     /// Parses YAML or JSON; contacts no issuer. `own_issuer` is that of service account tokens.
     pub fn parse(text: &str, own_issuer: &str) -> Result<Self, String> {
-        // Otherwise the number of consecutive comments has a limit.
-        let options = serde_saphyr::options! { emit_comments: false };
-        let file: File = serde_saphyr::from_str_with_options(text, options)
-            .map_err(|error| error.to_string())?;
+        let file: File = corten_api::decode::parse_config(text)?;
         let version = file.api_version.strip_prefix("apiserver.config.k8s.io/");
         if file.kind != "AuthenticationConfiguration" || !matches!(version, Some("v1" | "v1beta1"))
         {

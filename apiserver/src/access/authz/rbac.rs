@@ -6,6 +6,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use corten_syntax::names::DNS_LABEL_MAX;
+
 use crate::access::authz::policy::{Binding, Policy, Rule, Subject};
 use crate::access::authz::{Attributes, Decision};
 use crate::access::user::User;
@@ -42,8 +44,6 @@ pub fn rules_for(policy: &Policy, user: &User, namespace: &str) -> Vec<Rule> {
 
 /// Up to this many groups or bindings are not checked for repeats. Few users have more.
 const FEW: usize = 16;
-/// A namespace's name is a DNS label.
-const NAMESPACE_BYTES_MAX: usize = 63;
 
 /// The group, or else the user.
 fn subject(user: &User, group: Option<&str>) -> Subject {
@@ -61,7 +61,7 @@ fn bindings_for<'a>(
     namespace: &'a str,
 ) -> impl Iterator<Item = (&'a Arc<Binding>, Option<&'a str>)> {
     // The client of an access review chooses the groups, and the namespace that is copied for each.
-    let is_namespace = (1..=NAMESPACE_BYTES_MAX).contains(&namespace.len());
+    let is_namespace = (1..=DNS_LABEL_MAX).contains(&namespace.len());
     let mut seen = HashSet::new();
     let groups = user.groups.iter().map(String::as_str);
     let groups = groups.filter(|group| user.groups.len() <= FEW || seen.insert(*group));

@@ -107,10 +107,8 @@ impl CredentialProviders {
     }
 
     fn add(&mut self, path: &Path) -> io::Result<()> {
-        // Otherwise the number of consecutive comments has a limit.
-        let options = serde_saphyr::options! { emit_comments: false };
         let value: serde_json::Value =
-            serde_saphyr::from_str_with_options(&std::fs::read_to_string(path)?, options)
+            corten_api::decode::parse_config(&std::fs::read_to_string(path)?)
                 .map_err(io::Error::other)?;
         let file = ConfigFile::deserialize(value)?;
         let is_in = |group: &str, version: &str| {
