@@ -321,9 +321,8 @@ fn bind_mounts(
 ) -> Result<Vec<BindMount>, SpecError> {
     let volumes = shared.volumes.lock().clone();
     let vars: BTreeMap<&str, &str> = env.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();
-    let of_images: BTreeSet<&str> = crate::volumes::volumes(&request.pod)
-        .filter(|it| it.image.is_some())
-        .map(|it| it.name.as_str())
+    let sources: BTreeMap<&str, _> = crate::volumes::volumes(&request.pod)
+        .map(|it| (it.name.as_str(), it))
         .collect();
     let mut mounts = Vec::new();
     for (index, wanted) in request.spec.volume_mounts.iter().flatten().enumerate() {
@@ -368,13 +367,15 @@ fn bind_mounts(
             let cause = "mount propagation Bidirectional is not possible with `hostUsers: false`";
             return Err(SpecError::Create(cause.to_owned()));
         }
+        let source = sources.get(wanted.name.as_str());
         mounts.push(BindMount {
             host_path,
             container_path: absolute(&wanted.mount_path),
             read_only: wanted.read_only == Some(true) || volume.read_only,
             read_only_below: read_only_below(wanted, shared.context.host.recursive_read_only)?,
             propagation,
-            is_from_image: of_images.contains(wanted.name.as_str()),
+            is_from_image: source.is_some_and(|it| it.image.is_some()),
+            is_empty_dir: source.is_some_and(|it| it.empty_dir.is_some()),
         });
     }
     Ok(mounts)
@@ -424,6 +425,7 @@ fn add_anonymous_volumes(
             read_only_below: false,
             propagation: Propagation::None,
             is_from_image: true,
+            is_empty_dir: false,
         });
     }
     Ok(())

@@ -159,6 +159,7 @@ mod tests {
             read_only_below: false,
             propagation: Propagation::None,
             is_from_image: false,
+            is_empty_dir: false,
         });
         let wanted = wanted.map(|(name, path)| json!({"name": name, "mountPath": path}));
         let container = from_value(json!({"name": "c", "volumeMounts": wanted})).unwrap();

@@ -23,11 +23,11 @@ async fn whole_log(node: &Node, pod: &str) -> String {
     log(node, pod)
 }
 
-/// As the agent mounts volumes in memory.
+/// With all restrictions, as on a hardened host.
 fn mount_memory(at: &std::path::Path) {
     use nix::mount::MsFlags;
     std::fs::create_dir_all(at).expect("a directory");
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     nix::mount::mount(Some("none"), at, Some("tmpfs"), flags, None::<&str>).expect("a mount");
 }
 
@@ -116,6 +116,26 @@ async fn everything_below_a_recursively_read_only_mount_is_read_only() {
     nix::mount::umount2(&below, nix::mount::MntFlags::MNT_DETACH).expect("unmounted");
     node.delete(&worker, &pod, 1).await;
     node.clean_up();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_dir_keeps_the_restrictions_of_its_disk_except_noexec() {
+    let node = Node::new("noexec");
+    let volume = node.dir.join("data/pods/uid-noexec/volumes/data");
+    mount_memory(&volume);
+    let line =
+        "cp /bin/busybox /data; /data/busybox grep ' /data ' /proc/mounts; echo end; sleep 1000";
+    let mut container = shell("c", line);
+    container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    let spec = json!({"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]});
+    let pod = pod("noexec", spec);
+    let worker = node.start(&pod);
+    node.wait(&pod, "running", is_running).await;
+    let log = whole_log(&node, "noexec").await;
+    nix::mount::umount2(&volume, nix::mount::MntFlags::MNT_DETACH).expect("unmounted");
+    node.delete(&worker, &pod, 1).await;
+    node.clean_up();
+    assert!(log.contains("tmpfs rw,nosuid,nodev,"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

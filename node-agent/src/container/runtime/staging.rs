@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use oci_spec::runtime::{LinuxNamespaceType, Spec};
 
-use crate::container::spec::mounts::{MAPPED, READ_ONLY_BELOW, SHARED};
+use crate::container::spec::mounts::{EXECUTABLE, MAPPED, READ_ONLY_BELOW, SHARED};
 use crate::supervisor::mounts::shared_point;
 use crate::supervisor::staged::{ROOT, Staged, Users, place};
 
@@ -19,12 +19,17 @@ pub(super) fn take_staged(config: &mut Spec) -> Vec<Staged> {
         };
         let mut take = |word: &str| options.extract_if(.., |option| option == word).count() > 0;
         let (read_only_below, mapped) = (take(READ_ONLY_BELOW), take(MAPPED));
+        let is_executable = take(EXECUTABLE);
         if read_only_below {
             // Without `ro`, crun remounts it writable.
             options.push("ro".to_owned());
         }
         if mapped {
             options.extend(restrictions(&source).map(str::to_owned));
+        } else if is_executable && restrictions(&source).any(|it| it == "noexec") {
+            // A runtime that clears one flag clears all that are not listed.
+            let kept = restrictions(&source).filter(|it| *it != "noexec");
+            options.extend(kept.chain([EXECUTABLE]).map(str::to_owned));
         }
         if read_only_below || mapped {
             mount.set_source(Some(place(&staged.len().to_string())));

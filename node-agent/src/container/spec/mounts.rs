@@ -11,6 +11,8 @@ pub const SHARED: &str = "rshared";
 pub const READ_ONLY_BELOW: &str = "rro";
 /// The option for an ID-mapped mount, which is handled in the same way.
 pub const MAPPED: &str = "idmap";
+/// The option that lifts the `noexec` of the source's mount, and no other restriction.
+pub const EXECUTABLE: &str = "exec";
 
 /// One volume mount, ready for the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +25,7 @@ pub struct BindMount {
     pub propagation: Propagation,
     /// An image volume, or the copy for a `VOLUME`.
     pub is_from_image: bool,
+    pub is_empty_dir: bool,
 }
 
 /// Mount propagation between host and container.
@@ -116,6 +119,8 @@ pub fn list(
         };
         let mut words = vec![mount.propagation.option(), access];
         words.extend((mount.is_from_image && options.images_nodev).then_some("nodev"));
+        // These lie in the data directory, and hardened hosts mount `/var` with `noexec`.
+        words.extend((mount.is_from_image || mount.is_empty_dir).then_some(EXECUTABLE));
         mounts.push(bind(&mount.host_path, &mount.container_path, &words));
     }
     if let Some((source, path)) = termination {
@@ -187,6 +192,7 @@ mod tests {
             read_only_below: false,
             propagation: Propagation::None,
             is_from_image: false,
+            is_empty_dir: false,
         };
         let options = MountOptions {
             privileged: false,

@@ -55,6 +55,7 @@ timer_gettime64 timer_settime timer_settime64 timerfd_create timerfd_gettime tim
 timerfd_settime64 times tkill truncate truncate64 ugetrlimit umask uname unlink unlinkat uretprobe utime
 utimensat utimensat_time64 utimes vfork vmsplice wait4 waitid waitpid write writev arch_prctl modify_ldt
 ptrace process_vm_readv process_vm_writev sync_file_range2 breakpoint cacheflush set_tls
+arm_fadvise64_64 arm_sync_file_range
 ";
 
 /// Calls that only make sense with a capability, and so are allowed with it.
