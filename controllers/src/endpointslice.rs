@@ -209,7 +209,8 @@ impl Controller for EndpointSlices {
             return Plan::nothing(); // someone else's, or the user's own slices
         }
         let mut plan = Plan::nothing();
-        let mut groups = endpoint::groups(service, &view.pods, &view.zones);
+        let (mut groups, is_truncated) = endpoint::groups(service, &view.pods, &view.zones);
+        plan.extend(is_truncated.then(|| truncation_event(&**service)));
         if let Some(capacity) = &view.capacity {
             plan.extend(assign_zones(service, &mut groups, capacity));
         }
@@ -218,6 +219,12 @@ impl Controller for EndpointSlices {
         write(placed, &view.slices, &service.metadata, label, &mut plan);
         plan
     }
+}
+
+/// Tells the owner of slices that endpoints are missing from them.
+fn truncation_event(owner: &impl corten_client::Object) -> Action {
+    let message = "Some endpoints are in no EndpointSlice: use fewer different sets of port numbers, or smaller metadata";
+    Action::event(owner, EventKind::Warning, "TooManyPortSets", message)
 }
 
 /// Sets the hints of `topology-mode: Auto`. Returns an event for each family that gets none.

@@ -20,15 +20,15 @@ pub(super) struct Group {
 }
 
 /// The groups that describe a Service. A Service without endpoints has one empty group per family, so that there is a
-/// slice that says so.
+/// slice that says so. Also returns whether pods were left out for having too many different ports.
 pub(super) fn groups(
     service: &Service,
     pods: &[Arc<Pod>],
     zones: &BTreeMap<String, String>,
-) -> Vec<Group> {
+) -> (Vec<Group>, bool) {
     // Each group's slices repeat the Service's ports and labels.
     let most = std::cell::LazyCell::new(|| crate::pods::burst(usize::MAX, service));
-    let mut all = Vec::new();
+    let (mut all, mut is_truncated) = (Vec::new(), false);
     for family in families(service) {
         let mut of_family: Vec<Group> = Vec::new();
         let mut positions: BTreeMap<Vec<Option<i32>>, usize> = BTreeMap::new();
@@ -41,6 +41,7 @@ pub(super) fn groups(
                 && !positions.contains_key(&numbers)
                 && of_family.len() >= *most
             {
+                is_truncated = true;
                 continue;
             }
             let position = *positions.entry(numbers).or_insert_with_key(|numbers| {
@@ -63,7 +64,7 @@ pub(super) fn groups(
         }
         all.append(&mut of_family);
     }
-    all
+    (all, is_truncated)
 }
 
 fn families(service: &Service) -> Vec<String> {

@@ -19,7 +19,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::endpoint::{Group, family_of};
-use super::{managed_by, place, write};
+use super::{managed_by, place, truncation_event, write};
 use crate::starter::Starter;
 
 /// This controller's label value, same as upstream.
@@ -143,9 +143,11 @@ impl Controller for Mirrors {
         let mut copied = ObjectMeta::default();
         set_metadata(endpoints, &mut copied);
         let most = crate::pods::burst(usize::MAX, &copied);
-        let groups = subsets.flat_map(groups).take(most).collect();
+        let mut remaining = subsets.flat_map(groups);
+        let groups = remaining.by_ref().take(most).collect();
         let placed = place::place(groups, live.map(|slice| (**slice).clone()).collect());
         let mut plan = Plan::nothing();
+        plan.extend(remaining.next().map(|_| truncation_event(&**endpoints)));
         let label = |meta: &mut ObjectMeta| set_metadata(endpoints, meta);
         write(placed, &view.slices, &endpoints.metadata, label, &mut plan);
         plan

@@ -69,6 +69,20 @@ fn the_slices_of_a_terminating_service_follow_its_pods() {
 }
 
 #[test]
+fn endpoints_beyond_the_limit_of_port_sets_are_reported() {
+    let mut large = service(json!({}));
+    large.metadata.annotations = Some([("note".to_owned(), "x".repeat(200 << 10))].into());
+    for (sets, events) in [(20, 0), (21, 1)] {
+        let pods =
+            (1..=sets).map(|n| pod(&format!("p{n}"), &format!("10.0.0.{n}"), n, true, false));
+        let plan = plan(large.clone(), pods.collect(), vec![]);
+        let is_warning = |it: &&Action| matches!(it, Action::Event { reason, .. } if reason == "TooManyPortSets");
+        assert_eq!(written(&plan).len(), 20);
+        assert_eq!(plan.actions.iter().filter(is_warning).count(), events);
+    }
+}
+
+#[test]
 fn an_endpoint_describes_its_pod() {
     let slice = written(&plan(
         service(json!({})),
