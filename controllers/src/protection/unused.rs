@@ -109,8 +109,46 @@ impl Controller for Unused {
 }
 
 fn needed_claims(pod: &Pod) -> Vec<ObjectName> {
-    match rules::pod::is_terminal(pod) {
+    match rules::pod::is_terminal(pod)
+        || (pod.metadata.deletion_timestamp.is_some() && !may_run(pod))
+    {
         true => Vec::new(),
         false => claims_of_pod(pod),
+    }
+}
+
+/// Whether a container is reported as neither waiting nor terminated.
+fn may_run(pod: &Pod) -> bool {
+    let lists = pod.status.iter().flat_map(|it| {
+        [
+            &it.init_container_statuses,
+            &it.container_statuses,
+            &it.ephemeral_container_statuses,
+        ]
+    });
+    let mut states = lists.flatten().flatten().map(|it| it.state.as_ref());
+    states.any(|state| state.is_none_or(|it| it.waiting.is_none() && it.terminated.is_none()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_terminating_pod_needs_its_claims_only_while_a_container_runs() {
+        let deleted = Some("2026-01-01T00:00:00Z");
+        for (deleted, state, claims) in [
+            (None, "waiting", 1),
+            (deleted, "running", 1),
+            (deleted, "waiting", 0),
+        ] {
+            let pod = json!({"metadata": {"deletionTimestamp": deleted},
+                "spec": {"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]},
+                "status": {"initContainerStatuses": [{"state": {state: {}}}]}});
+            let pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(needed_claims(&pod).len(), claims, "{deleted:?} {state}");
+        }
     }
 }

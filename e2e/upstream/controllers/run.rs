@@ -315,11 +315,12 @@ impl Run<'_> {
         }
     }
 
-    /// Makes Services, budgets and the owners of pods reconcile.
+    /// Makes Services, budgets and workloads reconcile.
     async fn retry(&self, cluster: &Cluster) -> Result<()> {
         let serial = self.runner.next_serial().to_string();
         let patch = body(&json!({"metadata": {"annotations": {RETRY: serial}}}));
         let kinds = [
+            "CronJob",
             "DaemonSet",
             "Job",
             "PodDisruptionBudget",
