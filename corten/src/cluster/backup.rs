@@ -130,12 +130,20 @@ pub async fn once(job: &Job, figures: &Figures) -> Result<Made, Failure> {
         }
     };
     let manifest = taken.manifest;
-    let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     figures.succeeded.inc();
     figures.last_success.set(manifest.taken_at.as_second());
     figures.seconds.set(number(began.elapsed().as_secs()));
     figures.bytes.set(number(manifest.stored_bytes));
     figures.revision.set(manifest.revision);
+    prune(job, figures, manifest).await
+}
+
+fn number(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+/// Removes the backups beyond the retention count. `manifest` is that of the newest one.
+async fn prune(job: &Job, figures: &Figures, manifest: Manifest) -> Result<Made, Failure> {
     let keep = job.keep.unwrap_or(usize::MAX);
     match corten_store_backup::retain(&job.location, keep, &manifest, Timestamp::now()).await {
         Ok(retained) => {
@@ -171,17 +179,29 @@ pub async fn scheduled(
 ) {
     let mut backoff = Backoff::new(RETRY_MIN.min(period), RETRY_MAX.min(period));
     let mut wait = until_due(job, period, figures).await;
+    // After a failed pruning only that is retried: each further backup might not be removable either.
+    let (mut unpruned, mut until_next) = (None, Duration::ZERO);
     loop {
         tokio::select! {
             biased;
             () = shutdown.wait() => return,
             () = sleep(wait) => {}
         }
-        let outcome = tokio::select! {
+        until_next = until_next.saturating_sub(wait);
+        let attempt = async {
+            if let Some(manifest) = unpruned.take().filter(|_| !until_next.is_zero()) {
+                let began = Instant::now();
+                let outcome = prune(job, figures, manifest).await;
+                return (outcome, until_next.saturating_sub(began.elapsed()));
+            }
+            (once(job, figures).await, next())
+        };
+        let outcome;
+        (outcome, until_next) = tokio::select! {
             biased;
             // Cancels the backup; its partial output is removed now or by a later run.
             () = shutdown.wait() => return,
-            outcome = Box::pin(once(job, figures)) => outcome,
+            outcome = Box::pin(attempt) => outcome,
         };
         wait = match outcome {
             Ok(made) => {
@@ -190,14 +210,14 @@ pub async fn scheduled(
                     removed = made.retained.removed.len(), "backup made and verified");
                 admin.readiness().set(CHECK, Ok(()));
                 backoff.reset();
-                next()
+                until_next
             }
             Err(failure) => {
-                let delay = match failure {
-                    // Each retry would add a backup that cannot be removed either.
-                    Failure::NotRetained(..) => next(),
-                    _ => backoff.next_delay(),
-                };
+                let mut delay = backoff.next_delay();
+                if let Failure::NotRetained(manifest, _) = &failure {
+                    unpruned = Some(Manifest::clone(manifest));
+                    delay = delay.min(until_next);
+                }
                 let error = anyhow::Error::from(failure);
                 tracing::error!(again_in = ?delay, "{error:#}");
                 admin.readiness().set(CHECK, Err(format!("{error:#}")));
