@@ -27,6 +27,7 @@ pub(crate) fn build(
     let version = &release.version;
     let mut debian = Tree::default();
     let kibibytes = files.len() / 1024;
+    // Containers of 0.1 need the host's runtime. `apt autoremove` keeps suggested packages, and apt does not install them.
     let control = format!(
         "Package: corten-{version}\n\
          Version: {version}\n\
@@ -34,6 +35,7 @@ pub(crate) fn build(
          Maintainer: The Corten Authors\n\
          Installed-Size: {kibibytes}\n\
          Depends: libc6 (>= 2.{glibc_minor}), libgcc-s1, libseccomp2 (>= 2.5), libstdc++6, ca-certificates, conntrack, e2fsprogs, iproute2, mount, nftables\n\
+         Suggests: crun, runc\n\
          Provides: corten\n\
          Section: admin\n\
          Priority: optional\n\
