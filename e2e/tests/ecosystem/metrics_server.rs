@@ -26,6 +26,8 @@ pub(crate) fn replaces_the_built_in_api(it: &Ecosystem) -> Result<()> {
         ensure!(nodes.lines().count() == 3, "{nodes}");
         ensure!(!nodes.contains("unknown"), "{nodes}");
     }
+    // This refreshes kubectl's cache of discovery, which still prefers the built-in v1.
+    it.kubectl("api-resources")?;
     // Only metrics-server has this document.
     it.shows("explain podmetrics.containers", "FIELDS:")?;
 
