@@ -49,7 +49,7 @@ export ONLY
 test: setup-test ## Unit, component and end-to-end tests; ONLY=regex selects by name
 	@xtask/test.sh short "$${ONLY:-}"
 
-test-long: setup-test ## All tests that `make test` leaves out: over an hour. Continues where it stopped
+test-long: setup-test ## All tests that `make test` leaves out: over two hours. Continues where it stopped
 	@xtask/test.sh long
 
 e2e: export CORTEN_ORACLE_SEED = $(SEED)
