@@ -7,8 +7,14 @@
 out="$CORTEN_ECOSYSTEM"
 mkdir -p "$out/bin"
 
-# build DIRECTORY PACKAGE...
-build() { CGO_ENABLED=0 go build -C "$CORTEN_ROOT/e2e/tools/$1" -trimpath -ldflags "-s -w" -o "$out/bin/" "${@:2}"; }
+# build DIRECTORY PACKAGE...; Go trims its cache after five days, and would then compile unchanged programs again.
+build() {
+    local module="$CORTEN_ROOT/e2e/tools/$1" stamp="$out/bin/.$1.sources" sources
+    sources="$(digest "$module") ${*:2}"
+    [ "$(cat "$stamp" 2>/dev/null)" != "$sources" ] || return 0
+    CGO_ENABLED=0 go build -C "$module" -trimpath -ldflags "-s -w" -o "$out/bin/" "${@:2}"
+    echo "$sources" > "$stamp"
+}
 # link DIRECTORY MODULE...; a major version is not part of a link's name.
 link() {
     for module in "${@:2}"; do

@@ -11,6 +11,8 @@ export PATH="$CORTEN_CACHE/bin:$PATH"
 export CORTEN_ECOSYSTEM="$CORTEN_CACHE/ecosystem"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CORTEN_CACHE/target}"
 locked_version() { grep -A1 "^name = \"$1\"" "$CORTEN_ROOT/Cargo.lock" | sed -n 's/^version = "\(.*\)"/\1/p'; }
+# usage: digest DIRECTORY; prints a hash of the contents of its files.
+digest() { find "$1" -type f -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -d' ' -f1; }
 # The version of the bindings decides which library fits them.
 rocksdb_sys_version="$(locked_version librocksdb-sys)"
 rocksdb_recipe=3

@@ -12,7 +12,6 @@ once() {
     "${@:2}"
     echo "$1" > "$bin/.$name.sources"
 }
-digest() { find "$1" -type f -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -d' ' -f1; }
 
 # usage: go_tool MODULE_DIRECTORY PACKAGE [MODFILE]
 go_tool() { once "$(digest "$tools/$1")" go_build "$@"; }
