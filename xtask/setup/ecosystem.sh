@@ -5,15 +5,13 @@
 . "$(dirname "$0")/env.sh"
 . "$(dirname "$0")/go.sh"
 out="$CORTEN_ECOSYSTEM"
-mkdir -p "$out/bin"
+mkdir -p "$out"/{bin,built}
 
 # build DIRECTORY PACKAGE...; Go trims its cache after five days, and would then compile unchanged programs again.
 build() {
-    local module="$CORTEN_ROOT/e2e/tools/$1" stamp="$out/bin/.$1.sources" sources
-    sources="$(digest "$module") ${*:2}"
-    [ "$(cat "$stamp" 2>/dev/null)" != "$sources" ] || return 0
-    CGO_ENABLED=0 go build -C "$module" -trimpath -ldflags "-s -w" -o "$out/bin/" "${@:2}"
-    echo "$sources" > "$stamp"
+    local module="$CORTEN_ROOT/e2e/tools/$1" built="$out/built/$1"
+    CGO_ENABLED=0 install_once "$built" "$(go_digest "$module") ${*:2}" go build -C "$module" -trimpath -ldflags "-s -w" -o "$built/" "${@:2}"
+    ln -f "$built"/* "$out/bin/"
 }
 # link DIRECTORY MODULE...; a major version is not part of a link's name.
 link() {
@@ -24,7 +22,6 @@ link() {
 
 if [ $# = 1 ]; then
     name="${1//_/-}"
-    step "building $name"
     build "$name" tool
     case "$name" in
         cloudnative-pg) link "$name" github.com/cloudnative-pg/cloudnative-pg ;;

@@ -11,8 +11,18 @@ export PATH="$CORTEN_CACHE/bin:$PATH"
 export CORTEN_ECOSYSTEM="$CORTEN_CACHE/ecosystem"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$CORTEN_CACHE/target}"
 locked_version() { grep -A1 "^name = \"$1\"" "$CORTEN_ROOT/Cargo.lock" | sed -n 's/^version = "\(.*\)"/\1/p'; }
-# usage: digest DIRECTORY; prints a hash of the contents of its files.
-digest() { find "$1" -type f -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -d' ' -f1; }
+# usage: digest DIRECTORY [FIND_TEST...]; prints a hash of the contents of its files.
+digest() { find "$1" -type f "${@:2}" -print0 | LC_ALL=C sort -z | xargs -0 cat | sha256sum | cut -d' ' -f1; }
+# usage: go_digest DIRECTORY; only what Go compiles counts, so a new record of results beside a module rebuilds nothing.
+go_digest() { digest "$1" \( -name '*.go' -o -name '*.mod' -o -name '*.sum' \); }
+# usage: install_once PATH STAMP COMMAND...; runs the command unless it has already made PATH with this stamp.
+install_once() {
+    local stamp="${1%/*}/.${1##*/}.sources"
+    [ -e "$1" ] && [ "$(cat "$stamp" 2>/dev/null)" = "$2" ] && return
+    step "installing ${1##*/}"
+    "${@:3}"
+    echo "$2" > "$stamp"
+}
 # The version of the bindings decides which library fits them.
 rocksdb_sys_version="$(locked_version librocksdb-sys)"
 rocksdb_recipe=3

@@ -6,15 +6,10 @@ bin="$CORTEN_CACHE/bin"
 tools="$CORTEN_ROOT/e2e/tools"
 
 # usage: once STAMP COMMAND...; runs the command unless $name was installed with this stamp.
-once() {
-    [ -e "$bin/$name" ] && [ "$(cat "$bin/.$name.sources" 2>/dev/null)" = "$1" ] && return
-    step "installing $name"
-    "${@:2}"
-    echo "$1" > "$bin/.$name.sources"
-}
+once() { install_once "$bin/$name" "$@"; }
 
 # usage: go_tool MODULE_DIRECTORY PACKAGE [MODFILE]
-go_tool() { once "$(digest "$tools/$1")" go_build "$@"; }
+go_tool() { once "$(go_digest "$tools/$1")" go_build "$@"; }
 go_build() {
     . "$CORTEN_ROOT/xtask/setup/go.sh"
     local module="$tools/$1" modfile="${3:-go.mod}" flags="-s -w" version minor cgo=0 v=k8s.io/component-base/version command=(build)
