@@ -282,7 +282,8 @@ impl Hosts {
     fn reset(&mut self) -> Result<()> {
         self.server
             .run("corten reset --force; apt-get purge -y 'corten-*'")?;
-        let all = "findmnt -l; losetup; ip -o link; ip route; nft list ruleset; ps -eo comm; systemctl list-unit-files
+        // The units are read from their directories, because `systemctl list-unit-files` has timed out on an emulated host.
+        let all = "findmnt -l; losetup; ip -o link; ip route; nft list ruleset; ps -eo comm; find /{etc,run,usr/lib}/systemd/system
             ls /sys/fs/cgroup /usr/bin; find /var/lib/kubelet/pods -mindepth 1";
         let all = self.server.run(all)?;
         let left: Vec<_> = all
