@@ -10,7 +10,8 @@ mkdir -p "$out"/{bin,built}
 # build DIRECTORY PACKAGE...; Go trims its cache after five days, and would then compile unchanged programs again.
 build() {
     local module="$CORTEN_ROOT/e2e/tools/$1" built="$out/built/$1"
-    CGO_ENABLED=0 install_once "$built" "$(go_digest "$module") ${*:2}" go build -C "$module" -trimpath -ldflags "-s -w" -o "$built/" "${@:2}"
+    CGO_ENABLED=0 install_once "$built" "$(go_digest "$module") ${*:2}" \
+        go build -C "$module" "$go_quick_build" -trimpath -ldflags "-s -w" -o "$built/" "${@:2}"
     ln -f "$built"/* "$out/bin/"
 }
 # link DIRECTORY MODULE...; a major version is not part of a link's name.

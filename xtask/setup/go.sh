@@ -13,3 +13,6 @@ if ! has_go; then
     fi
     use_debians_go
 fi
+# Without inlining and debug information, Go compiles in two thirds of the time. Programs that are shipped or measured do not use this.
+# shellcheck disable=SC2034
+go_quick_build='-gcflags=all=-l -dwarf=false'

@@ -23,6 +23,10 @@ go_build() {
         runc-*) cgo=1 command=(build -buildmode=pie -tags "seccomp runc_nocriu urfave_cli_no_template godbus_no_tcp") ;;
         gateway-conformance | oracle-autoscaler) command=(test -c -vet=off) ;;
     esac
+    # Each of these pins its own version of client-go, so the others' compiled packages are of no use to it.
+    case "$name" in
+        crictl | csi-* | flanneld | gateway-* | go-clients | helm-3 | kubectl-1.* | snapshot-controller) command+=("$go_quick_build") ;;
+    esac
     (cd "$module" && CGO_ENABLED=$cgo GOFLAGS=-mod=readonly go "${command[@]}" -modfile="$modfile" -trimpath -ldflags "$flags" -o "$bin/$name" "$2")
 }
 
