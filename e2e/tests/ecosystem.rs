@@ -23,11 +23,14 @@ use anyhow::{Context, Result, ensure};
 use corten_e2e::Cluster;
 use corten_e2e::image::Recipe;
 use corten_e2e::wait::until;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(120);
 /// Absent objects and conflicts are part of a controller's work.
 const EXPECTED_CODES: [u64; 2] = [404, 409];
+/// The API server's shortest wait before a 504 of its own, which is for a watch cache that lags.
+const SHORTEST_TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 
 #[test]
 #[ignore = "make e2e SUITE=ecosystem"]
@@ -147,18 +150,27 @@ impl Ecosystem {
             .layout("h1")?
             .data_dir()
             .join("audit/audit.log");
-        let mut failures = BTreeMap::<_, usize>::new();
+        let mut failures = BTreeMap::<_, Vec<SignedDuration>>::new();
         for line in std::fs::read_to_string(log)?.lines() {
             // The last line may be incomplete.
             let event: Value = serde_json::from_str(line).unwrap_or_default();
             let code = event["responseStatus"]["code"].as_u64().unwrap_or_default();
             let user = event["user"]["username"].as_str().unwrap_or_default();
-            if code >= 400 && user.starts_with("system:serviceaccount:") {
-                let request = format!("{} {}", event["verb"], event["requestURI"]);
-                *failures.entry((code, request)).or_default() += 1;
+            let failed = code >= 400 && !EXPECTED_CODES.contains(&code);
+            if !failed || !user.starts_with("system:serviceaccount:") {
+                continue;
+            }
+            let time = |key: &str| event[key].as_str().unwrap_or_default().parse::<Timestamp>();
+            let took = time("stageTimestamp")?.duration_since(time("requestReceivedTimestamp")?);
+            // The log also has 504 for a client that left before the response, as a pod that is being deleted does.
+            if code != 504 || took >= SHORTEST_TIMEOUT {
+                let request = format!(
+                    "{code} for {user}: {} {}",
+                    event["verb"], event["requestURI"]
+                );
+                failures.entry(request).or_default().push(took);
             }
         }
-        failures.retain(|(code, _), _| !EXPECTED_CODES.contains(code));
         ensure!(failures.is_empty(), "requests failed: {failures:#?}");
         Ok(())
     }
