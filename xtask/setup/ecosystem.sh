@@ -33,7 +33,6 @@ if [ $# = 1 ]; then
     exit
 fi
 
-step "building the operators (a quarter of an hour, once)"
 build ecosystem ./cert-manager tool
 link ecosystem github.com/{cert-manager/cert-manager,fluxcd/{source,kustomize}-controller}
 link ecosystem github.com/{open-policy-agent/gatekeeper/v3,prometheus-operator/prometheus-operator}

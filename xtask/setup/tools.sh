@@ -23,7 +23,7 @@ go_build() {
         runc-*) cgo=1 command=(build -buildmode=pie -tags "seccomp runc_nocriu urfave_cli_no_template godbus_no_tcp") ;;
         gateway-conformance | oracle-autoscaler) command=(test -c -vet=off) ;;
     esac
-    # Each of these pins its own version of client-go, so the others' compiled packages are of no use to it.
+    # These pin other versions of client-go than the programs that are shipped or measured, so they share few compiled packages with those.
     case "$name" in
         crictl | csi-* | flanneld | gateway-* | go-clients | helm-3 | kubectl-1.* | snapshot-controller) command+=("$go_quick_build") ;;
     esac
