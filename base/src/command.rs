@@ -1,17 +1,19 @@
 //! Runs a host program to completion with stdin, captured output and a timeout. For the tools (`ip`, `nft`,
 //! `conntrack`, OCI runtimes) whose stable interface is their command line.
 
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// A tool that runs longer than this is considered hung.
-const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of stderr kept in an error.
 const MESSAGE_BYTES_MAX: usize = 2_000;
 
@@ -139,6 +141,45 @@ pub fn run_within(
     })
 }
 
+/// Runs a program with `input` and returns its output, whatever its exit status. Blocks the calling thread.
+///
+/// Fails if the program cannot be started. After `timeout` it is killed, and the error has the kind `TimedOut`. That
+/// also holds for a program that hangs in the kernel, where it outlives the signal.
+pub fn output_within(
+    command: &mut std::process::Command,
+    input: &str,
+    timeout: Duration,
+) -> io::Result<Output> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let piped = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = piped
+        .spawn()
+        .map_err(|error| io::Error::new(error.kind(), format!("cannot run {program}: {error}")))?;
+    // The thread below reaps the child, after which its PID may be that of another process.
+    let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
+    let input = input.to_owned();
+    let (sender, ended) = std::sync::mpsc::sync_channel(1);
+    std::thread::Builder::new()
+        .name("command".to_owned())
+        .spawn(move || {
+            if let Some(mut stdin) = child.stdin.take() {
+                // A program that exits without reading stdin reports the reason on stderr.
+                let _ = stdin.write_all(input.as_bytes());
+            }
+            let _ = sender.send(child.wait_with_output());
+        })?;
+    ended.recv_timeout(timeout).unwrap_or_else(|_| {
+        let _ = pidfd.and_then(|pidfd| pidfd_send_signal(pidfd, Signal::KILL));
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            CommandError::Timeout { program, timeout },
+        ))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,6 +196,15 @@ mod tests {
         let names = ["same", "root", "other", "link", "absent"];
         let found = names.iter().filter_map(|it| beside(&at("corten"), it));
         assert_eq!(Vec::from_iter(found), [at("same"), at("root")]);
+    }
+
+    #[test]
+    fn a_blocking_call_ends_at_its_time_limit() {
+        let output = output_within(&mut std::process::Command::new("cat"), "hello", TIMEOUT);
+        assert_eq!(output.unwrap().stdout, b"hello");
+        let mut sleep = std::process::Command::new("sleep");
+        let error = output_within(sleep.arg("600"), "", Duration::from_secs(1)).unwrap_err();
+        assert_eq!(error.to_string(), "sleep did not end within 1 s");
     }
 
     #[tokio::test]

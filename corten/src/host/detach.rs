@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use corten_base::command;
 use corten_node_agent::network::{VXLAN, cni, firewall};
 use corten_node_agent::paths::CGROUP_PREFIX;
 use nix::errno::Errno;
@@ -161,11 +162,7 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     }
     let quiet = |program: &str, args: &[&str]| {
         // Deleting fails when the object is already gone.
-        let _ = Command::new(program)
-            .args(args)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .status();
+        let _ = command::output_within(Command::new(program).args(args), "", command::TIMEOUT);
     };
     for table in ["corten", "corten-hostports", "corten-dns"] {
         quiet("nft", &["delete", "table", "ip", table]);

@@ -2,9 +2,9 @@
 //! lab's namespaces. Each host also has a UTS namespace, mounted in its directory.
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use corten_api::rules::ip::Family;
 use ipnet::IpNet;
 
@@ -196,19 +196,11 @@ fn inside(namespace: &str, command: &[&str], input: &str) -> Result<String> {
 }
 
 fn run(program: &str, args: &[&str], input: &str) -> Result<String> {
-    use std::io::Write;
-    let mut child = Command::new(program)
-        .args(args)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .with_context(|| format!("cannot run {program}; is it installed?"))?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // If the program exits early, its error is reported below.
-        let _ = stdin.write_all(input.as_bytes());
-    }
-    let out = child.wait_with_output()?;
+    let out = corten_base::command::output_within(
+        Command::new(program).args(args),
+        input,
+        std::time::Duration::from_mins(2),
+    )?;
     if !out.status.success() {
         bail!(
             "{program} {}: {}",

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use corten_base::command;
 
 use super::manifest::{self, Manifest};
 use super::trust::{self, Basis};
@@ -197,7 +198,11 @@ fn seal(path: &Path) -> std::io::Result<()> {
 /// Running the executable also finds a wrong architecture and a glibc that is too old.
 fn reported_version(launcher: &Path) -> Result<Version> {
     let ask = || {
-        let output = Command::new(launcher).arg("--version").output()?;
+        let output = command::output_within(
+            Command::new(launcher).arg("--version"),
+            "",
+            command::TIMEOUT,
+        )?;
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(
             output.status.success(),

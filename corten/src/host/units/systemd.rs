@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use async_trait::async_trait;
 use corten_base::pki::write_public;
 
@@ -192,18 +192,14 @@ WantedBy=multi-user.target
     )
 }
 
-/// Not `corten_base::command`, whose time limit is shorter than a stop may take.
+/// Longer than systemd lets any of our units take to stop.
+const SYSTEMCTL_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(20);
+
 async fn systemctl(arguments: &[&str], units: &[Unit]) -> Result<String> {
     let mut command = tokio::process::Command::new("systemctl");
     command
         .args(arguments)
         .args(units.iter().copied().map(service));
-    let output = command.output().await.context("cannot run systemctl")?;
-    ensure!(
-        output.status.success(),
-        "systemctl {}: {}",
-        arguments.join(" "),
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    let output = corten_base::command::run_within(command, "", SYSTEMCTL_TIMEOUT).await;
+    output.with_context(|| format!("systemctl {}", arguments.join(" ")))
 }
