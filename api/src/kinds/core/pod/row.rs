@@ -70,9 +70,14 @@ pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         restarts = init.sidecar_restarts;
         let (summary, running) = containers(status, &mut restarts, &mut ready);
         reason = summary.unwrap_or(reason);
-        // Some containers have completed while others are still running.
-        if reason == "Completed" && running {
-            reason = if is_ready(pod) { "Running" } else { "NotReady" }.to_owned();
+        // The first container has completed, which must hide neither one that has failed nor one that still runs.
+        if reason == "Completed" {
+            reason = match first_failure(status) {
+                _ if running && is_ready(pod) => "Running".to_owned(),
+                Some(failure) => failure,
+                None if running => "NotReady".to_owned(),
+                None => reason,
+            };
         }
     }
     if meta.has("deletionTimestamp") {
@@ -180,6 +185,15 @@ fn init_containers(spec: &Value, status: &Value) -> Init {
         break;
     }
     init
+}
+
+/// The reason of the first app container that has terminated with an exit code other than 0.
+fn first_failure(status: &Value) -> Option<String> {
+    let containers = status.list("containerStatuses").iter();
+    containers
+        .filter_map(|container| container.at("state").opt("terminated"))
+        .find(|terminated| terminated.int("exitCode").unwrap_or(0) != 0)
+        .map(ended)
 }
 
 /// Iterates in reverse, so that the first container's reason wins.
@@ -308,6 +322,19 @@ mod tests {
             json!({"containers": [{}, {}]}),
             ready,
             ("1/2", "Running", "0"),
+        );
+    }
+
+    #[test]
+    fn a_pod_with_a_failed_container_is_not_completed() {
+        let statuses = json!([
+            {"state": {"terminated": {"reason": "Completed"}}},
+            {"state": {"terminated": {"reason": "OOMKilled", "exitCode": 137}}}]);
+        let status = json!({"phase": "Failed", "containerStatuses": statuses});
+        check(
+            json!({"containers": [{}, {}]}),
+            status,
+            ("0/2", "OOMKilled", "0"),
         );
     }
 
