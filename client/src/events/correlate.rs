@@ -14,7 +14,7 @@ use super::{EventKind, Occurrence};
 /// Distinct messages per object and reason within the window before they are aggregated into one Event.
 const SIMILAR_LIMIT: usize = 10;
 const SIMILAR_WINDOW: Duration = Duration::from_secs(600);
-/// Token bucket per object: this burst, then one event every five minutes.
+/// Token bucket per object and type: this burst, then one event every five minutes.
 const SPAM_BURST: f64 = 25.0;
 const SPAM_REFILL: Duration = Duration::from_secs(300);
 /// Entries per map and writer; when full, the older half is forgotten. So all writers together remember at least as
@@ -62,7 +62,7 @@ pub(super) struct Correlator {
     similar: HashMap<Digest, RecentMessages>,
     /// By those and the message.
     known: HashMap<Digest, RecordedEvent>,
-    /// By object. That for its new warnings has the complement as its key.
+    /// By object and type. The bucket for an object's new warnings has the complement as its key.
     buckets: HashMap<Digest, TokenBucket>,
 }
 
@@ -125,14 +125,19 @@ impl Correlator {
 
     /// The keys of `buckets` and of `similar`.
     fn digests(&self, occurrence: &Occurrence) -> (Digest, Digest) {
-        let it = &occurrence.regarding;
-        let object =
-            self.hasher
-                .hash_one([&it.namespace, &it.kind, &it.name, &it.uid, &it.field_path]);
+        let about = &occurrence.regarding;
+        let object = [
+            &about.namespace,
+            &about.kind,
+            &about.name,
+            &about.uid,
+            &about.field_path,
+        ];
+        // client-go limits each type by itself, so that a failing probe does not hide the restart that it causes.
+        let object_and_type = self.hasher.hash_one((object, occurrence.kind));
         (
-            object,
-            self.hasher
-                .hash_one((object, occurrence.kind, &occurrence.reason)),
+            object_and_type,
+            self.hasher.hash_one((object_and_type, &occurrence.reason)),
         )
     }
 

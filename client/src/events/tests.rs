@@ -149,3 +149,15 @@ async fn repeats_of_one_warning_do_not_hide_the_next() {
     assert_eq!((0..100).filter(|_| is_kept("the plugin fails")).count(), 1);
     assert_eq!((0..100).filter(|it| is_kept(&it.to_string())).count(), 24);
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_warnings_do_not_hide_a_normal_event() {
+    let mut correlator = Correlator::default();
+    let mut event = occurrence("p", "again");
+    for kind in [EventKind::Warning, EventKind::Normal] {
+        event.kind = kind;
+        let kept =
+            (0..100).filter(|_| correlator.decide(&event, at(1), Instant::now()) != Decision::Spam);
+        assert_eq!(kept.count(), 25, "{kind:?}");
+    }
+}
