@@ -37,6 +37,8 @@ pub struct Config {
     pub client: ClientConfig,
     /// OCI runtime executable; empty means [`default_runtime`].
     pub runtime: PathBuf,
+    /// A call of the OCI runtime that takes longer is killed. The kubelet calls this `runtimeRequestTimeout`.
+    pub runtime_request_timeout_seconds: std::num::NonZeroU32,
     /// RuntimeClass handler to executable.
     pub runtime_handlers: BTreeMap<String, PathBuf>,
     /// The supervisor binary; empty means the embedded one.
@@ -191,6 +193,7 @@ impl Default for Config {
             // The second has Debian's containernetworking-plugins.
             cni_bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
             cni_timeout_seconds: 120,
+            runtime_request_timeout_seconds: std::num::NonZeroU32::new(120).expect("not zero"),
             netns_dir: "/var/run/netns".into(),
             wait_for_policies: true,
             proxy_health: None,

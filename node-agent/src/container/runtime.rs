@@ -3,6 +3,7 @@
 
 pub mod binary;
 mod exec;
+mod gate;
 pub mod pty;
 mod session;
 pub mod spawn;
@@ -147,6 +148,8 @@ pub struct OciSettings {
     /// The binary that has the `supervise` command.
     pub supervisor: PathBuf,
     pub supervisor_cgroup: String,
+    /// A call of a runtime that takes longer is killed. For an exec, only the time until its command starts counts.
+    pub request_timeout: Duration,
     pub log_max_bytes: u64,
     pub log_max_files: usize,
 }
@@ -192,6 +195,7 @@ impl OciRuntime {
             id: request.container.id.clone(),
             runtime: runtime.clone(),
             runtime_root: self.settings.root.clone(),
+            runtime_timeout: self.settings.request_timeout,
             layers: request.layers.clone(),
             root_nodev: Option::zip(
                 request.config.process().as_ref(),
@@ -240,7 +244,7 @@ impl OciRuntime {
         );
         if let Ok(spec) = container.dir.spec() {
             self.runtime_call(&spec, &["delete", "--force", &container.id])
-                .await?;
+                .await;
             let cgroups = self.cgroups.clone();
             let clear = move || {
                 cgroups.kill_all(&spec.cgroup_path);

@@ -5,7 +5,8 @@
 
 use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::time::Duration;
 
 use super::Images;
 use super::store::{Entry, Store};
@@ -60,13 +61,15 @@ fn take_over(store: &Store, entry: Entry) -> Result<(), ImageError> {
     store.put(record, access).map(drop)
 }
 
+/// Enough for a layer of 100 GB on a slow disk.
+const COPY_TIMEOUT: Duration = Duration::from_hours(1);
+
 /// Copies a layer with owners, modes, times, attributes and devices.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let run = |how: &str| {
         let mut command = Command::new("cp");
         command.args(["--archive", how, "--"]).arg(from).arg(to);
-        let output = command.stdin(Stdio::null()).output();
-        output.map_err(|error| io::Error::other(format!("cannot run cp: {error}")))
+        corten_base::command::output_within(&mut command, "", COPY_TIMEOUT)
     };
     if run("--link")?.status.success() {
         return Ok(());

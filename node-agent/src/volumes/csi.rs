@@ -304,13 +304,25 @@ fn mount_command(options: &str) -> io::Result<std::process::Command> {
     Ok(command)
 }
 
-/// Runs a program to its end and returns its output. Unlike `corten_base::command::run` it cannot be cancelled, which
-/// would damage a file system that is being resized.
+/// Runs a program such as `mount` and returns its output. It has the kubelet's time for an operation on a volume.
 fn run(command: &mut std::process::Command, success: &[i32]) -> io::Result<String> {
+    run_within(command, success, std::time::Duration::from_secs(120))
+}
+
+/// Runs a program that makes, checks or resizes a file system. Its time grows with the size, and killing it can
+/// damage the file system, so its limit is one that only a hang reaches.
+fn run_on_file_system(command: &mut std::process::Command, success: &[i32]) -> io::Result<String> {
+    run_within(command, success, std::time::Duration::from_hours(6))
+}
+
+/// Blocks until the program ends with one of the exit codes in `success`. A request that is cancelled does not end it.
+fn run_within(
+    command: &mut std::process::Command,
+    success: &[i32],
+    timeout: std::time::Duration,
+) -> io::Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
-    let output = command
-        .output()
-        .map_err(|error| io::Error::other(format!("cannot run {program}: {error}")))?;
+    let output = corten_base::command::output_within(command, "", timeout)?;
     let [stdout, stderr] = [&output.stdout, &output.stderr]
         .map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
     match output.status.code() {

@@ -25,8 +25,6 @@ use crate::pod::{Event, PodMachine};
 use crate::supervisor::record::{ContainerDir, read_json, write_json};
 use crate::traits::ImageRecord;
 
-/// The kubelet's `runtimeRequestTimeout`.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a start may go on in a pod that is stopping.
 const START_GRACE: Duration = Duration::from_secs(10);
 /// A pod's status repeats the groups for each container.
@@ -213,13 +211,11 @@ async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutc
     }
 }
 
-/// Makes a start fail that hangs in the OCI runtime. Until it ends, its pod can be neither deleted nor evicted.
+/// Makes a start fail that hangs in the OCI runtime while its pod stops, so that an eviction need not wait for the
+/// time limit of that call.
 async fn kill_when_overdue(shared: &Shared, container: &Container) -> Infallible {
-    let stopped = async {
-        shared.stopping.cancelled().await;
-        tokio::time::sleep(START_GRACE).await;
-    };
-    let _ = tokio::time::timeout(START_TIMEOUT, stopped).await;
+    shared.stopping.cancelled().await;
+    tokio::time::sleep(START_GRACE).await;
     loop {
         tracing::warn!(
             container = container.id,

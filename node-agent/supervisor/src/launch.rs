@@ -1,14 +1,19 @@
 //! The supervisor's calls of the OCI runtime: create with pipes or a terminal, start, delete. The working directory is the
 //! container directory, so relative names stay under the 108 bytes of a socket address.
+//!
+//! Invariant: every call ends within the `runtime_timeout` of the spec.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::net::UnixListener;
-use std::process::{Command, Stdio};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitStatus, Stdio};
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
+use crate::process::Process;
 use crate::record::SuperviseSpec;
 
 /// The supervisor's ends of a container's streams.
@@ -49,9 +54,7 @@ fn create_with_pipes(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
         None
     };
     command.stdout(out_write).stderr(err_write);
-    let status = command.status()?;
-    // The command holds our copies of the container's ends.
-    drop(command);
+    let status = call(spec, "create", command)?;
     let out = File::from(OwnedFd::from(out_read));
     let err = File::from(OwnedFd::from(err_read));
     if !status.success() {
@@ -90,7 +93,7 @@ fn create_with_terminal(spec: &SuperviseSpec) -> io::Result<ContainerIo> {
         .arg(&spec.id)
         .stdout(discarded.try_clone()?)
         .stderr(discarded);
-    let status = command.status()?;
+    let status = call(spec, "create", command)?;
     if !status.success() {
         return Err(runtime_error("create", None));
     }
@@ -138,21 +141,37 @@ fn receive_descriptor(socket: &std::os::unix::net::UnixStream) -> io::Result<Own
 
 /// `start`: lets the created process go.
 pub(super) fn start(spec: &SuperviseSpec) -> io::Result<()> {
-    let output = runtime_command(spec).arg("start").arg(&spec.id).output()?;
-    if output.status.success() {
+    let mut command = runtime_command(spec);
+    command.args(["start", &spec.id]);
+    if call(spec, "start", command)?.success() {
         return Ok(());
     }
-    let error = runtime_error("start", None);
-    delete(spec);
-    Err(error)
+    Err(runtime_error("start", None))
 }
 
 /// `delete --force`: kills what is left of it and frees the id. Absent is fine.
 pub fn delete(spec: &SuperviseSpec) {
-    let _ = runtime_command(spec)
-        .args(["delete", "--force"])
-        .arg(&spec.id)
-        .output();
+    let mut command = runtime_command(spec);
+    command.args(["delete", "--force", &spec.id]);
+    let _ = call(spec, "delete", command);
+}
+
+/// Runs a [`runtime_command`] to its end. At the time limit it is killed, with the helpers that it has started.
+fn call(spec: &SuperviseSpec, verb: &str, mut command: Command) -> io::Result<ExitStatus> {
+    let mut child = command.process_group(0).spawn()?;
+    // The command holds our copies of the streams that the container gets.
+    drop(command);
+    drop(child.stdin.take());
+    let runtime = Process::child(child.id())
+        .ok_or_else(|| io::Error::other("cannot open the runtime's process"))?;
+    if runtime.ends_within(spec.runtime_timeout) {
+        return child.wait();
+    }
+    // A process that hangs in the kernel outlives SIGKILL, so nothing waits for this one.
+    runtime.kill_group();
+    let seconds = spec.runtime_timeout.as_secs();
+    let message = format!("OCI runtime {verb} failed: it did not end within {seconds} s");
+    Err(io::Error::new(io::ErrorKind::TimedOut, message))
 }
 
 /// The pid that `create` wrote.
@@ -163,14 +182,19 @@ pub(super) fn read_pid() -> io::Result<i32> {
         .map_err(|_| io::Error::other("the runtime's pid file is malformed"))
 }
 
-/// Builds an error from the runtime's output.
-fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
-    let log = crate::text::read("runtime.log").unwrap_or_default();
-    let from_log = log
+/// The last message in the log of a runtime that was called with `--log-format json`.
+pub fn last_logged(log: &Path) -> Option<String> {
+    crate::text::read(log)
+        .ok()?
         .lines()
         .rev()
         .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok())
-        .find_map(|entry| entry.get("msg").and_then(|m| m.as_str()).map(str::to_owned));
+        .find_map(|entry| Some(entry.get("msg")?.as_str()?.to_owned()))
+}
+
+/// Builds an error from the runtime's output.
+fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
+    let from_log = last_logged(Path::new("runtime.log"));
     let from_stderr = || {
         let mut file = stderr?;
         let mut bytes = Vec::new();
@@ -186,8 +210,8 @@ fn runtime_error(verb: &str, stderr: Option<File>) -> io::Error {
     io::Error::other(format!("OCI runtime {verb} failed: {cause}"))
 }
 
-/// A runtime call with our working directory and a log file for its errors. Its stdin is a pipe that `status` and
-/// `output` close before they wait. No stream may be the host's `/dev/null`, because crun before 1.24 changes the owner
+/// A runtime call with our working directory and a log file for its errors. Its streams are pipes, which
+/// hold the little that it prints. No stream may be the host's `/dev/null`, because crun before 1.24 changes the owner
 /// of the streams it is given.
 fn runtime_command(spec: &SuperviseSpec) -> Command {
     let mut command = Command::new(&spec.runtime);
@@ -195,7 +219,9 @@ fn runtime_command(spec: &SuperviseSpec) -> Command {
         .arg("--root")
         .arg(&spec.runtime_root)
         .args(["--log", "runtime.log", "--log-format", "json"])
-        .stdin(Stdio::piped());
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     command
 }
 

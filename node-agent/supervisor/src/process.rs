@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -67,6 +68,22 @@ impl Process {
         let mut fds = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
         // Only a poll that has found nothing is interrupted.
         matches!(poll(&mut fds, PollTimeout::ZERO), Ok(0) | Err(Errno::EINTR))
+    }
+
+    /// Waits for its end, without reaping it. Returns false if it still runs after `timeout`.
+    pub fn ends_within(&self, timeout: Duration) -> bool {
+        let began = Instant::now();
+        while let Some(left) = timeout.checked_sub(began.elapsed()) {
+            let mut fds = [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)];
+            if poll(
+                &mut fds,
+                PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX),
+            ) == Ok(1)
+            {
+                return true;
+            }
+        }
+        !self.is_running()
     }
 
     /// Sends a signal. A process that has ended needs none.

@@ -22,6 +22,9 @@ pub struct SuperviseSpec {
     /// OCI runtime executable and its `--root`.
     pub runtime: PathBuf,
     pub runtime_root: PathBuf,
+    /// A call of the runtime that takes longer is killed.
+    #[serde(default = "runtime_timeout_of_older_agents")]
+    pub runtime_timeout: Duration,
     /// Unpacked image layers, lowest first.
     pub layers: Vec<PathBuf>,
     /// Whether the root file system is mounted with `nodev`.
@@ -57,6 +60,10 @@ pub struct SuperviseSpec {
     /// For a fenced pod, the file with the time at which the container is killed.
     #[serde(default)]
     pub deadline_file: Option<PathBuf>,
+}
+
+fn runtime_timeout_of_older_agents() -> Duration {
+    Duration::from_secs(120)
 }
 
 /// Written once the container runs.

@@ -60,6 +60,8 @@ pub(super) fn run(path: &Path) -> io::Result<()> {
             running.hub.finish(&json);
         }
         Err(error) => {
+            // A `start` that was killed may have let the first process go.
+            cgroups.kill_all(&spec.cgroup_path);
             let record = ExitRecord {
                 exit_code: 128,
                 signal: None,

@@ -222,6 +222,7 @@ impl Drop for Cluster {
 
 fn settings(config: &Config) -> OciSettings {
     OciSettings {
+        request_timeout: std::time::Duration::from_secs(120),
         runtimes: config.resolved_runtimes(),
         root: config.run_dir.join("oci"),
         supervisor: config.supervisor.clone(),

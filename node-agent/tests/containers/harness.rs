@@ -69,23 +69,32 @@ impl Node {
 
     /// The node after its agent was killed and started again: same disk, nothing in memory.
     pub fn again(name: &str, dir: PathBuf) -> Self {
-        Self::with_supervisor(name, dir, env!("CORTEN_SUPERVISOR_BINARY"))
+        Self::with_settings(name, dir, |_| {})
     }
 
     /// A node over this directory whose supervisors run from this binary.
     pub fn with_supervisor(name: &str, dir: PathBuf, supervisor: &str) -> Self {
+        Self::with_settings(name, dir, |settings| {
+            settings.supervisor = supervisor.into()
+        })
+    }
+
+    /// A node over this directory whose settings for the OCI runtime are changed.
+    pub fn with_settings(name: &str, dir: PathBuf, change: impl FnOnce(&mut OciSettings)) -> Self {
         let cgroups = Cgroups::detect().expect("cgroups");
         let prefix = format!("/corten-test-{name}-{}", std::process::id());
         // A test may put a wrapper there.
         let wrapper = Some(dir.join("wrapped-crun")).filter(|it| it.exists());
-        let settings = OciSettings {
+        let mut settings = OciSettings {
             runtimes: [(String::new(), wrapper.unwrap_or_else(oci_runtime))].into(),
             root: dir.join("run/oci"),
-            supervisor: supervisor.into(),
+            supervisor: env!("CORTEN_SUPERVISOR_BINARY").into(),
+            request_timeout: Duration::from_secs(120),
             supervisor_cgroup: format!("{prefix}/supervisors"),
             log_max_bytes: 10 << 20,
             log_max_files: 5,
         };
+        change(&mut settings);
         for sub in ["data", "run"] {
             // As the agent makes them: users of pods must manage with it.
             use std::os::unix::fs::PermissionsExt;
@@ -109,7 +118,7 @@ impl Node {
             },
             pod_pids_limit: None,
             waits_for_policies: true,
-            binary: supervisor.into(),
+            binary: settings.supervisor.clone(),
             dns: DnsSettings {
                 servers: vec![[10, 96, 0, 10].into()],
                 domain: "cluster.local".to_owned(),

@@ -281,6 +281,7 @@ fn oci_runtime(config: &Config) -> Result<OciRuntime, BuildError> {
         root: config.run_dir.join("oci"),
         supervisor: supervisor_binary(config),
         supervisor_cgroup: format!("{}/supervisors", config.cgroup_prefix.trim_end_matches('/')),
+        request_timeout: Duration::from_secs(config.runtime_request_timeout_seconds.get().into()),
         log_max_bytes: config.log_max_bytes,
         log_max_files: config.log_max_files,
     };

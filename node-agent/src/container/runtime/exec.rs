@@ -1,5 +1,8 @@
 //! Commands in running containers, by the runtime's own `exec`. The process description is the container's, with other
 //! arguments: same user, environment, capabilities and filters.
+//!
+//! Invariant: a failure of the runtime is an error, and never an exit code or output of the command. runc and crun
+//! write the PID file only once the command has started, which tells the two apart.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,8 +12,10 @@ use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, oneshot};
 
+use super::gate::Gated;
 use super::{Container, ExecOutput, OciRuntime, RuntimeError, pty};
 use crate::cgroup::Cgroups;
+use crate::supervisor::launch::last_logged;
 use crate::supervisor::process::Process;
 use crate::traits::{StreamExit, StreamRequest, StreamSession, TerminalSize};
 
@@ -27,11 +32,17 @@ const OUTPUT_DRAIN: Duration = Duration::from_millis(500);
 /// A command waits this often, at this interval, for the pod's creation lock.
 const CREATION_POLLS: u32 = 500;
 const CREATION_POLL: Duration = Duration::from_millis(20);
+/// How often an exec looks for the PID file of its command.
+const START_POLL: Duration = Duration::from_millis(10);
 
 /// The files of one exec; removed when dropped.
 struct ExecFiles {
     process: PathBuf,
     pid: PathBuf,
+    /// Where the runtime logs its errors.
+    log: PathBuf,
+    /// How long the runtime may take to start the command.
+    start_timeout: Duration,
     /// Where the process with that PID must be: the container's cgroup.
     cgroup: (Cgroups, String),
 }
@@ -40,6 +51,7 @@ impl Drop for ExecFiles {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.process);
         let _ = std::fs::remove_file(&self.pid);
+        let _ = std::fs::remove_file(&self.log);
     }
 }
 
@@ -88,6 +100,8 @@ fn describe(
     let files = ExecFiles {
         process: container.dir.path(&format!("{stem}.json")),
         pid: container.dir.path(&format!("{stem}.pid")),
+        log: container.dir.path(&format!("{stem}.log")),
+        start_timeout: runtime.settings.request_timeout,
         cgroup: (runtime.cgroups.clone(), spec.cgroup_path.clone()),
     };
     let bytes =
@@ -95,7 +109,9 @@ fn describe(
     std::fs::write(&files.process, bytes)
         .map_err(RuntimeError::io("writing the exec description"))?;
     let mut call = runtime.command(&spec);
-    call.arg("exec")
+    call.arg("--log")
+        .arg(&files.log)
+        .args(["--log-format", "json", "exec"])
         .arg("--process")
         .arg(&files.process)
         .arg("--pid-file")
@@ -115,6 +131,34 @@ async fn kill_process(files: &ExecFiles) {
         let (cgroups, path) = files.cgroup.clone();
         let _ = tasks::blocking(move || cgroups.kill(&path, pid)).await;
     }
+}
+
+/// Waits until the runtime, which is `child`, has started the command. Cancel-safe.
+async fn started(child: &mut Child, files: &ExecFiles) -> Result<(), RuntimeError> {
+    let deadline = tokio::time::Instant::now() + files.start_timeout;
+    let cause = loop {
+        let exit = tokio::time::timeout(START_POLL, exit_code(child))
+            .await
+            .ok()
+            .transpose()?;
+        match exit {
+            Some(0) => return Ok(()),
+            _ if files.pid.exists() => return Ok(()),
+            Some(code) => {
+                break last_logged(&files.log).unwrap_or_else(|| format!("exit code {code}"));
+            }
+            None if tokio::time::Instant::now() < deadline => {}
+            None => {
+                break format!(
+                    "the command did not start within {} s",
+                    files.start_timeout.as_secs()
+                );
+            }
+        }
+    };
+    Err(RuntimeError::Failed(format!(
+        "OCI runtime exec failed: {cause}"
+    )))
 }
 
 async fn exit_code(child: &mut Child) -> Result<i32, RuntimeError> {
@@ -155,7 +199,10 @@ pub(super) async fn sync(
     let ended = tokio::time::timeout(limit, async {
         let mut collected = None;
         let code = {
-            let waiting = exit_code(&mut child);
+            let waiting = async {
+                started(&mut child, &files).await?;
+                exit_code(&mut child).await
+            };
             tokio::pin!(waiting);
             loop {
                 tokio::select! {
@@ -205,6 +252,7 @@ pub(super) async fn stream(
 ) -> Result<StreamSession, RuntimeError> {
     let (mut call, files) = prepare(runtime, container, command, request.tty).await?;
     let (exit_sender, exit) = oneshot::channel();
+    let (open_gate, gate) = oneshot::channel();
     if request.tty {
         let (master, slave) =
             pty::open(TERMINAL).map_err(RuntimeError::io("opening a terminal"))?;
@@ -221,11 +269,11 @@ pub(super) async fn stream(
         tasks::spawn(
             "exec-wait",
             TaskKind::Connection,
-            finish(child, files, exit_sender),
+            finish(child, files, open_gate, exit_sender),
         );
         return Ok(StreamSession {
             stdin: request.stdin.then(|| Box::new(master.clone()) as _),
-            stdout: Some(Box::new(master)),
+            stdout: Some(Box::new(Gated::new(master, gate))),
             stderr: None,
             resize: Some(resize),
             exit,
@@ -240,14 +288,14 @@ pub(super) async fn stream(
     let session = StreamSession {
         stdin: stdin.map(|pipe| Box::new(pipe) as _),
         stdout: stdout.map(|pipe| Box::new(pipe) as _),
-        stderr: stderr.map(|pipe| Box::new(pipe) as _),
+        stderr: stderr.map(|pipe| Box::new(Gated::new(pipe, gate)) as _),
         resize: None,
         exit,
     };
     tasks::spawn(
         "exec-wait",
         TaskKind::Connection,
-        finish(child, files, exit_sender),
+        finish(child, files, open_gate, exit_sender),
     );
     Ok(session)
 }
@@ -296,10 +344,21 @@ fn follow_sizes(
 }
 
 /// Waits for the command, or kills it when the session was dropped.
-async fn finish(mut child: Child, files: ExecFiles, mut sender: oneshot::Sender<StreamExit>) {
+async fn finish(
+    mut child: Child,
+    files: ExecFiles,
+    open_gate: oneshot::Sender<()>,
+    mut sender: oneshot::Sender<StreamExit>,
+) {
+    let run = async {
+        started(&mut child, &files).await?;
+        // The gate is gone if the client has not asked for that stream.
+        let _ = open_gate.send(());
+        exit_code(&mut child).await
+    };
     let exit = tokio::select! {
         biased;
-        code = exit_code(&mut child) => match code {
+        code = run => match code {
             Ok(code) => StreamExit::Code(code),
             Err(error) => StreamExit::Failed(error.to_string()),
         },

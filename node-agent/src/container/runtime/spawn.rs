@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use corten_base::command::{CommandError, run_within};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 
@@ -118,24 +119,15 @@ impl OciRuntime {
     }
 
     /// Runs a short runtime command; its failure is only logged (deleting what is gone fails, and that is fine).
-    pub(super) async fn runtime_call(
-        &self,
-        spec: &SuperviseSpec,
-        args: &[&str],
-    ) -> Result<(), RuntimeError> {
-        let output = self
-            .command(spec)
-            .args(args)
-            .output()
-            .await
-            .map_err(RuntimeError::io("calling the OCI runtime"))?;
-        if !output.status.success() {
-            tracing::debug!(
-                ?args,
-                "runtime: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            );
+    pub(super) async fn runtime_call(&self, spec: &SuperviseSpec, args: &[&str]) {
+        let mut command = self.command(spec);
+        command.args(args);
+        match run_within(command, "", self.settings.request_timeout).await {
+            Ok(_) => {}
+            Err(error @ CommandError::Failed { .. }) => {
+                tracing::debug!(?args, %error, "a call of the runtime failed")
+            }
+            Err(error) => tracing::warn!(?args, %error, "cannot call the runtime"),
         }
-        Ok(())
     }
 }

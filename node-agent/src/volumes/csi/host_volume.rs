@@ -9,7 +9,7 @@ use std::process::Command;
 use corten_api::rules::storage::volume;
 use k8s_openapi::api::core::v1::{PersistentVolume, Volume};
 
-use super::{mount_command, ownership, request, run};
+use super::{mount_command, ownership, request, run, run_on_file_system};
 use crate::paths::{kubelet_pod_dir, volume_dir};
 use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::{PreparedVolume, VolumeRequest};
@@ -115,7 +115,7 @@ fn format_if_blank(device: &Path, fs_type: &str) -> io::Result<()> {
                 "{fs_type:?} is no file system type"
             )));
         }
-        run(Command::new(format!("mkfs.{fs_type}")).arg(device), &[0])?;
+        run_on_file_system(Command::new(format!("mkfs.{fs_type}")).arg(device), &[0])?;
     }
     Ok(())
 }

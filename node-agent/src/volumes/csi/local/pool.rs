@@ -24,7 +24,7 @@ use rustix::thread::CapabilitySet;
 use super::copy;
 use super::loop_device::LoopDevice;
 use crate::host::mounts::{self, ignore_absent};
-use crate::volumes::csi::{mount_command, run};
+use crate::volumes::csi::{mount_command, run, run_on_file_system};
 
 /// A new file reads as zeros, so nothing needs to be initialized. No blocks are kept for root.
 const MKFS: [&str; 10] = [
@@ -187,7 +187,7 @@ impl Volume {
         self.create_with(thin, |file, path| {
             file.set_len(bytes)?;
             if !block {
-                run(Command::new("mkfs.ext4").args(MKFS).arg(path), &[0])?;
+                run_on_file_system(Command::new("mkfs.ext4").args(MKFS).arg(path), &[0])?;
             }
             Ok(())
         })
@@ -233,8 +233,8 @@ impl Volume {
                 is_wanted,
             )?;
             if !block && (bytes > size || source.state("growing").exists()) {
-                run(Command::new("e2fsck").arg("-fp").arg(path), &[0, 1])?;
-                run(Command::new("resize2fs").arg(path), &[0])?;
+                run_on_file_system(Command::new("e2fsck").arg("-fp").arg(path), &[0, 1])?;
+                run_on_file_system(Command::new("resize2fs").arg(path), &[0])?;
                 // resize2fs truncates a file to whole block groups.
                 file.set_len(size.max(bytes))?;
             }
@@ -323,7 +323,7 @@ impl Volume {
         let device = LoopDevice::attach(&self.image())?;
         // Online growth is preferred, because only it is journaled.
         if self.state("growing").exists() && !can_resize_mounted() {
-            run(Command::new("e2fsck").arg("-fp").arg(&device.path), &[0, 1])?;
+            run_on_file_system(Command::new("e2fsck").arg("-fp").arg(&device.path), &[0, 1])?;
             self.resize(&device)?;
         }
         // fstrim and resize2fs punch holes. On a full disk the data must still be reachable.
@@ -462,7 +462,7 @@ impl Volume {
     }
 
     fn resize(&self, device: &LoopDevice) -> io::Result<()> {
-        run(Command::new("resize2fs").arg(&device.path), &[0])?;
+        run_on_file_system(Command::new("resize2fs").arg(&device.path), &[0])?;
         fs::remove_file(self.state("growing"))
     }
 
