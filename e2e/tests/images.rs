@@ -124,10 +124,16 @@ fn present_image(cluster: &Cluster, image: &str) -> Result<()> {
     cluster.lab().add_registry(PRIVATE, &dead)?;
     cluster.corten("h1", &["host", "restart", "node-agent"])?;
     let volume = format!("volumes: [{{name: v, image: {{reference: '{image}'}}}}]");
-    cluster.apply(&pod("volume", "registry.test/web:1", &volume))?;
+    let mounting = |pod: String| {
+        pod.replace(
+            "name: c,",
+            "name: c, volumeMounts: [{name: v, mountPath: /v}],",
+        )
+    };
+    cluster.apply(&mounting(pod("volume", "registry.test/web:1", &volume)))?;
     cluster.apply(&pod("never", image, "").replace("Always", "Never"))?;
     let secrets = "imagePullSecrets: [{name: right}]";
-    let verified = pod("verified", image, &format!("{secrets}\n  {volume}"));
+    let verified = mounting(pod("verified", image, &format!("{secrets}\n  {volume}")));
     cluster.apply(&verified.replace("Always", "IfNotPresent"))?;
     cluster.ready(&["verified"], TIMEOUT)?;
     for (name, event) in [

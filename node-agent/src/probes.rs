@@ -36,6 +36,15 @@ pub enum ProbeError {
     NotRun(String),
 }
 
+/// What a probe has found out about its container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProbeOutcome {
+    Success,
+    Failure,
+    /// The probe could not run. The kubelet discards such a result (pkg/kubelet/prober/worker.go).
+    Unknown,
+}
+
 /// The container that a probe or hook targets.
 pub struct Target<'a> {
     pub runtime: &'a dyn ContainerRuntime,
@@ -125,10 +134,8 @@ pub async fn hook(
             .await;
             return Ok(None);
         }
-        if let Some(tcp) = &handler.tcp_socket {
-            return tcp_connect(target, tcp).await.map(|()| None);
-        }
-        Err(NotRun("the hook names no action".to_owned()))
+        // The API accepts `tcpSocket` in a hook, and documents that such a hook fails.
+        Err(NotRun("a hook needs exec, httpGet or sleep".to_owned()))
     };
     match timeout {
         Some(limit) => tokio::time::timeout(limit, work).await.unwrap_or_else(|_| {

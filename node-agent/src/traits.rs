@@ -270,9 +270,9 @@ pub struct ContainerView {
     pub running: bool,
     pub tty: bool,
     pub stdin: bool,
-    /// CRI-format log of this attempt; rotated siblings are `<path>.<timestamp>`.
-    pub log_path: PathBuf,
-    /// The log of the attempt before, when it is still kept (`logs --previous`).
+    /// The CRI-format log of the latest run, if there was one; rotated siblings are `<path>.<timestamp>`.
+    pub log_path: Option<PathBuf>,
+    /// The log of the run in the status's `lastState`, when it is still kept (`logs --previous`).
     pub previous_log_path: Option<PathBuf>,
     pub restart_count: i32,
     /// Set while waiting or terminated, for messages such as "container is waiting to start: ImagePullBackOff".

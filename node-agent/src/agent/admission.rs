@@ -49,7 +49,7 @@ impl Rejection {
     pub(super) fn new(reason: impl Into<String>, cause: &str) -> Self {
         Self {
             reason: reason.into(),
-            message: format!("Pod was rejected: {cause}"),
+            message: cause.to_owned(),
         }
     }
 

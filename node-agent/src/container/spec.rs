@@ -14,6 +14,8 @@ pub mod mounts;
 pub mod seccomp;
 pub mod sysctls;
 
+use std::collections::BTreeSet;
+
 use corten_api::rules::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{
     Container, EphemeralContainer, Pod, ResourceRequirements, SecurityContext, VolumeDevice,
@@ -119,6 +121,23 @@ pub fn container_refs(pod: &Pod) -> impl Iterator<Item = ContainerRef<'_>> {
         volume_mounts: it.volume_mounts.as_deref().unwrap_or_default(),
         volume_devices: it.volume_devices.as_deref().unwrap_or_default(),
     }))
+}
+
+/// The names of the pod's volumes that no container mounts or uses as a device.
+pub fn unused_volumes(pod: &Pod) -> BTreeSet<String> {
+    let volumes = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten());
+    let mut unused: BTreeSet<&String> = volumes.map(|volume| &volume.name).collect();
+    for container in container_refs(pod) {
+        let mounts = container.volume_mounts.iter().map(|mount| &mount.name);
+        let devices = container.volume_devices.iter().map(|device| &device.name);
+        for name in mounts.chain(devices) {
+            unused.remove(name);
+        }
+    }
+    unused.into_iter().cloned().collect()
 }
 
 /// A part of the OCI configuration with nothing set. The library's `Default` is an example container instead, with a host

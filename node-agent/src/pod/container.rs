@@ -53,11 +53,45 @@ impl Run {
 /// A run that is being stopped.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stop {
-    /// SIGKILL comes at this moment.
+    /// The end of the grace period.
     pub deadline: Duration,
-    pub pre_stop_pending: bool,
-    pub terminated: bool,
-    pub killed: bool,
+    pub stage: StopStage,
+}
+
+/// How far the stop of a run has come.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum StopStage {
+    PreStopHook,
+    /// A sidecar gets its stop signal only after the containers that it serves have exited.
+    AwaitingTurn,
+    /// The stop signal is sent. No SIGKILL follows before `kill_from`, even if the grace period is over.
+    Signaled {
+        kill_from: Duration,
+    },
+}
+
+impl Stop {
+    /// When the run gets its next signal at the latest.
+    pub fn next_signal_at(&self) -> Duration {
+        match self.stage {
+            StopStage::PreStopHook | StopStage::AwaitingTurn => self.deadline,
+            StopStage::Signaled { kill_from } => self.deadline.max(kill_from),
+        }
+    }
+}
+
+/// Why a container does not run, as its waiting state shows it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StartFailure {
+    pub reason: String,
+    pub message: String,
+}
+
+/// The image of a run, as a container's status shows it.
+#[derive(Clone, Debug, Default)]
+pub struct RunImage {
+    pub reference: String,
+    pub id: String,
 }
 
 /// The state of a container.
@@ -85,6 +119,12 @@ pub struct ContainerMachine {
     pub state: State,
     /// The run before the current one.
     pub last: Option<Ended>,
+    /// The run before `last`. The status still shows it until the current run has started.
+    pub before_last: Option<Box<Ended>>,
+    /// The failure that the current start tries to overcome. The status shows it until that start has a result.
+    pub retried: Option<StartFailure>,
+    /// The image of the latest run, which the spec may no longer name.
+    pub run_image: Option<RunImage>,
     /// How many runs there were before the current or next one.
     pub restart_count: u32,
     pub image: Option<Box<ImageRecord>>,
@@ -98,6 +138,8 @@ pub struct ContainerMachine {
     pub again: bool,
     /// It is being stopped for a failed probe, and counts as failed whatever its exit code.
     pub probe_failed: bool,
+    /// The postStart hook of the latest run has failed.
+    pub post_start_failed: bool,
     pub backoff: Backoff,
     pub image_backoff: Backoff,
     /// The back-off event of this wait has been sent.
@@ -122,6 +164,9 @@ impl ContainerMachine {
                 pull_failed: false,
             },
             last: None,
+            before_last: None,
+            retried: None,
+            run_image: None,
             restart_count: 0,
             image: None,
             user: None,
@@ -129,6 +174,7 @@ impl ContainerMachine {
             resources: ResourceRequirements::default(),
             again: false,
             probe_failed: false,
+            post_start_failed: false,
             backoff: Backoff::default(),
             image_backoff: Backoff::default(),
             backoff_reported: false,
@@ -191,10 +237,11 @@ impl ContainerMachine {
         })
     }
 
+    /// An init container is ready once it has succeeded, and an ephemeral container never.
     pub fn is_ready(&self) -> bool {
         match &self.state {
             State::Running(run) => {
-                self.kind != ContainerKind::Ephemeral
+                matches!(self.kind, ContainerKind::App | ContainerKind::Sidecar)
                     && self.is_started()
                     && run
                         .readiness
@@ -206,13 +253,16 @@ impl ContainerMachine {
         }
     }
 
-    /// Whether a run that ended with `exit_code` is followed by another one: its rules for exit codes are asked first, then its
-    /// own policy, then the pod's (KEP-5307).
+    /// Whether a run that ended with `exit_code` is followed by another one.
     pub fn restarts(&self, pod_policy: &str, exit_code: i32) -> bool {
-        if self.again {
-            return true;
-        }
-        let failed = exit_code != 0 || self.probe_failed;
+        self.again
+            || (self.probe_failed && self.policy(pod_policy) != NEVER)
+            || self.restarts_by_policy(pod_policy, exit_code)
+    }
+
+    /// Whether `exit_code` alone causes a restart. The container's rules for exit codes are asked first, then its own
+    /// policy, then the pod's (KEP-5307).
+    pub fn restarts_by_policy(&self, pod_policy: &str, exit_code: i32) -> bool {
         match self.kind {
             ContainerKind::Sidecar => true,
             ContainerKind::Ephemeral => false,
@@ -224,7 +274,7 @@ impl ContainerMachine {
                 self.rule_for(exit_code).is_some()
                     || match self.policy(pod_policy) {
                         NEVER => false,
-                        "OnFailure" => failed,
+                        "OnFailure" => exit_code != 0,
                         _ => true,
                     }
             }
@@ -268,10 +318,25 @@ impl ContainerMachine {
 
     /// When an ended container may run again.
     pub fn restart_at(&self, ended: &Ended) -> Duration {
-        if self.again {
+        let delay = self.backoff.delay(ended.at);
+        // After a failed probe the kubelet counts the delay from the exit before, so the time of the run itself counts too.
+        let has_waited = self.probe_failed
+            && self
+                .last
+                .as_ref()
+                .is_none_or(|last| last.at + delay <= ended.at);
+        if self.again || has_waited {
             return ended.at;
         }
-        ended.at + self.backoff.delay(ended.at)
+        ended.at + delay
+    }
+
+    /// Makes the next back-off longer, when an ended container begins to restart. A first run that the node itself
+    /// has stopped does not count.
+    pub fn count_restart(&mut self, now: Now) {
+        if self.last.is_some() || !(self.again || self.probe_failed) {
+            self.backoff.tried(now.mono);
+        }
     }
 
     /// Records the start of a run.
@@ -287,8 +352,7 @@ impl ContainerMachine {
             .as_ref()
             .is_some_and(|l| l.post_start.is_some());
         self.backoff_reported = false;
-        self.again = false;
-        self.probe_failed = false;
+        self.new_run();
         self.state = State::Running(Box::new(Run {
             id,
             started_at,
@@ -301,8 +365,28 @@ impl ContainerMachine {
         }));
     }
 
-    /// Records the exit of a run.
+    /// Forgets why the previous run was stopped, and notes the image of the new one.
+    fn new_run(&mut self) {
+        self.again = false;
+        self.probe_failed = false;
+        self.post_start_failed = false;
+        let reference = self.asked.as_ref().or(self.spec.image.as_ref());
+        self.run_image = Some(RunImage {
+            reference: reference.cloned().unwrap_or_default(),
+            id: self
+                .image
+                .as_ref()
+                .map(|image| image.image_id.clone())
+                .unwrap_or_default(),
+        });
+    }
+
+    /// Records the exit of a run, or the failure of the runtime to start one.
     pub fn exited(&mut self, id: String, exit: Exit, now: Now) {
+        if self.run().is_none() {
+            self.new_run();
+        }
+        self.retried = None;
         let reason = if exit.start_error.is_some() {
             "StartError"
         } else if exit.lost {

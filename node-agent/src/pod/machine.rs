@@ -7,6 +7,7 @@ mod replace;
 mod resize;
 mod restart_all;
 mod results;
+mod start_failure;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -42,9 +43,11 @@ pub enum SetupState {
 
 /// The reason of the condition DisruptionTarget that this node sets.
 pub(super) const TERMINATION_BY_NODE: &str = "TerminationByKubelet";
+/// The condition that the pod has its volumes and its sandbox.
+pub(super) const READY_TO_START: &str = "PodReadyToStartContainers";
 /// Retry of volumes and sandbox.
 const PART_RETRY: Duration = Duration::from_secs(2);
-/// `ErrImagePull` turns into `ImagePullBackOff` after being shown this long.
+/// A failed pull or an exit is shown this long, before the status shows the back-off that follows it.
 pub const SHOW_ERROR: Duration = Duration::from_secs(2);
 
 /// One pod over its whole life on this node.
@@ -62,10 +65,17 @@ pub struct PodMachine {
     pub containers: Vec<ContainerMachine>,
     pub sandbox: SetupState,
     pub volumes: SetupState,
+    /// An ephemeral container has come that mounts a volume which the latest setup left out as unused.
+    uses_new_volumes: bool,
+    /// Whether the status may show the sandbox and its addresses. We create it while the volumes are set up, and the
+    /// kubelet afterwards, so clients take `PodReadyToStartContainers` to mean that both are ready.
+    pub shows_sandbox: bool,
     pub ips: Vec<IpAddr>,
     pub start_time: Timestamp,
     /// All init containers have completed; survives restarts of app containers.
     pub initialized: bool,
+    /// The index of the init container or sidecar that the initialization has come to.
+    pub(super) init_position: usize,
     /// Failed for a reason of the pod's own (rejected, deadline).
     pub failed: Option<(String, String)>,
     /// Node admission rejected it.
@@ -99,6 +109,9 @@ impl PodMachine {
         };
         let disruption = shown.iter().find(ended_by_node);
         let disruption = disruption.map(|condition| condition.message.clone().unwrap_or_default());
+        let shows_sandbox = shown
+            .iter()
+            .any(|condition| condition.type_ == READY_TO_START && condition.status == "True");
         Self {
             pod_ref: PodRef::of(&pod),
             allocation: Allocation::of(&pod),
@@ -117,9 +130,12 @@ impl PodMachine {
             volumes: SetupState::Absent {
                 retry_at: Duration::ZERO,
             },
+            uses_new_volumes: false,
+            shows_sandbox,
             ips: Vec::new(),
             start_time,
             initialized: false,
+            init_position: 0,
             failed,
             rejected: false,
             disruption,
@@ -215,6 +231,7 @@ impl PodMachine {
             self.plan_parts(now);
             self.plan_resize(now);
             let ready = self.sandbox == SetupState::Ready && self.volumes == SetupState::Ready;
+            self.shows_sandbox |= ready;
             if ready && !self.resize_holds() {
                 self.plan_containers(now);
             }
@@ -243,8 +260,12 @@ impl PodMachine {
     }
 
     fn plan_parts(&mut self, now: Now) {
+        if self.volumes == SetupState::Ready && self.uses_new_volumes {
+            self.volumes = SetupState::Absent { retry_at: now.mono };
+        }
         if matches!(self.volumes, SetupState::Absent { retry_at } if retry_at <= now.mono) {
             self.volumes = SetupState::Making;
+            self.uses_new_volumes = false;
             self.actions.push(Action::SetupVolumes);
         }
         // A CNI plugin may ask which devices the pod has.
@@ -297,7 +318,9 @@ impl PodMachine {
                 State::Waiting {
                     retry_at, since, ..
                 } => times.extend([*retry_at, *since + SHOW_ERROR]),
-                State::Ended(ended) => times.push(container.restart_at(ended)),
+                State::Ended(ended) => {
+                    times.extend([container.restart_at(ended), ended.at + SHOW_ERROR])
+                }
                 State::Running(run) => {
                     let asked = run
                         .probes()

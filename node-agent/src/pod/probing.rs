@@ -12,6 +12,8 @@ pub struct ProbeMachine {
     pub kind: ProbeKind,
     pub probe: Probe,
     due: Duration,
+    /// The failure of a probe that began before this time does not count.
+    counts_from: Duration,
     in_flight: bool,
     successes: i32,
     failures: i32,
@@ -24,13 +26,26 @@ fn seconds(value: Option<i32>, default: i32) -> Duration {
 }
 
 impl ProbeMachine {
-    /// A probe of a container that started at `started`, first due after its initial delay.
+    /// A probe of a container that started at `started`.
+    ///
+    /// The kubelet probes at whole periods, and skips those within the initial delay. Applications rely on the time
+    /// that this gives them, so no earlier failure counts towards a restart. Probes whose success lets the pod go on
+    /// still begin as soon as the delay is over.
     pub fn new(kind: ProbeKind, probe: &Probe, started: Duration) -> Self {
         let delay = u64::try_from(probe.initial_delay_seconds.unwrap_or(0)).unwrap_or(0);
+        let period = seconds(probe.period_seconds, 10).as_secs();
+        let after_delay = started + Duration::from_secs(delay);
+        let after_whole_periods = started + Duration::from_secs((delay / period + 1) * period);
+        let (due, counts_from) = match kind {
+            ProbeKind::Readiness => (after_delay, after_delay),
+            ProbeKind::Startup => (after_delay, after_whole_periods),
+            ProbeKind::Liveness => (after_whole_periods, after_whole_periods),
+        };
         Self {
             kind,
             probe: probe.clone(),
-            due: started + Duration::from_secs(delay),
+            due,
+            counts_from,
             in_flight: false,
             successes: 0,
             failures: 0,
@@ -44,8 +59,22 @@ impl ProbeMachine {
             return false;
         }
         self.in_flight = true;
-        self.due = now + seconds(self.probe.period_seconds, 10);
+        self.due = if now < self.counts_from {
+            self.counts_from
+        } else {
+            now + seconds(self.probe.period_seconds, 10)
+        };
         true
+    }
+
+    /// Whether the probe in flight began so early that its failure does not count.
+    pub fn is_early(&self) -> bool {
+        self.in_flight && self.due == self.counts_from
+    }
+
+    /// Ends the probe in flight without a result.
+    pub fn discard(&mut self) {
+        self.in_flight = false;
     }
 
     /// When the next probe is due; `None` while one is in flight.

@@ -12,6 +12,7 @@ impl PodMachine {
     /// finished or never restart.
     pub fn sandbox_lost(&mut self) {
         self.initialized = false;
+        self.init_position = 0;
         let policy = self.restart_policy();
         let runs_once = |container: &ContainerMachine| !container.is_restartable(policy);
         let mut apps = self

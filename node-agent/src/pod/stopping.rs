@@ -6,13 +6,15 @@ use std::time::Duration;
 use corten_api::rules::pod::is_terminal;
 use corten_client::events::EventKind;
 
-use super::container::{ContainerMachine, State, Stop};
+use super::container::{ContainerMachine, State, Stop, StopStage};
 use super::machine::{PodMachine, SetupState, positive_seconds};
 use super::types::{Action, Now};
 use crate::container::spec::ContainerKind;
 
-/// After a preStop hook used up the grace period, a container still gets this long between TERM and KILL.
+/// Every container gets this long between SIGTERM and SIGKILL, also if its grace period is shorter or used up.
 const GRACE_MIN: Duration = Duration::from_secs(2);
+/// The kubelet raises a pod's grace period to this, so preStop hooks run also with a period of zero.
+const POD_GRACE_MIN: Duration = Duration::from_secs(1);
 /// The grace period of a pod that is evicted, same as upstream. Memory pressure cannot wait.
 const GRACE_EVICTED: Duration = Duration::from_secs(1);
 /// SIGKILL is repeated this often: the supervisor's socket may have been full.
@@ -95,7 +97,7 @@ impl PodMachine {
                 .filter(|_| deleted)
                 .map_or_else(|| self.grace(), positive_seconds)
         };
-        let deadline = now.mono + grace;
+        let deadline = now.mono + grace.max(POD_GRACE_MIN);
         let stop = self.stop.get_or_insert(PodStop {
             deadline,
             deleted,
@@ -168,8 +170,26 @@ impl PodMachine {
         init_failed || apps.peek().is_some() && apps.all(over)
     }
 
-    /// Starts to stop one container. A second call can only shorten the grace period.
-    pub(super) fn stop_container(&mut self, at: usize, grace: Duration, why: &str, now: Now) {
+    /// The message of the `Killing` event for a container that stops with the rest of its pod.
+    pub(super) fn stop_message(&self, at: usize) -> String {
+        format!("Stopping container {}", self.containers[at].name())
+    }
+
+    /// The message of the `Killing` event for a container that is stopped for a `cause` of its own.
+    pub(super) fn restart_message(&self, at: usize, cause: &str) -> String {
+        let container = &self.containers[at];
+        let name = container.name();
+        if container.kind == ContainerKind::Sidecar {
+            format!("Init container {name} {cause}")
+        } else if container.restarts(self.restart_policy(), 0) {
+            format!("Container {name} {cause}, will be restarted")
+        } else {
+            format!("Container {name} {cause}")
+        }
+    }
+
+    /// Starts to stop one container, with a `Killing` event. A second call can only shorten the grace period.
+    pub(super) fn stop_container(&mut self, at: usize, grace: Duration, message: String, now: Now) {
         let container = &mut self.containers[at];
         let (name, attempt) = (container.name().to_owned(), container.restart_count);
         let hook = container
@@ -186,22 +206,12 @@ impl PodMachine {
             return;
         }
         let hook = hook.filter(|_| !grace.is_zero());
-        run.stop = Some(Stop {
-            deadline,
-            pre_stop_pending: hook.is_some(),
-            terminated: false,
-            killed: false,
-        });
-        if why == "pod" {
-            self.report(
-                EventKind::Normal,
-                "Killing",
-                format!("Stopping container {name}"),
-                Some(&name),
-            );
-        } else if why == "FailedPostStartHook" {
-            self.report(EventKind::Normal, "Killing", why.to_owned(), Some(&name));
-        }
+        let stage = match hook {
+            Some(_) => StopStage::PreStopHook,
+            None => StopStage::AwaitingTurn,
+        };
+        run.stop = Some(Stop { deadline, stage });
+        self.report(EventKind::Normal, "Killing", message, Some(&name));
         if let Some(hook) = hook {
             self.actions.push(Action::PreStop {
                 container: name,
@@ -220,8 +230,10 @@ impl PodMachine {
         if container.restart_count != attempt {
             return;
         }
-        if let Some(stop) = container.run_mut().and_then(|run| run.stop.as_mut()) {
-            stop.pre_stop_pending = false;
+        if let Some(stop) = container.run_mut().and_then(|run| run.stop.as_mut())
+            && stop.stage == StopStage::PreStopHook
+        {
+            stop.stage = StopStage::AwaitingTurn;
         }
         if failed {
             // Without what the hook printed, as after postStart.
@@ -232,42 +244,47 @@ impl PodMachine {
 
     /// Advances every stopping container: preStop hook, SIGTERM, SIGKILL.
     pub(super) fn plan_container_stops(&mut self, now: Now) {
-        if self.stop.is_some() {
-            self.stop_all(now);
+        if let Some(stop) = self.stop {
+            // All preStop hooks begin at once. That of a sidecar is how it learns early that the pod stops.
+            let grace = stop.deadline.saturating_sub(now.mono);
+            for at in 0..self.containers.len() {
+                self.stop_container(at, grace, self.stop_message(at), now);
+            }
             self.check_overdue(now);
         }
-        for container in &mut self.containers {
-            let name = container.name().to_owned();
-            let Some(run) = container.run_mut() else {
+        for at in 0..self.containers.len() {
+            let is_needed = self.is_needed_sidecar(at);
+            let container = self.containers[at].name().to_owned();
+            let Some(run) = self.containers[at].run_mut() else {
                 continue;
             };
             let id = run.id.clone();
             let Some(stop) = &mut run.stop else { continue };
-            if stop.pre_stop_pending && now.mono < stop.deadline {
+            let has_turn = stop.stage == StopStage::AwaitingTurn && !is_needed;
+            if !has_turn && now.mono < stop.next_signal_at() {
                 continue;
             }
-            if !stop.terminated {
-                let immediate = now.mono >= stop.deadline && !stop.pre_stop_pending;
-                stop.terminated = true;
-                if !immediate {
-                    stop.deadline = stop.deadline.max(now.mono + GRACE_MIN);
-                    self.actions.push(Action::Terminate {
-                        container: name,
-                        id,
-                    });
-                    stop.pre_stop_pending = false;
-                    continue;
+            let (signal, pause) = match stop.stage {
+                StopStage::PreStopHook | StopStage::AwaitingTurn => {
+                    (Action::Terminate { container, id }, GRACE_MIN)
                 }
-            }
-            if now.mono >= stop.deadline {
-                stop.killed = true;
-                stop.deadline = now.mono + KILL_AGAIN;
-                self.actions.push(Action::Kill {
-                    container: name,
-                    id,
-                });
-            }
+                StopStage::Signaled { .. } => (Action::Kill { container, id }, KILL_AGAIN),
+            };
+            stop.stage = StopStage::Signaled {
+                kill_from: now.mono + pause,
+            };
+            self.actions.push(signal);
         }
+    }
+
+    /// Whether this is a sidecar of a stopping pod in which an app container or a later sidecar still runs.
+    fn is_needed_sidecar(&self, at: usize) -> bool {
+        let needs_it = |later: &ContainerMachine| {
+            matches!(later.kind, ContainerKind::App | ContainerKind::Sidecar) && !is_quiet(later)
+        };
+        self.stop.is_some()
+            && self.containers[at].kind == ContainerKind::Sidecar
+            && self.containers[at + 1..].iter().any(needs_it)
     }
 
     /// Warns once that an evicted pod has not stopped.
@@ -285,27 +302,6 @@ impl PodMachine {
                 text.to_owned(),
                 None,
             );
-        }
-    }
-
-    /// App, init and ephemeral containers first; then sidecars, the last started first.
-    fn stop_all(&mut self, now: Now) {
-        let Some(stop) = self.stop else { return };
-        let grace = stop.deadline.saturating_sub(now.mono);
-        let mut blocked = false;
-        for at in 0..self.containers.len() {
-            if self.containers[at].kind != ContainerKind::Sidecar {
-                self.stop_container(at, grace, "pod", now);
-                blocked |= self.containers[at].kind == ContainerKind::App
-                    && !is_quiet(&self.containers[at]);
-            }
-        }
-        for at in self.positions(ContainerKind::Sidecar).into_iter().rev() {
-            if blocked && now.mono < stop.deadline {
-                return;
-            }
-            self.stop_container(at, grace.max(GRACE_MIN), "pod", now);
-            blocked |= !is_quiet(&self.containers[at]);
         }
     }
 
@@ -347,7 +343,7 @@ impl PodMachine {
         times.extend(
             self.containers
                 .iter()
-                .filter_map(|c| Some(c.run()?.stop.as_ref()?.deadline)),
+                .filter_map(|c| Some(c.run()?.stop.as_ref()?.next_signal_at())),
         );
         times
     }

@@ -2,10 +2,12 @@
 
 mod final_phase;
 mod hooks;
+mod on_the_way;
 mod probes;
 mod replace;
 mod resize;
 mod restarts;
+mod signals;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::types::Exit;
 use super::{Action, Event, Now, PodMachine, status};
-use crate::probes::ProbeKind;
+use crate::probes::{ProbeKind, ProbeOutcome};
 use crate::traits::ImageRecord;
 
 /// A machine on a clock that tests move.
@@ -214,12 +216,13 @@ fn crash_back_off_doubles() {
     );
     fixture.run("c", 1);
     assert_eq!(fixture.exit("c", 1, 1), []);
+    assert_eq!(fixture.later(2), []);
     assert_eq!(fixture.waiting(0).as_deref(), Some("CrashLoopBackOff"));
     assert_eq!(
         fixture.machine.wake_at(fixture.now()),
         Some(Duration::from_secs(10_010))
     );
-    assert_eq!(fixture.later(9), []);
+    assert_eq!(fixture.later(7), []);
     let remove = Action::Remove {
         container: "c".to_owned(),
         id: "c-0".to_owned(),
@@ -227,6 +230,7 @@ fn crash_back_off_doubles() {
     assert_eq!(fixture.later(1), [remove, pull("c")]);
     fixture.run("c", 2);
     assert_eq!(fixture.exit("c", 2, 1), []);
+    assert_eq!(fixture.later(2), []);
     assert_eq!(
         fixture.machine.wake_at(fixture.now()),
         Some(Duration::from_secs(10_030))
@@ -285,7 +289,7 @@ fn init_containers_gate_the_rest() {
         container: "side".to_owned(),
         attempt: 0,
         kind: ProbeKind::Startup,
-        ok: true,
+        outcome: ProbeOutcome::Success,
         output: String::new(),
     };
     assert_eq!(fixture.send(probed), [pull("c")]);
@@ -373,7 +377,8 @@ fn a_second_deletion_shortens_the_wait() {
     fixture.sandbox();
     fixture.run("c", 0);
     assert_eq!(fixture.delete(300), [terminate("c-0")]);
-    assert_eq!(fixture.delete(0), [kill("c-0")]);
+    assert_eq!(fixture.delete(0), []);
+    assert_eq!(fixture.later(2), [kill("c-0")]);
 }
 
 #[test]
@@ -406,19 +411,19 @@ fn liveness_failure_restarts_and_readiness_does_not() {
         "containers": [{"name": "c", "image": "i", "livenessProbe": probe, "readinessProbe": probe}]});
     let mut fixture = Fixture::ready(spec);
     fixture.sandbox();
-    assert_eq!(fixture.run("c", 0).len(), 2);
-    let probed = |kind, ok| Event::Probed {
+    assert_eq!(fixture.run("c", 0).len(), 1, "the readiness probe");
+    let probed = |kind, outcome| Event::Probed {
         container: "c".to_owned(),
         attempt: 0,
         kind,
-        ok,
+        outcome,
         output: "bad".to_owned(),
     };
-    fixture.send(probed(ProbeKind::Readiness, true));
+    fixture.send(probed(ProbeKind::Readiness, ProbeOutcome::Success));
     let ready = |fixture: &Fixture| fixture.status().container_statuses.expect("statuses")[0].ready;
     assert!(ready(&fixture));
-    fixture.later(1);
-    let actions = fixture.send_all(probed(ProbeKind::Readiness, false));
+    assert_eq!(fixture.later(1).len(), 2);
+    let actions = fixture.send_all(probed(ProbeKind::Readiness, ProbeOutcome::Failure));
     let unhealthy = Action::Report {
         severity: EventKind::Warning,
         reason: "Unhealthy".into(),
@@ -428,7 +433,7 @@ fn liveness_failure_restarts_and_readiness_does_not() {
     assert_eq!(actions, [unhealthy]);
     assert!(!ready(&fixture));
     assert_eq!(
-        fixture.send(probed(ProbeKind::Liveness, false)),
+        fixture.send(probed(ProbeKind::Liveness, ProbeOutcome::Failure)),
         [terminate("c-0")]
     );
     assert_eq!(fixture.exit("c", 0, 143), [pull("c")]);
@@ -533,7 +538,7 @@ fn a_probe_that_passes_can_warn() {
         container: "c".to_owned(),
         attempt: 0,
         kind: ProbeKind::Readiness,
-        ok: true,
+        outcome: ProbeOutcome::Success,
         output: "moved".to_owned(),
     });
     let warning = Action::Report {

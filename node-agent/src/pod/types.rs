@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{LifecycleHandler, LinuxContainerUser, Pod, Prob
 
 use super::machine::Resized;
 use super::resize::{ContainerResize, Verdict};
-use crate::probes::ProbeKind;
+use crate::probes::{ProbeKind, ProbeOutcome};
 use crate::traits::ImageRecord;
 
 /// The current monotonic and wall-clock time.
@@ -155,8 +155,8 @@ pub enum Event {
         container: String,
         attempt: u32,
         kind: ProbeKind,
-        ok: bool,
-        /// The failure message, or a warning if the probe succeeded.
+        outcome: ProbeOutcome,
+        /// The cause of a failure or an error, or a warning if the probe succeeded.
         output: String,
     },
 }

@@ -121,14 +121,19 @@ fn choose(
             ))
         });
     }
-    if container.id.is_empty() {
-        let reason = container.reason.as_deref().unwrap_or("ContainerCreating");
-        return Err(bad(format!(
-            "container {:?} in pod {:?} is waiting to start: {reason}",
+    container.log_path.clone().ok_or_else(|| {
+        // Log viewers recognize the kubelet's words.
+        let state = match container.reason.as_deref().unwrap_or("ContainerCreating") {
+            "ContainerStatusUnknown" => "terminated",
+            "ErrImagePull" => "waiting to start: image can't be pulled",
+            "ImagePullBackOff" => "waiting to start: trying and failing to pull image",
+            reason => &format!("waiting to start: {reason}"),
+        };
+        bad(format!(
+            "container {:?} in pod {:?} is {state}",
             container.name, pod.pod_ref.name
-        )));
-    }
-    Ok(container.log_path.clone())
+        ))
+    })
 }
 
 /// Whether the container whose log is followed still runs.

@@ -44,7 +44,7 @@ impl PodAccess for TwoPods {
             running: name == "live",
             tty: false,
             stdin: false,
-            log_path: self.log.clone(),
+            log_path: Some(self.log.clone()),
             previous_log_path: None,
             restart_count: 0,
             reason: None,

@@ -141,8 +141,10 @@ impl ImageError {
         match self {
             Self::InvalidName { .. } => "InvalidImageName",
             Self::NeverPull { .. } => "ErrImageNeverPull",
-            Self::Pull { .. } | Self::Store { .. } => "ErrImagePull",
-            Self::RegistryUnavailable { .. } => "RegistryUnavailable",
+            // Only CRI-O has a reason of its own for an unavailable registry. Alerts are written for containerd's.
+            Self::Pull { .. } | Self::RegistryUnavailable { .. } | Self::Store { .. } => {
+                "ErrImagePull"
+            }
             Self::Inspect { .. } => "ImageInspectError",
         }
     }

@@ -28,6 +28,7 @@ pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
     if runs.is_empty() && shared.sandbox_record().is_none() {
         return;
     }
+    machine.shows_sandbox |= !runs.is_empty();
     settle_starts(shared, &runs).await;
     let now = shared.context.now();
     machine.restart_all.first_attempts = read_first_attempts(&shared.pod_dir());

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corten_base::tasks::{self, TaskKind};
-use k8s_openapi::api::core::v1::{Container as ContainerSpec, LifecycleHandler, Pod, Secret};
+use k8s_openapi::api::core::v1::{
+    Container as ContainerSpec, LifecycleHandler, Pod, Probe, Secret,
+};
 use tokio::sync::mpsc;
 
 use super::context::NodeContext;
@@ -15,10 +17,10 @@ use super::layout::SandboxRecord;
 use super::{Shared, pause, start, subpath};
 use crate::container::sandbox::owned::Owner;
 use crate::container::sandbox::{Sandbox, hostname, users, write_files};
-use crate::container::spec::resources;
 use crate::container::spec::sysctls::{self, Setting};
+use crate::container::spec::{resources, unused_volumes};
 use crate::pod::{Action, Event, PodMachine};
-use crate::probes;
+use crate::probes::{self, ProbeError, ProbeOutcome};
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ImageError, ImageRequest, NetworkError, NetworkRequest, PodIps, PullPolicy, PullProgress,
@@ -100,7 +102,15 @@ fn run(shared: &Arc<Shared>, work: impl Future<Output = Event> + Send + 'static)
     });
 }
 
-fn volume_request(shared: &Shared, pod: Arc<Pod>, pod_ips: PodIps) -> VolumeRequest {
+fn volume_request(shared: &Shared, mut pod: Arc<Pod>, pod_ips: PodIps) -> VolumeRequest {
+    // The kubelet sets up no volume that no container uses. Charts declare such volumes, also for Secrets that do not exist.
+    let unused = unused_volumes(&pod);
+    if !unused.is_empty()
+        && let Some(spec) = &mut Arc::make_mut(&mut pod).spec
+        && let Some(volumes) = &mut spec.volumes
+    {
+        volumes.retain(|volume| !unused.contains(&volume.name));
+    }
     VolumeRequest {
         pod,
         pod_ref: shared.pod_ref.clone(),
@@ -320,9 +330,10 @@ async fn remove_sandbox(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
 async fn pull(shared: Arc<Shared>, pod: Arc<Pod>, spec: ContainerSpec) -> Event {
     let container = spec.name.clone();
     let image = spec.image.clone().unwrap_or_default();
+    let (secrets, missing_secrets) = pull_secrets(&shared, &pod).await;
     let request = ImageRequest {
         policy: PullPolicy::of(spec.image_pull_policy.as_deref(), &image),
-        secrets: pull_secrets(&shared, &pod).await,
+        secrets,
         pod: shared.pod_ref.clone(),
         image,
     };
@@ -362,7 +373,10 @@ async fn pull(shared: Arc<Shared>, pod: Arc<Pod>, spec: ContainerSpec) -> Event 
                 pulled,
             }
         }
-        Err(error) => image_failed(container, &error),
+        Err(error) => {
+            report_missing_secrets(&shared, &missing_secrets, &error).await;
+            image_failed(container, &error)
+        }
     }
 }
 
@@ -386,8 +400,11 @@ impl AsRef<[u8]> for DockerConfig {
     }
 }
 
-/// Reads the pod's imagePullSecrets. A missing one is skipped with a warning event.
-pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> {
+/// Reads the pod's imagePullSecrets. Returns them, and the names of those that cannot be read.
+pub(super) async fn pull_secrets<'a>(
+    shared: &Shared,
+    pod: &'a Pod,
+) -> (Vec<PullSecret>, Vec<&'a str>) {
     let references = pod
         .spec
         .iter()
@@ -430,7 +447,12 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
             }
         }
     }
-    if !missing.is_empty() {
+    (found, missing)
+}
+
+/// Names the `missing` pull secrets in an event, if they may be the cause of the `error`.
+pub(super) async fn report_missing_secrets(shared: &Shared, missing: &[&str], error: &ImageError) {
+    if !missing.is_empty() && error.backs_off() {
         let event = Event::Warning {
             reason: "FailedToRetrieveImagePullSecret",
             message: format!(
@@ -440,7 +462,6 @@ pub(super) async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<PullSecret> 
         };
         let _ = shared.sender.send(event).await;
     }
-    found
 }
 
 fn run_signal(shared: Arc<Shared>, container: String, id: String, signal: i32) {
@@ -517,16 +538,22 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
                 attempt,
             },
             Action::Probe { kind, probe, .. } => {
-                let result = probes::probe(&target, &probe).await;
-                let counts = &worker.context.probes;
-                counts.record(&worker.pod_ref, &name, kind, result.is_ok());
+                let (outcome, output) = run_probe(&target, &probe).await;
+                if outcome != ProbeOutcome::Unknown {
+                    let counts = &worker.context.probes;
+                    counts.record(
+                        &worker.pod_ref,
+                        &name,
+                        kind,
+                        outcome == ProbeOutcome::Success,
+                    );
+                }
                 Event::Probed {
                     container: name,
                     attempt,
                     kind,
-                    ok: result.is_ok(),
-                    output: result
-                        .map_or_else(|error| error.to_string(), Option::unwrap_or_default),
+                    outcome,
+                    output,
                 }
             }
             _ => Event::Tick,
@@ -541,6 +568,17 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
             event = check => event,
         }
     });
+}
+
+/// Runs a probe, and returns its outcome with the text for an event.
+async fn run_probe(target: &probes::Target<'_>, probe: &Probe) -> (ProbeOutcome, String) {
+    match probes::probe(target, probe).await {
+        Ok(warning) => (ProbeOutcome::Success, warning.unwrap_or_default()),
+        Err(ProbeError::Failed(cause) | ProbeError::TimedOut(cause)) => {
+            (ProbeOutcome::Failure, cause)
+        }
+        Err(ProbeError::NotRun(cause)) => (ProbeOutcome::Unknown, cause),
+    }
 }
 
 /// Runs a hook; returns false if it failed. The cause is only logged locally, because hook output may contain secrets.

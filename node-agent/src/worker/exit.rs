@@ -60,11 +60,7 @@ pub(super) fn exit_of(
     container: &Container,
     record: ExitRecord,
 ) -> Exit {
-    let text = read_slice(
-        &container.dir.termination_log(),
-        SeekFrom::Start(0),
-        MESSAGE_MAX,
-    );
+    let text = read_tail(&container.dir.termination_log(), MESSAGE_MAX);
     let mut message = String::from_utf8_lossy(&text).into_owned();
     let falls_back = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
     if message.is_empty() && falls_back && record.exit_code != 0 {
@@ -88,14 +84,15 @@ pub(super) fn exit_of(
     }
 }
 
-/// At most `limit` bytes of a file from a position on; a container may have made it as large as the disk, or larger.
-fn read_slice(path: &Path, from: SeekFrom, limit: u64) -> Vec<u8> {
+/// The last `limit` bytes of a file; a container may have made it as large as the disk, or larger.
+fn read_tail(path: &Path, limit: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut options = std::fs::File::options();
     // Opening must not wait, whatever the file is and whoever else has it open.
     options.read(true).custom_flags(nix::libc::O_NONBLOCK);
     let read = options.open(path).and_then(|mut file| {
-        file.seek(from)?;
+        let length = file.metadata()?.len();
+        file.seek(SeekFrom::Start(length.saturating_sub(limit)))?;
         file.take(limit).read_to_end(&mut bytes)
     });
     // An unreadable file counts as empty.
@@ -103,9 +100,7 @@ fn read_slice(path: &Path, from: SeekFrom, limit: u64) -> Vec<u8> {
 }
 
 fn log_tail(path: &Path) -> String {
-    let length = std::fs::metadata(path).map_or(0, |meta| meta.len());
-    let from = SeekFrom::Start(length.saturating_sub(LOG_TAIL_READ));
-    let text = String::from_utf8_lossy(&read_slice(path, from, LOG_TAIL_READ)).into_owned();
+    let text = String::from_utf8_lossy(&read_tail(path, LOG_TAIL_READ)).into_owned();
     // Join partial entries. A missing final newline is not added.
     let mut lines: Vec<String> = vec![String::new()];
     for line in text.lines() {
@@ -140,7 +135,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join("termination-log");
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
-        assert!(read_slice(&path, SeekFrom::Start(0), MESSAGE_MAX).is_empty());
+        assert!(read_tail(&path, MESSAGE_MAX).is_empty());
     }
 
     #[test]
@@ -149,7 +144,7 @@ mod tests {
         let path = dir.path().join("termination-log");
         let file = std::fs::File::create(&path).expect("file");
         file.set_len(1 << 40).expect("a sparse file");
-        let text = read_slice(&path, SeekFrom::Start(0), MESSAGE_MAX);
+        let text = read_tail(&path, MESSAGE_MAX);
         assert_eq!(text.len() as u64, MESSAGE_MAX);
         assert!(log_tail(&path).len() <= LOG_TAIL.0);
         std::fs::write(
@@ -158,6 +153,6 @@ mod tests {
         )
         .expect("a log");
         assert_eq!(log_tail(&path), "one\ntwo and more");
-        assert!(read_slice(&dir.path().join("absent"), SeekFrom::Start(0), 1).is_empty());
+        assert!(read_tail(&dir.path().join("absent"), 1).is_empty());
     }
 }

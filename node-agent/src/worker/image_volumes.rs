@@ -80,15 +80,19 @@ async fn pull_and_mount(
     source: &ImageVolumeSource,
 ) -> Result<(), SetupError> {
     let image = source.reference.clone().unwrap_or_default();
+    let (secrets, missing_secrets) = super::effects::pull_secrets(shared, pod).await;
     let request = ImageRequest {
         policy: PullPolicy::of(source.pull_policy.as_deref(), &image),
-        secrets: super::effects::pull_secrets(shared, pod).await,
+        secrets,
         pod: shared.pod_ref.clone(),
         image,
     };
     // The worker cannot end before the setup of volumes has, so this pull is cancelled as soon as the pod stops.
     let pulling = shared.context.images.ensure_present(&request, None);
     let pulled = shared.stopping.run_until_cancelled(pulling).await;
+    if let Some(Err(error)) = &pulled {
+        super::effects::report_missing_secrets(shared, &missing_secrets, error).await;
+    }
     let pulled = pulled.ok_or_else(|| SetupError::Invalid("the pod is stopping".to_owned()))??;
     let (pod_dir, name) = (shared.pod_dir(), name.to_owned());
     blocking(move || mount_layers(&pod_dir, &name, &pulled.record))

@@ -29,10 +29,10 @@ use crate::container::log_links;
 use crate::container::runtime::{Container, container_of, remove_writable_layer};
 use crate::container::sandbox::Sandbox;
 use crate::pod::PodMachine;
-use crate::pod::container::State;
+use crate::pod::container::{ContainerMachine, State};
 use crate::pod::machine::{FirstAttempts, SetupState};
 use crate::pod::resize::Allocation;
-use crate::pod::status::initial_waiting_reason;
+use crate::pod::status::states;
 use crate::supervisor::record::{ContainerDir, read_json, write_json, write_json_durably};
 use crate::traits::{ContainerView, ImageRecord, PodRef, PodView};
 
@@ -352,39 +352,10 @@ pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodSta
         });
     }
     let sandbox = shared.sandbox(&machine.pod);
-    let containers = machine.containers.iter().map(|container| {
-        let attempt = container.restart_count;
-        let (id, reason) = match &container.state {
-            State::Running(run) => (run.id.clone(), None),
-            State::Ended(ended) => (ended.id.clone(), Some(ended.reason.clone())),
-            State::Waiting {
-                reason,
-                message: Some(_),
-                ..
-            } => (String::new(), Some(reason.clone())),
-            State::Waiting { .. } | State::Pulling | State::Creating => (
-                String::new(),
-                Some(initial_waiting_reason(machine).to_owned()),
-            ),
-        };
-        let log = |attempt| {
-            shared
-                .context
-                .paths
-                .log_path(&shared.pod_ref, container.name(), attempt)
-        };
-        ContainerView {
-            name: container.name().to_owned(),
-            id,
-            running: container.run().is_some(),
-            tty: container.spec.tty == Some(true),
-            stdin: container.spec.stdin == Some(true),
-            log_path: log(attempt),
-            previous_log_path: attempt.checked_sub(1).map(log).filter(|path| path.exists()),
-            restart_count: i32::try_from(attempt).unwrap_or(i32::MAX),
-            reason,
-        }
-    });
+    let containers = machine
+        .containers
+        .iter()
+        .map(|container| container_view(shared, machine, container));
     PodView {
         pod_ref: PodRef::of(&machine.pod),
         host_network: sandbox.host_network,
@@ -398,6 +369,45 @@ pub(super) fn view(shared: &Shared, machine: &PodMachine, status: Option<&PodSta
         },
         containers: containers.collect(),
         pod: Arc::new(pod),
+    }
+}
+
+fn container_view(
+    shared: &Shared,
+    machine: &PodMachine,
+    container: &ContainerMachine,
+) -> ContainerView {
+    let attempt = container.restart_count;
+    let (id, latest_run) = match &container.state {
+        State::Running(run) => (run.id.clone(), Some(attempt)),
+        State::Ended(ended) => (ended.id.clone(), Some(attempt)),
+        State::Waiting { .. } | State::Pulling | State::Creating => {
+            (String::new(), attempt.checked_sub(1))
+        }
+    };
+    let (state, _) = states(machine, container, shared.context.now());
+    // While a container waits for its restart, its latest run is also the one in `lastState`.
+    let previous_run = match state.waiting {
+        Some(_) if container.run().is_none() => latest_run,
+        _ => latest_run.and_then(|latest| latest.checked_sub(1)),
+    };
+    let log = |attempt| {
+        shared
+            .context
+            .paths
+            .log_path(&shared.pod_ref, container.name(), attempt)
+    };
+    let waiting_reason = state.waiting.and_then(|waiting| waiting.reason);
+    ContainerView {
+        name: container.name().to_owned(),
+        id,
+        running: container.run().is_some(),
+        tty: container.spec.tty == Some(true),
+        stdin: container.spec.stdin == Some(true),
+        log_path: latest_run.map(log),
+        previous_log_path: previous_run.map(log).filter(|path| path.exists()),
+        restart_count: i32::try_from(attempt).unwrap_or(i32::MAX),
+        reason: waiting_reason.or(state.terminated.and_then(|ended| ended.reason)),
     }
 }
 

@@ -129,15 +129,18 @@ async fn the_status_says_who_a_container_runs_as_and_what_is_mounted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pull_secret_that_is_missing_is_reported_and_stops_nothing() {
+async fn a_pull_secret_that_is_missing_stops_nothing_and_is_reported_if_a_pull_fails() {
     let node = Node::new("pull");
     let pod = pod(
         "pull",
         json!({"imagePullSecrets": [{"name": "absent"}, {"name": ""}, {"name": "gone"}],
-            "containers": [shell("c", "sleep 60")]}),
+            "containers": [shell("c", "sleep 60"), {"name": "d", "image": "missing"}]}),
     );
     let worker = node.start(&pod);
-    node.wait(&pod, "running", is_running).await;
+    node.wait(&pod, "the first is ready", |status| first(status).ready)
+        .await;
+    node.wait(&pod, "a failed pull", |_| !node.events("Failed").is_empty())
+        .await;
     assert_eq!(
         node.events("FailedToRetrieveImagePullSecret")[0].message,
         "Unable to retrieve some image pull secrets (absent, gone); attempting to pull the image may not succeed."

@@ -20,6 +20,7 @@ mod reporting;
 mod resizing;
 mod restore;
 mod running;
+mod runtime_failures;
 mod stopping;
 mod streams;
 mod whole_pod;

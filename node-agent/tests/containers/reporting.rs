@@ -73,14 +73,30 @@ async fn the_final_status_is_written_before_the_deletion_however_long_the_api_is
 async fn a_pod_that_waits_for_a_secret_is_failed_when_its_node_lets_it_go() {
     let cluster = Cluster::start("waiting").await;
     let volumes = json!([{"name": "v", "secret": {"secretName": "absent"}}]);
-    let spec =
-        json!({"restartPolicy": "Never", "containers": [shell("c", "true")], "volumes": volumes});
+    let mut container = shell("c", "true");
+    container["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    let spec = json!({"restartPolicy": "Never", "containers": [container], "volumes": volumes});
     cluster.create_pod(spec).await;
     cluster.wait("reported", |_| true).await;
     let status = cluster.delete_pod().await;
     let ended = first(&status).state.clone().and_then(|it| it.terminated);
     let code = ended.map(|it| it.exit_code);
     assert_eq!((status.phase.as_deref(), code), (Some("Failed"), Some(137)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_that_no_container_mounts_holds_nothing_up() {
+    let cluster = Cluster::start("unused").await;
+    let volumes = json!([{"name": "v", "secret": {"secretName": "absent"}}]);
+    let spec =
+        json!({"restartPolicy": "Never", "containers": [shell("c", "true")], "volumes": volumes});
+    cluster.create_pod(spec).await;
+    cluster
+        .wait("done", |status| {
+            status.phase.as_deref() == Some("Succeeded")
+        })
+        .await;
+    cluster.delete_pod().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

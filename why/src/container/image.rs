@@ -7,7 +7,7 @@ use serde_json::json;
 use super::Subject;
 use crate::finding::{Cause, ObjectRef, kubectl};
 use crate::request::Resource;
-use crate::text::{or_empty, quote, quote_name};
+use crate::text::{between, or_empty, quote, quote_name};
 
 /// The name that is suggested for a new pull Secret.
 const PULL_SECRET: &str = "registry-credentials";
@@ -16,7 +16,13 @@ const PULL_SECRET: &str = "registry-credentials";
 pub(super) fn cause(subject: &Subject<'_>, reason: &str, message: &str) -> Option<Cause> {
     let image = or_empty(&subject.spec.image);
     let has = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
+    let failed_image = between(message, "Back-off pulling image \"", "\"");
     let cause = match reason {
+        // The reason of the last failure stays while the node pulls the image that the pod has been given since.
+        "ImagePullBackOff" if failed_image.is_some_and(|failed| failed != image) => subject
+            .cause("Starting", "it is still starting")
+            .describe(&subject.case.object)
+            .expected(),
         "InvalidImageName" => other_image(
             subject,
             "InvalidImageName",

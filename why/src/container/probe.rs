@@ -78,7 +78,8 @@ fn failure(subject: &Subject<'_>, kind: Kind) -> Option<(Cause, bool)> {
         kind.word(),
         format!("{}Probe", kind.word()),
     );
-    let event = subject.event("Unhealthy", &format!("{} probe failed", &word[1..]))?;
+    // The message goes on with "failed", or with "errored" if the probe could not run.
+    let event = subject.event("Unhealthy", &format!("{} probe ", &word[1..]))?;
     let got = or_empty(&event.message);
     let cause = subject.cause(
         kind.reason(),
@@ -125,6 +126,11 @@ fn failure(subject: &Subject<'_>, kind: Kind) -> Option<(Cause, bool)> {
             cause.fix(advice, patch(json!({"httpGet": {"path": "<PATH>"}}))),
             true,
         ));
+    }
+    if probe.exec.is_some() && got.contains("OCI runtime exec failed") {
+        let advice = "The probe's command cannot be started. Name one that the image has.";
+        let command = patch(json!({"exec": {"command": ["<COMMAND>"]}}));
+        return Some((cause.fix(advice, command), true));
     }
     Some((more_time(subject, kind, probe, got, cause), false))
 }

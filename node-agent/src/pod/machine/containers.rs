@@ -39,10 +39,12 @@ impl PodMachine {
             let container = &self.containers[at];
             let through = match container.kind {
                 ContainerKind::Init => container.ended().is_some_and(|e| e.exit.exit_code == 0),
-                ContainerKind::Sidecar => container.is_started(),
+                // A sidecar that fails after the next container has begun restarts beside it, and holds nothing up.
+                ContainerKind::Sidecar => container.is_started() || at < self.init_position,
                 ContainerKind::App | ContainerKind::Ephemeral => continue,
             };
             if !through {
+                self.init_position = at;
                 self.plan_container(at, now);
                 return false;
             }
@@ -93,7 +95,7 @@ impl PodMachine {
             } => {
                 if *retry_at <= now.mono {
                     if !is_blocked {
-                        self.begin(at);
+                        self.begin(at, now);
                     }
                 } else if *pull_failed
                     && *since + SHOW_ERROR <= now.mono
@@ -113,22 +115,9 @@ impl PodMachine {
             }
             State::Ended(ended) if container.restarts(&policy, ended.exit.exit_code) => {
                 if container.restart_at(ended) <= now.mono {
-                    if is_blocked {
-                        return;
+                    if !is_blocked {
+                        self.begin(at, now);
                     }
-                    let ended = ended.clone();
-                    let container = &mut self.containers[at];
-                    if !container.again {
-                        container.backoff.tried(now.mono);
-                    }
-                    container.restart_count += 1;
-                    if let Some(old) = container.last.replace(ended) {
-                        self.actions.push(Action::Remove {
-                            container: name,
-                            id: old.id,
-                        });
-                    }
-                    self.begin(at);
                 } else if !container.backoff_reported {
                     self.containers[at].backoff_reported = true;
                     let pod = &self.pod_ref;
@@ -143,8 +132,22 @@ impl PodMachine {
         }
     }
 
-    fn begin(&mut self, at: usize) {
+    /// Begins a container's next start, with the pull of its image.
+    fn begin(&mut self, at: usize, now: Now) {
+        let retried = self.start_failure(&self.containers[at], now);
         let container = &mut self.containers[at];
+        container.retried = retried;
+        if let Some(ended) = container.ended().cloned() {
+            container.count_restart(now);
+            container.restart_count += 1;
+            container.before_last = container.last.replace(ended).map(Box::new);
+            if let Some(old) = &container.before_last {
+                self.actions.push(Action::Remove {
+                    container: container.name().to_owned(),
+                    id: old.id.clone(),
+                });
+            }
+        }
         container.state = State::Pulling;
         container.backoff_reported = false;
         container.asked.clone_from(&container.spec.image);

@@ -33,15 +33,14 @@ impl PodMachine {
             Event::Removed { grace } => {
                 self.removed = true;
                 let metadata = &mut Arc::make_mut(&mut self.pod).metadata;
-                // A force-deleted container still gets a moment to handle the signal.
-                let grace = grace.map(|seconds| seconds.max(1));
                 metadata.deletion_grace_period_seconds =
                     grace.or(metadata.deletion_grace_period_seconds);
             }
             Event::Rejected { reason, message } => {
                 self.report(EventKind::Warning, reason.clone(), message.clone(), None);
                 self.rejected = self.failed.is_none();
-                self.failed.get_or_insert((reason, message));
+                self.failed
+                    .get_or_insert((reason, format!("Pod was rejected: {message}")));
             }
             Event::Evicted { message } => {
                 self.disruption.get_or_insert(message.clone());
@@ -170,6 +169,8 @@ impl PodMachine {
             } => {
                 if let Some(at) = self.current(&container, attempt) {
                     if let Some(error) = &exit.start_error {
+                        let created = "Container created".to_owned();
+                        self.report(EventKind::Normal, "Created", created, Some(&container));
                         let text = format!("Error: {error}");
                         self.report(EventKind::Warning, "Failed", text, Some(&container));
                     }
@@ -202,10 +203,10 @@ impl PodMachine {
                 container,
                 attempt,
                 kind,
-                ok,
+                outcome,
                 output,
             } => {
-                self.probed(&container, attempt, kind, ok, &output, now);
+                self.probed(&container, attempt, kind, outcome, &output, now);
             }
             _ => {}
         }
@@ -227,14 +228,16 @@ impl PodMachine {
                 None => self.containers.push(ContainerMachine::new(kind, container)),
             }
         }
+        self.uses_new_volumes |= spec::unused_volumes(&pod) != spec::unused_volumes(&self.pod);
         self.pod = pod;
         for at in changed {
             self.image_changed(at, now);
         }
     }
 
-    /// Cancels any wait for the old image.
+    /// Ends the back-offs that the old image has caused: the new one may be the repair.
     fn image_changed(&mut self, at: usize, now: Now) {
+        self.end_backoff(at, now);
         let container = &mut self.containers[at];
         container.image_backoff.reset();
         if let State::Waiting { retry_at, .. } = &mut container.state {

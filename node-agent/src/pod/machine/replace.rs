@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use corten_client::events::EventKind;
-
 use super::PodMachine;
+use crate::container::spec::ContainerKind;
 use crate::pod::types::Now;
 
 /// Debounces image changes: several in a row cause one restart, and the client that made one still reads the old
@@ -16,7 +15,8 @@ impl PodMachine {
         let grace = self.grace();
         for at in 0..self.containers.len() {
             let container = &mut self.containers[at];
-            let is_outdated = container.is_outdated();
+            // An init container finishes its work with the image that it began with.
+            let is_outdated = container.is_outdated() && container.kind != ContainerKind::Init;
             let Some(run) = container.run_mut().filter(|run| run.stop.is_none()) else {
                 continue;
             };
@@ -28,10 +28,12 @@ impl PodMachine {
                 continue;
             }
             container.again = true;
-            let name = container.name().to_owned();
-            let text = format!("Container {name} definition changed, will be restarted");
-            self.report(EventKind::Normal, "Killing", text, Some(&name));
-            self.stop_container(at, grace, "", now);
+            self.stop_container(
+                at,
+                grace,
+                self.restart_message(at, "definition changed"),
+                now,
+            );
         }
     }
 }

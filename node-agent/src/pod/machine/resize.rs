@@ -95,6 +95,9 @@ impl PodMachine {
                 self.allocation = allocation;
                 for (_, container) in spec::containers(&self.pod) {
                     if let Some(at) = self.position(&container.name) {
+                        if self.containers[at].spec.resources != container.resources {
+                            self.end_backoff(at, now);
+                        }
                         self.containers[at].spec = container;
                     }
                 }
@@ -156,9 +159,8 @@ impl PodMachine {
             {
                 let name = container.name().to_owned();
                 let text = format!("Container {name} resize requires restart");
-                self.report(EventKind::Normal, "Killing", text, Some(&name));
                 self.containers[at].again = true;
-                self.stop_container(at, grace, "", now);
+                self.stop_container(at, grace, text, now);
             }
         }
     }

@@ -36,6 +36,11 @@ impl RestartAll {
         let first = self.first_attempts.get(container.name());
         first.is_some_and(|first| container.restart_count < *first)
     }
+
+    /// Whether the container's current or next run is its first after the restart.
+    pub fn has_reset(&self, container: &ContainerMachine) -> bool {
+        self.first_attempts.get(container.name()) == Some(&container.restart_count)
+    }
 }
 
 impl PodMachine {
@@ -46,6 +51,16 @@ impl PodMachine {
                 .containers
                 .iter()
                 .any(|it| self.restart_all.supersedes(it))
+    }
+
+    /// Whether a restart of all has removed the container's run, and no container has run again yet.
+    pub fn is_just_reset(&self, container: &ContainerMachine) -> bool {
+        let awaits_run = |other: &ContainerMachine| {
+            self.restart_all.has_reset(other) && other.run().is_none() && other.ended().is_none()
+        };
+        let mut others = self.containers.iter();
+        awaits_run(container)
+            && others.all(|other| other.kind == ContainerKind::Ephemeral || awaits_run(other))
     }
 
     pub(super) fn plan_restart_all(&mut self, now: Now) {
@@ -60,17 +75,15 @@ impl PodMachine {
         let resumes = self.restart_all.resume_at <= now.mono
             && superseded.iter().all(|at| self.containers[*at].is_quiet());
         for at in superseded {
-            let stop = self.containers[at].run().and_then(|run| run.stop.as_ref());
             if resumes {
                 self.reset_container(at);
-            } else if !stop.is_some_and(|stop| stop.killed) {
-                self.stop_container(at, Duration::ZERO, "pod", now);
+            } else {
+                self.stop_container(at, Duration::ZERO, self.stop_message(at), now);
             }
         }
         // In every plan, because adoption reads the real exits again.
         for container in &mut self.containers {
-            if self.restart_all.first_attempts.get(container.name())
-                == Some(&container.restart_count)
+            if self.restart_all.has_reset(container)
                 && let Some(last) = &mut container.last
             {
                 RESTARTING_ALL.clone_into(&mut last.reason);
@@ -112,6 +125,7 @@ impl PodMachine {
 
     fn reset_container(&mut self, at: usize) {
         self.initialized = false;
+        self.init_position = 0;
         let container = &mut self.containers[at];
         let name = container.name().to_owned();
         if container.ended().is_some()

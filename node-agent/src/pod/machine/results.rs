@@ -9,7 +9,7 @@ use crate::container::spec::resources::effective;
 use crate::pod::backoff::Backoff;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
-use crate::probes::ProbeKind;
+use crate::probes::{ProbeKind, ProbeOutcome};
 use crate::traits::ImageRecord;
 
 impl PodMachine {
@@ -156,7 +156,8 @@ impl PodMachine {
             let text = "PostStartHook failed".to_owned();
             self.report(EventKind::Warning, "FailedPostStartHook", text, Some(name));
             let grace = self.grace();
-            self.stop_container(at, grace, "FailedPostStartHook", now);
+            self.containers[at].post_start_failed = true;
+            self.stop_container(at, grace, "FailedPostStartHook".to_owned(), now);
         } else if let Some(run) = self.containers[at].run_mut() {
             run.post_start_pending = false;
         }
@@ -167,7 +168,7 @@ impl PodMachine {
         name: &str,
         attempt: u32,
         kind: ProbeKind,
-        ok: bool,
+        outcome: ProbeOutcome,
         output: &str,
         now: Now,
     ) {
@@ -184,32 +185,37 @@ impl PodMachine {
             ProbeKind::Readiness => run.readiness.as_mut(),
         };
         let Some(probe) = probe else { return };
-        let changed = probe.result(ok);
-        let verdict = probe.verdict;
+        let has_failed = match outcome {
+            ProbeOutcome::Failure if probe.is_early() => return probe.discard(),
+            ProbeOutcome::Failure => probe.result(false),
+            ProbeOutcome::Success => {
+                probe.result(true);
+                false
+            }
+            ProbeOutcome::Unknown => {
+                probe.discard();
+                false
+            }
+        };
         let grace = probe.probe.termination_grace_period_seconds;
-        let stopping = run.stop.is_some() || ends;
-        let reported = !stopping || kind == ProbeKind::Readiness;
-        if !ok && reported {
-            let text = format!("{} probe failed: {output}", kind.title());
-            self.report(EventKind::Warning, "Unhealthy", text, Some(name));
-        } else if ok && !output.is_empty() && reported {
-            let text = format!("{} probe warning: {output}", kind.title());
-            self.report(EventKind::Warning, "ProbeWarning", text, Some(name));
+        if kind != ProbeKind::Readiness && (ends || run.stop.is_some()) {
+            return;
         }
-        let kills = kind != ProbeKind::Readiness && verdict == Some(false) && !stopping;
-        if changed && kills {
+        let warning = match outcome {
+            ProbeOutcome::Success if output.is_empty() => None,
+            ProbeOutcome::Success => Some(("ProbeWarning", "warning")),
+            ProbeOutcome::Failure => Some(("Unhealthy", "failed")),
+            ProbeOutcome::Unknown => Some(("Unhealthy", "errored and resulted in unknown state")),
+        };
+        if let Some((reason, what)) = warning {
+            let text = format!("{} probe {what}: {output}", kind.title());
+            self.report(EventKind::Warning, reason, text, Some(name));
+        }
+        if has_failed && kind != ProbeKind::Readiness {
             let grace = grace.map_or_else(|| self.grace(), positive_seconds);
-            let policy = self.restart_policy().to_owned();
-            let container = &mut self.containers[at];
-            container.probe_failed = true;
-            let then = match container.restarts(&policy, 0) {
-                true => ", will be restarted",
-                false => "",
-            };
-            let kind = kind.title().to_lowercase();
-            let text = format!("Container {name} failed {kind} probe{then}");
-            self.report(EventKind::Normal, "Killing", text, Some(name));
-            self.stop_container(at, grace, "", now);
+            self.containers[at].probe_failed = true;
+            let cause = format!("failed {} probe", kind.title().to_lowercase());
+            self.stop_container(at, grace, self.restart_message(at, &cause), now);
         }
     }
 }

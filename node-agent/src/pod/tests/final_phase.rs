@@ -61,7 +61,7 @@ fn a_pod_that_is_deleted_before_it_ran_fails() {
 fn a_pod_that_is_deleted_during_an_init_container_fails_once_that_has_ended() {
     for (inits, code, wanted) in [
         (&["i"][..], 143, "Failed 143:Error PodInitializing"),
-        (&["i"], 0, "Failed 0:Completed 137:ContainerStatusUnknown"),
+        (&["i"], 0, "Failed 0:Completed PodInitializing"),
         (
             &["i", "j"],
             0,
@@ -132,6 +132,7 @@ fn an_eviction_shortens_a_stop_in_flight() {
     deleted.run("c", 0);
     deleted.delete(300);
     for mut fixture in [deleted, past_its_deadline()] {
+        fixture.later(5);
         let message = "too much".to_owned();
         assert_eq!(fixture.send(Event::OverLimit { message }), []);
         assert_eq!(fixture.later(1), [kill("c-0")]);

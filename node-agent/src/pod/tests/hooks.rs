@@ -41,9 +41,10 @@ fn a_container_starts_once_the_hook_of_the_one_before_has_ended() {
     assert!(matches!(&actions[..], [Action::PostStart { .. }]));
     assert_eq!(fixture.later(60), []);
     assert_eq!(fixture.phase(), "Pending");
-    assert_eq!(fixture.waiting(0).as_deref(), Some("ContainerCreating"));
+    // Statuses are sorted by name, so that of the proxy is the last.
+    assert_eq!(fixture.waiting(2).as_deref(), Some("ContainerCreating"));
     assert_eq!(fixture.send(done("proxy", 0, false)), [pull("app")]);
-    assert_eq!(fixture.waiting(0), None, "running");
+    assert_eq!(fixture.waiting(2), None, "running");
     assert_eq!(fixture.run("app", 0), [pull("last")]);
     fixture.run("last", 0);
     assert_eq!(fixture.phase(), "Running");

@@ -1,4 +1,4 @@
-//! Which probes run during termination.
+//! When probes run, and which results count.
 
 use super::*;
 
@@ -12,19 +12,21 @@ fn probed(fields: &Value) -> Fixture {
     }
     let mut fixture = Fixture::ready(spec);
     fixture.sandbox();
-    assert_eq!(fixture.run("c", 0).len(), 2);
+    assert_eq!(fixture.run("c", 0).len(), 1, "the readiness probe");
+    fixture.send(result(ProbeKind::Readiness, ProbeOutcome::Success));
+    assert_eq!(fixture.later(1).len(), 2);
     for kind in [ProbeKind::Liveness, ProbeKind::Readiness] {
-        fixture.send(result(kind, true));
+        fixture.send(result(kind, ProbeOutcome::Success));
     }
     fixture
 }
 
-fn result(kind: ProbeKind, ok: bool) -> Event {
+fn result(kind: ProbeKind, outcome: ProbeOutcome) -> Event {
     Event::Probed {
         container: "c".to_owned(),
         attempt: 0,
         kind,
-        ok,
+        outcome,
         output: String::new(),
     }
 }
@@ -49,10 +51,13 @@ fn readiness_is_probed_until_the_container_exits() {
     let wake = fixture.machine.wake_at(fixture.now()).expect("a time");
     assert_eq!(wake, fixture.now().mono + Duration::from_secs(1));
     assert_eq!(kinds(&fixture.later(1)), [ProbeKind::Readiness]);
-    fixture.send(result(ProbeKind::Readiness, false));
+    fixture.send(result(ProbeKind::Readiness, ProbeOutcome::Failure));
     assert!(!is_ready(&fixture), "it takes no more");
     // A probe that was in flight when termination began has no effect.
-    assert_eq!(fixture.send(result(ProbeKind::Liveness, false)), []);
+    assert_eq!(
+        fixture.send(result(ProbeKind::Liveness, ProbeOutcome::Failure)),
+        []
+    );
     assert_eq!(kinds(&fixture.later(1)), [ProbeKind::Readiness]);
 }
 
@@ -61,4 +66,62 @@ fn a_failed_pod_is_not_probed() {
     let mut fixture = probed(&json!({"activeDeadlineSeconds": 60}));
     assert_eq!(kinds(&fixture.later(60)), []);
     assert_eq!(kinds(&fixture.later(1)), []);
+}
+
+#[test]
+fn a_probe_that_cannot_run_changes_nothing() {
+    let mut fixture = probed(&json!({}));
+    for _ in 0..5 {
+        fixture.later(1);
+        for kind in [ProbeKind::Liveness, ProbeKind::Readiness] {
+            let actions = fixture.send(result(kind, ProbeOutcome::Unknown));
+            assert!(!actions.contains(&terminate("c-0")));
+        }
+        assert!(is_ready(&fixture));
+    }
+}
+
+/// The documentation promises a startup probe `failureThreshold` times `periodSeconds`.
+#[test]
+fn a_container_has_a_whole_period_for_each_failure_that_its_probe_allows() {
+    for (field, kind) in [
+        ("startupProbe", ProbeKind::Startup),
+        ("livenessProbe", ProbeKind::Liveness),
+    ] {
+        let probe = json!({"exec": {"command": ["x"]}, "failureThreshold": 3, "periodSeconds": 10});
+        let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", field: probe}]}));
+        fixture.sandbox();
+        let mut actions = fixture.run("c", 0);
+        let stopped_after = (0..60).find(|_| {
+            let is_stopped = kinds(&actions) == [kind]
+                && fixture.send(result(kind, ProbeOutcome::Failure)) == [terminate("c-0")];
+            actions = fixture.later(1);
+            is_stopped
+        });
+        assert_eq!(stopped_after, Some(30), "{field}");
+    }
+}
+
+#[test]
+fn the_time_until_a_probe_fails_counts_as_back_off() {
+    let mut fixture = probed(&json!({}));
+    // Runs of 15 s outlast the first three delays, which are 0, 0 and 10 s, but not the next one of 20 s.
+    for (attempt, restarts_at_once) in (0..).zip([true, true, true, false]) {
+        fixture.later(15);
+        fixture.send(Event::Probed {
+            container: "c".to_owned(),
+            attempt,
+            kind: ProbeKind::Liveness,
+            outcome: ProbeOutcome::Failure,
+            output: String::new(),
+        });
+        assert_eq!(
+            fixture.exit("c", attempt, 143).contains(&pull("c")),
+            restarts_at_once,
+            "{attempt}"
+        );
+        if restarts_at_once {
+            fixture.run("c", attempt + 1);
+        }
+    }
 }

@@ -64,7 +64,7 @@ fn a_container_stopped_by_a_probe_restarts_even_after_exit_code_0() {
             container: "c".to_owned(),
             attempt: 0,
             kind: ProbeKind::Liveness,
-            ok: false,
+            outcome: ProbeOutcome::Failure,
             output: "no".to_owned(),
         });
         let killing = reported.iter().find_map(|action| match action {
@@ -118,7 +118,7 @@ fn image_of_d() -> Event {
 fn all_containers_are_killed_before_the_first_starts_again() {
     let mut fixture = restarting_all();
     fixture.run("d", 0);
-    assert!(matches!(&fixture.exit("c", 0, 42)[..], [Action::Kill { id, .. }] if id == "d-0"));
+    assert_eq!(fixture.exit("c", 0, 42), [terminate("d-0")]);
     assert_eq!(fixture.later(1), []);
     assert!(holds(&mut fixture, "AllContainersRestarting"));
     assert_eq!(
@@ -132,12 +132,13 @@ fn all_containers_are_killed_before_the_first_starts_again() {
     assert_eq!(fixture.exit("i", 1, 0), [pull("c")]);
     fixture.run("c", 1);
     assert_eq!(fixture.exit("c", 1, 42), [], "the second restart backs off");
+    assert_eq!(fixture.later(2), []);
     assert_eq!(
         fixture.machine.wake_at(fixture.now()),
         Some(Duration::from_secs(10_011))
     );
     assert!(
-        matches!(&fixture.later(10)[..], [Action::Remove { .. }, Action::Remove { .. }, next] if *next == pull("i"))
+        matches!(&fixture.later(8)[..], [Action::Remove { .. }, Action::Remove { .. }, next] if *next == pull("i"))
     );
 }
 

@@ -1,0 +1,99 @@
+//! Says why a container that should run does not. Pure.
+//!
+//! Invariant: the reason of a failed start stays until another start has a result, as in the kubelet's reason cache
+//! (pkg/kubelet/reason_cache.go). Alerts and operators would otherwise take each retry for progress.
+
+use super::{PodMachine, SHOW_ERROR};
+use crate::pod::container::{ContainerMachine, Ended, StartFailure, State};
+use crate::pod::types::Now;
+
+impl PodMachine {
+    /// The reason and message for the container's waiting state, if something has kept it from running.
+    pub(in crate::pod) fn start_failure(
+        &self,
+        container: &ContainerMachine,
+        now: Now,
+    ) -> Option<StartFailure> {
+        match &container.state {
+            State::Waiting {
+                reason,
+                message: Some(message),
+                since,
+                pull_failed,
+                ..
+            } => {
+                if !*pull_failed || now.mono < *since + SHOW_ERROR {
+                    return Some(failure(reason, message.clone()));
+                }
+                let image = container.asked.as_ref().or(container.spec.image.as_ref());
+                let image = image.map_or("", String::as_str);
+                let message = format!("Back-off pulling image \"{image}\": {reason}: {message}");
+                Some(failure("ImagePullBackOff", message))
+            }
+            State::Ended(ended) => self.failure_after(container, ended, now),
+            State::Running(run) if !run.post_start_pending => None,
+            State::Waiting { .. } | State::Pulling | State::Creating | State::Running(_) => {
+                container.retried.clone()
+            }
+        }
+    }
+
+    /// Why a container has not yet run again since its run `ended`.
+    fn failure_after(
+        &self,
+        container: &ContainerMachine,
+        ended: &Ended,
+        now: Now,
+    ) -> Option<StartFailure> {
+        if !container.restarts(self.restart_policy(), ended.exit.exit_code) {
+            return None;
+        }
+        let delay = container.restart_at(ended) - ended.at;
+        if !delay.is_zero() && ended.at + SHOW_ERROR <= now.mono {
+            let pod = &self.pod_ref;
+            let message = format!(
+                "back-off {} restarting failed container={} pod={}_{}({})",
+                go_duration(delay.as_secs()),
+                container.name(),
+                pod.name,
+                pod.namespace,
+                pod.uid
+            );
+            return Some(failure("CrashLoopBackOff", message));
+        }
+        if container.retried.is_some() {
+            return container.retried.clone();
+        }
+        if container.post_start_failed {
+            // What the hook printed may be secret, so only the agent's log has it.
+            let message = format!(
+                "The postStart hook of container {} failed",
+                container.name()
+            );
+            return Some(failure("PostStartHookError", message));
+        }
+        Some(failure(
+            "RunContainerError",
+            ended.exit.start_error.clone()?,
+        ))
+    }
+
+    /// Ends a container's crash back-off, after a change of its image or its resources that may be the repair.
+    pub(super) fn end_backoff(&mut self, at: usize, now: Now) {
+        self.containers[at].retried = self.start_failure(&self.containers[at], now);
+        self.containers[at].backoff.reset();
+    }
+}
+
+fn failure(reason: &str, message: String) -> StartFailure {
+    let reason = reason.to_owned();
+    StartFailure { reason, message }
+}
+
+/// Seconds as Go writes them.
+fn go_duration(seconds: u64) -> String {
+    match seconds / 60 {
+        0 => format!("{seconds}s"),
+        minutes => format!("{minutes}m{}s", seconds % 60),
+    }
+}

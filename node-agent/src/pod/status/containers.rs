@@ -1,0 +1,244 @@
+//! Renders the statuses of a pod's containers. Pure.
+//!
+//! Invariant: a status describes the container's latest run until the next one has started. That includes its image and
+//! its restart count.
+
+use k8s_openapi::api::core::v1::{
+    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
+    ContainerStateWaiting, ContainerStatus, ContainerUser, VolumeMountStatus,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+
+use super::ID_SCHEME;
+use crate::container::spec::ContainerKind;
+use crate::pod::container::{ContainerMachine, Ended, Run, RunImage};
+use crate::pod::machine::{PodMachine, RESTARTING_ALL, RESTARTING_ALL_MESSAGE};
+use crate::pod::resize::without_inherited;
+use crate::pod::types::Now;
+
+/// The termination messages of a pod's containers share this many bytes in equal parts, as with the kubelet.
+const MESSAGES_BYTES_MAX: usize = 12 * 1024;
+
+/// The run to report as running. One whose postStart hook is pending counts as still starting, unless the pod is
+/// terminating.
+pub(super) fn shown_run<'a>(
+    machine: &PodMachine,
+    container: &'a ContainerMachine,
+) -> Option<&'a Run> {
+    container
+        .run()
+        .filter(|run| !run.post_start_pending || machine.stop.is_some())
+}
+
+pub(super) fn container_status(
+    machine: &PodMachine,
+    container: &ContainerMachine,
+    now: Now,
+) -> ContainerStatus {
+    let (mut state, last_state) = states(machine, container, now);
+    let mut last_state = last_state.unwrap_or_default();
+    let ends = [&mut state.terminated, &mut last_state.terminated];
+    for message in ends
+        .into_iter()
+        .flatten()
+        .filter_map(|end| end.message.as_mut())
+    {
+        message
+            .truncate(message.floor_char_boundary(MESSAGES_BYTES_MAX / machine.containers.len()));
+    }
+    let run = shown_run(machine, container);
+    let is_between_runs = run.is_none() && container.ended().is_none();
+    // A restart of all containers removes their runs, and counts at once.
+    let is_reset = is_between_runs && machine.restart_all.has_reset(container);
+    let restarts = container
+        .restart_count
+        .saturating_sub(u32::from(is_between_runs && !is_reset));
+    let status = ContainerStatus {
+        name: container.name().to_owned(),
+        state: Some(state),
+        last_state: Some(last_state),
+        ready: container.is_ready(),
+        started: (container.kind != ContainerKind::Ephemeral).then(|| container.is_started()),
+        restart_count: i32::try_from(restarts).unwrap_or(i32::MAX),
+        image: container.spec.image.clone().unwrap_or_default(),
+        volume_mounts: volume_mounts(machine, &container.spec),
+        ..ContainerStatus::default()
+    };
+    let run_id = run
+        .map(|run| &run.id)
+        .or(container.last_exit().map(|ended| &ended.id));
+    let Some(run_id) = run_id.filter(|_| !is_reset) else {
+        return status;
+    };
+    let allocated = container.spec.resources.clone().unwrap_or_default();
+    let RunImage { reference, id } = container.run_image.clone().unwrap_or_default();
+    ContainerStatus {
+        container_id: Some(format!("{ID_SCHEME}{run_id}")),
+        image: reference,
+        image_id: id,
+        user: container
+            .user
+            .clone()
+            .map(|linux| ContainerUser { linux: Some(linux) }),
+        allocated_resources: allocated.requests.clone(),
+        resources: Some(match run {
+            Some(_) => without_inherited(&container.resources, &container.spec),
+            None => allocated,
+        }),
+        ..status
+    }
+}
+
+/// The current and the last state of a container.
+pub fn states(
+    machine: &PodMachine,
+    container: &ContainerMachine,
+    now: Now,
+) -> (ContainerState, Option<ContainerState>) {
+    if let Some(run) = shown_run(machine, container) {
+        let started_at = Some(Time(run.started_at));
+        let running = ContainerState {
+            running: Some(ContainerStateRunning { started_at }),
+            ..ContainerState::default()
+        };
+        return (running, container.last.as_ref().map(terminated));
+    }
+    // The kubelet tries no start for a deleted pod, and so names no failure.
+    let failure = machine
+        .start_failure(container, now)
+        .filter(|_| !machine.is_deleted());
+    let failure = failure.map(|failure| waiting(&failure.reason, Some(failure.message)));
+    let not_started = waiting(initial_waiting_reason(machine), None);
+    let Some(latest) = container.last_exit() else {
+        let final_state = machine
+            .is_stopped()
+            .then(|| never_ran(machine, container))
+            .flatten();
+        return (final_state.or(failure).unwrap_or(not_started), None);
+    };
+    let next = if machine.stop.is_some() {
+        None
+    } else if machine.restart_all.supersedes(container)
+        || (failure.is_none() && machine.is_just_reset(container))
+    {
+        Some(waiting(
+            RESTARTING_ALL,
+            Some(RESTARTING_ALL_MESSAGE.to_owned()),
+        ))
+    } else {
+        failure.or(hides_exit(machine, container, latest).then_some(not_started))
+    };
+    let earlier = match container.ended() {
+        Some(_) => container.last.as_ref(),
+        None => container.before_last.as_deref(),
+    };
+    match next {
+        Some(waiting) => (waiting, Some(terminated(latest))),
+        None => (terminated(latest), earlier.map(terminated)),
+    }
+}
+
+/// Whether a container runs again although its restart policy makes its `latest` exit final. It must not be shown as
+/// terminated then, because the API would refuse every later status in which it runs.
+fn hides_exit(machine: &PodMachine, container: &ContainerMachine, latest: &Ended) -> bool {
+    let policy = machine.restart_policy();
+    let is_final = !container.restarts_by_policy(policy, latest.exit.exit_code);
+    match container.ended() {
+        Some(_) => is_final && container.restarts(policy, latest.exit.exit_code),
+        None => is_final || machine.restart_all.has_reset(container),
+    }
+}
+
+/// What is mounted where.
+fn volume_mounts(machine: &PodMachine, container: &Container) -> Option<Vec<VolumeMountStatus>> {
+    let mounts = container.volume_mounts.as_ref()?.iter().map(|mount| {
+        let read_only = mount.read_only.filter(|read_only| *read_only);
+        VolumeMountStatus {
+            name: mount.name.clone(),
+            mount_path: mount.mount_path.clone(),
+            volume_status: None,
+            read_only,
+            recursive_read_only: read_only.map(|_| {
+                let possible = machine.recursive_read_only;
+                match mount.recursive_read_only.as_deref() {
+                    // Without it the container does not start.
+                    Some("Enabled") => "Enabled".to_owned(),
+                    Some("IfPossible") if possible => "Enabled".to_owned(),
+                    _ => "Disabled".to_owned(),
+                }
+            }),
+        }
+    });
+    Some(mounts.collect()).filter(|mounts: &Vec<_>| !mounts.is_empty())
+}
+
+fn waiting(reason: &str, message: Option<String>) -> ContainerState {
+    ContainerState {
+        waiting: Some(ContainerStateWaiting {
+            reason: Some(reason.to_owned()),
+            message,
+        }),
+        ..ContainerState::default()
+    }
+}
+
+fn terminated(ended: &Ended) -> ContainerState {
+    let exit = &ended.exit;
+    let epoch = jiff::Timestamp::UNIX_EPOCH;
+    ContainerState {
+        terminated: Some(ContainerStateTerminated {
+            container_id: Some(format!("{ID_SCHEME}{}", ended.id)),
+            exit_code: exit.exit_code,
+            signal: None,
+            reason: Some(ended.reason.clone()),
+            message: exit.start_error.clone().or_else(|| exit.message.clone()),
+            started_at: Some(Time(exit.started_at.unwrap_or(epoch))),
+            finished_at: Some(Time(exit.finished_at)),
+        }),
+        ..ContainerState::default()
+    }
+}
+
+/// The final state of a container that never ran, if it was next in turn; the others stay waiting. The figures are those
+/// of `TerminatePod` in the kubelet's status manager, which pod failure policies match on.
+fn never_ran(machine: &PodMachine, container: &ContainerMachine) -> Option<ContainerState> {
+    let is_init =
+        |c: &&ContainerMachine| matches!(c.kind, ContainerKind::Init | ContainerKind::Sidecar);
+    let inits: Vec<&ContainerMachine> = machine.containers.iter().filter(is_init).collect();
+    // A restarted agent does not know whether the last sidecar had started, and may not take a final state back.
+    let shown = machine.pod.status.iter();
+    let mut shown = shown.flat_map(|it| it.container_statuses.iter().flatten());
+    let is_shown_terminated =
+        shown.any(|it| it.state.as_ref().is_some_and(|it| it.terminated.is_some()));
+    let was_next = match container.kind {
+        ContainerKind::App => machine.initialized || is_shown_terminated || inits.is_empty(),
+        ContainerKind::Init | ContainerKind::Sidecar => {
+            inits.first().map(|it| it.name()) == Some(container.name())
+        }
+        ContainerKind::Ephemeral => false,
+    };
+    was_next.then(|| ContainerState {
+        terminated: Some(ContainerStateTerminated {
+            exit_code: 137,
+            reason: Some("ContainerStatusUnknown".to_owned()),
+            message: Some(
+                "The container could not be located when the pod was terminated".to_owned(),
+            ),
+            ..ContainerStateTerminated::default()
+        }),
+        ..ContainerState::default()
+    })
+}
+
+/// The waiting reason of a container that has not started. As upstream, it is `PodInitializing` for all containers of a
+/// pod with init containers.
+fn initial_waiting_reason(machine: &PodMachine) -> &'static str {
+    let init = |container: &ContainerMachine| {
+        matches!(container.kind, ContainerKind::Init | ContainerKind::Sidecar)
+    };
+    if machine.containers.iter().any(init) {
+        "PodInitializing"
+    } else {
+        "ContainerCreating"
+    }
+}

@@ -1,0 +1,39 @@
+//! The order of preStop hooks and signals. The expected values are those of kubelet 1.37.2.
+
+use super::*;
+
+fn hook_done(name: &str) -> Event {
+    Event::PreStopDone {
+        container: name.to_owned(),
+        attempt: 0,
+        failed: false,
+    }
+}
+
+#[test]
+fn a_sidecar_runs_its_hook_at_once_and_gets_its_signal_last() {
+    let hook = json!({"preStop": {"exec": {"command": ["x"]}}});
+    let sidecar = json!({"name": "side", "restartPolicy": "Always", "lifecycle": hook});
+    let mut fixture =
+        Fixture::ready(json!({"initContainers": [sidecar], "containers": [{"name": "c"}]}));
+    fixture.sandbox();
+    fixture.run("side", 0);
+    fixture.run("c", 0);
+    let actions = fixture.delete(30);
+    assert!(matches!(&actions[0], Action::PreStop { container, .. } if container == "side"));
+    assert_eq!(actions[1..], [terminate("c-0")]);
+    assert_eq!(fixture.send(hook_done("side")), []);
+    assert_eq!(fixture.exit("c", 0, 0), [terminate("side-0")]);
+}
+
+#[test]
+fn a_grace_period_of_zero_still_has_the_hook_and_the_stop_signal() {
+    let hook = json!({"preStop": {"exec": {"command": ["x"]}}});
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c", "lifecycle": hook}]}));
+    fixture.sandbox();
+    fixture.run("c", 0);
+    assert!(matches!(fixture.delete(0)[..], [Action::PreStop { .. }]));
+    assert_eq!(fixture.send(hook_done("c")), [terminate("c-0")]);
+    assert_eq!(fixture.later(1), []);
+    assert_eq!(fixture.later(1), [kill("c-0")]);
+}
