@@ -38,6 +38,7 @@ install_for() {
         *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko ;;
         *" cri::crictl_"*) $tools crictl kubelet ;;
         *" storage::snapshots::upstreams_"*) $tools snapshot-{controller,manifests} ;;
+        *" pod_lifecycle::"*) $tools kubelet-1.37 pod-printer ;;
         *generic_device_plugin*) $tools generic-device-plugin{,-manifest} ;;
         *" images::kubelet::"* | *" kubelet::a_kubelet_"* | *_a_kubelet | *::the_kubelet_*) $tools kubelet ;;
         *" cni::flannel::"*) $tools flanneld flannel-{manifest,plugin} kube-proxy coredns ;;
@@ -76,7 +77,7 @@ run_long() {
 suite_filter() {
     case "$1" in
         '') echo 'binary(=e2e)' ;;
-        upstream) echo 'binary(=upstream) | test(/^upstream::/) | test(/::oracle::/)' ;;
+        upstream) echo 'binary(=upstream) | test(/^(upstream|pod_lifecycle)::/) | test(/::oracle::/)' ;;
         controllers) echo 'binary(=upstream) & test(/^controllers::/)' ;;
         kubelet) echo 'binary(=e2e) & test(/kubelet/)' ;;
         images | ingress) echo "test(/^$1::/)" ;;

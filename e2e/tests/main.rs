@@ -25,6 +25,7 @@ mod kubelet;
 mod messy;
 mod metrics;
 mod outage;
+mod pod_lifecycle;
 mod pods;
 mod policies;
 mod pressure;

@@ -17,7 +17,7 @@ go_build() {
     version="$(sed -nE 's,.*k8s.io/(kubernetes|kubectl) v[01]\.([0-9.]+).*,\2,p' "$module/$modfile" | sed -n 1p)"
     minor="${version%%.*}"
     case "$name" in
-        kubectl* | kube-*) flags+=" -X $v.gitVersion=v1.$version -X $v.gitMajor=1 -X $v.gitMinor=$minor" ;;
+        kubectl* | kubelet-* | kube-*) flags+=" -X $v.gitVersion=v1.$version -X $v.gitMajor=1 -X $v.gitMinor=$minor" ;;
         flanneld) cgo=1 ;;
         # Corten takes no checkpoints. The other tags are those of runc's own Makefile, without the optional libpathrs.
         runc-*) cgo=1 command=(build -buildmode=pie -tags "seccomp runc_nocriu urfave_cli_no_template godbus_no_tcp") ;;
@@ -119,6 +119,7 @@ for name in "$@"; do
         kubectl-amd64 | kubectl-arm64) GOARCH="${name#*-}" go_tool kubectl . ;;
         kubectl-1.*) go_tool kubectl . "go-${name#*-}.mod" ;;
         kubelet) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
+        kubelet-1.37) go_tool ../conformance k8s.io/kubernetes/cmd/kubelet ;;
         kubernetes-server) once 1.34.3 conda_build 1.34.3 "$name" . ;;
         kustomize) go_tool kustomize sigs.k8s.io/kustomize/kustomize/v5 ;;
         local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;
@@ -126,6 +127,7 @@ for name in "$@"; do
         nginx) once debian unpack_nginx ;;
         oauth2-proxy) once 7.15.1 conda_build 7.15.1 ;;
         oracle-autoscaler) go_tool oracle ./autoscaler ;;
+        pod-printer) go_tool kube-apiserver ./pod-printer ;;
         prometheus-static) once 2.34.0 conda_build 2.34.0 prometheus prometheus ;;
         python-clients) once "$(digest "$tools/python")" python_clients ;;
         rclone) once 1.73.3 conda_build 1.73.3 ;;

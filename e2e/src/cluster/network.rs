@@ -32,7 +32,7 @@ impl Cluster {
         match network {
             Network::BuiltIn => self.run(),
             Network::Cni => self.run_on_cni(),
-            Network::Kubelet => self.run_with_kubelet(),
+            Network::Kubelet => self.run_with_kubelet("kubelet"),
         }
     }
 
@@ -62,7 +62,8 @@ impl Cluster {
         Ok(command)
     }
 
-    fn run_with_kubelet(mut self) -> Result<Self> {
+    /// Starts the lab on [`Network::Kubelet`], with the kubelet that is called `program` on the `PATH`.
+    pub fn run_with_kubelet(mut self, program: &str) -> Result<Self> {
         let pause = Recipe {
             command: vec!["sleep".into(), "1d".into()],
             ..Recipe::default()
@@ -85,6 +86,7 @@ impl Cluster {
         command
             .arg("registry.test/pause:1")
             .current_dir(home)
+            .env("KUBELET", program)
             .env("no_proxy", "*")
             .stdin(Stdio::piped());
         self.kubelet = Some(command.spawn()?);

@@ -2,7 +2,7 @@
 # Runs upstream's kubelet with containerd in the current directory, until stdin closes. Static pods go into `manifests`.
 # Both get mount and PID namespaces of their own, so nothing of the host is changed and nothing outlives the script.
 # On a lab's host that has run `corten join --kubelet`, the current directory is below its root, and the kubelet is its worker.
-# usage: run.sh SANDBOX_IMAGE KUBELET_FLAG...
+# usage: [KUBELET=PROGRAM] run.sh SANDBOX_IMAGE KUBELET_FLAG...
 set -euo pipefail
 if [ $$ != 1 ]; then
     export CGROUP="corten-kubelet-$$"
@@ -63,6 +63,7 @@ cgroupRoot: /$CGROUP
 failSwapOn: false
 oomScoreAdj: 0
 registryPullQPS: 0
+failCgroupV1: false
 imageGCHighThresholdPercent: 100
 # The kubelet merges this with its defaults, which evict pods from a disk that has 15% free.
 evictionHard: {memory.available: 1Mi, nodefs.available: 1Mi, imagefs.available: 1Mi}
@@ -70,5 +71,5 @@ END
 containerd --config containerd.toml &> containerd.log &
 until [ -S /run/containerd/containerd.sock ]; do kill -0 $!; sleep 0.1; done
 # Device health is on by default only from 1.36.
-kubelet "${flags[@]}" --config-dir conf.d --feature-gates ResourceHealthStatus=true "${@:2}" &> kubelet.log &
+"${KUBELET:-kubelet}" "${flags[@]}" --config-dir conf.d --feature-gates ResourceHealthStatus=true "${@:2}" &> kubelet.log &
 cat > /dev/null

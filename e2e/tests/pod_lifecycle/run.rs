@@ -1,0 +1,302 @@
+//! Runs a case on both nodes in step: each step goes to both pods, and the next one waits until both have settled.
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use futures::future::try_join;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use super::api::Api;
+use super::case::{Case, Step};
+use super::compare::{self, Differences, is_known};
+use super::pod::{Pod, SIDES};
+use super::view::{Fields, Snapshot, text};
+
+/// Cases mostly wait, but two cores cannot start the containers of many more in time.
+const CASES_AT_ONCE: usize = 24;
+const POLL: Duration = Duration::from_millis(250);
+/// Equal pods have settled when neither has changed for this long. It exceeds the grace periods of the cases.
+const QUIET: Duration = Duration::from_secs(3);
+/// A probe of the cases reaches its threshold within this time.
+const PROBE_DELAY: Duration = Duration::from_secs(4);
+/// Unequal pods have settled when neither has changed for this long. Both nodes retry a failed start sooner.
+const STUCK: Duration = Duration::from_secs(18);
+/// The longest wait for pods that never stop changing.
+const SETTLE_MAX: Duration = Duration::from_secs(75);
+/// No step is taken within these seconds from the end of a crash back-off, because it would race with the restart.
+const RESTART_WINDOW: std::ops::Range<i64> = -2..10;
+/// The kubelet reports some results only at its next sync, up to 90 s later. A new annotation causes a sync.
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Runner<'a> {
+    api: &'a Api,
+    /// Has the control directories of the pods.
+    control: PathBuf,
+    /// Gets a file for each run, with all that both nodes showed.
+    logs: PathBuf,
+    slots: Semaphore,
+    runs: Cell<u32>,
+}
+
+/// One case while it runs. The first pod is the kubelet's.
+struct Run<'a> {
+    pods: [Pod<'a>; 2],
+    /// For each pod, the index of the version at which the comparison of the way goes on.
+    compared: [usize; 2],
+    differences: Differences,
+    log: Vec<(Instant, String)>,
+}
+
+impl<'a> Runner<'a> {
+    pub(super) fn new(api: &'a Api, control: PathBuf, logs: PathBuf) -> Self {
+        Self {
+            api,
+            control,
+            logs,
+            slots: Semaphore::new(CASES_AT_ONCE),
+            runs: Cell::new(0),
+        }
+    }
+
+    /// Returns the differences that `known.tsv` does not accept, or `None` if the API refuses the pod as invalid.
+    pub(super) async fn run(&self, case: &Case) -> Result<Option<Differences>> {
+        let _slot = self.slots.acquire().await?;
+        self.runs.set(self.runs.get() + 1);
+        let name = format!("seed-{}-run-{}", case.seed, self.runs.get());
+        // The first cases would otherwise all start their containers at the same moment.
+        if self.runs.get() as usize <= CASES_AT_ONCE {
+            sleep(2 * POLL * self.runs.get()).await;
+        }
+        let [theirs, ours] = SIDES.map(|side| Pod::new(self.api, side, &name, &self.control));
+        let mut run = Run {
+            pods: [theirs?, ours?],
+            compared: [0, 0],
+            differences: Differences::new(),
+            log: vec![(Instant::now(), case.to_string())],
+        };
+        match try_join(run.pods[0].create(case), run.pods[1].create(case)).await {
+            Err(kube::Error::Api(status)) if status.code == 422 => return Ok(None),
+            created => created?,
+        };
+        Box::pin(run.follow(case)).await?;
+        std::fs::write(self.logs.join(format!("{name}.log")), run.text())?;
+        Ok(Some(run.differences))
+    }
+}
+
+impl Run<'_> {
+    async fn follow(&mut self, case: &Case) -> Result<()> {
+        let mut has_settled = false;
+        for step in case.steps().chain([&Step::Delete { grace_seconds: 2 }]) {
+            if let Step::DeleteAfter { milliseconds } = step {
+                sleep(Duration::from_millis(*milliseconds)).await;
+                self.apply(step).await?;
+                return self.settle(after_a_race).await;
+            }
+            if !has_settled {
+                self.compare().await?;
+            }
+            has_settled = !self.can_take(step);
+            if !has_settled {
+                self.apply(step).await?;
+            }
+        }
+        if !has_settled {
+            self.compare().await?;
+        }
+        self.note(compare::events(
+            &self.pods[0].events(),
+            &self.pods[1].events(),
+            &compare::circumstances(&self.pods[0].snapshots_from(0)),
+        ));
+        Ok(())
+    }
+
+    fn can_take(&self, step: &Step) -> bool {
+        let latest = self.pods.each_ref().map(Pod::latest);
+        match step {
+            Step::Run(container, _) | Step::FailProbe(container, _) => {
+                latest.iter().all(|pod| pod.is_running(container))
+            }
+            Step::Patch { patch, .. } if changes_starting_sidecar(patch, &latest[0]) => false,
+            Step::Delete { .. } => !latest.iter().all(|pod| pod.is_gone),
+            _ => !latest.iter().all(Snapshot::has_terminal_phase),
+        }
+    }
+
+    async fn apply(&mut self, step: &Step) -> Result<()> {
+        self.log.push((Instant::now(), format!("STEP {step}")));
+        let (theirs, ours) = try_join(self.pods[0].apply(step), self.pods[1].apply(step)).await?;
+        if theirs != ours {
+            self.note(
+                [format!(
+                    "refusal of a step: kubelet {theirs:?}, Corten {ours:?}"
+                )]
+                .into(),
+            );
+        }
+        if matches!(step, Step::FailProbe(..)) {
+            sleep(PROBE_DELAY).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the pods have settled, and compares their state and their way to it.
+    async fn compare(&mut self) -> Result<()> {
+        self.settle(whole_state).await?;
+        if self.pods[0].latest().is_terminating {
+            return Ok(());
+        }
+        let [theirs, ours] = [0, 1].map(|side| self.pods[side].snapshots_from(self.compared[side]));
+        self.note(compare::on_the_way(&theirs, &ours));
+        self.compared = self
+            .pods
+            .each_ref()
+            .map(|pod| pod.versions().saturating_sub(1));
+        match &theirs[..] {
+            [before, .., after] if !after.is_gone => self.compare_logs(before, after).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Compares the logs of the containers whose state has changed between two versions of the kubelet's pod.
+    async fn compare_logs(&mut self, before: &Snapshot, after: &Snapshot) -> Result<()> {
+        for (name, count) in &after.transitions {
+            if before.transitions.get(name) != Some(count)
+                || before.aspects.get(name) != after.aspects.get(name)
+            {
+                let (theirs, ours) = try_join(
+                    self.pods[0].container_logs(name),
+                    self.pods[1].container_logs(name),
+                )
+                .await?;
+                self.note(compare::settled(&theirs, &ours, &self.circumstances()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until `state` of both pods is equal or has stopped changing, and notes where it differs.
+    async fn settle(&mut self, state: fn(&Pod<'_>) -> Fields) -> Result<()> {
+        let began = Instant::now();
+        let mut changed_at = began;
+        let mut synced_at = began;
+        let mut progress = None;
+        let mut differences = Differences::new();
+        while began.elapsed() < SETTLE_MAX {
+            sleep(POLL).await;
+            let current = Some(
+                self.pods
+                    .each_ref()
+                    .map(|pod| (pod.versions(), pod.journal())),
+            );
+            if current != progress {
+                progress = current;
+                changed_at = Instant::now();
+                differences = compare::settled(
+                    &state(&self.pods[0]),
+                    &state(&self.pods[1]),
+                    &self.circumstances(),
+                );
+                differences.retain(|line| !self.differences.contains(line) && !is_known(line));
+            }
+            let quiet = if differences.is_empty() { QUIET } else { STUCK };
+            if changed_at.elapsed() >= quiet
+                && !self.pods.iter().any(|pod| restarts_soon(&pod.latest()))
+            {
+                break;
+            }
+            if !differences.is_empty() && synced_at.elapsed() >= SYNC_INTERVAL {
+                synced_at = Instant::now();
+                let patch =
+                    json!({"metadata": {"annotations": {"sync": Timestamp::now().to_string()}}});
+                self.pods[0]
+                    .apply(&Step::Patch {
+                        subresource: "",
+                        patch,
+                    })
+                    .await?;
+            }
+        }
+        self.note(differences);
+        Ok(())
+    }
+
+    fn circumstances(&self) -> String {
+        compare::circumstances(&[self.pods[0].latest()])
+    }
+
+    fn note(&mut self, differences: Differences) {
+        for line in differences.into_iter().filter(|line| !is_known(line)) {
+            self.log
+                .push((Instant::now(), format!("DIFFERENCE {line}")));
+            self.differences.insert(line);
+        }
+    }
+
+    /// The case, and then its steps, the pods' changes and the differences, in seconds since the creation.
+    fn text(&self) -> String {
+        let mut entries = [self.log.clone(), self.pods[0].log(), self.pods[1].log()].concat();
+        entries.sort_by_key(|(at, _)| *at);
+        let began = entries[0].0;
+        let lines = entries
+            .iter()
+            .map(|(at, line)| format!("{:5.1} {line}\n", (*at - began).as_secs_f64()));
+        lines.collect()
+    }
+}
+
+/// The kubelet changes a sidecar's image or size only once its startup probe has succeeded. Corten does it at once,
+/// since the change may be what the probe needs. The runs avoid that difference.
+fn changes_starting_sidecar(patch: &Value, pod: &Snapshot) -> bool {
+    let name = text(&patch["spec"]["initContainers"][0]["name"]);
+    pod.is_running(name) && pod.aspects[&format!("{name} started")] == "false"
+}
+
+fn restarts_soon(pod: &Snapshot) -> bool {
+    let now = Timestamp::now();
+    let is_near =
+        |restart: &Timestamp| RESTART_WINDOW.contains(&now.duration_since(*restart).as_secs());
+    !pod.is_gone && pod.restarts_at.iter().any(is_near)
+}
+
+/// The journal and the status. While the kubelet stops a pod's containers, it does not update their states.
+fn whole_state(pod: &Pod<'_>) -> Fields {
+    let latest = pod.latest();
+    let mut fields = pod.journal();
+    if !latest.is_terminating {
+        fields.extend(latest.fields);
+    }
+    fields
+}
+
+/// What holds at the end of a deletion, whichever containers had started when it came.
+fn after_a_race(pod: &Pod<'_>) -> Fields {
+    let latest = pod.latest();
+    let ready = latest.aspects.get("condition Ready");
+    let facts = [
+        ("gone", latest.is_gone),
+        ("terminal phase", latest.has_terminal_phase()),
+        ("ready", ready.is_some_and(|status| status == "True")),
+        (
+            "a container runs",
+            latest
+                .transitions
+                .keys()
+                .any(|name| latest.is_running(name)),
+        ),
+    ];
+    facts
+        .map(|(fact, holds)| {
+            (
+                format!("after a sudden deletion, {fact}"),
+                holds.to_string(),
+            )
+        })
+        .into()
+}
