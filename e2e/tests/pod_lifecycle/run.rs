@@ -19,6 +19,8 @@ use super::view::{Fields, Snapshot, text};
 
 /// Cases mostly wait, but two cores cannot start the containers of many more in time.
 const CASES_AT_ONCE: usize = 24;
+/// An API server that takes longer for a read is overloaded.
+const RESPONSE_TIME_MAX: Duration = Duration::from_millis(50);
 const POLL: Duration = Duration::from_millis(250);
 /// Equal pods have settled when neither has changed for this long. It exceeds the grace periods of the cases.
 const QUIET: Duration = Duration::from_secs(3);
@@ -40,6 +42,8 @@ pub(super) struct Runner<'a> {
     /// Gets a file for each run, with all that both nodes showed.
     logs: PathBuf,
     slots: Semaphore,
+    /// Held by the case that starts next.
+    starting: Semaphore,
     runs: Cell<u32>,
 }
 
@@ -59,8 +63,27 @@ impl<'a> Runner<'a> {
             control,
             logs,
             slots: Semaphore::new(CASES_AT_ONCE),
+            starting: Semaphore::new(1),
             runs: Cell::new(0),
         }
+    }
+
+    /// Spaces the starts of cases, and holds them back while the API server is slow. The kubelet writes one status at a
+    /// time, so it would fall behind for good.
+    async fn await_capacity(&self) -> Result<()> {
+        let _turn = self.starting.acquire().await?;
+        let mut quick_responses = 0;
+        while quick_responses < 3 {
+            sleep(POLL).await;
+            let began = Instant::now();
+            self.api.read("default").await?;
+            quick_responses = if began.elapsed() < RESPONSE_TIME_MAX {
+                quick_responses + 1
+            } else {
+                0
+            };
+        }
+        Ok(())
     }
 
     /// Returns the differences that `known.tsv` does not accept, or `None` if the API refuses the pod as invalid.
@@ -68,10 +91,7 @@ impl<'a> Runner<'a> {
         let _slot = self.slots.acquire().await?;
         self.runs.set(self.runs.get() + 1);
         let name = format!("seed-{}-run-{}", case.seed, self.runs.get());
-        // The first cases would otherwise all start their containers at the same moment.
-        if self.runs.get() as usize <= CASES_AT_ONCE {
-            sleep(2 * POLL * self.runs.get()).await;
-        }
+        self.await_capacity().await?;
         let [theirs, ours] = SIDES.map(|side| Pod::new(self.api, side, &name, &self.control));
         let mut run = Run {
             pods: [theirs?, ours?],
@@ -211,7 +231,9 @@ impl Run<'_> {
             {
                 break;
             }
-            if !differences.is_empty() && synced_at.elapsed() >= SYNC_INTERVAL {
+            if !differences.is_empty()
+                && synced_at.elapsed() >= SYNC_INTERVAL.max(changed_at.elapsed() / 2)
+            {
                 synced_at = Instant::now();
                 let patch =
                     json!({"metadata": {"annotations": {"sync": Timestamp::now().to_string()}}});
