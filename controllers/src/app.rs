@@ -217,7 +217,7 @@ impl Controllers {
                 shutdown,
                 leadership,
                 metrics,
-                loops: self.admin.loops(),
+                admin: self.admin.clone(),
                 host: host.trim().to_owned(),
                 running: Vec::new(),
             };

@@ -55,6 +55,21 @@ pub struct Config {
     /// Seconds without a heartbeat before a node is unreachable, as `50` or `50s`. Default 50.
     #[arg(long)]
     pub node_monitor_grace_period: Option<String>,
+    /// Seconds that a new node has to report its first status, as `60` or `60s`. Default 60.
+    #[arg(long)]
+    pub node_startup_grace_period: Option<String>,
+    /// From how many failed nodes per second pods are evicted, in each zone; 0 evicts none. Default 0.1.
+    #[arg(long)]
+    pub node_eviction_rate: Option<f64>,
+    /// The eviction rate of a large zone that is unhealthy, in nodes per second. Default 0.01.
+    #[arg(long)]
+    pub secondary_node_eviction_rate: Option<f64>,
+    /// An unhealthy zone with at most this many nodes stops evicting. Default 50.
+    #[arg(long)]
+    pub large_cluster_size_threshold: Option<usize>,
+    /// A zone is unhealthy if this fraction of its nodes, and at least three, are not ready. Default 0.55.
+    #[arg(long)]
+    pub unhealthy_zone_threshold: Option<f64>,
     /// Reconcile only while holding the leader lease; may be off for a single replica. Default true.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub leader_elect: Option<bool>,
@@ -73,12 +88,16 @@ pub struct Config {
 }
 
 /// The configuration with its defaults, checked.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct ValidatedConfig {
     /// The cluster's pod CIDRs, primary first, each with the prefix length of a node's subnet.
     pub pod_cidrs: Vec<(IpNet, u8)>,
     /// Time without a heartbeat before a node is unreachable.
     pub grace: Duration,
+    /// The grace period of a node that has never reported its status.
+    pub startup_grace: Duration,
+    /// How fast pods are evicted from failed nodes.
+    pub eviction: EvictionLimits,
     /// Default and maximum lifetime of signed certificates.
     pub signing_duration: Duration,
     /// Whether leader election is enabled.
@@ -91,7 +110,56 @@ pub struct ValidatedConfig {
     pub ingress: bool,
 }
 
+/// How fast pods are evicted from the failed nodes of one zone.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct EvictionLimits {
+    /// The usual time between two nodes; `None` evicts nothing.
+    pub interval: Option<Duration>,
+    /// The time between two nodes of a large zone that is unhealthy; `None` evicts nothing.
+    pub secondary_interval: Option<Duration>,
+    /// The most nodes that a zone has without being large.
+    pub small_zone_max: usize,
+    /// The fraction of nodes that are not ready from which a zone is unhealthy.
+    pub unhealthy_fraction: f64,
+}
+
+/// Parses the setting `name`, which is written as `50` or `50s`.
+fn seconds(name: &str, text: &str, errors: &mut Vec<String>) -> Duration {
+    let seconds = text.trim_end_matches('s').parse().unwrap_or(0);
+    if seconds == 0 {
+        errors.push(format!(
+            "{name} {text:?} is not a number of seconds above 0"
+        ));
+    }
+    Duration::from_secs(seconds)
+}
+
 impl Config {
+    fn eviction_limits(&self, errors: &mut Vec<String>) -> EvictionLimits {
+        let mut number = |name: &str, value: Option<f64>, default: f64| {
+            let value = value.unwrap_or(default);
+            if !value.is_finite() || value < 0.0 {
+                errors.push(format!("{name} {value} is not a number from 0 up"));
+            }
+            value
+        };
+        let interval = |rate: f64| Duration::try_from_secs_f64(rate.recip()).ok();
+        EvictionLimits {
+            interval: interval(number("node_eviction_rate", self.node_eviction_rate, 0.1)),
+            secondary_interval: interval(number(
+                "secondary_node_eviction_rate",
+                self.secondary_node_eviction_rate,
+                0.01,
+            )),
+            small_zone_max: self.large_cluster_size_threshold.unwrap_or(50),
+            unhealthy_fraction: number(
+                "unhealthy_zone_threshold",
+                self.unhealthy_zone_threshold,
+                0.55,
+            ),
+        }
+    }
+
     fn pod_cidrs(&self, errors: &mut Vec<String>) -> Vec<(IpNet, u8)> {
         let default = PerFamily::single(IpNet::new_assert([10, 244, 0, 0].into(), 16));
         let with_prefix = |cidr: &IpNet| {
@@ -124,12 +192,10 @@ impl Config {
         let mut errors = Vec::new();
         let pod_cidrs = self.pod_cidrs(&mut errors);
         let grace = self.node_monitor_grace_period.as_deref().unwrap_or("50s");
-        let seconds: u64 = grace.trim_end_matches('s').parse().unwrap_or(0);
-        if seconds == 0 {
-            errors.push(format!(
-                "node_monitor_grace_period {grace:?} is not a number of seconds above 0"
-            ));
-        }
+        let grace = seconds("node_monitor_grace_period", grace, &mut errors);
+        let startup_grace = self.node_startup_grace_period.as_deref().unwrap_or("60s");
+        let startup_grace = seconds("node_startup_grace_period", startup_grace, &mut errors);
+        let eviction = self.eviction_limits(&mut errors);
         if self.cluster_signing_cert_file.is_some() != self.cluster_signing_key_file.is_some() {
             errors.push(
                 "cluster_signing_cert_file and cluster_signing_key_file go together".to_owned(),
@@ -151,7 +217,9 @@ impl Config {
         }
         Ok(ValidatedConfig {
             pod_cidrs,
-            grace: Duration::from_secs(seconds),
+            grace,
+            startup_grace,
+            eviction,
             signing_duration,
             load_balancer_require_class: self.load_balancer_require_class.unwrap_or(false),
             load_balancer: self.load_balancer.unwrap_or(true),
@@ -170,13 +238,14 @@ mod tests {
         let config = Config {
             node_cidr_mask_size: Some(8),
             node_monitor_grace_period: Some("soon".to_owned()),
+            node_eviction_rate: Some(-1.0),
             cluster_signing_key_file: Some("ca.key".into()),
             ..Config::default()
         };
         let Err(ConfigError::Invalid(errors)) = config.check() else {
             panic!("it must fail")
         };
-        assert_eq!(errors.len(), 3);
+        assert_eq!(errors.len(), 4);
     }
 
     #[test]

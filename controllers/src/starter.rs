@@ -5,7 +5,7 @@ mod accounts;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::admin::Loops;
+use corten_base::admin::AdminServer;
 use corten_base::jwt::Keys;
 use corten_base::pki::Authority;
 use corten_base::shutdown::Shutdown;
@@ -32,7 +32,7 @@ pub(crate) struct Starter {
     pub(crate) shutdown: Shutdown,
     pub(crate) leadership: Leadership,
     pub(crate) metrics: Metrics,
-    pub(crate) loops: Loops,
+    pub(crate) admin: AdminServer,
     /// The host name that events report.
     pub(crate) host: String,
     /// One task per controller; they exit after shutdown.
@@ -67,7 +67,7 @@ impl Starter {
         Runner::new(controller, &client)
             .leader(self.leadership.clone())
             .metrics(&self.metrics)
-            .loops(&self.loops)
+            .loops(&self.admin.loops())
             .recorder(recorder)
     }
 

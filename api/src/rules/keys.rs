@@ -24,6 +24,8 @@ pub const LABEL_INSTANCE_TYPE_BETA: &str = "beta.kubernetes.io/instance-type";
 pub const LABEL_ZONE_BETA: &str = "failure-domain.beta.kubernetes.io/zone";
 /// The deprecated form of [`LABEL_REGION`].
 pub const LABEL_REGION_BETA: &str = "failure-domain.beta.kubernetes.io/region";
+/// The label of nodes that do not count when the health of their zone is judged. Its value is ignored.
+pub const LABEL_EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 /// The label with an EndpointSlice's Service.
 pub const LABEL_SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The label of the endpoints of a Service without a cluster IP.

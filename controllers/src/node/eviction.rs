@@ -7,6 +7,7 @@
 mod first_seen;
 mod tolerate;
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use corten_client::events::EventKind;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use parking_lot::Mutex;
 
 use super::{BY_NODE, node_of, taints};
 use crate::pods;
@@ -32,6 +34,8 @@ pub struct TaintEviction {
     pub pods: Cache<Pod>,
     /// Since when taints and pods are known.
     pub seen: FirstSeen,
+    /// The uids of the pods whose tolerations were running out at the last reconcile, by node name.
+    scheduled: Mutex<HashMap<String, HashSet<String>>>,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -39,6 +43,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         nodes: caches.of(),
         pods: caches.of().with_index(BY_NODE, node_of),
         seen: FirstSeen::default(),
+        scheduled: Mutex::default(),
     };
     let runner = starter
         .runner(controller)
@@ -56,6 +61,8 @@ pub struct View {
     pub unready: Duration,
     /// The pods on the node, with the time that they were seen there.
     pub pods: Vec<(Arc<Pod>, Duration)>,
+    /// The pods that were going to be evicted, and now stay.
+    pub cancelled: Vec<Arc<Pod>>,
 }
 
 fn evicting(node: &Node) -> impl Iterator<Item = &Taint> {
@@ -69,7 +76,7 @@ impl TaintEviction {
         let name = node.metadata.name();
         if matches!(change, Change::Deleted(_)) {
             self.seen.node(name, std::iter::empty());
-            return Vec::new();
+            return vec![ObjectName::of(&**node)];
         }
         self.seen.node(name, evicting(node));
         let same = change
@@ -118,31 +125,52 @@ impl Controller for TaintEviction {
     }
 
     fn view(&self, key: &ObjectName) -> View {
+        let was_scheduled = self.scheduled.lock().remove(&key.name).unwrap_or_default();
         let Some(node) = self.nodes.get_named(key) else {
             return View::default();
         };
         let taints: Vec<_> = evicting(&node)
             .map(|taint| (taint.clone(), self.seen.taint_age(&key.name, taint)))
             .collect();
-        if taints.is_empty() {
+        if taints.is_empty() && was_scheduled.is_empty() {
             return View::default();
         }
-        let pods = self.pods.by_index(BY_NODE, &key.name).into_iter();
-        let aged = pods.map(|pod| {
-            let age = self.seen.pod_age(pod.metadata.uid());
-            (pod, age)
-        });
-        View {
+        let mut view = View {
             taints,
             unready: self.seen.unready_age(&key.name),
-            pods: aged.collect(),
+            ..View::default()
+        };
+        let mut scheduled = HashSet::new();
+        for pod in self.pods.by_index(BY_NODE, &key.name) {
+            let uid = pod.metadata.uid();
+            let age = self.seen.pod_age(uid);
+            match tolerate::remaining_time(&pod, age, &view.taints, view.unready) {
+                tolerate::TolerationTime::Left(left) if !left.is_zero() => {
+                    scheduled.insert(uid.to_owned());
+                }
+                tolerate::TolerationTime::Forever if was_scheduled.contains(uid) => {
+                    view.cancelled.push(Arc::clone(&pod))
+                }
+                _ => {}
+            }
+            view.pods.push((pod, age));
         }
+        if !scheduled.is_empty() {
+            self.scheduled.lock().insert(key.name.clone(), scheduled);
+        }
+        view
     }
 
     fn plan(&self, view: &View, now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
-        if view.taints.is_empty() {
-            return plan;
+        for pod in &view.cancelled {
+            let message = format!("Cancelling deletion of Pod {}", ObjectName::of(&**pod));
+            plan.push(Action::event(
+                &**pod,
+                EventKind::Normal,
+                "TaintManagerEviction",
+                message,
+            ));
         }
         for (pod, age) in &view.pods {
             match tolerate::remaining_time(pod, *age, &view.taints, view.unready) {

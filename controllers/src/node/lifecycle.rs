@@ -7,13 +7,14 @@
 //! ```
 //!
 //! Each reconcile makes one of these writes, which triggers the next. If all nodes miss their heartbeats, the control
-//! plane is the likelier cause: pods stay ready. No `NoExecute` taint is set while no node is ready. Invariant: silence
-//! counts only while this controller can see heartbeats.
+//! plane is the likelier cause: pods stay ready. No `NoExecute` taint is set while no node is ready, and `zones`
+//! limits how fast they are set otherwise. Invariant: silence counts only while this controller can see heartbeats.
 
 mod conditions;
 mod heartbeats;
+mod zones;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -29,11 +30,13 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{BY_NODE, condition_status, node_of};
+use super::{BY_NODE, condition, condition_status, node_of};
+use crate::config::ValidatedConfig;
 use crate::starter::Starter;
 pub use heartbeats::Heartbeats;
+use zones::{Eviction, Zones};
 
 /// Where nodes renew their leases.
 pub const LEASE_NAMESPACE: &str = corten_api::meta::NAMESPACE_NODE_LEASE;
@@ -42,10 +45,27 @@ pub const LEASE_NAMESPACE: &str = corten_api::meta::NAMESPACE_NODE_LEASE;
 /// the first must count the others as silent sooner.
 const OVERDUE: Duration = Duration::from_secs(25);
 
-/// Index of nodes by the status of their condition `Ready`.
+/// How often a failed node is reconciled, since its taints depend on the other nodes. It is upstream's monitor period.
+const FAILED_NODE_PERIOD: Duration = Duration::from_secs(5);
+
+/// Index of nodes by the following keys.
 const BY_READINESS: &str = "readiness";
-/// A further key of that index, for both `True` and `False`.
+/// The key of nodes whose condition `Ready` is `True` or `False`.
 const KNOWN: &str = "known";
+/// The key of nodes that count for the cluster's health.
+const COUNTED: &str = "counted";
+/// The key of counted nodes that are ready.
+const COUNTED_READY: &str = "counted-ready";
+
+fn readiness_keys(node: &Node) -> Vec<String> {
+    let is_counted = zones::is_counted(node);
+    let keys = [
+        (condition_status(node, "Ready") != "Unknown").then_some(KNOWN),
+        is_counted.then_some(COUNTED),
+        (is_counted && rules::node::is_ready(node)).then_some(COUNTED_READY),
+    ];
+    keys.into_iter().flatten().map(str::to_owned).collect()
+}
 
 /// The controller and the caches that it reads.
 pub struct NodeLifecycle {
@@ -63,23 +83,19 @@ pub struct NodeLifecycle {
     pub known: Mutex<HashMap<String, String>>,
     /// Whether all nodes were silent at the last reconcile.
     pub disrupted: AtomicBool,
-    /// The values of [`View::none_ready`] that current plans may rest on.
-    pub planned_with: Mutex<BTreeSet<bool>>,
+    /// The grace period of a node that has never reported its status.
+    startup_grace: Duration,
+    zones: Zones,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let leases = caches.selected::<Lease>(ListOptions::namespace(LEASE_NAMESPACE));
     // Pods are read but not watched: they are marked when their node is reconciled.
-    let controller = NodeLifecycle {
-        nodes: caches.of(),
-        leases: leases.clone(),
-        pods: caches.of().with_index(BY_NODE, node_of),
-        heartbeats: Heartbeats::default(),
-        grace: starter.config.grace,
-        known: Mutex::default(),
-        disrupted: AtomicBool::default(),
-        planned_with: Mutex::default(),
-    };
+    let controller = NodeLifecycle::new(caches.of(), leases.clone(), caches.of(), &starter.config);
+    let zones = Box::new(controller.zones.clone());
+    starter
+        .admin
+        .with_registry(|registry| registry.register_collector(zones));
     let runner = starter
         .runner(controller)
         .watch(&caches.of::<Node>(), NodeLifecycle::of_node)
@@ -136,14 +152,33 @@ pub struct View {
     pub grace: Duration,
     /// Whether all nodes have missed their heartbeats.
     pub all_silent: bool,
-    /// Whether no node is ready and sends heartbeats. Evicted pods would have nowhere to go.
-    pub none_ready: bool,
+    /// Whether the node may have a `NoExecute` taint.
+    eviction: Eviction,
     /// The pods on it.
     pub pods: Vec<Arc<Pod>>,
 }
 
 impl NodeLifecycle {
-    /// Enqueues a changed node, and all that are not ready if it was the last ready one or is the first.
+    fn new(
+        nodes: Cache<Node>,
+        leases: Cache<Lease>,
+        pods: Cache<Pod>,
+        config: &ValidatedConfig,
+    ) -> Self {
+        Self {
+            zones: Zones::new(nodes.clone(), config.eviction),
+            nodes: nodes.with_index(BY_READINESS, readiness_keys),
+            leases,
+            pods: pods.with_index(BY_NODE, node_of),
+            heartbeats: Heartbeats::default(),
+            grace: config.grace,
+            startup_grace: config.startup_grace,
+            known: Mutex::default(),
+            disrupted: AtomicBool::default(),
+        }
+    }
+
+    /// Records the heartbeat in a changed node's status, and enqueues the node.
     pub fn of_node(&self, change: &Change<Node>) -> Vec<ObjectName> {
         let node = change.object();
         let name = node.metadata.name().to_owned();
@@ -152,23 +187,23 @@ impl NodeLifecycle {
         } else {
             self.heartbeats.node(&name, conditions::heartbeat(node));
         }
-        let flipped = change.old().is_some_and(|old| {
-            (condition_status(old, "Ready") == "True")
-                != (condition_status(node, "Ready") == "True")
-        });
-        let mut keys = vec![ObjectName::of(&**node)];
-        // The lock is taken first, so that no view can record an older answer afterwards.
-        if flipped && self.planned_with.lock().remove(&self.any_alive("True")) {
-            for status in ["False", "Unknown"] {
-                keys.extend(
-                    self.nodes
-                        .by_index(BY_READINESS, status)
-                        .iter()
-                        .map(|it| ObjectName::of(&**it)),
-                );
-            }
+        vec![ObjectName::of(&**node)]
+    }
+
+    /// Decides whether a node may have a `NoExecute` taint. This may use up a turn of its zone.
+    fn request_eviction(&self, node: &Node, is_silent: bool) -> Eviction {
+        // An Unknown node whose grace period has started again keeps a `NoExecute` taint, but does not get one.
+        let is_spared =
+            condition_status(node, "Ready") == "Unknown" && !is_silent && !conditions::evicts(node);
+        if !conditions::has_failed(node) || is_spared || self.none_ready() {
+            return Eviction::Stopped;
         }
-        keys
+        self.zones.request_eviction(node)
+    }
+
+    /// Whether none of the counted nodes is ready and sends heartbeats. Evicted pods would have nowhere to go.
+    fn none_ready(&self) -> bool {
+        self.nodes.count_by_index(BY_READINESS, COUNTED) > 0 && !self.any_alive(COUNTED_READY)
     }
 
     /// Whether no node sends heartbeats. When the first is back, the others get a full grace period to follow.
@@ -180,22 +215,16 @@ impl NodeLifecycle {
         all
     }
 
-    /// Whether a node with this status of `Ready` sends heartbeats. Mostly the first one does.
-    fn any_alive(&self, status: &str) -> bool {
-        let nodes = self.nodes.indexed(BY_READINESS, |node| {
-            let status = condition_status(node, "Ready");
-            [status]
-                .into_iter()
-                .chain((status != "Unknown").then_some(KNOWN))
-                .map(str::to_owned)
-                .collect()
-        });
-        nodes.any_by_index(BY_READINESS, status, |node| !self.is_overdue(node))
+    /// Whether a node with this key of [`BY_READINESS`] sends heartbeats. Mostly the first one does.
+    fn any_alive(&self, key: &str) -> bool {
+        self.nodes
+            .any_by_index(BY_READINESS, key, |node| !self.is_overdue(node))
     }
 
     fn is_overdue(&self, node: &Node) -> bool {
         let name = node.metadata.name();
-        self.heartbeats.silent(name) >= self.grace.min(OVERDUE)
+        // A long grace period is chosen for nodes whose heartbeats are far apart.
+        self.heartbeats.silent(name) >= OVERDUE.clamp(self.grace / 2, self.grace)
     }
 
     /// Compares a node with the uid last recorded for its name.
@@ -262,15 +291,17 @@ impl Controller for NodeLifecycle {
             self.heartbeats.lease(&key.name, renew_time(&lease));
         }
         let all_silent = self.all_silent();
-        let mut planned_with = self.planned_with.lock();
-        let none_ready = !self.any_alive("True");
-        planned_with.insert(none_ready);
+        let silent = self.heartbeats.silent(&key.name);
+        let grace = match condition(&node, "Ready") {
+            Some(_) => self.grace,
+            None => self.startup_grace,
+        };
         View {
             node_event,
-            silent: self.heartbeats.silent(&key.name),
-            grace: self.grace,
+            silent,
+            grace,
             all_silent,
-            none_ready,
+            eviction: self.request_eviction(&node, silent >= grace),
             pods: self.pods.by_index(BY_NODE, &key.name),
             node: Some(node),
         }
@@ -300,31 +331,21 @@ impl Controller for NodeLifecycle {
                 plan.needs_fresh_caches = true;
                 return plan;
             }
-            if view.none_ready {
-                // A node that was only overdue comes back without a change that enqueues this one.
-                plan.requeue(view.grace);
-            }
         } else {
             // The margin ensures that the grace period has expired by then.
             plan.requeue(view.grace - view.silent + Duration::from_millis(50));
         }
-        // An Unknown node whose grace period has started again keeps a `NoExecute` taint, but does not get one.
-        let is_unknown = condition_status(node, "Ready") == "Unknown";
-        let spared = is_unknown && !is_silent && !conditions::evicts(node);
-        let taints = conditions::taints(node, view.none_ready || spared, now);
-        if taints.as_slice()
-            != node
-                .spec
-                .as_ref()
-                .and_then(|spec| spec.taints.as_deref())
-                .unwrap_or_default()
-        {
-            let version = &node.metadata.resource_version;
-            let patch =
-                json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
+        if conditions::has_failed(node) {
+            plan.requeue(FAILED_NODE_PERIOD);
+        }
+        if let Eviction::Delayed(delay) = view.eviction {
+            plan.requeue(delay);
+        }
+        if let Some(patch) = taints_and_labels(node, view.eviction, now) {
             plan.begin_group();
             plan.push(Action::merge(&**node, patch));
         }
+        let is_unknown = condition_status(node, "Ready") == "Unknown";
         if is_silent && is_unknown && !view.all_silent {
             for pod in view.pods.iter().filter(|pod| rules::pod::is_ready(pod)) {
                 // A failed write for one pod must not keep the others ready.
@@ -340,6 +361,24 @@ impl Controller for NodeLifecycle {
         }
         plan
     }
+}
+
+/// The merge patch that gives a node the taints and labels that it should have; `None` if it has them.
+fn taints_and_labels(node: &Node, eviction: Eviction, now: Timestamp) -> Option<Value> {
+    let taints = conditions::taints(node, eviction != Eviction::Allowed, now);
+    let labels = conditions::missing_labels(node);
+    let has_taints = taints.iter().eq(super::taints(node));
+    if has_taints && labels.is_empty() {
+        return None;
+    }
+    let mut patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version}});
+    if !has_taints {
+        patch["spec"]["taints"] = json!(taints);
+    }
+    if !labels.is_empty() {
+        patch["metadata"]["labels"] = json!(labels);
+    }
+    Some(patch)
 }
 
 #[cfg(test)]

@@ -22,6 +22,10 @@ tests:
         values: 1x14 0 1
       - series: 'corten_node_ready{cluster="bad",node="w1"}'
         values: 0x20
+      - series: 'corten_node_evictions_held{cluster="ok",zone="a"}'
+        values: 0x12 2 2 1 0
+      - series: 'corten_node_evictions_held{cluster="bad",zone="a"}'
+        values: 4x20
     promql_expr_test:
       - eval_time: 15m
         expr: &firing group by (alertname, cluster) (ALERTS{alertstate="firing",cluster!=""})
@@ -31,6 +35,7 @@ tests:
           - {labels: '{alertname="CortenAPIDown",cluster="bad"}', value: 1}
           - {labels: '{alertname="CortenRoleDown",cluster="bad"}', value: 1}
           - {labels: '{alertname="CortenNodeNotReady",cluster="bad"}', value: 1}
+          - {labels: '{alertname="CortenEvictionsHeld",cluster="bad"}', value: 1}
   - name: the API is up while one server is
     interval: 1m
     input_series:

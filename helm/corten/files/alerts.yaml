@@ -164,6 +164,13 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} is not Ready."
           runbook_url: docs/runbooks/host-lost.md
+      - alert: CortenEvictionsHeld
+        expr: min by (cluster, zone) (corten_node_evictions_held) > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The pods of {{ $value }} failed nodes in zone '{{ $labels.zone }}' are not being replaced."
+          runbook_url: docs/runbooks/many-hosts-lost.md
       - alert: CortenCertificateExpiresInAWeek
         expr: min by (cluster, instance) (corten_host_certificate_expiration_timestamp_seconds) - time() < 7 * 86400
         for: 10m

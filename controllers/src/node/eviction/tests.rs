@@ -28,6 +28,7 @@ fn plan(tolerations: Value, pod_age: u64, taint_age: u64) -> Plan {
     let view = View {
         taints: vec![(taint, Duration::from_secs(taint_age))],
         unready: Duration::ZERO,
+        cancelled: Vec::new(),
         pods: vec![(
             Arc::new(pod("p", tolerations)),
             Duration::from_secs(pod_age),
@@ -41,6 +42,7 @@ fn controller(pods: Vec<Pod>) -> TaintEviction {
         nodes: Cache::fixed([tainted()], CacheOptions::all()),
         pods: Cache::fixed(pods, CacheOptions::all().index(BY_NODE, node_of)),
         seen: FirstSeen::default(),
+        scheduled: Mutex::default(),
     }
 }
 
@@ -188,4 +190,31 @@ async fn a_node_that_is_not_ready_and_unreachable_in_turn_keeps_its_timer() {
             tolerate::TolerationTime::Left(Duration::from_secs(left))
         );
     }
+}
+
+#[tokio::test]
+async fn a_cancelled_eviction_is_reported_once() {
+    let waiting = pod(
+        "waiting",
+        json!([{"operator": "Exists", "tolerationSeconds": 300}]),
+    );
+    let controller = controller(vec![
+        waiting,
+        pod("tolerant", json!([{"operator": "Exists"}])),
+    ]);
+    let actions = || -> Vec<String> {
+        let view = controller.view(&ObjectName::new("", "n1"));
+        let plan = controller.plan(&view, Timestamp::UNIX_EPOCH);
+        plan.actions.iter().map(ToString::to_string).collect()
+    };
+    assert!(actions().is_empty());
+    controller
+        .nodes
+        .put_for_test(Node {
+            spec: None,
+            ..tainted()
+        })
+        .await;
+    assert_eq!(actions(), ["event TaintManagerEviction"]);
+    assert!(actions().is_empty());
 }

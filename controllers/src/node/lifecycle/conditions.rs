@@ -1,8 +1,11 @@
-//! What a node's state means in conditions and taints. Pure.
+//! What a node's state means in conditions, taints and labels. Pure.
+
+use std::collections::BTreeMap;
 
 use corten_api::rules::keys::{
-    TAINT_DISK_PRESSURE, TAINT_MEMORY_PRESSURE, TAINT_NETWORK_UNAVAILABLE, TAINT_NOT_READY,
-    TAINT_PID_PRESSURE, TAINT_UNREACHABLE, TAINT_UNSCHEDULABLE,
+    LABEL_ARCH, LABEL_ARCH_BETA, LABEL_OS, LABEL_OS_BETA, TAINT_DISK_PRESSURE,
+    TAINT_MEMORY_PRESSURE, TAINT_NETWORK_UNAVAILABLE, TAINT_NOT_READY, TAINT_PID_PRESSURE,
+    TAINT_UNREACHABLE, TAINT_UNSCHEDULABLE,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus, Pod, PodCondition, Taint};
@@ -86,12 +89,7 @@ pub(super) fn not_ready(pod: &Pod, now: Timestamp) -> Pod {
 /// The desired taints: foreign ones unchanged, ours derived from the conditions. Existing taints keep `timeAdded`.
 pub(super) fn taints(node: &Node, skip_no_execute: bool, now: Timestamp) -> Vec<Taint> {
     let mut wanted: Vec<(&str, &str)> = Vec::new();
-    let of_ready = match condition_status(node, "Ready") {
-        "True" => None,
-        "False" => Some(TAINT_NOT_READY),
-        _ => Some(TAINT_UNREACHABLE),
-    };
-    if let Some(key) = of_ready {
+    if let Some(key) = failure_taint(node) {
         wanted.push((key, NO_SCHEDULE));
         if !skip_no_execute {
             wanted.push((key, NO_EXECUTE));
@@ -141,4 +139,31 @@ fn is_ours(taint: &Taint) -> bool {
 /// Whether the node has one of this controller's `NoExecute` taints.
 pub(super) fn evicts(node: &Node) -> bool {
     super::super::taints(node).any(|taint| is_ours(taint) && taint.effect == NO_EXECUTE)
+}
+
+/// Whether the node's Ready condition is False or Unknown. A new node that has not reported yet has not failed.
+pub(super) fn has_failed(node: &Node) -> bool {
+    failure_taint(node).is_some()
+}
+
+fn failure_taint(node: &Node) -> Option<&'static str> {
+    match condition(node, "Ready")?.status.as_str() {
+        "False" => Some(TAINT_NOT_READY),
+        "Unknown" => Some(TAINT_UNREACHABLE),
+        _ => None,
+    }
+}
+
+pub(super) fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
+    node.metadata.labels.as_ref()?.get(key).map(String::as_str)
+}
+
+/// The labels to set, so that the deprecated labels for OS and architecture repeat the current ones. Old manifests still
+/// select nodes by them.
+pub(super) fn missing_labels(node: &Node) -> BTreeMap<&'static str, &str> {
+    [(LABEL_OS, LABEL_OS_BETA), (LABEL_ARCH, LABEL_ARCH_BETA)]
+        .into_iter()
+        .filter_map(|(current, deprecated)| Some((deprecated, label(node, current)?)))
+        .filter(|(deprecated, value)| label(node, deprecated) != Some(*value))
+        .collect()
 }

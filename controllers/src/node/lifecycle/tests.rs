@@ -4,7 +4,7 @@ use corten_client::cache::CacheOptions;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::node::node_of;
+use crate::config::Config;
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
@@ -30,24 +30,25 @@ fn pod() -> Pod {
 }
 
 fn controller(nodes: Vec<Node>) -> NodeLifecycle {
-    NodeLifecycle {
-        nodes: Cache::fixed(nodes, CacheOptions::all()),
-        leases: Cache::fixed([], CacheOptions::all()),
-        pods: Cache::fixed([pod()], CacheOptions::all().index(BY_NODE, node_of)),
-        heartbeats: Heartbeats::default(),
-        grace: Duration::from_secs(40),
-        known: Mutex::default(),
-        disrupted: AtomicBool::default(),
-        planned_with: Mutex::default(),
-    }
+    let config = Config {
+        node_monitor_grace_period: Some("40s".to_owned()),
+        ..Config::default()
+    };
+    NodeLifecycle::new(
+        Cache::fixed(nodes, CacheOptions::all()),
+        Cache::fixed([], CacheOptions::all()),
+        Cache::fixed([pod()], CacheOptions::all()),
+        &config.check().expect("valid"),
+    )
 }
 
 fn plan(node: Node, silent: u64, all_silent: bool) -> Plan {
-    let controller = controller(vec![node]);
+    let other = self::node("n2", if all_silent { "Unknown" } else { "True" }, json!({}));
+    let controller = controller(vec![node.clone(), other]);
     let mut view = controller.view(&ObjectName::new("", "n1"));
     view.node_event = None;
     view.silent = Duration::from_secs(silent);
-    (view.all_silent, view.none_ready) = (all_silent, all_silent);
+    view.eviction = controller.request_eviction(&node, view.silent >= view.grace);
     controller.plan(&view, NOW.parse().expect("time"))
 }
 
@@ -186,6 +187,7 @@ fn an_unreachable_node_is_tainted_and_its_pods_are_not_ready() {
 fn a_pod_is_marked_not_ready_whatever_becomes_of_earlier_writes() {
     let plan = plan(node("n1", "Unknown", json!({})), 41, false);
     let mut expected = Plan::nothing();
+    expected.requeue(FAILED_NODE_PERIOD);
     for group in [&plan.actions[..1], &plan.actions[1..]] {
         expected.begin_group();
         expected.extend(group.iter().cloned());
@@ -281,32 +283,120 @@ async fn only_a_changed_timestamp_is_a_heartbeat() {
     assert_eq!(silent(), 0);
 }
 
-#[tokio::test(start_paused = true)]
-async fn only_the_last_ready_node_and_the_first_concern_the_others() {
-    let controller = controller(
-        ["n1", "n2", "n3"]
-            .map(|it| node(it, "True", json!({})))
-            .into(),
+#[test]
+fn a_node_that_has_not_reported_yet_has_no_taint_and_the_startup_grace_period() {
+    let mut new = node("n1", "True", json!({}));
+    new.status = None;
+    assert_eq!(plan(new.clone(), 59, false).actions, []);
+    assert_eq!(
+        plan(new, 60, false).actions[0].to_string(),
+        "update nodes n1 (status)"
     );
-    controller.view(&ObjectName::new("", "n1"));
-    for (name, ready, concerned) in [
-        ("n1", "Unknown", 1),
-        ("n2", "False", 1),
-        ("n3", "Unknown", 3),
-        ("n1", "True", 3),
-        ("n2", "True", 1),
+}
+
+#[test]
+fn deprecated_labels_follow_the_current_ones() {
+    let labels = json!({"kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64", "beta.kubernetes.io/arch": "amd64"});
+    let node = &group("n", 1, "True", &labels)[0];
+    let patch = taints_and_labels(node, Eviction::Stopped, Timestamp::UNIX_EPOCH).expect("a patch");
+    let expected = json!({"beta.kubernetes.io/os": "linux", "beta.kubernetes.io/arch": "arm64"});
+    assert_eq!(patch["metadata"]["labels"], expected);
+}
+
+/// Nodes with the names `<prefix>0`, `<prefix>1` and so on.
+fn group(prefix: &str, count: usize, ready: &str, labels: &Value) -> Vec<Node> {
+    let labelled = |number| {
+        let mut node = node(&format!("{prefix}{number}"), ready, json!({}));
+        node.metadata.labels = serde_json::from_value(labels.clone()).expect("labels");
+        node
+    };
+    (0..count).map(labelled).collect()
+}
+
+/// A zone with these numbers of failed and of ready nodes, beside a zone with one of each.
+fn two_zones(failed: usize, ready: usize) -> NodeLifecycle {
+    let zone = json!({"topology.kubernetes.io/zone": "a"});
+    let nodes = [
+        group("failed", failed, "False", &zone),
+        group("ready", ready, "True", &zone),
+        group("other-failed", 1, "False", &json!({})),
+        group("other-ready", 1, "True", &json!({})),
+    ];
+    controller(nodes.concat())
+}
+
+fn eviction(controller: &NodeLifecycle, name: &str) -> Eviction {
+    controller.view(&ObjectName::new("", name)).eviction
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_zone_that_has_lost_most_nodes_evicts_slowly_or_not_at_all() {
+    let after = |seconds| Eviction::Delayed(Duration::from_secs(seconds));
+    for (failed, ready, second_node) in [
+        (2, 1, after(10)),
+        (3, 3, after(10)),
+        (3, 2, Eviction::Stopped),
+        (5, 1, Eviction::Stopped),
+        (11, 9, Eviction::Stopped),
+        (49, 1, Eviction::Stopped),
+        (50, 1, after(100)),
+        (6, 0, after(10)),
     ] {
-        let (old, new) = (
-            controller.nodes.get("", name).expect("a node"),
-            node(name, ready, json!({})),
+        let controller = two_zones(failed, ready);
+        eviction(&controller, "failed0");
+        assert_eq!(
+            eviction(&controller, "failed1"),
+            second_node,
+            "{failed} and {ready}"
         );
-        controller.nodes.put_for_test(new.clone()).await;
-        // A worker may see the change before its handler does.
-        controller.view(&ObjectName::of(&new));
-        let keys = BTreeSet::from_iter(controller.of_node(&Change::Updated {
-            old,
-            new: new.into(),
-        }));
-        assert_eq!(keys.len(), concerned, "{name} {ready}");
+        assert_eq!(eviction(&controller, "other-failed0"), Eviction::Allowed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_may_repeat_its_write_until_the_next_node_has_its_turn() {
+    let controller = two_zones(2, 4);
+    assert_eq!(eviction(&controller, "failed0"), Eviction::Allowed);
+    assert_eq!(eviction(&controller, "failed0"), Eviction::Allowed);
+    tokio::time::advance(Duration::from_secs(10)).await;
+    assert_eq!(eviction(&controller, "failed1"), Eviction::Allowed);
+    assert_ne!(eviction(&controller, "failed0"), Eviction::Allowed);
+}
+
+#[test]
+fn excluded_nodes_count_neither_as_failed_nor_as_ready() {
+    let excluded = json!({"node.kubernetes.io/exclude-disruption": ""});
+    let counted = json!({});
+    for (failed, ready, expected) in [
+        (&excluded, &counted, Eviction::Allowed),
+        (&counted, &excluded, Eviction::Stopped),
+        (&excluded, &excluded, Eviction::Allowed),
+    ] {
+        for count in [1, 5] {
+            let nodes = [
+                group("failed", count, "False", failed),
+                group("ready", 1, "True", ready),
+            ];
+            assert_eq!(eviction(&controller(nodes.concat()), "failed0"), expected);
+        }
+    }
+}
+
+#[test]
+fn metrics_show_which_zone_holds_evictions_back() {
+    let controller = two_zones(3, 1);
+    eviction(&controller, "other-failed0");
+    let mut registry = prometheus_client::registry::Registry::default();
+    registry.register_collector(Box::new(controller.zones));
+    let mut text = String::new();
+    prometheus_client::encoding::text::encode(&mut text, &registry).expect("encoded");
+    for series in [
+        r#"node_collector_zone_size{zone="a"} 4"#,
+        r#"node_collector_zone_health{zone="a"} 25"#,
+        r#"node_collector_unhealthy_nodes_in_zone{zone="a"} 3"#,
+        r#"corten_node_evictions_held{zone="a"} 3"#,
+        r#"node_collector_evictions_total{zone=""} 1"#,
+    ] {
+        assert!(text.contains(series), "{series} in {text}");
     }
 }
