@@ -12,6 +12,7 @@ mod cluster;
 mod compare;
 mod generate;
 mod history;
+mod nodes;
 mod object;
 mod run;
 mod shrink;
