@@ -18,6 +18,7 @@ pub mod int_or_percent;
 pub mod ip;
 pub mod json;
 pub mod keys;
+pub mod kind;
 pub mod limit_range;
 pub mod load_balancer;
 mod metadata;

@@ -64,10 +64,12 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) fn address_of(&self, object: &ObjectRef) -> Option<Address> {
-        let kind = self
+        let in_group = self
             .kinds
             .iter()
-            .find(|it| it.resource.group == object.group && it.resource.kind == object.kind)?;
+            .filter(|kind| kind.resource.group == object.group);
+        let kind =
+            corten_api::rules::kind::resolve(&object.kind, in_group, |kind| &kind.resource.kind)?;
         Some(Address::new(kind, &object.namespace, &object.name))
     }
 

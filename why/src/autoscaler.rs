@@ -20,6 +20,15 @@ pub(crate) fn findings(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler
     )
 }
 
+/// The name of the built-in kind that a reference means, which may spell it in lower case. Other kinds stay as they are.
+fn declared_spelling<'a>(group: &str, referenced: &'a str) -> &'a str {
+    let in_group = corten_api::kinds::registry()
+        .all()
+        .filter(|descriptor| descriptor.group == group);
+    corten_api::rules::kind::resolve(referenced, in_group, |descriptor| descriptor.kind)
+        .map_or(referenced, |descriptor| descriptor.kind)
+}
+
 fn causes(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler) -> Option<Vec<Finding>> {
     let (object, spec, status) = (
         ObjectRef::of(autoscaler),
@@ -36,7 +45,12 @@ fn causes(snapshot: &Snapshot, autoscaler: &HorizontalPodAutoscaler) -> Option<V
         true => named.kind.as_str(),
         false => "<KIND>",
     };
-    let target = ObjectRef::new(group, kind, &object.namespace, &named.name);
+    let target = ObjectRef::new(
+        group,
+        declared_spelling(group, kind),
+        &object.namespace,
+        &named.name,
+    );
     let find = |type_| conditions::find(status.conditions.iter().flatten(), type_);
     let cause = |reason, summary: &str| Cause::new(reason, &object, summary);
     let cause = if let Some(able) = find("AbleToScale").filter(|it| it.status == "False") {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use corten_api::rules;
 use corten_client::rest::escape;
 use corten_client::{Client, Target};
 use k8s_openapi::api::autoscaling::v1::Scale;
@@ -86,9 +87,10 @@ impl Reader {
         for version in versions.map_err(|error| format!("{unknown}: {error}"))? {
             let list: Value = self.get(&format!("{root}/{}", escape(&version))).await?;
             let resources = list["resources"].as_array().into_iter().flatten();
-            let of_kind = resources.filter(|resource| resource["kind"] == **kind);
-            let mut names = of_kind.filter_map(|resource| resource["name"].as_str());
-            if let Some(name) = names.find(|name| !name.contains('/')) {
+            let candidates = resources
+                .filter_map(|resource| resource["name"].as_str().zip(resource["kind"].as_str()))
+                .filter(|(name, _)| !name.contains('/'));
+            if let Some((name, _)) = rules::kind::resolve(kind, candidates, |(_, kind)| kind) {
                 let target = Target::resource(group, &version, name);
                 self.resources.lock().insert(key.clone(), target.clone());
                 return Ok(target);

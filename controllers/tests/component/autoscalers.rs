@@ -41,3 +41,16 @@ async fn the_status_names_the_observed_generation_from_level_37() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_target_whose_kind_is_in_lower_case_is_scaled() {
+    let cluster = start_at(ApiLevel::LATEST, |_| {}).await;
+    cluster.create::<Deployment>(web("i", 1)).await;
+    let target = json!({"apiVersion": "apps/v1", "kind": "deployment", "name": "web"});
+    let spec = json!({"scaleTargetRef": target, "minReplicas": 2, "maxReplicas": 5});
+    cluster
+        .create::<Hpa>(json!({"metadata": {"name": "h", "namespace": "default"}, "spec": spec}))
+        .await;
+    let is_scaled = |all: &[Deployment]| all[0].spec.replicas == Some(2);
+    cluster.wait("scaled", "default", is_scaled).await;
+}

@@ -392,9 +392,9 @@ pub(super) async fn owner_uid(
         .split_once('/')
         .unwrap_or_default()
         .0;
-    let Some(kind) = kinds
-        .iter()
-        .find(|it| it.resource.group == group && it.resource.kind == owner.text("kind"))
+    let in_group = kinds.iter().filter(|kind| kind.resource.group == group);
+    let Some(kind) =
+        corten_api::rules::kind::resolve(owner.text("kind"), in_group, |kind| &kind.resource.kind)
     else {
         return Ok(None);
     };

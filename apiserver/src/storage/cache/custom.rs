@@ -125,6 +125,26 @@ impl Caches {
             .map(Descriptor::Custom)
     }
 
+    /// The served kind that a reference means. Unlike [`Self::kind`], it also accepts the kind in lower case.
+    pub fn referenced_kind(
+        &self,
+        group: &str,
+        version: &str,
+        referenced: &str,
+    ) -> Option<Descriptor> {
+        let catalog = self.catalog();
+        let built_in = kinds::registry()
+            .all()
+            .filter(|descriptor| descriptor.group == group);
+        let custom = catalog
+            .in_group(group)
+            .filter(|definition| definition.is_served());
+        let mut names: Vec<&str> = built_in.map(|descriptor| descriptor.kind).collect();
+        names.extend(custom.map(|definition| definition.names.kind.as_str()));
+        let kind = corten_api::rules::kind::resolve(referenced, names, |name| name)?;
+        self.kind(group, version, kind)
+    }
+
     /// The number of cached objects of any resource.
     pub fn count(&self, group: &str, resource: &str) -> usize {
         match self.named(group, resource) {

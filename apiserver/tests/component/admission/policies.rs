@@ -187,6 +187,20 @@ async fn custom_parameters_apply_from_the_next_request_on() {
 }
 
 #[tokio::test]
+async fn the_kind_of_parameters_may_be_in_lower_case() {
+    let api = start().await;
+    let kind = json!({"paramKind": {"apiVersion": "v1", "kind": "namespace"}});
+    let spec = with(must("params.metadata.name != 'default'"), kind);
+    let binding = json!({"paramRef": {"name": "default", "parameterNotFoundAction": "Deny"}});
+    configure(&api, VALIDATING, policy("deployments", spec), binding).await;
+    expect(
+        &post(&api, DEPLOYMENTS, deployment("d")).await,
+        422,
+        "failed expression",
+    );
+}
+
+#[tokio::test]
 async fn only_a_reader_of_the_parameters_may_refer_to_them() {
     let api = start().await;
     let rbac = "/apis/rbac.authorization.k8s.io/v1";

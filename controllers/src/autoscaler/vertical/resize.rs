@@ -43,9 +43,11 @@ pub(super) fn check(
     vertical: &[Arc<Vpa>],
 ) -> Result<(), String> {
     let own = &vpa.spec.target_ref;
-    let own_kind = group_kind(own);
+    let (own_group, own_kind) = group_kind(own);
     let same = |other: &CrossVersionObjectReference| {
-        other.name == own.name && group_kind(other) == own_kind
+        let (group, kind) = group_kind(other);
+        // Either autoscaler may spell the kind in lower case.
+        other.name == own.name && group == own_group && kind.eq_ignore_ascii_case(&own_kind)
     };
     match vpa.spec.update_policy.update_mode.as_str() {
         "Off" => return Ok(()),

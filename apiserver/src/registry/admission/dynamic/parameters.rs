@@ -56,7 +56,7 @@ impl ParamSource {
     /// Waits until the kind's cache is loaded, so that a restart does not look like missing parameters.
     pub(super) async fn open(registry: &Registry, gvk: &GroupVersionKind) -> Result<Self, String> {
         let (group, version, kind) = (&*gvk.group, &*gvk.version, &*gvk.kind);
-        let descriptor = registry.caches.kind(group, version, kind).ok_or_else(|| {
+        let descriptor = registry.caches.referenced_kind(group, version, kind).ok_or_else(|| {
             format!(
                 "failed to find resource referenced by paramKind: '{group}/{version}, Kind={kind}'"
             )
