@@ -9,6 +9,7 @@
 //! reflector.
 
 mod caches;
+mod list_watch;
 mod reflector;
 
 use std::marker::PhantomData;
@@ -146,7 +147,7 @@ impl MetaCache {
         Self::start_target(client, target.collection(), options, shutdown)
     }
 
-    /// A metadata cache with these objects and no watch, for tests.
+    /// A metadata cache with these objects and no watch: for tests, and for kinds that cannot be watched.
     pub fn fixed_for(
         target: &Target,
         objects: impl IntoIterator<Item = PartialObject>,

@@ -20,6 +20,13 @@ const MESSAGE_LIMIT: usize = 256 << 20;
 /// Names the ServiceAccount that a call of the controller manager acts as.
 pub(crate) const CONTROLLER_HEADER: &str = "corten-controller";
 
+/// How a client reaches objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Grpc,
+    Rest,
+}
+
 /// A cheap handle; clones share connections.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -28,6 +35,7 @@ pub struct Client {
     pub(crate) watches: Arc<Link>,
     /// The caches that were started with this client or a clone.
     pub(crate) caches: Arc<Started>,
+    pub(crate) protocol: Protocol,
     timeout: Duration,
     field_manager: Arc<str>,
     /// The value of [`CONTROLLER_HEADER`].
@@ -64,6 +72,7 @@ impl Client {
             calls,
             watches,
             caches: Arc::default(),
+            protocol: Protocol::Grpc,
             timeout: DEFAULT_TIMEOUT,
             field_manager: Arc::from("corten"),
             controller: None,
@@ -78,6 +87,16 @@ impl Client {
             watches: self.watches.another(),
             ..self.clone()
         }
+    }
+
+    /// The same client for the kinds of aggregated API servers, which gRPC does not reach. Its gets, patches and deletes
+    /// of single objects and its caches use REST. Other calls are unchanged.
+    ///
+    /// The revisions of such a cache mean nothing, and each refresh of it costs a list.
+    #[must_use]
+    pub fn for_aggregated_kinds(mut self) -> Self {
+        self.protocol = Protocol::Rest;
+        self
     }
 
     /// Exports the calls of this client and its clones as `rest_client_*`.

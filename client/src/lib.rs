@@ -11,7 +11,8 @@
 //! events, leader   Events; leader election
 //! creates          batches of creates
 //! typed, watch     calls on typed kinds; one watch as it comes off the wire
-//! raw, rest        gRPC calls on JSON bytes; REST calls
+//! raw              calls on JSON bytes
+//! rest             REST calls
 //! client           the handle that all calls go through
 //! store            the objects, indexes and subscribers of a cache
 //! connect          connections, and failover between servers

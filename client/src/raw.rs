@@ -12,10 +12,11 @@ use prost::Message;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::client::{CONTROLLER_HEADER, Client, stub};
+use crate::client::{CONTROLLER_HEADER, Client, Protocol, stub};
 use crate::error::{Error, Result};
 use crate::object::{PartialObject, Revision, Target, without_managed_fields};
 use crate::options::{DeleteOptions, ListOptions, Patch};
+use crate::rest::path_of;
 
 /// Items of one page; large enough to need few round trips, small enough not to hold the server's snapshot long.
 const PAGE_LIMIT: i64 = 2_000;
@@ -44,6 +45,9 @@ impl Client {
     /// Reads one object.
     pub fn get_raw<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
+            if self.protocol == Protocol::Rest {
+                return self.get_path(&path_of(target)?).await;
+            }
             let request = wire::GetRequest {
                 target: Some(target.wire()),
                 resource_version: String::new(),
@@ -196,6 +200,9 @@ impl Client {
         patch: &'a Patch,
     ) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
+            if self.protocol == Protocol::Rest {
+                return self.patch_over_rest(target, patch).await;
+            }
             let (kind, body, force) = match patch {
                 Patch::Json(body) => (wire::patch_request::Kind::Json, body, false),
                 Patch::Merge(body) => (wire::patch_request::Kind::Merge, body, false),
@@ -225,13 +232,18 @@ impl Client {
         options: &'a DeleteOptions,
     ) -> BoxFuture<'a, Result<Deleted>> {
         Box::pin(async move {
-            let request = wire::DeleteRequest {
-                target: Some(target.wire()),
-                options: options.to_json(),
+            let object = match self.protocol {
+                Protocol::Rest => self.delete_over_rest(target, options).await?,
+                Protocol::Grpc => {
+                    let request = wire::DeleteRequest {
+                        target: Some(target.wire()),
+                        options: options.to_json(),
+                    };
+                    let call =
+                        |mut stub: Stub| async move { stub.delete(self.request(request)).await };
+                    self.bounded("delete", target, call).await?.object
+                }
             };
-            let call = |mut stub: Stub| async move { stub.delete(self.request(request)).await };
-            let reply = self.bounded("delete", target, call).await?;
-            let object = reply.object;
             if object.is_empty() {
                 return Ok(Deleted::Gone);
             }

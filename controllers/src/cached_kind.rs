@@ -1,4 +1,4 @@
-//! A kind, built in or custom, with a cache of its objects' metadata that is indexed by their owners.
+//! A kind, built in, custom or aggregated, with a cache of its objects' metadata that is indexed by their owners.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 /// Index of objects by the uids of their owners.
 pub(crate) const BY_OWNER: &str = "owner";
 
-/// Index of objects by the groups of those owners that may be custom objects.
+/// Index of objects by the groups of those owners that may be of a custom or an aggregated kind.
 pub(crate) const BY_OWNER_GROUP: &str = "owner-group";
 
 /// A collected kind with its metadata cache.
@@ -45,7 +45,7 @@ pub(crate) fn group_of(reference: &OwnerReference) -> &str {
         .map_or("", |(group, _)| group)
 }
 
-/// The keys of [`BY_OWNER_GROUP`]. The group of a custom kind has a dot.
+/// The keys of [`BY_OWNER_GROUP`]. The built-in groups of nearly all owners are left out, to save memory.
 fn owner_groups_of(object: &PartialObject) -> Vec<String> {
     let groups = object
         .metadata
@@ -54,7 +54,7 @@ fn owner_groups_of(object: &PartialObject) -> Vec<String> {
         .flatten()
         .map(group_of);
     groups
-        .filter(|group| group.contains('.'))
+        .filter(|group| !matches!(*group, "" | "apps" | "batch"))
         .map(str::to_owned)
         .collect()
 }

@@ -2,8 +2,12 @@
 //!
 //! One task follows the CustomResourceDefinitions and starts and stops a cache per kind. Invariant: objects are read as
 //! stored, so a failing conversion webhook holds up no controller.
+//!
+//! The garbage collector has a second instance, for the kinds of aggregated API servers.
 
-use std::collections::{BTreeMap, HashMap};
+mod aggregated;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,8 +32,10 @@ const FIRST_ID: usize = 1 << 16;
 const WATCHES_PER_CONNECTION: usize = 200;
 /// A deleted kind stays known at least this long, so that the dependents of its last objects are still collected.
 const LINGER: Duration = Duration::from_secs(60);
+/// How long a new kind's first list is waited for. Upstream's garbage collector waits as long.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Told of each change of an object, and with `None` that a kind's cache has synced.
+/// Told of each change of an object, and with `None` that a kind's cache has synced or has missed [`SYNC_TIMEOUT`].
 type Listener = Box<dyn Fn(&Kind, Option<&Change<PartialObject>>) + Send + Sync>;
 
 /// A cheap handle; the default knows no kind and never syncs.
@@ -51,8 +57,65 @@ struct State {
 
 struct Entry {
     kind: Arc<Kind>,
+    identity: Identity,
     stop: Shutdown,
+    started: Instant,
     deleted: Option<Instant>,
+}
+
+/// What a kind's cache is started from. If any of it changes, the kind counts as a new one.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Identity {
+    collection: Target,
+    kind: String,
+    namespaced: bool,
+    /// If false, the cache stays empty: objects of the kind can be owners, but are not collected themselves.
+    watched: bool,
+}
+
+/// Starts and stops the caches of one [`CustomKinds`].
+struct Follower {
+    kinds: CustomKinds,
+    client: Client,
+    shutdown: Shutdown,
+    first_id: usize,
+    started: usize,
+}
+
+impl Follower {
+    /// Makes `served` the current kinds.
+    fn update(&mut self, served: BTreeSet<Identity>) {
+        for identity in self.kinds.retain(served) {
+            if self.started.is_multiple_of(WATCHES_PER_CONNECTION) {
+                self.client = self.client.with_new_watch_connection();
+            }
+            let id = self.first_id + self.started;
+            self.kinds
+                .start(id, identity, &self.client, self.shutdown.child());
+            self.started += 1;
+        }
+        self.kinds.0.state.write().synced = true;
+    }
+
+    async fn follow_definitions(mut self) {
+        let target = Target::resource(DESCRIPTOR.group, DESCRIPTOR.version, DESCRIPTOR.resource);
+        let options = CacheOptions::all()
+            .strip(|definition: &mut Definition| definition.metadata.annotations = None);
+        let definitions = Cache::start_target(&self.client, target, options, &self.shutdown);
+        definitions.wait_synced().await;
+        let mut changes = definitions.subscribe();
+        loop {
+            while changes.try_next().is_some() {}
+            let current = definitions.list();
+            self.update(
+                current
+                    .iter()
+                    .filter_map(|definition| definition.identity())
+                    .collect(),
+            );
+            drop(tokio::time::timeout(LINGER, changes.next()).await);
+        }
+    }
 }
 
 /// The little that is kept of a definition.
@@ -79,14 +142,38 @@ impl CustomKinds {
     /// The instance of these caches, which starts on first use.
     pub fn of(caches: &Caches) -> Self {
         caches.shared(|client, shutdown| {
-            let kinds = Self::default();
-            spawn(
-                "custom-kinds",
-                TaskKind::Critical,
-                kinds.clone().follow(client.clone(), shutdown.clone()),
-            );
-            kinds
+            Self::spawn(client, shutdown, FIRST_ID, Follower::follow_definitions)
         })
+    }
+
+    /// A new instance, which `follow` keeps current until `shutdown`.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        client: &Client,
+        shutdown: &Shutdown,
+        first_id: usize,
+        follow: impl FnOnce(Follower) -> F,
+    ) -> Self {
+        let kinds = Self::default();
+        let following = follow(Follower {
+            kinds: kinds.clone(),
+            client: client.clone(),
+            shutdown: shutdown.clone(),
+            first_id,
+            started: 0,
+        });
+        let shared = Arc::clone(&kinds.0);
+        let shutdown = shutdown.clone();
+        spawn("custom-kinds", TaskKind::Critical, async move {
+            tokio::select! {
+                biased;
+                // Cancel-safe: the caches stop with the same shutdown.
+                () = shutdown.wait() => {}
+                () = following => {}
+            }
+            // Listeners hold handles to this instance.
+            shared.listeners.write().clear();
+        });
+        kinds
     }
 
     /// All kinds, the latest first.
@@ -141,78 +228,31 @@ impl CustomKinds {
         listeners.push(Box::new(listener));
     }
 
-    async fn follow(self, client: Client, shutdown: Shutdown) {
-        let target = Target::resource(DESCRIPTOR.group, DESCRIPTOR.version, DESCRIPTOR.resource);
-        let options = CacheOptions::all()
-            .strip(|definition: &mut Definition| definition.metadata.annotations = None);
-        let definitions = Cache::start_target(&client, target, options, &shutdown);
-        let work = async {
-            definitions.wait_synced().await;
-            let (mut changes, mut watches, mut started) =
-                (definitions.subscribe(), client.clone(), 0_usize);
-            loop {
-                while changes.try_next().is_some() {}
-                for definition in self.retain(&definitions.list()) {
-                    if started.is_multiple_of(WATCHES_PER_CONNECTION) {
-                        watches = client.with_new_watch_connection();
-                    }
-                    self.start(FIRST_ID + started, definition, &watches, shutdown.child());
-                    started += 1;
-                }
-                self.0.state.write().synced = true;
-                drop(tokio::time::timeout(LINGER, changes.next()).await);
+    /// Stops the kinds that have not been served for long enough, and returns the served ones that have no cache yet.
+    fn retain(&self, mut served: BTreeSet<Identity>) -> BTreeSet<Identity> {
+        self.0.state.write().kinds.retain(|_, entry| {
+            if served.remove(&entry.identity) {
+                entry.deleted = None;
+            } else if entry.deleted.get_or_insert_with(Instant::now).elapsed() >= LINGER {
+                entry.stop.trigger();
             }
-        };
-        tokio::select! {
-            biased;
-            // Cancel-safe: the caches stop with the same shutdown.
-            () = shutdown.wait() => {}
-            _ = work => {}
-        }
-        // Listeners hold handles to this.
-        self.0.listeners.write().clear();
+            !entry.stop.is_triggered()
+        });
+        served
     }
 
-    /// Stops the kinds that have been deleted for long enough, and returns the definitions that have no kind yet.
-    fn retain<'a>(&self, definitions: &'a [Arc<Definition>]) -> Vec<&'a Definition> {
-        let mut new: HashMap<_, _> = definitions
-            .iter()
-            .filter_map(|found| Some((found.identity()?, &**found)))
-            .collect();
-        self.0.state.write().kinds.retain(
-            |_,
-             Entry {
-                 kind,
-                 stop,
-                 deleted,
-             }| {
-                let identity = (
-                    kind.cache.target().clone(),
-                    kind.kind.clone(),
-                    kind.namespaced,
-                );
-                *deleted = new
-                    .remove(&identity)
-                    .is_none()
-                    .then(|| deleted.unwrap_or_else(Instant::now));
-                if deleted.is_some_and(|since| since.elapsed() >= LINGER) {
-                    stop.trigger();
-                }
-                !stop.is_triggered()
-            },
-        );
-        new.into_values().collect()
-    }
-
-    fn start(&self, id: usize, definition: &Definition, client: &Client, stop: Shutdown) {
-        let Some((target, kind, namespaced)) = definition.identity() else {
-            return;
+    fn start(&self, id: usize, identity: Identity, client: &Client, stop: Shutdown) {
+        let options = CacheOptions::without_labels();
+        let cache = match identity.watched {
+            true => MetaCache::start_for(client, &identity.collection, options, &stop),
+            false => MetaCache::fixed_for(&identity.collection, [], options),
         };
-        let cache = MetaCache::start_for(client, &target, CacheOptions::without_labels(), &stop);
-        let kind = Kind::new(id, &kind, namespaced, cache);
+        let kind = Kind::new(id, &identity.kind, identity.namespaced, cache);
         let entry = Entry {
             kind: Arc::clone(&kind),
+            identity,
             stop: stop.clone(),
+            started: Instant::now(),
             deleted: None,
         };
         self.0.state.write().kinds.insert(id, entry);
@@ -225,7 +265,14 @@ impl CustomKinds {
                     .iter()
                     .for_each(|listener| listener(&kind, change))
             };
-            kind.cache.wait_synced().await;
+            if tokio::time::timeout(SYNC_TIMEOUT, kind.cache.wait_synced())
+                .await
+                .is_err()
+            {
+                // Owners of this kind can still be looked up one by one.
+                tell(None);
+                kind.cache.wait_synced().await;
+            }
             let mut changes = kind.cache.subscribe();
             tell(None);
             while let Some(change) = changes.next().await {
@@ -243,12 +290,15 @@ impl CustomKinds {
 }
 
 impl Definition {
-    /// Collection, kind and whether it is namespaced; `None` until these names are accepted.
-    fn identity(&self) -> Option<(Target, String, bool)> {
+    /// `None` until the definition's names are accepted.
+    fn identity(&self) -> Option<Identity> {
         let Names { plural, kind, .. } = &self.status.accepted_names;
-        let target = Target::resource(&self.spec.group, ANY_VERSION, plural);
-        (!plural.is_empty() && !kind.is_empty())
-            .then(|| (target, kind.clone(), self.spec.scope == "Namespaced"))
+        (!plural.is_empty() && !kind.is_empty()).then(|| Identity {
+            collection: Target::resource(&self.spec.group, ANY_VERSION, plural),
+            kind: kind.clone(),
+            namespaced: self.spec.scope == "Namespaced",
+            watched: true,
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Garbage collector. Watches the metadata of every stored kind that can be deleted; deletes dependents whose owners
+//! Garbage collector. Watches the metadata of every kind that can be deleted; deletes dependents whose owners
 //! are all gone, removes dangling owner references, and processes the `foregroundDeletion` and `orphan` finalizers.
 //! Invalid cross-namespace references get a warning event.
 //!
@@ -23,7 +23,7 @@ use corten_client::events::{EventKind, Recorder};
 use corten_client::object::without_managed_fields;
 use corten_client::options::{DeleteOptions, Patch, Propagation};
 use corten_client::runner::{Reconciler, Run, Step};
-use corten_client::{Client, Error, PartialObject, Result};
+use corten_client::{Client, Error, PartialObject, Result, Target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -31,6 +31,7 @@ use serde_json::{Value, json};
 pub use graph::{Graph, Node};
 use verdict::{Owner, Verdict};
 
+use crate::custom_kinds::CustomKinds;
 use crate::starter::Starter;
 
 /// The controller's name, in logs and events.
@@ -52,6 +53,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The collector.
 pub struct GarbageCollector {
     client: Client,
+    aggregated_client: Client,
     graph: Graph,
     recorder: Recorder,
     /// See [`ABSENT_MAX`].
@@ -62,7 +64,11 @@ pub struct GarbageCollector {
 const WORKERS: usize = 16;
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
-    let graph = Graph::new(caches);
+    let aggregated = CustomKinds::aggregated(caches, &starter.client, &starter.shutdown);
+    let graph = Graph {
+        aggregated: Some(aggregated.clone()),
+        ..Graph::new(caches)
+    };
     let controller = GarbageCollector::new(
         starter.client_of(NAME),
         graph.clone(),
@@ -76,16 +82,19 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
             collector.graph.affected_keys(id, change)
         });
     }
-    let queue = runner.queue();
-    graph.custom.clone().listen(move |kind, change| {
-        let nodes = match change {
-            Some(change) => graph.affected_keys(kind.id, change),
-            None => graph.owned_within_group(kind),
-        };
-        for node in nodes {
-            queue.add(node);
-        }
-    });
+    for kinds in [&graph.custom, &aggregated] {
+        let queue = runner.queue();
+        let graph = graph.clone();
+        kinds.listen(move |kind, change| {
+            let nodes = match change {
+                Some(change) => graph.affected_keys(kind.id, change),
+                None => graph.owned_within_group(kind),
+            };
+            for node in nodes {
+                queue.add(node);
+            }
+        });
+    }
     starter.spawn(runner);
 }
 
@@ -93,6 +102,7 @@ impl GarbageCollector {
     /// A collector over these caches.
     pub fn new(client: Client, graph: Graph, recorder: Recorder) -> Self {
         Self {
+            aggregated_client: client.clone().for_aggregated_kinds(),
             client,
             graph,
             recorder,
@@ -143,6 +153,13 @@ impl GarbageCollector {
         }
         let dependents = self.graph.dependents(object);
         match verdict::of(&object.metadata, &owners, !dependents.is_empty()) {
+            Verdict::Keep
+                if references
+                    .iter()
+                    .any(|owner| self.is_unwatched(node, owner)) =>
+            {
+                Ok(Step::Retry)
+            }
             Verdict::Keep => Ok(Step::Done),
             Verdict::KeepOnly(kept) => {
                 tracing::debug!(%node, "removing dangling owner references");
@@ -159,6 +176,32 @@ impl GarbageCollector {
         }
     }
 
+    /// Whether an owner is of an aggregated kind and in no cache. No watch may report its deletion, so it is polled.
+    fn is_unwatched(&self, dependent: &Node, reference: &OwnerReference) -> bool {
+        self.graph.owner(dependent, reference).is_some_and(|owner| {
+            self.graph.aggregated_kind(&owner).is_some() && self.graph.get(&owner).is_none()
+        })
+    }
+
+    /// The client that reaches this object.
+    fn client_for(&self, node: &Node) -> &Client {
+        match self.graph.aggregated_kind(node) {
+            Some(_) => &self.aggregated_client,
+            None => &self.client,
+        }
+    }
+
+    /// Whether the live discovery of an aggregated group version lists the target's resource.
+    async fn is_served(&self, target: &Target) -> Result<bool> {
+        let json = self
+            .client
+            .get_path(&format!("/apis/{}", target.api_version()))
+            .await?;
+        let list: Value = serde_json::from_slice(&json).unwrap_or_default();
+        let mut resources = list["resources"].as_array().into_iter().flatten();
+        Ok(resources.any(|resource| resource["name"] == target.resource))
+    }
+
     /// Warns of an owner in another namespace. A namespaced dependent is then deleted; a cluster-scoped one is never
     /// collected.
     fn warn_invalid_namespace(&self, node: &Node, object: &PartialObject, owner: &OwnerReference) {
@@ -167,7 +210,7 @@ impl GarbageCollector {
         let message = format!(
             "ownerRef [{version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in namespace {namespace:?}"
         );
-        let regarding = Graph::reference(object);
+        let regarding = self.graph.reference(node, object);
         let reason = "OwnerRefInvalidNamespace";
         self.recorder
             .record(regarding, EventKind::Warning, reason, message);
@@ -189,7 +232,9 @@ impl GarbageCollector {
         if self.absent.lock().contains(&known) {
             return Ok(Owner::Absent);
         }
-        match self.client.get_raw(&self.graph.target(&owner)).await {
+        let is_aggregated = self.graph.aggregated_kind(&owner).is_some();
+        let target = self.graph.target(&owner);
+        match self.client_for(&owner).get_raw(&target).await {
             Ok(json) => {
                 let live: PartialObject = without_managed_fields(&json, PartialObject::from_json)
                     .map_err(|error| Error::Decode {
@@ -198,6 +243,12 @@ impl GarbageCollector {
                 })?;
                 if live.metadata.uid.as_deref() == Some(&reference.uid) {
                     return Ok(state(&live.metadata));
+                }
+            }
+            // While their APIService is deleted, objects that still exist are not found either.
+            Err(error) if is_aggregated && error.is_not_found() => {
+                if !self.is_served(&target).await? {
+                    return Err(error);
                 }
             }
             // A server of an older release may not know a kind whose objects exist.
@@ -296,7 +347,7 @@ impl GarbageCollector {
             patch["metadata"]["resourceVersion"] = json!(meta.resource_version);
         }
         match self
-            .client
+            .client_for(node)
             .patch_raw(&self.graph.target(node), &Patch::Merge(patch))
             .await
         {
@@ -319,7 +370,7 @@ impl GarbageCollector {
             ..DeleteOptions::default()
         };
         match self
-            .client
+            .client_for(node)
             .delete_raw(&self.graph.target(node), &options)
             .await
         {
@@ -338,7 +389,7 @@ impl GarbageCollector {
         finalizer: &str,
     ) -> Result<()> {
         let target = self.graph.target(node);
-        let live: PartialObject = match self.client.get_raw(&target).await {
+        let live: PartialObject = match self.client_for(node).get_raw(&target).await {
             Ok(json) => {
                 without_managed_fields(&json, PartialObject::from_json).map_err(|error| {
                     Error::Decode {
@@ -361,7 +412,11 @@ impl GarbageCollector {
             .filter(|name| *name != finalizer)
             .collect();
         let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": kept}});
-        match self.client.patch_raw(&target, &Patch::Merge(patch)).await {
+        match self
+            .client_for(node)
+            .patch_raw(&target, &Patch::Merge(patch))
+            .await
+        {
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),
             Err(error) => Err(error),
         }

@@ -23,7 +23,8 @@
 //! starter                      what a controller is started with
 //! history                      ControllerRevisions
 //! ownership                    adoption and release of dependents
-//! custom_kinds                 follows CustomResourceDefinitions
+//! custom_kinds                 follows CustomResourceDefinitions and APIServices
+//! aggregated_apis              what aggregated API servers offer
 //! cached_kind                  a kind with its metadata cache
 //! pods, claims, services       what several controllers ask of these kinds
 //! selection                    lookups by label selector
@@ -32,6 +33,7 @@
 //! ```
 
 pub mod accounttoken;
+mod aggregated_apis;
 pub mod app;
 mod autoscaler;
 mod bootstraptoken;

@@ -11,7 +11,8 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_proto::corten::api::v1::View;
 use tokio::sync::watch;
 
-use crate::client::Client;
+use super::list_watch::ListWatch;
+use crate::client::{Client, Protocol};
 use crate::error::{Error, Result};
 use crate::object::{ObjectName, Revision, with_times_in_range, without_managed_fields};
 use crate::outage::Outage;
@@ -71,6 +72,21 @@ enum Ended {
     ToRefresh,
 }
 
+/// Where a reflector's events come from.
+enum Source {
+    Grpc(Box<WatchStream>),
+    Rest(Box<ListWatch>),
+}
+
+impl Source {
+    async fn next(&mut self) -> Result<Option<RawEvent>> {
+        match self {
+            Self::Grpc(stream) => stream.next().await,
+            Self::Rest(stream) => Box::pin(stream.next()).await.map(Some),
+        }
+    }
+}
+
 impl Reflector {
     async fn run(mut self) {
         let shutdown = self.shutdown.clone();
@@ -89,6 +105,10 @@ impl Reflector {
         let mut outage = Outage::default();
         let target = self.cache.target().clone();
         loop {
+            if self.client.protocol == Protocol::Rest {
+                // A `ListWatch` resumes its own watches, and a new one always lists.
+                self.resume = None;
+            }
             let (serves, resumed) = (*self.requested.borrow(), self.resume.is_some());
             let before = self.cache.revision();
             let ended = self.follow(serves).await;
@@ -142,14 +162,17 @@ impl Reflector {
     /// Runs one watch, which serves the refresh requests up to the number `serves`.
     async fn follow(&mut self, serves: u64) -> Result<Ended> {
         let target = self.cache.target().clone();
-        let opening = WatchStream::open(
-            &self.client,
-            &target,
-            &self.cache.select,
-            self.resume,
-            Some(self.view),
-        );
-        let mut stream = opening.await?;
+        let select = &self.cache.select;
+        let mut stream = match self.client.protocol {
+            Protocol::Grpc => {
+                let opening =
+                    WatchStream::open(&self.client, &target, select, self.resume, Some(self.view));
+                Source::Grpc(Box::new(opening.await?))
+            }
+            Protocol::Rest => {
+                Source::Rest(Box::new(ListWatch::new(&self.client, &target, select)?))
+            }
+        };
         self.named = self.resume.is_none().then(HashSet::new);
         self.caught_up = false;
         loop {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::kinds;
-use corten_api::rules::MetaExt;
+use corten_api::rules::{self, MetaExt};
 use corten_api::strategy::ResourceDescriptor;
 use corten_client::cache::{Caches, Change, MetaCache};
 use corten_client::{ObjectName, PartialObject, Revision, Target};
@@ -15,6 +15,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 
 use crate::cached_kind::{BY_OWNER, BY_OWNER_GROUP, Kind, group_of};
 use crate::custom_kinds::CustomKinds;
+
+/// How long an orphaning deletion waits for new lists from aggregated servers. It then relies on their watches.
+const AGGREGATED_REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Identifies an object in the graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,6 +39,8 @@ impl fmt::Display for Node {
 pub struct Graph {
     pub(crate) built_in: Arc<[Arc<Kind>]>,
     pub(crate) custom: CustomKinds,
+    /// The kinds of aggregated API servers, which only the garbage collector follows.
+    pub(super) aggregated: Option<CustomKinds>,
 }
 
 impl Kind {
@@ -57,6 +62,7 @@ impl Graph {
         Self {
             built_in: kinds.collect(),
             custom: CustomKinds::of(caches),
+            aggregated: None,
         }
     }
 
@@ -66,19 +72,27 @@ impl Graph {
         self.built_in.iter().cloned().chain(custom)
     }
 
-    /// The plural resource name of a kind.
-    pub fn resource_of(&self, group: &str, kind: &str) -> Option<String> {
-        Some(self.find(group, kind)?.cache.target().resource.clone())
+    fn aggregated_kinds(&self) -> impl Iterator<Item = Arc<Kind>> {
+        self.aggregated.iter().flat_map(CustomKinds::all)
     }
 
-    /// Whether all kinds are known and cached, so that no dependent can be overlooked.
+    fn all_kinds(&self) -> impl Iterator<Item = Arc<Kind>> {
+        self.kinds().chain(self.aggregated_kinds())
+    }
+
+    /// Whether all kinds are known and cached, so that no dependent can be overlooked. An aggregated kind that cannot be
+    /// listed is given up on, or one broken server would hold up deletions in the whole cluster.
     pub(super) fn is_complete(&self) -> bool {
-        self.custom.is_synced() && self.kinds().all(|kind| kind.cache.is_synced())
+        self.custom.is_synced()
+            && self.kinds().all(|kind| kind.cache.is_synced())
+            && self.aggregated.iter().all(CustomKinds::is_settled)
     }
 
     fn find(&self, group: &str, kind: &str) -> Option<Arc<Kind>> {
-        self.kinds()
-            .find(|known| known.kind == kind && known.cache.target().group == group)
+        let in_group = self
+            .all_kinds()
+            .filter(|known| known.cache.target().group == group);
+        rules::kind::resolve(kind, in_group, |known| &known.kind)
     }
 
     fn kind(&self, node: &Node) -> Option<Arc<Kind>> {
@@ -86,6 +100,12 @@ impl Graph {
             .get(node.kind)
             .cloned()
             .or_else(|| self.custom.get(node.kind))
+            .or_else(|| self.aggregated_kind(node))
+    }
+
+    /// The object's kind, if an aggregated API server holds the object.
+    pub(super) fn aggregated_kind(&self, node: &Node) -> Option<Arc<Kind>> {
+        self.aggregated.as_ref()?.get(node.kind)
     }
 
     /// All built-in stored kinds that can be deleted, except Events, which have no owners and expire by TTL.
@@ -132,7 +152,7 @@ impl Graph {
 
     fn indexed(&self, index: &'static str, key: &str) -> Vec<(Node, Arc<PartialObject>)> {
         let mut found = Vec::new();
-        for kind in self.kinds() {
+        for kind in self.all_kinds() {
             let objects = kind.cache.by_index(index, key).into_iter();
             found.extend(objects.map(|object| (kind.node(&object), object)));
         }
@@ -174,11 +194,16 @@ impl Graph {
     }
 
     /// The object reference for an event.
-    pub(super) fn reference(object: &PartialObject) -> ObjectReference {
+    pub(super) fn reference(&self, node: &Node, object: &PartialObject) -> ObjectReference {
         let meta = &object.metadata;
+        let (api_version, kind) = match self.aggregated_kind(node) {
+            // The items of a REST list need not state their type.
+            Some(kind) => (kind.cache.target().api_version(), kind.kind.clone()),
+            None => (object.api_version.clone(), object.kind.clone()),
+        };
         ObjectReference {
-            api_version: Some(object.api_version.clone()),
-            kind: Some(object.kind.clone()),
+            api_version: Some(api_version),
+            kind: Some(kind),
             namespace: meta.namespace.clone(),
             name: meta.name.clone(),
             uid: meta.uid.clone(),
@@ -188,7 +213,12 @@ impl Graph {
 
     /// A reference's kind; `None` if it is unknown.
     fn kind_of(&self, reference: &OwnerReference) -> Option<Arc<Kind>> {
-        self.find(group_of(reference), &reference.kind)
+        // An APIService takes its group version from a custom kind of the same name.
+        let aggregated = self
+            .aggregated_kinds()
+            .filter(|known| known.cache.target().api_version() == reference.api_version);
+        rules::kind::resolve(&reference.kind, aggregated, |known| &known.kind)
+            .or_else(|| self.find(group_of(reference), &reference.kind))
     }
 
     /// The graph node of an object that has `apiVersion` and `kind` set.
@@ -200,7 +230,7 @@ impl Graph {
                 .get_named(&name)
                 .is_some_and(|held| held.metadata.uid == *uid)
         };
-        let kind = self.kinds().find(|kind| holds(&kind.cache))?.id;
+        let kind = self.all_kinds().find(|kind| holds(&kind.cache))?.id;
         Some(Node { kind, name })
     }
 
@@ -214,8 +244,14 @@ impl Graph {
         futures::future::join_all(waits).await;
     }
 
-    /// Whether all caches, those of custom kinds too, come to hold every acknowledged write within `limit`.
+    /// Whether all caches, those of custom kinds too, come to hold every acknowledged write within `limit`. Aggregated
+    /// kinds are refreshed too, but their failure does not count.
     pub(super) async fn refresh(&self, limit: Duration) -> bool {
+        let aggregated: Vec<_> = self.aggregated_kinds().collect();
+        let lists = aggregated
+            .iter()
+            .map(|kind| kind.cache.refresh(AGGREGATED_REFRESH_TIMEOUT));
+        futures::future::join_all(lists).await;
         let kinds: Vec<_> = self.kinds().collect();
         let refreshes = kinds.iter().map(|kind| kind.cache.refresh(limit));
         !futures::future::join_all(refreshes).await.contains(&false)

@@ -159,6 +159,28 @@ fn owners_are_found_in_scope_only() {
 }
 
 #[test]
+fn an_owners_kind_may_be_in_lower_case_but_in_no_other_spelling() {
+    let graph = graph(vec![set(false)], vec![pod("a")]);
+    let pod = Node {
+        kind: 1,
+        name: ObjectName::new("d", "p"),
+    };
+    for (kind, is_known) in [
+        ("replicaset", true),
+        ("Replicaset", false),
+        ("REPLICASET", false),
+        ("replicasets", false),
+    ] {
+        let reference = OwnerReference {
+            api_version: "apps/v1".to_owned(),
+            kind: kind.to_owned(),
+            ..OwnerReference::default()
+        };
+        assert_eq!(graph.owner(&pod, &reference).is_some(), is_known, "{kind}");
+    }
+}
+
+#[test]
 fn every_stored_kind_is_collected() {
     let names: Vec<&str> = Graph::collected().map(|kind| kind.resource).collect();
     for needed in [

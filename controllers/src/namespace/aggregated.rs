@@ -13,6 +13,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::{APIService, Content};
+use crate::aggregated_apis::{group_version, has_verbs, is_metrics};
 
 /// A namespaced resource whose objects can be listed and deleted.
 #[derive(Debug, PartialEq)]
@@ -52,13 +53,7 @@ pub(super) async fn empty(
             .failures
             .push("the APIServices are not loaded yet".to_owned());
     }
-    let aggregated = |api_service: &Arc<APIService>| {
-        let spec = api_service
-            .spec
-            .as_ref()
-            .filter(|spec| spec.service.is_some())?;
-        spec.group.clone().zip(spec.version.clone())
-    };
+    let aggregated = |api_service: &Arc<APIService>| group_version(api_service);
     let group_versions: Vec<_> = api_services.list().iter().filter_map(aggregated).collect();
     if group_versions.is_empty() {
         return;
@@ -97,11 +92,7 @@ pub(super) async fn empty(
 
 /// By the last known discovery, even if it is stale. `None` if the server has never answered.
 fn deletable(discovery: &Value, group: &str, version: &str) -> Option<Vec<Deletable>> {
-    // These APIs are read-only by their specification.
-    if matches!(
-        group,
-        "metrics.k8s.io" | "custom.metrics.k8s.io" | "external.metrics.k8s.io"
-    ) {
+    if is_metrics(group) {
         return Some(Vec::new());
     }
     let group = discovery["items"]
@@ -113,12 +104,12 @@ fn deletable(discovery: &Value, group: &str, version: &str) -> Option<Vec<Deleta
         .iter()
         .find(|it| it["version"] == version)?;
     let read = |resource: &Value| {
-        let verbs = resource["verbs"].as_array()?;
-        let has = |verb: &str| verbs.iter().any(|known| known == verb);
-        (resource["scope"] == "Namespaced" && has("list") && has("delete")).then_some(Deletable {
-            resource: resource["resource"].as_str()?.to_owned(),
-            has_delete_collection: has("deletecollection"),
-        })
+        (resource["scope"] == "Namespaced" && has_verbs(resource, &["list", "delete"])).then_some(
+            Deletable {
+                resource: resource["resource"].as_str()?.to_owned(),
+                has_delete_collection: has_verbs(resource, &["deletecollection"]),
+            },
+        )
     };
     Some(
         version["resources"]

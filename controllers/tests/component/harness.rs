@@ -31,6 +31,8 @@ pub(crate) struct Cluster {
     pub(crate) shutdown: Shutdown,
     /// Clients of controllers that the test starts itself.
     pub(crate) managers: Vec<Client>,
+    /// The API server's port on loopback.
+    pub(crate) port: u16,
     /// The last number of the next pod's address.
     addresses: AtomicU8,
     dir: tempfile::TempDir,
@@ -76,7 +78,14 @@ pub(crate) async fn start(settings: impl FnOnce(&mut Config)) -> Cluster {
 
 /// Like [`start`], at this API level.
 pub(crate) async fn start_at(level: ApiLevel, settings: impl FnOnce(&mut Config)) -> Cluster {
-    let cluster = start_server(level).await;
+    with_controllers(
+        start_server(|server| server.api_level = Some(level)).await,
+        settings,
+    )
+}
+
+/// Starts one set of controllers on a server.
+pub(crate) fn with_controllers(cluster: Cluster, settings: impl FnOnce(&mut Config)) -> Cluster {
     let mut config = cluster.config();
     settings(&mut config);
     let client = cluster.managers[0].clone();
@@ -91,15 +100,17 @@ pub(crate) async fn start_at(level: ApiLevel, settings: impl FnOnce(&mut Config)
 
 /// A server that is ready. Whoever wants controllers starts them.
 pub(crate) async fn start_without_controllers() -> Cluster {
-    start_server(ApiLevel::LATEST).await
+    start_server(|_| {}).await
 }
 
-async fn start_server(level: ApiLevel) -> Cluster {
+/// Like [`start_without_controllers`], with other settings for the server.
+pub(crate) async fn start_server(settings: impl FnOnce(&mut ServerConfig)) -> Cluster {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = ServerConfig {
-        api_level: Some(level),
+    let mut config = ServerConfig {
+        api_level: Some(ApiLevel::LATEST),
         ..server_config(dir.path())
     };
+    settings(&mut config);
     let server = Server::build_on(&config, corten_store::memory::channel())
         .await
         .expect("a server");
@@ -109,6 +120,7 @@ async fn start_server(level: ApiLevel) -> Cluster {
     let ours = client("test", &["system:masters"]);
     let managers = (0..MANAGERS).map(|_| client("system:kube-controller-manager", &[]));
     let managers = managers.collect();
+    let port = server.address().expect("an address").port();
     let (admin, shutdown) = (server.admin().clone(), Shutdown::new());
     spawn("server", TaskKind::Background, server.run(shutdown.clone()));
     until("the server is ready", async || {
@@ -120,6 +132,7 @@ async fn start_server(level: ApiLevel) -> Cluster {
         client: ours,
         shutdown,
         managers,
+        port,
         addresses: AtomicU8::new(2),
         dir,
     }

@@ -4,6 +4,7 @@
 //! test owns its server, and waits for a state with a deadline, never for a time.
 
 mod accounts;
+mod aggregated;
 mod autoscalers;
 mod budgets;
 mod claims;
