@@ -34,6 +34,7 @@ install_for() {
         *helm_3*) $tools helm-3 ;;
         *" clients::kubectl_"*) $tools kubectl-1.{35,36} kustomize ;;
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
+        *" websockets::"*) $tools kubelet kube-apiserver ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
         *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko ;;
         *" cri::crictl_"*) $tools crictl kubelet ;;
@@ -77,7 +78,7 @@ run_long() {
 suite_filter() {
     case "$1" in
         '') echo 'binary(=e2e)' ;;
-        upstream) echo 'binary(=upstream) | test(/^(upstream|pod_lifecycle)::/) | test(/::oracle::/)' ;;
+        upstream) echo 'binary(=upstream) | test(/^(upstream|pod_lifecycle|websockets)::/) | test(/::oracle::/)' ;;
         controllers) echo 'binary(=upstream) & test(/^controllers::/)' ;;
         kubelet) echo 'binary(=e2e) & test(/kubelet/)' ;;
         images | ingress) echo "test(/^$1::/)" ;;

@@ -41,4 +41,5 @@ mod undo;
 mod up;
 mod upgrade;
 mod vm;
+mod websockets;
 mod why;

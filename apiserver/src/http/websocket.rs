@@ -1,11 +1,13 @@
 //! Watches and logs over WebSocket, for browsers: one event or log chunk per message.
 //!
 //! The request is handled as a plain GET, and only a successful response is upgraded. Logs use the subprotocol
-//! `binary.k8s.io` (the default) or `base64.binary.k8s.io`. Watches use none and send JSON as text.
+//! `binary.k8s.io` (the default) or `base64.binary.k8s.io`. A watch sends JSON as text and protobuf as binary messages,
+//! whatever its subprotocol is.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use corten_api::protobuf::STREAM_MEDIA_TYPE;
 use corten_api::status::Status;
 use corten_base::linger;
 use corten_base::tasks::{TaskKind, spawn};
@@ -30,8 +32,8 @@ const INCOMING_BYTES_MAX: usize = 64 << 10;
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64_BINARY: &str = "base64.binary.k8s.io";
-/// Maximum length of an event line; larger than any object.
-const LINE_BYTES_MAX: usize = 64 << 20;
+/// Maximum length of an event; larger than any object.
+const EVENT_BYTES_MAX: usize = 64 << 20;
 
 /// How the response body is split into messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,13 +44,15 @@ enum Framing {
     Base64,
     /// One text message per JSON line.
     Lines,
+    /// One binary message per protobuf event, without the four bytes of length that precede it in the body.
+    LengthPrefixed,
 }
 
 /// A WebSocket handshake that waits for the handler's response.
 pub(crate) struct PendingUpgrade {
     upgrade: OnUpgrade,
     accept: HeaderValue,
-    protocol: Option<&'static str>,
+    protocol: Option<HeaderValue>,
     framing: Framing,
 }
 
@@ -67,6 +71,7 @@ pub(crate) fn take_upgrade(
     let key = key.ok_or_else(|| Status::bad_request("Sec-WebSocket-Key is missing"))?;
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
     let (protocol, framing) = negotiate_protocol(request.headers(), is_log)?;
+    let protocol = protocol.and_then(|name| HeaderValue::from_str(name).ok());
     let upgrade = hyper::upgrade::on(&mut *request);
     for name in [
         CONNECTION,
@@ -84,10 +89,11 @@ pub(crate) fn take_upgrade(
     }))
 }
 
+/// Chooses among the client's subprotocols. Authentication has already removed a bearer token from them.
 fn negotiate_protocol(
     headers: &HeaderMap,
     is_log: bool,
-) -> Result<(Option<&'static str>, Framing), Status> {
+) -> Result<(Option<&str>, Framing), Status> {
     let offered: Vec<&str> = headers
         .get_all(SEC_WEBSOCKET_PROTOCOL)
         .iter()
@@ -95,26 +101,34 @@ fn negotiate_protocol(
         .flat_map(|value| value.split(',').map(str::trim))
         .collect();
     if !is_log {
-        return Ok((None, Framing::Lines));
+        // A browser fails the connection unless the server names one of the subprotocols that it has offered.
+        return Ok((offered.first().copied(), Framing::Lines));
     }
-    match &offered[..] {
-        [] => Ok((None, Framing::Binary)),
-        all if all.contains(&BINARY) => Ok((Some(BINARY), Framing::Binary)),
-        all if all.contains(&BASE64_BINARY) => Ok((Some(BASE64_BINARY), Framing::Base64)),
-        _ => Err(Status::bad_request(format!(
+    if offered.is_empty() {
+        return Ok((None, Framing::Binary));
+    }
+    let supported = offered.into_iter().find_map(|name| match name {
+        BINARY => Some((Some(name), Framing::Binary)),
+        BASE64_BINARY => Some((Some(name), Framing::Base64)),
+        _ => None,
+    });
+    supported.ok_or_else(|| {
+        Status::bad_request(format!(
             "no protocol in common; logs are spoken in {BINARY} and {BASE64_BINARY}"
-        ))),
-    }
+        ))
+    })
 }
 
 impl PendingUpgrade {
     /// Upgrades a successful response; others are returned unchanged.
     pub(crate) fn respond(self, response: Response<Body>) -> Response<Body> {
-        let kind = response.headers().get(http::header::CONTENT_TYPE);
-        let is_json = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
-        if response.status() != StatusCode::OK || (self.framing == Framing::Lines && !is_json) {
+        if response.status() != StatusCode::OK {
             return response;
         }
+        let framing = match response.headers().get(http::header::CONTENT_TYPE) {
+            Some(media_type) if media_type == STREAM_MEDIA_TYPE => Framing::LengthPrefixed,
+            _ => self.framing,
+        };
         let mut switching = Response::new(empty());
         *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         let headers = switching.headers_mut();
@@ -122,9 +136,9 @@ impl PendingUpgrade {
         headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
         headers.insert(SEC_WEBSOCKET_ACCEPT, self.accept);
         if let Some(protocol) = self.protocol {
-            headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
+            headers.insert(SEC_WEBSOCKET_PROTOCOL, protocol);
         }
-        let (upgrade, framing) = (self.upgrade, self.framing);
+        let upgrade = self.upgrade;
         spawn("websocket", TaskKind::Connection, async move {
             match upgrade.await {
                 Ok(upgraded) => {
@@ -152,7 +166,11 @@ where
 {
     let sending = async {
         let mut rest = BytesMut::new();
-        while rest.len() <= LINE_BYTES_MAX {
+        // A log starts with an empty message, by which clients know that it is open. For a watch this yields none.
+        for message in messages(framing, &mut rest, Bytes::new()) {
+            socket.send(message).await.ok()?;
+        }
+        while rest.len() <= EVENT_BYTES_MAX {
             tokio::select! {
                 biased;
                 frame = body.frame() => {
@@ -179,7 +197,7 @@ where
     linger::close(socket.into_inner()).await;
 }
 
-/// The messages that this chunk completes. `rest` buffers an incomplete line.
+/// The messages that this chunk completes. `rest` buffers an incomplete event.
 fn messages(framing: Framing, rest: &mut BytesMut, chunk: Bytes) -> Vec<Message> {
     match framing {
         Framing::Binary => vec![Message::Binary(chunk)],
@@ -189,12 +207,29 @@ fn messages(framing: Framing, rest: &mut BytesMut, chunk: Bytes) -> Vec<Message>
             let mut lines = Vec::new();
             while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
                 let line = rest.split_to(end + 1);
-                let line = String::from_utf8_lossy(&line[..end]).into_owned();
+                let line = String::from_utf8_lossy(&line).into_owned();
                 lines.push(Message::Text(line.into()));
             }
             lines
         }
+        Framing::LengthPrefixed => {
+            rest.extend_from_slice(&chunk);
+            std::iter::from_fn(|| take_length_prefixed(rest))
+                .map(Message::Binary)
+                .collect()
+        }
     }
+}
+
+/// Removes the first protobuf event from `buffer`, if it is complete.
+fn take_length_prefixed(buffer: &mut BytesMut) -> Option<Bytes> {
+    let (prefix, event) = buffer.split_first_chunk()?;
+    let length = usize::try_from(u32::from_be_bytes(*prefix)).ok()?;
+    if event.len() < length {
+        return None;
+    }
+    buffer.advance(size_of::<u32>());
+    Some(buffer.split_to(length).freeze())
 }
 
 #[cfg(test)]
@@ -230,9 +265,17 @@ mod tests {
         let mut rest = BytesMut::new();
         let mut split = |chunk: &'static str| messages(Framing::Lines, &mut rest, chunk.into());
         assert_eq!(split("{\"a\""), []);
-        let both = [Message::text("{\"a\":1}"), Message::text("{}")];
+        let both = [Message::text("{\"a\":1}\n"), Message::text("{}\n")];
         assert_eq!(split(":1}\n{}\n{\"b"), both);
-        assert_eq!(split("\":2}\n"), [Message::text("{\"b\":2}")]);
+        assert_eq!(split("\":2}\n"), [Message::text("{\"b\":2}\n")]);
+        let mut split =
+            |chunk: &'static str| messages(Framing::LengthPrefixed, &mut rest, chunk.into());
+        assert_eq!(split("\0\0\0\x02a"), []);
+        assert_eq!(
+            split("b\0\0\0\x01c\0\0"),
+            [Message::binary("ab"), Message::binary("c")]
+        );
+        assert_eq!(split("\0\x01d"), [Message::binary("d")]);
         let chunk = || Bytes::from_static(b"hi");
         let binary = messages(Framing::Binary, &mut rest, chunk());
         assert_eq!(binary, [Message::binary(chunk())]);
@@ -241,23 +284,33 @@ mod tests {
     }
 
     #[test]
-    fn subprotocols_are_negotiated() {
-        let negotiate_protocol = |offered: &str, is_log| {
+    fn the_clients_first_usable_subprotocol_is_chosen() {
+        for (offered, is_log, expected) in [
+            ("", true, Ok((None, Framing::Binary))),
+            (
+                "other, binary.k8s.io",
+                true,
+                Ok((Some(BINARY), Framing::Binary)),
+            ),
+            (
+                "base64.binary.k8s.io, binary.k8s.io",
+                true,
+                Ok((Some(BASE64_BINARY), Framing::Base64)),
+            ),
+            ("v4.channel.k8s.io", true, Err(400)),
+            ("", false, Ok((None, Framing::Lines))),
+            (
+                BASE64_BINARY,
+                false,
+                Ok((Some(BASE64_BINARY), Framing::Lines)),
+            ),
+        ] {
             let mut headers = HeaderMap::new();
             if !offered.is_empty() {
                 headers.insert(SEC_WEBSOCKET_PROTOCOL, offered.parse().expect("a header"));
             }
-            negotiate_protocol(&headers, is_log).map_err(|status| status.code())
-        };
-        assert_eq!(negotiate_protocol("", true), Ok((None, Framing::Binary)));
-        let letters = Ok((Some(BASE64_BINARY), Framing::Base64));
-        assert_eq!(negotiate_protocol("base64.binary.k8s.io", true), letters);
-        let binary = Ok((Some(BINARY), Framing::Binary));
-        assert_eq!(
-            negotiate_protocol("base64.binary.k8s.io, binary.k8s.io", true),
-            binary
-        );
-        assert_eq!(negotiate_protocol("v4.channel.k8s.io", true), Err(400));
-        assert_eq!(negotiate_protocol("", false), Ok((None, Framing::Lines)));
+            let chosen = negotiate_protocol(&headers, is_log).map_err(|status| status.code());
+            assert_eq!(chosen, expected, "{offered}");
+        }
     }
 }

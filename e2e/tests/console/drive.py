@@ -1,5 +1,6 @@
 """Uses `corten console` as a person would. Usage: drive.py SCREENSHOTS. The kubeconfig's namespace must be `shop`, and empty."""
 
+import base64
 import contextlib
 import http.server
 import json
@@ -32,6 +33,7 @@ def start_browser():
     options = webdriver.ChromeOptions()
     for argument in ["--headless=new", "--no-sandbox", "--no-proxy-server", "--disable-dev-shm-usage", "--disable-gpu", "--hide-scrollbars"]:
         options.add_argument(argument)
+    options.accept_insecure_certs = True
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     return webdriver.Chrome(service=Service("/usr/bin/chromedriver"), options=options)
 
@@ -300,6 +302,39 @@ def few_rights():
         shows('User "viewer" cannot delete')
 
 
+def api_websockets():
+    """Dashboards such as Headlamp call the API from the page. A browser checks a handshake more strictly than any library."""
+    print("== a watch, a log and an exec over the API's WebSockets")
+    sh("kubectl create rolebinding browser --clusterrole=edit --serviceaccount=shop:default")
+    sh("kubectl run sockets --image=corten/demo:1 --command -- sh -c 'echo started; sleep 1d'")
+    sh(f"kubectl wait --for=condition=Ready pod/sockets --timeout={TIMEOUT_SECONDS}s")
+    token = base64.urlsafe_b64encode(sh("kubectl create token default").strip().encode()).decode().rstrip("=")
+    server = sh("kubectl config view --minify -o jsonpath={.clusters[0].cluster.server}")
+    browser.get(f"{server}/version")
+    browser.set_script_timeout(TIMEOUT_SECONDS)
+
+    def first_messages(count, path, protocol):
+        script = """
+            const [url, protocols, count, done] = arguments;
+            const socket = new WebSocket(url, protocols);
+            const messages = [];
+            socket.binaryType = "arraybuffer";
+            socket.onclose = () => done(messages);
+            socket.onmessage = ({data}) => {
+                messages.push(typeof data == "string" ? data : new TextDecoder().decode(data));
+                if (messages.length == count) done(messages);
+            };"""
+        url = f"{server.replace('https', 'wss')}/api/v1/namespaces/shop/pods{path}"
+        return browser.execute_async_script(script, url, [f"base64url.bearer.authorization.k8s.io.{token}", protocol], count)[:count]
+
+    events = first_messages(1, "?watch=1&fieldSelector=metadata.name%3Dsockets", "base64.binary.k8s.io")
+    assert [json.loads(event)["type"] for event in events] == ["ADDED"], events
+    log = first_messages(2, "/sockets/log?follow=1", "base64.binary.k8s.io")
+    assert [base64.b64decode(chunk) for chunk in log] == [b"", b"started\n"], log
+    output = first_messages(2, "/sockets/exec?command=echo&command=hello&stdout=1", "v4.channel.k8s.io")
+    assert output == ["\x01", "\x01hello\n"], output
+
+
 SCREENSHOTS.mkdir(parents=True, exist_ok=True)
 sh(f"kubectl apply -f {Path(__file__).with_name('shop.yaml')}")
 sh("kubectl create rolebinding deployer --clusterrole=edit --user=deployer; kubectl create rolebinding viewer --clusterrole=view --user=viewer")
@@ -315,6 +350,7 @@ with start_browser() as browser:
             other_origins(first)
         outage()
         few_rights()
+        api_websockets()
     except Exception:
         browser.save_screenshot(str(SCREENSHOTS / "failure.png"))
         print(browser.current_url, text(), sep="\n")

@@ -18,7 +18,7 @@ use crate::traits::{StreamRequest, StreamSession};
 
 /// The header for SPDY subprotocol negotiation.
 pub(super) const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// Supported exec and attach subprotocols, in order of preference.
+/// Supported exec and attach subprotocols, the newest first.
 const WEBSOCKET_COMMAND: &[&str] = &[
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -44,24 +44,25 @@ pub(super) fn wanted(headers: &HeaderMap) -> Option<UpgradeKind> {
     }
 }
 
-/// The first of `ours` that the client offers under `header`.
+/// The client's first choice under `header` that is among `ours`.
 pub(super) fn negotiate(
     headers: &HeaderMap,
     header: &HeaderName,
     ours: &[&'static str],
 ) -> Option<&'static str> {
-    let offered: Vec<&str> = headers
+    headers
         .get_all(header)
         .iter()
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(',').map(str::trim))
-        .collect();
-    ours.iter()
-        .find(|protocol| offered.contains(protocol))
+        .find_map(|offered| ours.iter().find(|protocol| **protocol == offered))
         .copied()
 }
 
-/// The same for a WebSocket. A client that names no protocol gets the plain channels, whose name is "".
+/// Chooses a WebSocket's subprotocol. A client that names none gets the plain channels, whose name is "".
+///
+/// The first of `ours` wins wherever the client lists it, since upstream hands every request that offers the newest
+/// protocol to a handler that speaks no other. Among the rest, the client's order decides.
 pub(super) fn negotiate_channels(
     headers: &HeaderMap,
     ours: &[&'static str],
@@ -69,7 +70,8 @@ pub(super) fn negotiate_channels(
     if !headers.contains_key(SEC_WEBSOCKET_PROTOCOL) {
         return Some("");
     }
-    negotiate(headers, &SEC_WEBSOCKET_PROTOCOL, ours)
+    negotiate(headers, &SEC_WEBSOCKET_PROTOCOL, ours.get(..1)?)
+        .or_else(|| negotiate(headers, &SEC_WEBSOCKET_PROTOCOL, ours))
 }
 
 /// Exec and attach over either protocol.
@@ -113,7 +115,13 @@ pub(super) async fn remote(
             Ok(upgraded) => match kind {
                 UpgradeKind::WebSocket => {
                     let framing = websocket::Framing::of(protocol);
-                    websocket::remote(websocket::accept(upgraded).await, framing, session).await
+                    websocket::remote(
+                        websocket::accept(upgraded).await,
+                        framing,
+                        &streams,
+                        session,
+                    )
+                    .await
                 }
                 UpgradeKind::Spdy => {
                     spdy::command::remote(hyper_util::rt::TokioIo::new(upgraded), &streams, session)

@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use super::remote::{self, BACKLOG, Output, Remote, terminal_size};
-use crate::traits::{StreamSession, TerminalSize};
+use crate::traits::{StreamRequest, StreamSession, TerminalSize};
 
 pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
@@ -96,8 +96,21 @@ pub(super) async fn accept(upgraded: Upgraded) -> Socket {
 }
 
 /// Carries one session over the socket to its end.
-pub(super) async fn remote(socket: Socket, framing: Framing, session: StreamSession) {
+pub(super) async fn remote(
+    socket: Socket,
+    framing: Framing,
+    streams: &StreamRequest,
+    session: StreamSession,
+) {
     let (mut sink, mut source) = socket.split();
+    // Clients take an empty message on the lowest output channel as the sign that the session is established.
+    let lowest = match (streams.stdout, streams.stderr) {
+        (true, _) => STDOUT,
+        (false, true) => STDERR,
+        (false, false) => ERROR,
+    };
+    // If the client has left already, what it has sent is still read below.
+    let _ = sink.send(framing.message(lowest, &[])).await;
     let (stdin, stdin_receiver) = mpsc::channel(BACKLOG);
     let (resize, resize_receiver) = mpsc::channel(BACKLOG);
     let (output, results) = mpsc::channel(BACKLOG);

@@ -81,6 +81,37 @@ async fn input_sent_before_a_disconnect_is_delivered() {
     fixture.shutdown.trigger();
 }
 
+#[tokio::test]
+async fn a_session_starts_with_an_empty_message_in_the_protocol_that_the_client_prefers() {
+    let fixture = start(LOG).await;
+    for (query, offered, chosen, channel) in [
+        (
+            "output=1&error=1",
+            "channel.k8s.io,v4.channel.k8s.io",
+            "channel.k8s.io",
+            1,
+        ),
+        (
+            "error=1",
+            "channel.k8s.io,v5.channel.k8s.io",
+            "v5.channel.k8s.io",
+            2,
+        ),
+        (
+            "input=1",
+            "other,base64.channel.k8s.io",
+            "base64.channel.k8s.io",
+            3,
+        ),
+    ] {
+        let path = format!("/attach/d/live/c?{query}");
+        let (mut client, agreed) = open(&fixture, &path, offered).await.expect("open");
+        assert_eq!(agreed, chosen);
+        assert_eq!(next(&mut client, chosen).await, (channel, Vec::new()));
+    }
+    fixture.shutdown.trigger();
+}
+
 /// An echo server that converts to upper case.
 async fn program() -> u16 {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("bound");
