@@ -10,6 +10,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aws_lc_rs::encoding::{AsDer, EcPrivateKeyRfc5915Der};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
@@ -227,6 +230,19 @@ pub fn signing_key_pair() -> Result<(String, String), PkiError> {
     Ok((key.serialize_pem(), key.public_key_pem()))
 }
 
+/// Converts a P-256 private key in PEM to SEC1 (`EC PRIVATE KEY`, RFC 5915), the form in which client-go's `keyutil` writes it.
+/// Returns `None` if the text is no such key.
+pub fn to_sec1(key_pem: &str) -> Option<String> {
+    let parsed = KeyPair::from_pem(key_pem).ok()?;
+    let pair = EcdsaKeyPair::from_private_key_der(
+        &ECDSA_P256_SHA256_ASN1_SIGNING,
+        parsed.serialized_der(),
+    )
+    .ok()?;
+    let der: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().ok()?;
+    Some(pem("EC PRIVATE KEY", der.as_ref()))
+}
+
 /// Atomically writes a file that only its owner may read.
 pub fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
     write(path, text, 0o600)
@@ -235,6 +251,17 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
 /// Atomically writes a world-readable file.
 pub fn write_public(path: &Path, text: &str) -> Result<(), PkiError> {
     write(path, text, 0o644)
+}
+
+/// One PEM block (RFC 7468).
+fn pem(label: &str, der: &[u8]) -> String {
+    /// They make a line of 64 characters.
+    const LINE_BYTES: usize = 48;
+    let lines = der
+        .chunks(LINE_BYTES)
+        .map(|line| BASE64_STANDARD.encode(line));
+    let text = lines.collect::<Vec<_>>().join("\n");
+    format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n")
 }
 
 fn ca_params(common_name: &str) -> CertificateParams {

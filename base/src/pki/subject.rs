@@ -3,7 +3,6 @@
 //! Invariant: of the certificate that rcgen has made, only the subject and the signature change. So a subject is always
 //! encoded here, and never copied from a request: a wrong length in it would change how the rest is read.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{Certificate, Error, SigningKey};
 use x509_parser::asn1_rs::{Any, FromDer};
 use x509_parser::prelude::X509Name;
@@ -23,7 +22,6 @@ const SIGNED_TYPES: [u8; 9] = [3, 5, 6, 7, 8, 9, 10, 11, 17];
 const STRINGS: [u8; 6] = [0x12, 0x13, 0x14, 0x16, 0x1e, UTF8_STRING];
 /// The subject's position in a TBSCertificate (RFC 5280, section 4.1).
 const SUBJECT: usize = 5;
-const PEM_LINE: usize = 64;
 
 /// A distinguished name in DER.
 pub(super) struct Name(Vec<u8>);
@@ -93,15 +91,8 @@ pub(super) fn replace(
     let body = der(SEQUENCE, &fields.concat());
     // A bit string starts with its number of unused bits.
     let signature = der(BIT_STRING, &[&[0], &key.sign(&body)?[..]].concat());
-    let text = BASE64_STANDARD.encode(der(SEQUENCE, &[&body, algorithm, &signature].concat()));
-    let lines = text
-        .as_bytes()
-        .chunks(PEM_LINE)
-        .map(String::from_utf8_lossy);
-    let lines = lines.collect::<Vec<_>>().join("\n");
-    Ok(format!(
-        "-----BEGIN CERTIFICATE-----\n{lines}\n-----END CERTIFICATE-----\n"
-    ))
+    let signed = der(SEQUENCE, &[&body, algorithm, &signature].concat());
+    Ok(super::pem("CERTIFICATE", &signed))
 }
 
 /// The encoded elements of a sequence.

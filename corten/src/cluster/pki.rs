@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use base64::Engine;
-use corten_base::pki::{Authority, CertRequest, signing_key_pair, write_private, write_public};
+use corten_base::pki::{
+    Authority, CertRequest, signing_key_pair, to_sec1, write_private, write_public,
+};
 use corten_base::tls::{TlsFiles, check_pair};
 use jiff::Timestamp;
 use rand::RngCore;
@@ -234,13 +236,15 @@ pub fn user_kubeconfig(
     )
 }
 
-/// The same from the PEM texts of CA certificate, client certificate and key.
+/// A kubeconfig from the PEM texts of CA certificate, client certificate and key.
 pub(crate) fn kubeconfig_of(
     server: &str,
     cluster: &str,
     user: &str,
     [ca, cert, key]: [&str; 3],
 ) -> Result<String> {
+    // fabric8's Java client, and with it Spark, takes every PKCS#8 key for RSA.
+    let key = to_sec1(key).unwrap_or_else(|| key.to_owned());
     let encode = |text: &str| base64::engine::general_purpose::STANDARD.encode(text);
     let config = serde_json::json!({
         "apiVersion": "v1",
@@ -251,7 +255,7 @@ pub(crate) fn kubeconfig_of(
         }}],
         "users": [{"name": user, "user": {
             "client-certificate-data": encode(cert),
-            "client-key-data": encode(key),
+            "client-key-data": encode(&key),
         }}],
         "contexts": [{"name": cluster, "context": {"cluster": cluster, "user": user}}],
         "current-context": cluster,
@@ -279,6 +283,23 @@ mod tests {
             .into_iter()
             .filter_map(|name| first(name).map(|at| (at, name)));
         found.min().expect("an issuer").1
+    }
+
+    #[test]
+    fn a_kubeconfig_has_its_key_in_sec1_as_openssl_writes_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::ensure(dir.path()).unwrap();
+        pki.issue([identities::admin()]).unwrap();
+        let text = kubeconfig(&pki, "https://server", "corten", "admin").unwrap();
+        let config: serde_json::Value = serde_json::from_str(&text).unwrap();
+        let mut openssl = std::process::Command::new("openssl");
+        openssl.args(["ec", "-in"]).arg(pki.tls("admin").key);
+        let expected = openssl.output().unwrap().stdout;
+        assert!(expected.starts_with(b"-----BEGIN EC PRIVATE KEY-----"));
+        assert_eq!(
+            config["users"][0]["user"]["client-key-data"],
+            base64::engine::general_purpose::STANDARD.encode(expected)
+        );
     }
 
     #[test]
