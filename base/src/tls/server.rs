@@ -22,8 +22,9 @@ use crate::shutdown::Shutdown;
 use crate::tasks::{TaskKind, spawn};
 use pending::Pending;
 
-/// Slow handshakes are aborted, which frees their sockets and buffers.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a client has for its handshake. It is kube-apiserver's (`ReadHeaderTimeout` in pkg/server/secure_serving.go):
+/// a JVM with little CPU needs many seconds for its first one.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(32);
 /// Connections that are in their handshake or wait for their server; beyond that the oldest are closed. One address may be
 /// a load balancer's, through which many nodes reconnect at once.
 const PENDING: usize = 8_192;

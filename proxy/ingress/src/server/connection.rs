@@ -38,7 +38,9 @@ use crate::model::{Action, Frontend};
 pub(super) const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// Concurrent HTTP/2 streams of a client. The h2 crate bounds reset streams by default.
 const STREAMS_MAX: u32 = 250;
-/// The time for a TLS handshake, and for the headers of a request.
+/// The time for a TLS handshake, as in nginx. A client with little CPU needs many seconds for its first one.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the 60 s of common load balancers, so that they close first.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -251,7 +253,7 @@ async fn start(
         serve(stream, client).await;
         return Some(());
     }
-    match Box::pin(timeout(HEADER_TIMEOUT, handshake(stream, &mut client)))
+    match Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake(stream, &mut client)))
         .await
         .ok()??
     {
