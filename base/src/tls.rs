@@ -179,7 +179,8 @@ pub fn client_config(files: &TlsFiles) -> Result<Arc<rustls::ClientConfig>, TlsE
     Ok(Arc::new(config))
 }
 
-/// Verifies servers against `roots`. Use it in place of the default verifier of rustls, whose path building can take very long.
+/// Verifies Corten's own servers against `roots`, in place of the default verifier of rustls, whose path building can take very
+/// long. A server whose certificate a user may have made needs [`external`].
 pub fn server_verifier(roots: rustls::RootCertStore) -> Arc<dyn ServerCertVerifier> {
     install_provider();
     // This fails only without roots, and then no server is trusted.

@@ -22,7 +22,6 @@ pub(crate) const CALLS_MAX: usize = 16;
 const API_LIMITS: (Duration, usize) = (Duration::from_secs(60), 2 << 30);
 /// The same for a response that comes from a node or a pod.
 const NODE_LIMITS: (Duration, usize) = (Duration::from_secs(3), 1 << 20);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const AGGREGATED: &str =
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -120,8 +119,6 @@ impl Remote {
             (Err(error), _) => return Err(error.into()),
         };
         config.auth_info.impersonate = flags.impersonate.clone().or(config.auth_info.impersonate);
-        // A 429 is the answer to an eviction, and a 503 to a connection.
-        (config.default_retry, config.connect_timeout) = (false, Some(CONNECT_TIMEOUT));
         let named = [
             ("kubeconfig", path.map(|it| it.display().to_string())),
             ("context", flags.context.clone()),
@@ -129,7 +126,7 @@ impl Remote {
         ];
         Ok(Self {
             server: config.cluster_url.to_string(),
-            client: kube::Client::try_from(config)?,
+            client: crate::connect::client(&config)?,
             open_ports: Mutex::default(),
             kubectl_flags: named
                 .into_iter()

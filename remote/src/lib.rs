@@ -9,11 +9,13 @@
 //! history  reads changes, and prints them
 //! object   the address of an object of any kind; reads and writes
 //! client   the kubeconfig, requests, and the loop of `corten why`
+//! connect  TLS and proxies
 //! ```
 
 #![warn(missing_docs)]
 
 mod client;
+mod connect;
 pub mod history;
 mod object;
 pub mod undo;

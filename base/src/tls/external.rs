@@ -75,7 +75,11 @@ pub struct Bundle {
 impl Bundle {
     /// Skips what is not a usable certificate. An empty bundle trusts nothing.
     pub fn parse(pem: &[u8]) -> Self {
-        let mut certificates = certificates(pem);
+        Self::from_der(certificates(pem))
+    }
+
+    /// Like [`Self::parse`], for certificates that are already decoded.
+    pub fn from_der(mut certificates: Vec<CertificateDer<'static>>) -> Self {
         certificates.retain(|der| {
             der.len() <= CERTIFICATE_BYTES_MAX && parse_x509_certificate(der).is_ok()
         });
@@ -108,18 +112,24 @@ pub fn load_system_roots() {
 /// server's certificate must have one of these DNS names or URIs, whatever the SNI.
 pub fn verifying(bundles: Vec<Arc<Bundle>>, system: bool, names: &[String]) -> ClientConfig {
     super::install_provider();
-    let builder = ClientConfig::builder();
-    let algorithms = builder.crypto_provider().signature_verification_algorithms;
-    let verifier = Arc::new(Verifier {
+    ClientConfig::builder()
+        .dangerous()
+        .with_custom_certificate_verifier(verifier(bundles, system, names))
+        .with_no_client_auth()
+}
+
+/// The verifier of [`verifying`], for a library that builds its own client configuration.
+pub fn verifier(
+    bundles: Vec<Arc<Bundle>>,
+    system: bool,
+    names: &[String],
+) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(Verifier {
         bundles,
         system,
         names: names.to_vec(),
-        algorithms,
-    });
-    builder
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth()
+        algorithms: super::provider().signature_verification_algorithms,
+    })
 }
 
 /// A client configuration that offers HTTP/1.1. The error says which certificate or key is unusable.

@@ -98,7 +98,7 @@ pub(super) struct Backup {
         default_value = "unix:///run/corten/store.sock"
     )]
     endpoints: Vec<String>,
-    /// CA certificate that verifies the members.
+    /// CA certificate that verifies the members. Default: the system's.
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
     /// Client certificate.

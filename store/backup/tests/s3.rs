@@ -166,3 +166,11 @@ fn invalid_settings_are_rejected_before_any_request() {
         assert!(error.to_string().contains(expected), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_server_is_trusted_if_the_ca_file_has_its_own_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = Bucket::start_tls(&Authority::create("ours").unwrap(), dir.path()).await;
+    let pinned = bucket.trusting(Some(dir.path().join("bucket.crt")));
+    pinned.location().put("a", vec![1]).await.unwrap();
+}

@@ -5,8 +5,10 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use corten_base::tls::external::{self, Bundle};
 use corten_proto::etcd::etcdserverpb::auth_client::AuthClient;
 use corten_proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use corten_proto::etcd::etcdserverpb::{
@@ -14,9 +16,7 @@ use corten_proto::etcd::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 use hyper_util::rt::TokioIo;
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::client::danger::ServerCertVerifier;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
@@ -176,8 +176,7 @@ impl Source {
         }
         let mut endpoint = tune(Endpoint::from_shared(address.to_owned()).map_err(bad)?);
         if address.starts_with("https://") {
-            let (config, roots) = self.tls()?;
-            let verifier = corten_base::tls::server_verifier(roots);
+            let (config, verifier) = self.tls()?;
             endpoint = endpoint
                 .tls_config_with_verifier(config, verifier)
                 .map_err(bad)?;
@@ -185,18 +184,19 @@ impl Source {
         Ok(endpoint.connect_lazy())
     }
 
-    fn tls(&self) -> Result<(ClientTlsConfig, RootCertStore), SourceError> {
+    /// A store that runs without the rest of Corten has certificates that its operator has made.
+    fn tls(&self) -> Result<(ClientTlsConfig, Arc<dyn ServerCertVerifier>), SourceError> {
+        corten_base::tls::install_provider();
         let read = |path: &PathBuf| {
             std::fs::read(path).map_err(|error| SourceError::File(path.clone(), error))
         };
-        let (mut config, mut roots) = (ClientTlsConfig::new(), RootCertStore::empty());
-        if let Some(path) = &self.ca_file {
-            let pem = read(path)?;
-            roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
-        }
+        let pem = self.ca_file.as_ref().map(read).transpose()?;
+        let bundles = Vec::from_iter(pem.map(|pem| Arc::new(Bundle::parse(&pem))));
+        let verifier = external::verifier(bundles, self.ca_file.is_none(), &[]);
+        let mut config = ClientTlsConfig::new();
         if let (Some(cert), Some(key)) = (&self.cert_file, &self.key_file) {
             config = config.identity(Identity::from_pem(read(cert)?, read(key)?));
         }
-        Ok((config, roots))
+        Ok((config, verifier))
     }
 }

@@ -5,18 +5,18 @@
 
 use std::error::Error;
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use corten_base::tls::external::{self, Trust};
 use http::Method;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
     HttpResponseBody, HttpService,
 };
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 use super::{S3Error, S3Options, response};
 
@@ -31,16 +31,11 @@ pub(super) struct Transport(reqwest::Client);
 
 impl Transport {
     pub(super) fn new(endpoint: &str, options: &S3Options) -> Result<Self, S3Error> {
-        corten_base::tls::install_provider();
-        // Plain HTTP must work on a host without CA certificates.
-        let roots = match endpoint.starts_with("https:") {
-            true => roots(options)?,
-            false => rustls::RootCertStore::empty(),
+        let tls = match &options.ca_file {
+            Some(path) if endpoint.starts_with("https:") => trusting(path)
+                .map_err(|error| S3Error::CaCertificates(path.display().to_string(), error))?,
+            _ => external::verifying(Vec::new(), true, &[]),
         };
-        let tls = rustls::ClientConfig::builder()
-            .dangerous()
-            .with_custom_certificate_verifier(corten_base::tls::server_verifier(roots))
-            .with_no_client_auth();
         reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .http1_only()
@@ -118,27 +113,7 @@ fn is_invalid_certificate(error: &(dyn Error + 'static)) -> bool {
     ) || error.source().is_some_and(is_invalid_certificate)
 }
 
-/// The CAs of `ca_file` alone, or else those of the system.
-fn roots(options: &S3Options) -> Result<rustls::RootCertStore, S3Error> {
-    let mut roots = rustls::RootCertStore::empty();
-    let from = match &options.ca_file {
-        Some(path) => path.display().to_string(),
-        None => "the system's".to_owned(),
-    };
-    let failed = |error| S3Error::CaCertificates(from.clone(), error);
-    let certificates = match &options.ca_file {
-        Some(path) => {
-            let pem = std::fs::read(path).map_err(failed)?;
-            CertificateDer::pem_slice_iter(&pem)
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|error| failed(io::Error::other(error)))?
-        }
-        // Unreadable system certificates are skipped: if one was needed, the handshake fails.
-        None => rustls_native_certs::load_native_certs().certs,
-    };
-    roots.add_parsable_certificates(certificates);
-    if roots.is_empty() {
-        return Err(failed(io::Error::other("there is none")));
-    }
-    Ok(roots)
+/// A configuration that trusts only the certificates in `ca_file`.
+fn trusting(ca_file: &Path) -> io::Result<rustls::ClientConfig> {
+    external::config(&Trust::Bundle(std::fs::read(ca_file)?), None).map_err(io::Error::other)
 }
