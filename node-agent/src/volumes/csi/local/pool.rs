@@ -27,11 +27,10 @@ use crate::host::mounts::{self, ignore_absent};
 use crate::volumes::csi::{mount_command, run, run_on_file_system};
 
 /// A new file reads as zeros, so nothing needs to be initialized. No blocks are kept for root.
-const MKFS: [&str; 10] = [
+/// mkfs chooses the number of inodes by the size. Its blocks of 1 KiB for small sizes would stay when the volume grows.
+const MKFS: [&str; 8] = [
     "-q",
     "-F",
-    "-T",
-    "default",
     "-b",
     "4096",
     "-m",

@@ -252,3 +252,26 @@ fn a_freeze_that_does_not_complete_holds_up_only_copies_of_its_volume() {
     clone().unwrap();
     volume.unmount(target).unwrap();
 }
+
+#[test]
+fn a_volume_has_at_least_the_inodes_that_mkfs_gives_a_disk_of_its_size() {
+    let Fixture { volume, target, .. } = &fixture();
+    let inodes = |image: &std::path::Path| -> u64 {
+        let line = format!(
+            "dumpe2fs -h {} | sed -n 's/^Inode count: *//p'",
+            image.display()
+        );
+        sh(&line).parse().unwrap()
+    };
+    let disk = target.join("disk");
+    for mebibytes in [16, 32, 100, 256, 511, 512, 1024, 10240] {
+        sh(&format!(
+            "rm -f {0}; mkfs.ext4 -q -E lazy_journal_init=1 {0} {mebibytes}M",
+            disk.display()
+        ));
+        let sized = beside(volume, &mebibytes.to_string());
+        sized.create(mebibytes * MIB, false, true).unwrap();
+        assert!(inodes(&sized.image()) >= inodes(&disk), "{mebibytes} MiB");
+        sized.delete().unwrap();
+    }
+}
