@@ -26,6 +26,9 @@ use pki::Pki;
 pub use corten_proxy::Part;
 pub use networks::{NetworkFlags, Networks, PartFlags, Plugin, Stack};
 
+/// The Unix socket in the run directory at which the daemon holds the sockets of cluster DNS for the proxy.
+pub(crate) const DNS_HANDOVER_SOCKET: &str = "dns.sock";
+
 /// Port numbers; those of Kubernetes and etcd where they have one, so that existing tools work.
 pub mod ports {
     /// Kubernetes API, REST and gRPC.
@@ -285,6 +288,7 @@ impl HostSettings {
             ))),
             cni: Some(!self.networks.plugin.is_built_in()),
             disable: self.networks.disable.iter().copied().collect(),
+            dns_handover_socket: Some(self.run_dir.join(DNS_HANDOVER_SOCKET)),
             ingress_dir: Some(self.run_dir.join("ingress")),
             ingress_access_log: Some(self.pod_log_dir.with_file_name("corten-ingress/access.log")),
             ..corten_proxy::Config::default()

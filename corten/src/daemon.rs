@@ -19,12 +19,14 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::cluster::ports;
+use crate::cluster::roles::Role;
+use crate::cluster::{DNS_HANDOVER_SOCKET, ports};
 use crate::host::config::{Installation, Manager};
 use crate::host::context::Context;
 use crate::host::layout::Layout;
+use crate::host::release::Version;
 use crate::host::units::{self, Children, Systemd, Unit};
-use crate::host::{backups, certificates, kubelet, seed, tick};
+use crate::host::{backups, certificates, kubelet, releases, seed, tick};
 
 /// Runs until `shutdown`. SIGHUP re-executes the daemon from its link, which also reads the settings again.
 pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
@@ -54,6 +56,7 @@ pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
         .serve(address, None, context.shutdown.clone())
         .await;
     serving.with_context(|| format!("cannot listen on {address}"))?;
+    hold_dns_sockets(context.installation.layout.clone());
     start_tasks(&context);
     let vip = spawn(
         "vip",
@@ -70,6 +73,20 @@ pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
         }
     }
     Ok(vip.await?)
+}
+
+/// Keeps pods' DNS queries while the proxy restarts, unless it goes back to an older release than the daemon's: the proxy
+/// of release 0.2 does not ask for the sockets, and needs their port.
+fn hold_dns_sockets(layout: Layout) {
+    let path = layout.run_dir().join(DNS_HANDOVER_SOCKET);
+    let parse = |version: &str| version.parse::<Version>().ok();
+    let are_wanted = move || {
+        let next = releases::active(&layout, Unit::Role(Role::Proxy));
+        next.is_ok_and(|next| parse(&next) >= parse(corten_base::version::version()))
+    };
+    if let Err(error) = corten_proxy::dns::handover::start_holder(&path, are_wanted) {
+        tracing::warn!(%error, "DNS queries will be lost while the proxy restarts");
+    }
 }
 
 /// Starts the tasks that have nothing to hand over at shutdown.

@@ -223,7 +223,7 @@ fn repairs(cluster: &Cluster) -> Result<()> {
         "ip link delete corten-vxlan",
         "ip link delete br-h1",
         "ip link set br-h1 down",
-        "ip address delete 10.96.0.10/32 dev lo; sysctl -qw net.ipv4.ip_forward=0",
+        "ip route delete local 10.96.0.10 dev lo; sysctl -qw net.ipv4.ip_forward=0",
     ] {
         shell(cluster, "h1", damage)?;
         let begin = Instant::now();

@@ -6,9 +6,27 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use corten::cluster::roles::Role;
+use corten_e2e::background::Background;
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::{Recipe, web};
 use corten_e2e::wait::until;
+
+/// Sends a DNS query each 20 ms and repeats none, until `/tmp/stop` exists. Prints a line for each query and each response.
+const LOOKUPS: &str = r#"#!/usr/bin/perl
+$| = 1;
+socket(S, 2, 2, 17) or die "socket: $!";
+connect(S, pack('S n C4 x8', 2, 53, 10, 96, 0, 10)) or die "connect: $!";
+if (fork) {
+    while (defined recv(S, $response, 512, 0)) { print unpack('x6 n', $response) == 1 ? "answered\n" : "failed\n" }
+    die "recv: $!";
+}
+until (-e '/tmp/stop') {
+    send(S, pack('n3 x6 (C/a)5 x n2', ++$id, 0, 1, qw(ticker default svc cluster local), 1, 1), 0) or die "send: $!";
+    print "sent\n";
+    select(undef, undef, undef, 0.02);
+}
+print "stopped\n";
+"#;
 
 /// Sends a line each 100 ms on every connection.
 fn ticker() -> Recipe {
@@ -18,7 +36,9 @@ fn ticker() -> Recipe {
         files: vec![
             ("bin/tick".to_owned(), tick.to_owned()),
             ("bin/serve".to_owned(), serve.to_owned()),
+            ("bin/lookups".to_owned(), LOOKUPS.to_owned()),
         ],
+        programs: vec!["/usr/bin/perl"],
         command: vec!["/bin/serve".to_owned()],
         ..Recipe::default()
     }
@@ -191,8 +211,34 @@ fn run(cluster: &Cluster) -> Result<()> {
         out.trim() == "alive",
         "exec into an adopted container: {out:?}"
     );
+    no_dns_query_is_lost(cluster)?;
     bridge_comes_back(cluster)?;
     cluster.kubectl(&["delete", "pod", "ticker", "--timeout=30s"])?;
+    Ok(())
+}
+
+fn no_dns_query_is_lost(cluster: &Cluster) -> Result<()> {
+    step("each DNS query of a pod is answered, also those sent while no proxy runs");
+    cluster.lab().kill_host("h2", Some(Role::Proxy))?;
+    let lookups = Background::kubectl(cluster, "lookups", &["exec", "ticker", "--", "lookups"])?;
+    lookups.until_it_says("sent")?;
+    cluster.lab().start_host("h2", Some(Role::Proxy))?;
+    lookups.until_it_says("answered")?;
+    cluster.corten("h2", &["host", "restart", "proxy"])?;
+    cluster.exec("ticker", &["touch", "/tmp/stop"])?;
+    lookups.until_it_says("stopped")?;
+    let outcome = until("all queries are answered", Duration::from_secs(60), || {
+        let output = lookups.said();
+        let [sent, answered, failed] =
+            ["sent", "answered", "failed"].map(|word| output.matches(word).count());
+        let counts = format!("{sent} sent, {answered} answered, {failed} failed");
+        if answered == sent {
+            Ok(counts)
+        } else {
+            Err(counts)
+        }
+    });
+    step(&outcome?);
     Ok(())
 }
 

@@ -1,10 +1,11 @@
-//! Sets and deletes routes in the main table.
+//! Sets and deletes routes in the main table, and routes that deliver to the host itself.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netlink_packet_core::NLM_F_DUMP;
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage::{DelRoute, GetRoute, NewRoute};
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
@@ -15,6 +16,9 @@ use nix::sys::socket::SockProtocol;
 use crate::error::{Result, during, found};
 use crate::link::index;
 use crate::socket::{REPLACE, Socket, change};
+
+/// Sets our local route apart from the kernel's route for the same address on a link, so that neither replaces the other.
+const LOCAL_METRIC: u32 = 1024;
 
 /// Where a route leads.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +65,24 @@ pub fn delete(destination: IpNet) -> Result<()> {
     })
 }
 
+/// Delivers packets for `ip` to the host's sockets although no link has that address, as `ip route add local` does. An IPv6
+/// socket needs `IP_TRANSPARENT` or `IP_FREEBIND` to bind it. If the route exists, nothing changes and no monitor is notified.
+pub fn add_local(ip: IpAddr) -> Result<()> {
+    during(format_args!("route {ip} to this host"), || {
+        match change(NewRoute(local_message(ip)?), NLM_F_CREATE | NLM_F_EXCL) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            result => result,
+        }
+    })
+}
+
+/// Deletes the route of [`add_local`], if it exists.
+pub fn delete_local(ip: IpAddr) -> Result<()> {
+    during(format_args!("delete the local route to {ip}"), || {
+        found(change(DelRoute(local_message(ip)?), 0)).map(drop)
+    })
+}
+
 /// Whether there is a default route in the IP family of `ip`.
 pub fn has_default(ip: IpAddr) -> Result<bool> {
     Ok(destinations()?.contains(&IpNet::new_assert(ip, 0).trunc()))
@@ -97,6 +119,19 @@ pub fn destinations() -> Result<BTreeSet<IpNet>> {
         )
     })?;
     Ok(found)
+}
+
+fn local_message(ip: IpAddr) -> io::Result<RouteMessage> {
+    let mut route = message(ip.into());
+    route.header.table = nix::libc::RT_TABLE_LOCAL;
+    route.header.protocol = RouteProtocol::Boot;
+    route.header.kind = RouteType::Local;
+    route.header.scope = RouteScope::Host;
+    route.attributes.extend([
+        RouteAttribute::Oif(index("lo")?),
+        RouteAttribute::Priority(LOCAL_METRIC),
+    ]);
+    Ok(route)
 }
 
 fn message(destination: IpNet) -> RouteMessage {

@@ -134,9 +134,7 @@ impl Proxy {
                 .index(BY_ADDRESS, addresses_of)
                 .strip(crate::services::model::strip_slice);
             let slices = Cache::<EndpointSlice>::start(&self.client, options, &shutdown);
-            if config.runs(Part::Dns) {
-                self.start_dns(&services, &slices, &shutdown).await?;
-            }
+            let dns = self.start_dns(&services, &slices, &shutdown).await?;
             let (synced, seen) = watch::channel(!config.runs(Part::Services));
             self.add_checks(seen);
             let own = format!("metadata.name={}", self.node);
@@ -153,18 +151,15 @@ impl Proxy {
                 durations: self.register_metrics(),
             };
             self.start_policies_ingress_and_announcer(&sync, &shutdown);
-            if !config.runs(Part::Services) {
-                shutdown.wait().await;
-                return Ok(());
+            if config.runs(Part::Services) {
+                let rules = sync.run(shutdown.clone());
+                // A panic in it ends the process.
+                let _ = spawn("service-rules", TaskKind::Critical, rules).await;
             }
-            let done = spawn(
-                "service-rules",
-                TaskKind::Critical,
-                sync.run(shutdown.clone()),
-            );
             shutdown.wait().await;
-            // A panic in it has already ended the process.
-            let _ = done.await;
+            if let Some(dns) = dns {
+                dns.drain().await;
+            }
             Ok(())
         })
     }
@@ -261,13 +256,22 @@ impl Proxy {
         }
     }
 
+    /// Returns `None` if cluster DNS is switched off.
     async fn start_dns(
         &self,
         services: &Cache<Service>,
         slices: &Cache<EndpointSlice>,
         shutdown: &Shutdown,
-    ) -> Result<(), StartError> {
+    ) -> Result<Option<dns::Serving>, StartError> {
         let config = &self.config;
+        let holder = config.dns_handover_socket.clone();
+        if !config.runs(Part::Dns) {
+            if let Some(holder) = holder {
+                // Without a holder there is nothing to close.
+                let _ = dns::handover::close(holder).await;
+            }
+            return Ok(None);
+        }
         let ip = config.dns_ip();
         let resolv_conf = config
             .resolv_conf
@@ -298,18 +302,15 @@ impl Proxy {
             &self.node,
             shutdown,
         );
-        dns::serve(
-            addr,
-            zone,
-            upstreams,
-            (settings, recorder),
-            shutdown.clone(),
-        )
-        .await
-        .map_err(|source| StartError::Bind {
-            what: "cluster DNS",
-            addr,
-            source,
-        })
+        let settings = (settings, recorder);
+        dns::handover::open(addr, holder, shutdown)
+            .await
+            .and_then(|sockets| dns::serve(sockets, zone, upstreams, settings, shutdown.clone()))
+            .map(Some)
+            .map_err(|source| StartError::Bind {
+                what: "cluster DNS",
+                addr,
+                source,
+            })
     }
 }

@@ -50,6 +50,9 @@ pub struct Config {
     /// Name of the nftables table.
     #[arg(long)]
     pub table: Option<String>,
+    /// Unix socket of the host's daemon, which keeps pods' DNS queries while the proxy restarts. Without it, they must be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub dns_handover_socket: Option<std::path::PathBuf>,
     /// Directory for the control socket of the ingress process. Without it, the node runs no ingress.
     #[arg(long)]
     pub ingress_dir: Option<std::path::PathBuf>,

@@ -3,11 +3,12 @@
 
 mod cache;
 mod forward;
+pub mod handover;
 mod server;
 mod settings;
 mod zone;
 
 pub use forward::Upstreams;
-pub use server::serve;
+pub use server::{Serving, serve};
 pub use settings::OBJECT_NAME;
 pub use zone::{Answer, BY_ADDRESS, BY_CLUSTER_IP, Zone, addresses_of, cluster_ip_of};

@@ -1,9 +1,9 @@
-//! What the host must have for the rules to work: the cluster DNS address on `lo`, forwarding, and some route towards
+//! What the host must have for the rules to work: a local route to the cluster DNS address, forwarding, and some route towards
 //! Service addresses so that local packets reach the output hook. Idempotent; run at start and when things change.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::os::fd::AsFd;
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use corten_api::rules::ip::Family;
@@ -14,6 +14,7 @@ use corten_net::route::{self, NextHop};
 use corten_net::{address, conntrack, nftables};
 use ipnet::IpNet;
 use nix::sys::socket::{setsockopt, sockopt};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 /// Where cluster DNS listens. Port 53 is translated to it, because a DNS server of the host may have that on every address.
 pub const DNS_PORT: u16 = 10253;
@@ -21,6 +22,8 @@ pub const DNS_PORT: u16 = 10253;
 pub const VXLAN_PORT: u16 = 8472;
 /// Unlike the table of Services, it is written without the API.
 const DNS_TABLE: &str = "corten-dns";
+/// TCP connections that may wait for cluster DNS: as many as it serves at once.
+const DNS_BACKLOG: i32 = 1_024;
 /// What another program removes is back within 2 s.
 const REPAIR_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -48,8 +51,7 @@ pub async fn keep(
             let services = services.clone();
             let restored = corten_base::tasks::blocking(move || {
                 service_routes(&services, node_ip);
-                dns.filter(|it| !addresses().contains(it))
-                    .map_or(Ok(()), dns_address)
+                dns.map_or(Ok(()), route::add_local)
             });
             if let Ok(Err(error)) = restored.await {
                 tracing::error!(%error, "pods have no DNS");
@@ -59,12 +61,14 @@ pub async fn keep(
     }
 }
 
-/// Leaves the DNS address to a Service: removes it from `lo`, with its rules and the flows that they have translated.
+/// Leaves the DNS address to a Service: removes its route, its rules and the flows that they have translated.
 pub async fn remove_dns(dns: IpAddr) -> std::io::Result<()> {
     crate::nft::remove(Family::of(dns).nft(), DNS_TABLE)
         .await
         .map_err(std::io::Error::other)?;
     let remove = move || {
+        route::delete_local(dns)?;
+        // Release 0.2 had the address on `lo`.
         address::delete("lo", dns.into())?;
         conntrack::delete(&|it| it.reply_source == (dns, DNS_PORT).into())?;
         Ok(())
@@ -77,12 +81,30 @@ pub fn has_dns_rules(dns: IpAddr) -> bool {
     nftables::has_rules(Family::of(dns).nft(), DNS_TABLE, "translate").unwrap_or(true)
 }
 
-/// Makes a socket one that may receive queries. The option is used only because it takes a capability to set it.
-pub fn allow_queries(socket: &impl AsFd) -> std::io::Result<()> {
-    Ok(setsockopt(socket, sockopt::IpTransparent, &true)?)
+/// Binds the non-blocking sockets of cluster DNS. They have `IP_TRANSPARENT`, which lets them bind an address that no link has. It takes a
+/// capability to set it, so the rules also recognize them by it.
+pub fn bind_dns(address: SocketAddr) -> std::io::Result<(UdpSocket, TcpListener)> {
+    let family = Family::of(address.ip()).choose(AddressFamily::INET, AddressFamily::INET6);
+    let bind = |kind| -> std::io::Result<OwnedFd> {
+        let socket = net::socket_with(
+            family,
+            kind,
+            SocketFlags::CLOEXEC | SocketFlags::NONBLOCK,
+            None,
+        )?;
+        setsockopt(&socket, sockopt::IpTransparent, &true)?;
+        // With UDP this option would let other processes share the port.
+        setsockopt(&socket, sockopt::ReuseAddr, &(kind == SocketType::STREAM))?;
+        net::bind(&socket, &address)?;
+        Ok(socket)
+    };
+    let udp = bind(SocketType::DGRAM)?;
+    let tcp = bind(SocketType::STREAM)?;
+    net::listen(&tcp, DNS_BACKLOG)?;
+    Ok((udp.into(), tcp.into()))
 }
 
-/// The rules outlive the proxy, and any user can bind [`DNS_PORT`] meanwhile. So only a socket with [`allow_queries`] gets
+/// The rules outlive the proxy, and any user can bind [`DNS_PORT`] meanwhile. So only a socket from [`bind_dns`] gets
 /// queries. A port below 1024 would not do: some hosts open those to all, and after a rollback flows would still lead there.
 pub async fn write_dns_table(dns: IpAddr, is_reserved: bool) -> Result<(), CommandError> {
     let (ip, table) = (Family::of(dns).nft(), dns_table(dns, is_reserved));
@@ -101,14 +123,14 @@ pub async fn write_dns_table(dns: IpAddr, is_reserved: bool) -> Result<(), Comma
     Ok(())
 }
 
-/// Its translation comes before that of host ports. While the proxy restarts, a query gets no ICMP error, so that the
+/// Its translation comes before that of host ports. While no socket is open, a query gets no ICMP error, so that the
 /// client asks again instead of failing. An address that `is_reserved` for DNS leads to no other port of the host.
 fn dns_table(dns: IpAddr, is_reserved: bool) -> String {
     let (ip, icmp) = (
         Family::of(dns).nft(),
         Family::of(dns).choose("icmp", "icmpv6"),
     );
-    let listener = std::net::SocketAddr::new(dns, DNS_PORT);
+    let listener = SocketAddr::new(dns, DNS_PORT);
     let others = if is_reserved { "drop" } else { "accept" };
     format!(
         "add table {ip} {DNS_TABLE}\ndelete table {ip} {DNS_TABLE}\ntable {ip} {DNS_TABLE} {{
@@ -173,9 +195,12 @@ fn interface_addresses() -> impl Iterator<Item = IpNet> {
     addresses.filter(|address| !address.addr().is_loopback())
 }
 
-/// Puts the cluster DNS address on `lo`.
+/// Makes the host receive packets for the cluster DNS address. No link gets that address, because programs such as Spark take
+/// the first address that they find on a link for the host's own.
 pub fn dns_address(ip: IpAddr) -> corten_net::Result<()> {
-    address::replace_passive("lo", ip, None)
+    route::add_local(ip)?;
+    // Release 0.2 had the address on `lo`. The route comes first, so that no query is lost in between.
+    address::delete("lo", ip.into())
 }
 
 /// A host without a default route cannot even try to reach a Service address: gives it a route through the interface that

@@ -135,7 +135,7 @@ async fn start(
         agent.run(stop).await;
         Ok(())
     });
-    let proxy = corten_proxy::Proxy::build(settings.proxy(), Some(proxy)).context("proxy")?;
+    let proxy = corten_proxy::Proxy::build(proxy_config(settings), Some(proxy)).context("proxy")?;
     launch(running, "proxy", shutdown, |stop| async move {
         proxy.run(stop).await.map_err(Into::into)
     });
@@ -151,6 +151,14 @@ fn apiserver(settings: &HostSettings) -> corten_apiserver::Config {
         startup_wait_seconds: None,
         shutdown_delay_seconds: None,
         ..settings.apiserver()
+    }
+}
+
+/// There is no daemon that could hold the sockets of cluster DNS.
+fn proxy_config(settings: &HostSettings) -> corten_proxy::Config {
+    corten_proxy::Config {
+        dns_handover_socket: None,
+        ..settings.proxy()
     }
 }
 

@@ -171,6 +171,20 @@ pub(crate) fn remove_pods(paths: &Paths, node: &str, dns: IpAddr) -> Result<()> 
     quiet(
         "ip",
         &[
+            "route",
+            "delete",
+            "local",
+            &dns.to_string(),
+            "dev",
+            "lo",
+            "proto",
+            "boot",
+        ],
+    );
+    // Release 0.2 had the DNS address on `lo`.
+    quiet(
+        "ip",
+        &[
             "address",
             "delete",
             &ipnet::IpNet::from(dns).to_string(),

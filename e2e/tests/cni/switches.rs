@@ -9,7 +9,8 @@ use corten_e2e::wait::{eventually, has};
 use super::{LIMIT, pod};
 
 const DENY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, spec: {podSelector: {matchLabels: {a: b}}}}";
-const KERNEL: &str = "nft list tables; ip -br address; ip route; ss -Hltn";
+const KERNEL: &str =
+    "nft list tables; ip -br address; ip route; ip route show table local proto boot; ss -Hltn";
 /// What the built-in parts have in the output of [`KERNEL`] on `h1`.
 const TRACES: [&str; 10] = [
     "ip corten\n",

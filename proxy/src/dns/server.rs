@@ -1,7 +1,6 @@
 //! DNS server over UDP and TCP: decodes a query, looks it up in the zone, and encodes a response within the client's
 //! size limit. Queries beyond the in-flight limit are dropped; clients retry.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,19 +17,22 @@ use parking_lot::RwLock;
 use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::cache::Responses;
 use super::forward::Upstreams;
 use super::settings::Settings;
 use super::zone::{self, Answer, Zone};
-use crate::host::allow_queries;
 
 /// Concurrently forwarded UDP queries, in total and per source address, so that one pod cannot use them all. With an
 /// upstream that answers in 20 ms, one pod can still ask 12,000 times a second.
 const FORWARDS: usize = 1_024;
+const FORWARDS_OF_ONE: usize = 256;
 /// Answers that wait for a neighbor count against it. Linux doubles it, which covers the queues of its 1,024 neighbors.
 const SEND_BUFFER_BYTES: usize = 128 << 20;
-const FORWARDS_OF_ONE: usize = 256;
+/// Queries wait in it while the proxy restarts. Linux doubles it, which makes room for about 10,000.
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 /// Concurrent TCP connections, in total and per source address, so that one pod cannot use them all.
 const TCP_CLIENTS: usize = 1_024;
 const TCP_CLIENTS_OF_ONE: usize = 32;
@@ -48,8 +50,28 @@ const TCP_RECORDS_MAX: usize = 4_096;
 
 /// After a start, queries wait this long in the socket for the caches. Clients wait 5 s.
 const SYNC_WAIT: Duration = Duration::from_secs(3);
+/// Queries for names of the cluster go on waiting until this long after the start, which is all the time that glibc gives a
+/// lookup. Later ones get SERVFAIL, which takes a resolver past its search domains while the API is down.
+const ZONE_WAIT: Duration = Duration::from_secs(10);
+const ZONE_POLL: Duration = Duration::from_millis(50);
+/// The time for queries that are in progress at shutdown. New ones wait for the next proxy meanwhile.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A server that was started.
+pub struct Serving(watch::Sender<()>);
+
+impl Serving {
+    /// After the shutdown, waits up to a second for the queries that have been read and not yet answered.
+    pub async fn drain(self) {
+        // An idle TCP client or a silent upstream is not waited for any longer.
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.0.closed()).await;
+    }
+}
 
 struct Server {
+    started: Instant,
+    /// Every task has the server, so [`Serving`] sees this dropped when the last has ended.
+    _in_use: watch::Receiver<()>,
     /// New settings begin with an empty cache.
     current: RwLock<Arc<(Settings, Responses)>>,
     zone: Zone,
@@ -58,21 +80,24 @@ struct Server {
     clients: ClientLimit,
 }
 
-/// Binds `addr` on both transports and answers until `shutdown`. Invalid `settings` get an event, and change nothing.
-pub async fn serve(
-    addr: SocketAddr,
+/// Answers on both non-blocking sockets until `shutdown`. Invalid `settings` get an event, and change nothing.
+pub fn serve(
+    (udp, tcp): (std::net::UdpSocket, std::net::TcpListener),
     zone: Zone,
     upstreams: Upstreams,
     (settings, recorder): (Cache<ConfigMap>, Recorder),
     shutdown: Shutdown,
-) -> std::io::Result<()> {
-    let udp = Arc::new(UdpSocket::bind(addr).await?);
-    let tcp = TcpListener::bind(addr).await?;
-    allow_queries(&*udp)?;
-    allow_queries(&tcp)?;
-    // Best effort: it needs a capability of the first user namespace.
+) -> std::io::Result<Serving> {
+    let addr = udp.local_addr()?;
+    let udp = Arc::new(UdpSocket::from_std(udp)?);
+    let tcp = TcpListener::from_std(tcp)?;
+    // Best effort: these need a capability of the first user namespace.
+    let _ = setsockopt(&*udp, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
     let _ = setsockopt(&*udp, sockopt::SndBufForce, &SEND_BUFFER_BYTES);
+    let (serving, in_use) = watch::channel(());
     let server = Arc::new(Server {
+        started: Instant::now(),
+        _in_use: in_use,
         current: RwLock::default(),
         zone,
         upstreams,
@@ -80,10 +105,8 @@ pub async fn serve(
         clients: ClientLimit::new(TCP_CLIENTS, TCP_CLIENTS_OF_ONE),
     });
     spawn_until("dns-settings", &shutdown.clone(), async move {
-        let deadline = tokio::time::Instant::now() + SYNC_WAIT;
-        while !(server.zone.is_ready() && settings.is_synced())
-            && tokio::time::Instant::now() < deadline
-        {
+        let deadline = Instant::now() + SYNC_WAIT;
+        while !(server.zone.is_ready() && settings.is_synced()) && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let apply = |change: Change<ConfigMap>| {
@@ -118,7 +141,7 @@ pub async fn serve(
             apply(change);
         }
     });
-    Ok(())
+    Ok(Serving(serving))
 }
 
 /// Refuses a message that is larger than any query, before the work of decoding it. A query has one question, at most one
@@ -167,15 +190,16 @@ async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdow
                 }
             }
             Step::Drop => {}
-            Step::Forward(forward) => {
+            step @ (Step::Forward(_) | Step::AwaitZone(_)) => {
                 let Some(slot) = server.forwards.try_acquire(peer.ip()) else {
                     continue;
                 };
                 let (server, socket) = (Arc::clone(&server), Arc::clone(&socket));
                 spawn("dns-forward", TaskKind::Connection, async move {
-                    let answer = server.forward(&forward, false).await;
-                    // The client asks again when this is lost.
-                    let _ = socket.send_to(&answer, peer).await;
+                    if let Some(answer) = server.finish(step, false).await {
+                        // The client asks again when this is lost.
+                        let _ = socket.send_to(&answer, peer).await;
+                    }
                     drop(slot);
                 });
             }
@@ -209,6 +233,8 @@ async fn tcp_loop(server: Arc<Server>, listener: TcpListener, shutdown: Shutdown
 enum Step {
     Answer(Vec<u8>),
     Forward(Box<Forward>),
+    /// This query needs caches that have not synced yet.
+    AwaitZone(Vec<u8>),
     Drop,
 }
 
@@ -231,10 +257,8 @@ impl Server {
             tokio::time::timeout(TCP_IDLE, stream.read_exact(&mut question))
                 .await
                 .map_err(std::io::Error::other)??;
-            let answer = match self.local(&question, true) {
-                Step::Answer(answer) => answer,
-                Step::Forward(forward) => self.forward(&forward, true).await,
-                Step::Drop => return Ok(()),
+            let Some(answer) = self.finish(self.local(&question, true), true).await else {
+                return Ok(());
             };
             let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
             let framed = [&length.to_be_bytes()[..], &answer].concat();
@@ -243,6 +267,27 @@ impl Server {
                 .await
                 .map_err(std::io::Error::other)??;
         }
+    }
+
+    /// The response that a step leads to, if any.
+    async fn finish(&self, mut step: Step, over_tcp: bool) -> Option<Vec<u8>> {
+        loop {
+            match step {
+                Step::Answer(answer) => return Some(answer),
+                Step::Forward(forward) => return Some(self.forward(&forward, over_tcp).await),
+                Step::Drop => return None,
+                Step::AwaitZone(question) => {
+                    while !self.zone.is_ready() && self.is_starting() {
+                        tokio::time::sleep(ZONE_POLL).await;
+                    }
+                    step = self.local(&question, over_tcp);
+                }
+            }
+        }
+    }
+
+    fn is_starting(&self) -> bool {
+        self.started.elapsed() < ZONE_WAIT
     }
 
     /// Resolves a query as far as the cluster zone allows.
@@ -256,19 +301,12 @@ impl Server {
         if request.metadata.message_type != MessageType::Query {
             return Step::Drop;
         }
+        let fail = |code| Step::Answer(encode(&reply(&request, code), &request, over_tcp));
         if request.metadata.op_code != OpCode::Query {
-            return Step::Answer(encode(
-                &reply(&request, ResponseCode::NotImp),
-                &request,
-                over_tcp,
-            ));
+            return fail(ResponseCode::NotImp);
         }
         let [query] = request.queries.as_slice() else {
-            return Step::Answer(encode(
-                &reply(&request, ResponseCode::FormErr),
-                &request,
-                over_tcp,
-            ));
+            return fail(ResponseCode::FormErr);
         };
         let mut aliases = Vec::new();
         let (mut name, limit) = (query.name().clone(), records_max(over_tcp));
@@ -289,6 +327,9 @@ impl Server {
                         continue;
                     }
                     (ResponseCode::NoError, std::mem::take(&mut aliases))
+                }
+                Answer::NotReady if self.is_starting() => {
+                    return Step::AwaitZone(question.to_vec());
                 }
                 Answer::NotReady => break,
                 Answer::NxDomain => (ResponseCode::NXDomain, Vec::new()),
@@ -311,8 +352,7 @@ impl Server {
             answer.additionals = additionals;
             return Step::Answer(encode(&answer, &request, over_tcp));
         }
-        let failed = reply(&request, ResponseCode::ServFail);
-        Step::Answer(encode(&failed, &request, over_tcp))
+        fail(ResponseCode::ServFail)
     }
 
     /// The operator's names come before the cluster's.

@@ -250,8 +250,7 @@ fn a_port_that_a_service_does_not_have_is_refused_and_an_address_without_a_servi
         assert_eq!(meets("10.96.0.3:80").await, "served");
         assert_eq!(meets("10.96.0.3:81").await, "refused");
         assert_eq!(meets("10.96.0.4:80").await, "waits");
-        let local = "address add 10.96.0.10/32 dev lo\n";
-        run("ip", &["-batch", "-"], local).await.expect("address");
+        host::dns_address([10, 96, 0, 10].into()).expect("the address");
         let _dns = TcpListener::bind("10.96.0.10:53").await.expect("bind");
         assert_eq!(
             meets("10.96.0.10:53").await,
@@ -393,14 +392,19 @@ fn dns_queries_reach_only_a_socket_that_took_a_capability() {
             host::dns_address(dns).expect("the address");
             host::write_dns_table(dns, true).await.expect("the table");
             let listener = SocketAddr::new(dns, host::DNS_PORT);
-            let udp = UdpSocket::bind(listener).await.expect("bind");
-            let tcp = TcpListener::bind(listener).await.expect("bind");
-            let client = UdpSocket::bind((dns, 0)).await.expect("bind");
+            let any = Family::of(dns).choose("0.0.0.0", "::");
+            let other_udp = UdpSocket::bind((any, host::DNS_PORT)).await.expect("bind");
+            let other_tcp = TcpListener::bind((any, host::DNS_PORT))
+                .await
+                .expect("bind");
+            let client = UdpSocket::bind((any, 0)).await.expect("bind");
             let public = SocketAddr::new(dns, 53);
             client.send_to(b"first", public).await.expect("sent");
             assert_eq!(meets(&public.to_string()).await, "waits");
-            host::allow_queries(&udp).expect("tests run as root");
-            host::allow_queries(&tcp).expect("tests run as root");
+            other_udp.try_recv(&mut [0; 6]).expect_err("no query");
+            drop((other_udp, other_tcp));
+            let (udp, _tcp) = host::bind_dns(listener).expect("tests run as root");
+            let udp = UdpSocket::from_std(udp).expect("a socket");
             assert_eq!(meets(&public.to_string()).await, "served");
             client.send_to(b"second", public).await.expect("sent");
             let mut query = [0; 6];
@@ -429,4 +433,28 @@ fn a_masqueraded_flow_never_gets_the_port_of_the_tunnel() {
             assert_eq!(seen.port() < 1024, port < 1024, "{seen}");
         }
     });
+}
+
+#[test]
+fn no_link_has_the_dns_address_and_it_answers_across_an_upgrade_and_a_rollback() {
+    for dns in ["10.96.0.10", "fd00:96::a"] {
+        on_a_node(move || async move {
+            let dns: IpAddr = dns.parse().expect("an address");
+            let public = SocketAddr::new(dns, 53).to_string();
+            host::write_dns_table(dns, true).await.expect("the table");
+            let _sockets = host::bind_dns((dns, host::DNS_PORT).into()).expect("bind");
+            for _ in 0..2 {
+                corten_net::address::replace_passive("lo", dns, None).expect("as release 0.2 does");
+                assert_eq!(meets(&public).await, "served");
+                host::dns_address(dns).expect("the address");
+                assert_eq!(meets(&public).await, "served");
+                assert!(!host::addresses().contains(&dns));
+            }
+            host::remove_dns(dns).await.expect("removed");
+            let routes = run("ip", &["route", "show", "table", "all"], "")
+                .await
+                .expect("routes");
+            assert!(!routes.contains(&dns.to_string()), "{routes}");
+        });
+    }
 }

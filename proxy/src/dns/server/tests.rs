@@ -1,12 +1,15 @@
 //! Questions over real sockets: ours, an upstream's, too large for UDP, and garbage.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use corten_base::ports::free_port;
 use corten_client::cache::{Cache, CacheOptions};
 use serde_json::json;
 
 use super::*;
+use crate::dns::handover;
 use crate::dns::zone::tests::namespaces;
 use crate::dns::zone::{BY_ADDRESS, BY_CLUSTER_IP, addresses_of, cluster_ip_of};
 use crate::services::sync::{BY_SERVICE, service_of};
@@ -42,18 +45,25 @@ fn zone(endpoints: u8) -> Zone {
 }
 
 async fn start(zone: Zone, upstreams: Vec<SocketAddr>) -> (SocketAddr, Shutdown) {
-    let shutdown = Shutdown::new();
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
-    serve(
-        addr,
+    (addr, start_at(addr, zone, upstreams, None).await.0)
+}
+
+async fn start_at(
+    addr: SocketAddr,
+    zone: Zone,
+    upstreams: Vec<SocketAddr>,
+    holder: Option<PathBuf>,
+) -> (Shutdown, Serving) {
+    let shutdown = Shutdown::new();
+    let serving = serve(
+        handover::open(addr, holder, &shutdown).await.expect("bind"),
         zone,
         Upstreams::new(upstreams, "".into(), addr.ip()),
         (Cache::fixed([], CacheOptions::all()), Recorder::none()),
         shutdown.clone(),
-    )
-    .await
-    .expect("serve");
-    (addr, shutdown)
+    );
+    (shutdown, serving.expect("serve"))
 }
 
 fn question(name: &str) -> Vec<u8> {
@@ -259,6 +269,8 @@ async fn one_client_cannot_take_all_slots_for_forwarded_queries() {
     let greedy = UdpSocket::bind("127.0.0.2:0").await.expect("bind");
     let (addr, shutdown) = (socket.local_addr().expect("addr"), Shutdown::new());
     let server = Arc::new(Server {
+        started: Instant::now(),
+        _in_use: watch::channel(()).1,
         current: RwLock::default(),
         zone: zone(1),
         upstreams: Upstreams::new(Vec::new(), "".into(), addr.ip()),
@@ -320,4 +332,77 @@ async fn an_upstream_gets_the_query_as_it_was_parsed() {
         (77, ResponseCode::NoError)
     );
     shutdown.trigger();
+}
+
+#[tokio::test]
+async fn queries_wait_for_the_next_proxy_while_the_sockets_are_wanted() {
+    static ARE_WANTED: AtomicBool = AtomicBool::new(true);
+    let dir = tempfile::tempdir().unwrap();
+    let holder = dir.path().join("holder");
+    handover::start_holder(&holder, || ARE_WANTED.load(Ordering::Relaxed)).unwrap();
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+    let question = question("big.d.svc.cluster.local.");
+    let start = || start_at(addr, zone(1), Vec::new(), Some(holder.clone()));
+    let (shutdown, serving) = start().await;
+    ask(addr, &question).await;
+    shutdown.trigger();
+    serving.drain().await;
+
+    let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    udp.send_to(&question, addr).await.unwrap();
+    let mut tcp = TcpStream::connect(addr).await.unwrap();
+    let (shutdown, _) = start().await;
+    let rest = async {
+        let mut answer = Vec::with_capacity(512);
+        udp.recv_buf(&mut answer).await.unwrap();
+        assert_eq!(Message::from_vec(&answer).unwrap().answers.len(), 1);
+        assert_eq!(ask_tcp(&mut tcp, &question).await.answers.len(), 1);
+        shutdown.trigger();
+        ARE_WANTED.store(false, Ordering::Relaxed);
+        while UdpSocket::bind(addr).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), rest)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn a_stopping_server_waits_for_the_queries_that_it_has_forwarded() {
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
+    let (shutdown, serving) =
+        start_at(addr, zone(1), vec![silent.local_addr().unwrap()], None).await;
+    let sent = Instant::now();
+    silent
+        .send_to(&question("example.test."), addr)
+        .await
+        .unwrap();
+    silent.recv(&mut [0; 512]).await.unwrap();
+    shutdown.trigger();
+    serving.drain().await;
+    assert!(sent.elapsed() >= DRAIN_TIMEOUT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_fails_for_lack_of_caches_only_after_its_client_would_have_given_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = crate::testing::unreachable_client(dir.path());
+    let mut zone = zone(1);
+    zone.slices = Cache::start(&client, CacheOptions::all(), &Shutdown::new());
+    let server = Server {
+        started: Instant::now(),
+        _in_use: watch::channel(()).1,
+        current: RwLock::default(),
+        zone,
+        upstreams: Upstreams::new(Vec::new(), "".into(), Ipv4Addr::LOCALHOST.into()),
+        forwards: ClientLimit::new(1, 1),
+        clients: ClientLimit::new(1, 1),
+    };
+    let step = server.local(&question("big.d.svc.cluster.local."), false);
+    let answer = Message::from_vec(&server.finish(step, false).await.unwrap()).unwrap();
+    assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
+    // glibc asks twice, and waits 5 s each time.
+    assert_eq!(server.started.elapsed().as_secs(), 10);
 }
