@@ -65,7 +65,7 @@ const fn codes() -> Codes {
 }
 
 /// Decodes a string; `None` if it is invalid or longer than `max` bytes.
-pub(super) fn decode(coded: &[u8], max: usize) -> Option<Vec<u8>> {
+pub fn decode(coded: &[u8], max: usize) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity((coded.len() * 8 / SHORTEST).min(max));
     // Bits that are not decoded yet, at the top.
     let (mut bits, mut count) = (0_u64, 0_usize);

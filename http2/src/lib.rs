@@ -33,7 +33,7 @@ mod encoder;
 mod fast_path;
 mod frame;
 mod hpack;
-mod huffman;
+pub mod huffman;
 mod keepalive;
 mod machine;
 mod outbox;

@@ -152,7 +152,7 @@ pub(crate) const TABLE: &[Edges] = &[
     // It parses the requests of strangers, so never corten-client: docs/decisions/0019.
     Edges {
         name: "corten-ingress",
-        normal: &["corten-base", "corten-api"],
+        normal: &["corten-base", "corten-api", "corten-http2"],
         dev: &[],
     },
     Edges {

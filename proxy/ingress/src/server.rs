@@ -19,6 +19,7 @@ mod preamble;
 mod rate_limit;
 mod small_frames;
 mod table;
+mod target;
 mod tls;
 
 use std::collections::BTreeMap;

@@ -30,6 +30,7 @@ use tokio_rustls::TlsConnector;
 use super::body::RequestBody;
 use super::connection::{HEADER_BYTES_MAX, set_options};
 use super::loops::TlsHop;
+use super::target::Escaped;
 use crate::model::{self, Protocol, Verification};
 
 /// Shorter than the 5 s after which Node.js and Apache close, so that a request rarely meets a closing connection.
@@ -119,7 +120,11 @@ impl Backend {
         let mut index = first
             .checked_rem(self.endpoints.len())
             .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-        if let Some(mut lease) = self.endpoints[index].reuse() {
+        // hyper cannot write an original target, so that is written to a new connection before hyper gets it.
+        let escaped = Escaped::take(&mut request).filter(|_| !self.protocol.http2);
+        if escaped.is_none()
+            && let Some(mut lease) = self.endpoints[index].reuse()
+        {
             let copy = (request.method().is_idempotent() && request.body().is_end_stream())
                 .then(|| copy(&request));
             match lease.send(request).await {
@@ -136,7 +141,11 @@ impl Backend {
             index += 1;
         }
         // Boxed: handshakes need large futures, and most requests need none.
-        let (stream, mut lease) = Box::pin(self.connect(index, connect, None)).await?;
+        let (mut stream, mut lease) = Box::pin(self.connect(index, connect, None)).await?;
+        if let Some(escaped) = escaped {
+            let begun = escaped.begin_request(request.method(), stream).await;
+            stream = Box::new(begun.map_err(|_| StatusCode::BAD_GATEWAY)?);
+        }
         let sender = Box::pin(lease.endpoint.handshake(stream)).await;
         lease.sender = Some(sender.map_err(|_| StatusCode::BAD_GATEWAY)?);
         let response = lease

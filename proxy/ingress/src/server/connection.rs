@@ -31,6 +31,7 @@ use super::access_log::Entry;
 use super::backend::Stream;
 use super::origin::is_within;
 use super::rate_limit::Slot;
+use super::target::{Escaping, Originals};
 use super::{State, exchange, forward, loops, preamble, tls};
 use crate::model::{Action, Frontend};
 
@@ -152,6 +153,21 @@ impl Drop for Listener {
 }
 
 impl InFlight {
+    fn begin(client: &Arc<Client>, version: http::Version) -> Self {
+        let earlier = client.started.fetch_add(1, Relaxed);
+        let is_http2 = version == http::Version::HTTP_2;
+        client.is_http2.store(is_http2, Relaxed);
+        let permit = (is_http2 && earlier > client.finished.load(Relaxed))
+            .then(|| Arc::clone(&client.port.state.streams).try_acquire_owned());
+        Self {
+            client: Arc::clone(client),
+            entry: None,
+            slot: None,
+            permit,
+            is_blocked: false,
+        }
+    }
+
     /// Notes whether the response now waits for the client, or for the backend.
     pub(super) fn set_blocked(&mut self, is_blocked: bool) {
         if is_blocked {
@@ -311,24 +327,13 @@ async fn handshake(
 
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: Client) {
     let client = Arc::new(client);
-    let service = service_fn(|request: http::Request<_>| {
-        let earlier = client.started.fetch_add(1, Relaxed);
-        let is_http2 = request.version() == http::Version::HTTP_2;
-        client.is_http2.store(is_http2, Relaxed);
-        let permit = (is_http2 && earlier > client.finished.load(Relaxed))
-            .then(|| Arc::clone(&client.port.state.streams).try_acquire_owned());
-        forward::respond(
-            InFlight {
-                client: Arc::clone(&client),
-                entry: None,
-                slot: None,
-                permit,
-                is_blocked: false,
-            },
-            request,
-        )
+    let originals = Arc::<Originals>::default();
+    let service = service_fn(|mut request: http::Request<_>| {
+        originals.attach(&mut request);
+        forward::respond(InFlight::begin(&client, request.version()), request)
     });
-    let stream = TokioIo::new(Observed(stream, Arc::clone(&client)));
+    let stream = Observed(stream, Arc::clone(&client));
+    let stream = TokioIo::new(Escaping::new(stream, Arc::clone(&originals)));
     let mut connection = pin!(
         client
             .port

@@ -37,15 +37,7 @@ async fn annotations_have_the_effect_of_their_directives() {
             let request = format!(
                 "{start} HTTP/1.0\r\nHost: x\r\nX-Forwarded-For: 192.0.2.1\r\n{headers}\r\n\r\n"
             );
-            let stream = soon(async {
-                loop {
-                    match UnixStream::connect(dir.path().join("socket")).await {
-                        Ok(stream) => return stream,
-                        Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
-                    }
-                }
-            });
-            let expected = summary(&exchange(stream.await, &request).await);
+            let expected = summary(&exchange(connect(dir.path()).await, &request).await);
             assert_eq!(
                 summary(&fixture.raw(&request).await),
                 expected,
@@ -53,6 +45,126 @@ async fn annotations_have_the_effect_of_their_directives() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn a_backend_gets_the_same_bytes_of_a_target_as_from_nginx() {
+    let fixture = with_raw_backend();
+    let dir = tempfile::tempdir().unwrap();
+    let _nginx = start(
+        dir.path(),
+        fixture.services["a"][0].0,
+        "location / { PASS }",
+    );
+    let mut differences = Vec::new();
+    for start in ["/x", "/?x"] {
+        // A line feed would end the line, and make it a request of HTTP/0.9.
+        for byte in (0..=u8::MAX).filter(|byte| *byte != b'\n') {
+            let request = [
+                b"GET ",
+                start.as_bytes(),
+                &[byte],
+                b"y HTTP/1.0\r\nHost: x\r\n\r\n",
+            ]
+            .concat();
+            let theirs = passed_on(connect(dir.path()).await, &request).await;
+            let ours = passed_on(fixture.connect().await, &request).await;
+            if ours != theirs {
+                differences.push(format!("{ours} instead of {theirs}"));
+            }
+        }
+    }
+    // A fragment is dropped, since a backend might read more into it than the routes did. A stray `%` is left to the backend.
+    assert_eq!(
+        differences,
+        [
+            "/x instead of /x#y",
+            "/x%y instead of 400",
+            "/?x instead of /?x#y"
+        ]
+    );
+}
+
+#[tokio::test]
+async fn a_backend_gets_the_targets_of_curl_unchanged_over_both_versions_of_http() {
+    let fixture = with_raw_backend();
+    let address = fixture.sockets[1].local_addr().unwrap();
+    // HPACK takes one, two and three bytes for their lengths.
+    let targets =
+        [1, 150, 3000].map(|length| format!("/<q>?match[]={{job=\"{}\"}}", "a".repeat(length)));
+    for version in ["1.1", "2"] {
+        let mut curl = tokio::process::Command::new("curl");
+        curl.args([
+            "-gksi",
+            "--noproxy",
+            "*",
+            "-HHost: x",
+            &format!("--http{version}"),
+        ]);
+        curl.args(
+            targets
+                .iter()
+                .map(|target| format!("https://{address}{target}")),
+        );
+        let output = String::from_utf8(soon(curl.output()).await.unwrap().stdout).unwrap();
+        assert!(
+            output.starts_with(&format!("HTTP/{version} 204")),
+            "{output}"
+        );
+        let seen = output
+            .lines()
+            .filter_map(|line| line.strip_prefix("seen: "));
+        let sent = targets
+            .iter()
+            .map(|target| target.as_bytes().escape_ascii().to_string());
+        assert_eq!(Vec::from_iter(seen), Vec::from_iter(sent));
+    }
+}
+
+/// An ingress whose backend accepts any target, and repeats it in the header `seen`.
+fn with_raw_backend() -> Fixture {
+    let socket = tokio::net::TcpListener::from_std(bind()).unwrap();
+    let mut fixture = Fixture::new([ingress("i", &["x / Prefix a"], &[])]);
+    fixture
+        .services
+        .insert("a", vec![(socket.local_addr().unwrap(), json!({}))]);
+    fixture.apply();
+    spawn("backend", TaskKind::Background, async move {
+        while let Ok((mut stream, _)) = socket.accept().await {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                assert_ne!(stream.read_buf(&mut head).await.unwrap(), 0);
+            }
+            let target = head
+                .split(|byte| *byte == b' ')
+                .nth(1)
+                .unwrap()
+                .escape_ascii();
+            let response =
+                format!("HTTP/1.1 204 No Content\r\nConnection: close\r\nseen: {target}\r\n\r\n");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    fixture
+}
+
+/// The target that the backend got, or else the status.
+async fn passed_on(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8]) -> String {
+    stream.write_all(request).await.unwrap();
+    outcome(&exchange(stream, "").await)
+}
+
+/// Waits until the nginx in `dir` listens.
+async fn connect(dir: &std::path::Path) -> UnixStream {
+    soon(async {
+        loop {
+            match UnixStream::connect(dir.join("socket")).await {
+                Ok(stream) => return stream,
+                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+    })
+    .await
 }
 
 fn start(dir: &std::path::Path, backend: SocketAddr, locations: &str) -> tokio::process::Child {

@@ -1,0 +1,191 @@
+//! The stream that encodes the targets of a client, and the one that gives a backend an original target.
+//!
+//! Invariant: only an incomplete line or frame is held back, and bytes that need no change are not copied.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use http::Method;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use super::scanner::{Scanner, Step};
+use super::{Escaped, Originals};
+
+/// A client's stream, whose targets are encoded as it is read.
+pub(in crate::server) struct Escaping<S> {
+    stream: S,
+    originals: Arc<Originals>,
+    scanner: Scanner,
+    /// Bytes that are scanned, and wait for the reader.
+    scanned: Vec<u8>,
+    /// An incomplete line or frame, which follows `scanned`.
+    held: Vec<u8>,
+}
+
+/// A backend's stream that discards the first bytes that are written to it.
+pub(in crate::server) struct Skipping<S> {
+    stream: S,
+    bytes_left: usize,
+}
+
+impl Escaped {
+    /// Begins an HTTP/1.1 request with the original target on a new connection. The stream that it returns leaves out the
+    /// method and the encoded target when hyper writes that request.
+    pub(in crate::server) async fn begin_request<S: AsyncWrite + Unpin>(
+        &self,
+        method: &Method,
+        mut stream: S,
+    ) -> io::Result<Skipping<S>> {
+        let method = format!("{method} ");
+        stream
+            .write_all(&[method.as_bytes(), &self.original].concat())
+            .await?;
+        Ok(Skipping {
+            stream,
+            bytes_left: method.len() + self.encoded.len(),
+        })
+    }
+}
+
+impl<S> Escaping<S> {
+    pub(in crate::server) fn new(stream: S, originals: Arc<Originals>) -> Self {
+        Self {
+            stream,
+            originals,
+            scanner: Scanner::default(),
+            scanned: Vec::new(),
+            held: Vec::new(),
+        }
+    }
+
+    /// Scans bytes that were just read. Returns how many of the first ones can stay in the reader's buffer, and keeps the rest.
+    fn scan(&mut self, new: &[u8]) -> usize {
+        let mut joined = std::mem::take(&mut self.held);
+        let is_continued = !joined.is_empty();
+        let mut rest = new;
+        if is_continued {
+            joined.extend_from_slice(new);
+            rest = &joined;
+        }
+        let mut in_place = 0;
+        loop {
+            let length = match self.scanner.step(rest) {
+                Step::Pass(length) if !is_continued && self.scanned.is_empty() => {
+                    in_place += length;
+                    length
+                }
+                Step::Pass(length) => {
+                    self.scanned.extend_from_slice(&rest[..length]);
+                    length
+                }
+                Step::Replace {
+                    length,
+                    bytes,
+                    target,
+                } => {
+                    self.scanned.extend(bytes);
+                    self.originals.push(target);
+                    length
+                }
+                Step::Wait => break,
+            };
+            rest = &rest[length..];
+        }
+        self.held = rest.to_vec();
+        in_place
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Escaping<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let start = buffer.filled().len();
+        while self.scanned.is_empty() && buffer.remaining() > 0 {
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+            if buffer.filled().len() == start {
+                // The stream has ended, so nothing will complete what is held.
+                self.scanned = std::mem::take(&mut self.held);
+                break;
+            }
+            let in_place = self.scan(&buffer.filled()[start..]);
+            buffer.set_filled(start + in_place);
+            if in_place > 0 {
+                break;
+            }
+        }
+        let (now, later) = self
+            .scanned
+            .split_at(self.scanned.len().min(buffer.remaining()));
+        buffer.put_slice(now);
+        self.scanned = later.to_vec();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Escaping<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Skipping<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Skipping<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.bytes_left == 0 {
+            return Pin::new(&mut self.stream).poll_write(cx, bytes);
+        }
+        let skipped = self.bytes_left.min(bytes.len());
+        self.bytes_left -= skipped;
+        Poll::Ready(Ok(skipped))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
