@@ -22,5 +22,6 @@ mod sync;
 mod tests;
 
 pub use corten_ingress::main;
+pub use routes::external_names::ExternalTarget;
 pub use routes::review;
 pub(crate) use sync::{Shared, start};

@@ -10,8 +10,9 @@ use corten_api::rules::ingress::{
     CLASS_ANNOTATION, SETTINGS, class_of, is_built_in, key_pair, precedence, secrets_of,
     service_port,
 };
+use corten_proxy::ingress::ExternalTarget;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServicePort};
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
+use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, ServiceBackendPort};
 use serde_json::{Value, json};
 
 use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, kubectl, under};
@@ -214,10 +215,58 @@ impl Backend<'_> {
                     .into(),
             ];
         }
+        if route.is::<Ingress>() && access.client.is_some() {
+            return self.external_name(snapshot, &service, access);
+        }
         let summary = format!("the Service {} is an ExternalName", self.service);
         let cause = Cause::new("UnsupportedBackend", route, summary).describe(route);
         // Other controllers serve those.
         Vec::from_iter(access.client.map(|_| cause.into()))
+    }
+
+    /// Follows an ExternalName Service as the built-in ingress does. A host outside the cluster is not examined.
+    fn external_name(
+        &self,
+        snapshot: &Snapshot,
+        alias: &Service,
+        access: Access<'_>,
+    ) -> Vec<Finding> {
+        let object = ObjectRef::of(alias);
+        let unusable = |summary: String| {
+            vec![
+                Cause::new("UnsupportedBackend", &object, summary)
+                    .describe(&object)
+                    .into(),
+            ]
+        };
+        let port = ServiceBackendPort {
+            name: self.name.map(str::to_owned),
+            number: self.number,
+        };
+        let settings = snapshot.get::<ConfigMap>(SETTINGS.0, SETTINGS.1);
+        let knows_settings = snapshot
+            .lookup::<ConfigMap>(SETTINGS.0, SETTINGS.1)
+            .is_some();
+        let target = match ExternalTarget::review(alias, &port, settings.as_deref()) {
+            Ok(target) if !target.name.namespace.is_empty() => target,
+            Err(message) if knows_settings => return unusable(message),
+            _ => return Vec::new(),
+        };
+        let port = Some(target.port.into());
+        match snapshot.lookup::<Service>(&target.name.namespace, &target.name.name) {
+            None => Vec::new(),
+            Some(Lookup::Found(service)) if service_port(&service, port, None).is_some() => {
+                service::without_past(service::findings(
+                    snapshot,
+                    &service,
+                    Access { port, ..access },
+                ))
+            }
+            Some(_) => unusable(format!(
+                "the Service {} leads to {}, which is missing, has no TCP port {}, or is an ExternalName too",
+                self.service, target.name, target.port
+            )),
+        }
     }
 
     fn missing_service(&self, snapshot: &Snapshot, route: &ObjectRef) -> Cause {

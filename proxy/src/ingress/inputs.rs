@@ -18,8 +18,8 @@ pub(super) struct Inputs {
     pub(super) users: OrdMap<String, Arc<Users>>,
     /// In PEM.
     pub(super) ca_bundles: BTreeMap<ObjectName, (BundleKey, Arc<String>)>,
-    /// The addresses of [`Settings::auth_hosts`].
-    pub(super) auth_hosts: BTreeMap<String, Vec<IpAddr>>,
+    /// The addresses of [`Settings::auth_hosts`] and [`Settings::external_names`].
+    pub(super) outside_hosts: BTreeMap<String, Vec<IpAddr>>,
 }
 
 /// What a route needs a Secret or ConfigMap for. A node may read only those that hold just this.

@@ -7,6 +7,7 @@
 mod access;
 mod annotations;
 pub(super) mod backends;
+pub(super) mod external_names;
 mod gateways;
 mod guards;
 mod ingresses;

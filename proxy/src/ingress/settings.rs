@@ -68,6 +68,16 @@ fn set(settings: &mut Settings, key: &str, entry: &str) -> Result<(), &'static s
                 .auth_hosts
                 .insert(name(entry.trim_end_matches(".cluster.local"))?),
         ),
+        "external-names" => {
+            let entry = entry
+                .trim_end_matches('.')
+                .trim_end_matches(".cluster.local");
+            let allowed = match entry.strip_prefix("*.") {
+                Some(namespace) if namespace.ends_with(".svc") => format!("*.{}", name(namespace)?),
+                _ => name(entry)?,
+            };
+            settings.external_names.insert(allowed);
+        }
         "host-owners" => {
             let (host, namespaces) = entry
                 .split_once(':')
@@ -94,21 +104,20 @@ fn names(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Keeps `addresses` current, because the ingress process has no resolver. A name that fails keeps its last addresses.
-pub(super) async fn resolve_auth_hosts(
+pub(super) async fn resolve_hosts(
     mut settings: watch::Receiver<Arc<Settings>>,
     addresses: watch::Sender<BTreeMap<String, Vec<IpAddr>>>,
 ) {
     loop {
-        let (names, mut all) = (
-            settings.borrow_and_update().auth_hosts.clone(),
-            addresses.borrow().clone(),
-        );
+        let current = Arc::clone(&settings.borrow_and_update());
+        let names = &current.auth_hosts | &current.external_names;
+        let mut all = addresses.borrow().clone();
         all.retain(|name, _| names.contains(name));
         for name in names.iter().filter(|it| !it.ends_with(".svc")) {
             match tokio::net::lookup_host((name.as_str(), 0)).await {
                 Ok(found) => drop(all.insert(name.clone(), found.map(|it| it.ip()).collect())),
                 Err(error) => {
-                    tracing::warn!(name, %error, "cannot resolve an authentication service")
+                    tracing::warn!(name, %error, "cannot resolve a host of the ingress's settings")
                 }
             }
         }

@@ -14,11 +14,13 @@ use corten_client::ObjectName;
 use corten_ingress::model::{Backend, Config, Ports};
 use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use self::nodes::Nodes;
 use super::index::Index;
 use super::inputs::{Content, Inputs};
 use super::routes::backends::{PodNetwork, Use, is_too_large};
+use super::routes::external_names::{ExternalTarget, external_name};
 use super::routes::{Need, PartKey, Routes, Warning};
 use super::sources::{Key, Sources};
 use crate::services::balancer;
@@ -36,6 +38,8 @@ pub(super) struct State {
     backends: OrdMap<String, Arc<Backend>>,
     /// The addresses in the slices of each Service that is a backend.
     addresses: Index<String, IpAddr>,
+    /// The backends whose Service is an ExternalName, each with its target if it has an allowed one.
+    external_names: Index<String, Option<ObjectName>>,
     /// The addresses and TCP ports of LoadBalancer Services. Their rules act before any socket would.
     load_balancers: Index<ObjectName, SocketAddr>,
     /// The message for each need that is not met.
@@ -113,18 +117,38 @@ impl State {
             for key in keys {
                 self.resolve(key.clone(), &by_port, is_too_large, view);
             }
-            let is_used =
-                !is_too_large && self.backend_keys(&format!("{service}:")).next().is_some();
-            let endpoints = slices
-                .iter()
-                .filter(|_| is_used)
-                .flat_map(|it| it.endpoints.iter().flatten());
-            self.addresses.set(
-                &service.to_owned(),
-                endpoints.filter_map(|it| meant_ip(it.addresses.first()?)),
-            );
+            if is_too_large {
+                slices.clear();
+            }
+            self.index_addresses(service, slices, view.sources);
         }
         secrets
+    }
+
+    /// Records the addresses that the backends of a Service depend on: those in its `slices`, and in its target's if it is an
+    /// ExternalName.
+    fn index_addresses(
+        &mut self,
+        service: &str,
+        mut slices: Vec<Arc<EndpointSlice>>,
+        sources: &Sources,
+    ) {
+        let keys = Vec::from_iter(self.backend_keys(&format!("{service}:")));
+        if keys.is_empty() {
+            slices.clear();
+        }
+        let resolved = keys
+            .iter()
+            .filter(|&key| !self.unmet.contains_key(&Need::Service(key.clone())));
+        let mut targets = resolved.flat_map(|key| self.external_names.values_of(key));
+        if let Some(Some(target)) = targets.next() {
+            slices.extend(sources.slices.by_index(BY_SERVICE, &target.to_string()));
+        }
+        let endpoints = slices
+            .iter()
+            .flat_map(|slice| slice.endpoints.iter().flatten());
+        let addresses = endpoints.filter_map(|endpoint| meant_ip(endpoint.addresses.first()?));
+        self.addresses.set(&service.to_owned(), addresses);
     }
 
     pub(super) fn set_secret_error(
@@ -204,6 +228,7 @@ impl State {
         let (served, was_reporter) = (self.nodes.serves(), self.nodes.is_reporter());
         let (mut objects, mut backends, mut ranges) =
             (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        backends.extend(self.external_names_behind(&keys));
         for key in keys {
             match key {
                 Key::IngressClasses | Key::Settings => {
@@ -264,6 +289,21 @@ impl State {
         (objects, backends)
     }
 
+    /// The backends that depend on `keys` by way of an ExternalName.
+    fn external_names_behind(&self, keys: &BTreeSet<Key>) -> Vec<String> {
+        let mut backends = Vec::new();
+        for key in keys {
+            match key {
+                Key::Service(name) => {
+                    backends.extend(self.external_names.keys_of(&Some(name.clone())))
+                }
+                Key::Settings => backends.extend(self.external_names.by_value().values().flatten()),
+                _ => {}
+            }
+        }
+        backends.into_iter().cloned().collect()
+    }
+
     fn backend_keys(&self, prefix: &str) -> impl Iterator<Item = String> {
         let from = self.routes.services.range(prefix.to_owned()..);
         from.map(|(key, _)| key.clone())
@@ -272,25 +312,33 @@ impl State {
 
     fn resolve(&mut self, key: String, by_port: &ByPort<'_>, is_too_large: bool, view: &View<'_>) {
         self.backends.remove(&key);
+        self.external_names.set(&key, []);
         let Some(reference) = self.routes.services.get(&key) else {
             return;
         };
-        let (name, port) = (&reference.name, reference.port_name());
+        let name = &reference.name;
         let service = view.sources.services.get_named(name);
         let network = PodNetwork {
             own: &self.nodes.own_cidrs,
             all: &self.nodes.cidrs,
             admits: view.admits,
         };
-        let (backend, problem) = if matches!(reference.used_by, Use::AuthHost { .. }) {
+        let backend = if matches!(reference.used_by, Use::AuthHost { .. }) {
             let problem = format!(
                 "{} has no address, or is not among the auth-hosts of the ConfigMap {}/{}",
                 name.name, SETTINGS.0, SETTINGS.1
             );
-            (reference.resolve_host(view.inputs), problem)
+            reference.resolve_host(view.inputs).ok_or(problem)
         } else if is_too_large {
-            let problem = format!("Service {name} has too many ports times endpoints");
-            (None, problem)
+            Err(format!("Service {name} has too many ports times endpoints"))
+        } else if let Use::Ingress(protocol) = reference.used_by
+            && let Some(service) = &service
+            && external_name(service).is_some()
+        {
+            let target = ExternalTarget::of(service, &reference.port, &view.inputs.settings);
+            let target_name = target.as_ref().ok().map(|target| target.name.clone());
+            self.external_names.set(&key, [target_name]);
+            target.and_then(|target| target.resolve(protocol, view.sources, view.inputs, &network))
         } else {
             let backend = service.and_then(|service| {
                 let mut backend = reference.resolve(&service, by_port, &network)?;
@@ -298,13 +346,10 @@ impl State {
                 reference.apply_policy(&mut backend, &service, &policies, view.inputs);
                 Some(backend)
             });
-            (
-                backend,
-                format!("Service {name} is missing, has no TCP port {port}, or is an ExternalName"),
-            )
+            backend.ok_or_else(|| reference.not_found())
         };
-        let message = backend.is_none().then_some(problem);
-        if backend.is_some() || matches!(reference.used_by, Use::Ingress(_)) {
+        let message = backend.as_ref().err().cloned();
+        if backend.is_ok() || matches!(reference.used_by, Use::Ingress(_)) {
             self.backends
                 .insert(key.clone(), Arc::new(backend.unwrap_or_default()));
         }

@@ -60,7 +60,7 @@ struct Sync {
     secrets: Secrets,
     inputs: Inputs,
     settings: watch::Sender<Arc<Settings>>,
-    auth_hosts: watch::Receiver<BTreeMap<String, Vec<IpAddr>>>,
+    outside_hosts: watch::Receiver<BTreeMap<String, Vec<IpAddr>>>,
     supervisor: Arc<Mutex<Supervisor>>,
     queue: Arc<Queue>,
     state: State,
@@ -98,11 +98,11 @@ pub(crate) fn start(
         .ingress_access_log
         .clone()
         .unwrap_or_else(|| "/var/log/corten-ingress/access.log".into());
-    let (resolved, auth_hosts) = watch::channel(BTreeMap::new());
+    let (resolved, outside_hosts) = watch::channel(BTreeMap::new());
     let sync = Sync {
         inputs: Inputs::default(),
         settings: watch::Sender::default(),
-        auth_hosts,
+        outside_hosts,
         lines_dropped: Counter::default(),
         secrets: Secrets::new(config.client.clone(), Arc::clone(&queue)),
         supervisor: Arc::new(Mutex::new(Supervisor::new(dir, access_log, threads))),
@@ -156,10 +156,10 @@ impl Sync {
         spawn_until(
             "ingress-resolver",
             shutdown,
-            settings::resolve_auth_hosts(self.settings.subscribe(), resolved),
+            settings::resolve_hosts(self.settings.subscribe(), resolved),
         );
         let complete =
-            async { tokio::join!(self.secrets.wait_synced(), self.auth_hosts.changed()) };
+            async { tokio::join!(self.secrets.wait_synced(), self.outside_hosts.changed()) };
         if timeout(SECRETS_TIMEOUT, complete).await.is_err() {
             tracing::warn!("the ingress starts without some of its certificates");
         }
@@ -192,7 +192,7 @@ impl Sync {
                 biased;
                 // All are cancel-safe.
                 Ok(()) = self.shared.policy_changes.changed() => self.queue.add(Key::Policies),
-                Ok(()) = self.auth_hosts.changed() => {}
+                Ok(()) = self.outside_hosts.changed() => {}
                 () = self.queue.wait() => {}
                 () = ticks::next(HEARTBEAT), if !(is_idle && is_published) => {}
             }
@@ -214,11 +214,11 @@ impl Sync {
                 .send_replace(Arc::clone(&self.inputs.settings));
         }
         let before = std::mem::replace(
-            &mut self.inputs.auth_hosts,
-            self.auth_hosts.borrow().clone(),
+            &mut self.inputs.outside_hosts,
+            self.outside_hosts.borrow().clone(),
         );
-        if before != self.inputs.auth_hosts {
-            let names = before.keys().chain(self.inputs.auth_hosts.keys());
+        if before != self.inputs.outside_hosts {
+            let names = before.keys().chain(self.inputs.outside_hosts.keys());
             keys.extend(names.map(|it| Key::Service(ObjectName::new("", it))));
         }
         let admits = self.shared.policies.as_ref().map(|it| it.admits_ingress());

@@ -3,6 +3,7 @@
 mod access;
 mod changes;
 mod connections;
+mod external_names;
 mod gateways;
 mod ingresses;
 mod nginx;

@@ -18,6 +18,9 @@ pub struct Settings {
     pub host_owners: BTreeMap<String, BTreeSet<String>>,
     /// The names outside the cluster that may authenticate requests.
     pub auth_hosts: BTreeSet<String>,
+    /// What the ExternalName Services of Ingresses may lead to beyond their own namespace: a host outside the cluster,
+    /// `NAME.NAMESPACE.svc` or `*.NAMESPACE.svc`.
+    pub external_names: BTreeSet<String>,
 }
 
 impl Settings {

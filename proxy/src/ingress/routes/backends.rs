@@ -28,7 +28,7 @@ const ENDPOINTS_MAX: usize = 200_000;
 /// A port of a Service, as a route uses it.
 pub(crate) struct ServiceRef {
     pub(crate) name: ObjectName,
-    pub(super) port: ServiceBackendPort,
+    pub(crate) port: ServiceBackendPort,
     pub(crate) used_by: Use,
 }
 
@@ -76,6 +76,15 @@ impl ServiceRef {
     pub(crate) fn port_name(&self) -> String {
         let name = self.port.name.clone().filter(|name| !name.is_empty());
         name.unwrap_or_else(|| self.port.number.unwrap_or(0).to_string())
+    }
+
+    /// The message for a reference that [`Self::resolve`] finds no port for.
+    pub(in crate::ingress) fn not_found(&self) -> String {
+        format!(
+            "Service {} is missing, has no TCP port {}, or is an ExternalName",
+            self.name,
+            self.port_name()
+        )
     }
 
     /// The ready endpoints, or else those that still serve while they terminate. `None` if there is no such port.
@@ -185,14 +194,7 @@ impl ServiceRef {
 
     /// The backend for [`Use::AuthHost`]. `None` if the name is not allowed, or not resolved.
     pub(in crate::ingress) fn resolve_host(&self, inputs: &Inputs) -> Option<Backend> {
-        let (addresses, port) = (
-            inputs.auth_hosts.get(&self.name.name)?,
-            self.port.number?.try_into().ok()?,
-        );
-        // The resolver puts a family first that the host can reach.
-        let usable = addresses
-            .iter()
-            .filter(|it| it.is_ipv6() == addresses[0].is_ipv6());
+        let host = inputs.settings.auth_hosts.get(&self.name.name)?;
         Some(Backend {
             protocol: Protocol {
                 http2: false,
@@ -202,12 +204,7 @@ impl ServiceRef {
                 server_name: self.name.name.clone(),
                 ..Verification::default()
             }),
-            endpoints: usable
-                .map(|ip| Endpoint {
-                    address: (*ip, port).into(),
-                    source: None,
-                })
-                .collect(),
+            endpoints: outside_endpoints(host, self.port.number?.try_into().ok()?, inputs)?,
             denied: Vec::new(),
         })
     }
@@ -227,6 +224,19 @@ impl PodNetwork<'_> {
             .find(|cidr| cidr.addr().is_ipv6() == to.is_ipv6())?;
         Some(nth(*own, 1))
     }
+}
+
+/// The endpoints of a host outside the cluster. `None` if its name is not resolved.
+pub(super) fn outside_endpoints(host: &str, port: u16, inputs: &Inputs) -> Option<Vec<Endpoint>> {
+    let addresses = inputs.outside_hosts.get(host)?;
+    // The resolver puts a family first that the host can reach.
+    let is_ipv6 = addresses.first()?.is_ipv6();
+    let usable = addresses.iter().filter(|ip| ip.is_ipv6() == is_ipv6);
+    let endpoints = usable.map(|ip| Endpoint {
+        address: (*ip, port).into(),
+        source: None,
+    });
+    Some(endpoints.collect())
 }
 
 /// Whether the Service may have no backend. It does not depend on the routes, so that one more of them changes no other.

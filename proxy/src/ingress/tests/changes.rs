@@ -147,6 +147,8 @@ fn generate(kind: &str, id: usize, target: usize, flags: u8) -> Value {
         }
         "Service" => {
             it["spec"] = json!({"ports": [{"name": "web", "port": 80, "protocol": "TCP"}]});
+            it["spec"]["type"] = json!(flag(1).then_some("ExternalName"));
+            it["spec"]["externalName"] = json!(other);
             it["status"]["loadBalancer"]["ingress"] =
                 json!([{"ip": flag(0).then_some("192.0.2.0")}]);
         }
