@@ -39,7 +39,7 @@ fix: setup-build ## Apply what rustfmt and clippy can fix by themselves
 
 setup-test: root setup-build ## Install the programs that `make test` needs
 	@xtask/setup/packages.sh run test
-	@xtask/setup/tools.sh cargo-nextest kubectl helm-4 etcd-3.6 etcdctl-3.5 etcdctl-3.6 etcdutl-3.6 h2spec nginx
+	@xtask/setup/tools.sh cargo-nextest kubectl helm-4 etcd-3.6 etcdctl-3.5 etcdctl-3.6 etcdutl-3.6 h2spec nginx java-clients minio
 	@xtask/setup/gateway-api.sh >/dev/null
 	@$(ENV); add_runc "$$CARGO_TARGET_DIR/debug"
 

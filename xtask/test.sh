@@ -35,6 +35,9 @@ install_for() {
         *" clients::kubectl_"*) $tools kubectl-1.{35,36} kustomize ;;
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" websockets::"*) $tools kubelet kube-apiserver ;;
+        *" clients::keycloak::"*) $tools keycloak ;;
+        *" clients::spark::"*) $tools spark ;;
+        *_seaweedfs*) $tools weed ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;
         *buildah_and_ko*) xtask/setup/packages.sh builders; $tools ko ;;
         *" cri::crictl_"*) $tools crictl kubelet ;;

@@ -1,11 +1,15 @@
 //! Objects as kubectl sees them across a backup and restore, and across quorum loss and recovery from a survivor.
 
+mod bucket;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use corten::cluster::roles::Role;
-use corten_e2e::cluster::{Cluster, binary, step};
+use corten_e2e::cluster::{Cluster, binary, step, tool};
 use corten_e2e::wait::until;
+
+use bucket::{Place, Server};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MEMBERS: [&str; 3] = ["h1", "h2", "h3"];
@@ -13,8 +17,24 @@ const MEMBERS: [&str; 3] = ["h1", "h2", "h3"];
 #[test]
 fn objects_survive_a_restore_and_a_lost_quorum() {
     let cluster = Cluster::start("backup", 3, 1).expect("cluster");
-    let done = backup_and_restore(&cluster).and_then(|()| lose_the_quorum(&cluster));
+    // The set-up installs MinIO only on a machine with micromamba.
+    let place = if tool("minio").is_ok_and(|program| program.exists()) {
+        Place::bucket(&cluster, Server::Minio)
+    } else {
+        Place::directory(&cluster)
+    };
+    let done = place
+        .and_then(|place| backup_and_restore(&cluster, &place))
+        .and_then(|()| lose_the_quorum(&cluster));
     done.unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+#[ignore = "needs SeaweedFS"]
+fn objects_survive_a_restore_from_seaweedfs() -> Result<()> {
+    let cluster = Cluster::start("seaweed", 3, 1)?;
+    let place = Place::bucket(&cluster, Server::Seaweedfs)?;
+    backup_and_restore(&cluster, &place)
 }
 
 fn config_of(cluster: &Cluster, host: &str) -> Result<String> {
@@ -75,8 +95,9 @@ fn create(cluster: &Cluster, name: &str) -> Result<()> {
     })
 }
 
-fn backup_and_restore(cluster: &Cluster) -> Result<()> {
-    step("a backup over TLS");
+fn backup_and_restore(cluster: &Cluster, place: &Place) -> Result<()> {
+    let to = Vec::from_iter(place.arguments.iter().map(String::as_str));
+    step(&format!("a backup over TLS to {}", to[0]));
     create(cluster, "a-before")?;
     cluster.kubectl(&[
         "create",
@@ -93,28 +114,20 @@ fn backup_and_restore(cluster: &Cluster) -> Result<()> {
         "--from-literal=key=old",
     ])?;
     cluster.kubectl(&["delete", "secret", "deleted"])?;
-    let to = cluster.dir().join("backups");
-    std::fs::create_dir(&to)?;
-    let to = to.to_string_lossy().into_owned();
     let pki = cluster.layout("h1")?.pki_dir();
     let file = |name: &str| pki.join(name).to_string_lossy().into_owned();
     let endpoint = format!("https://{}:2379", cluster.lab().plan().hosts[1].ip);
-    let said = corten(
-        cluster,
-        &[
-            "backup",
-            "--to",
-            &to,
-            "--endpoints",
-            &endpoint,
-            "--cacert",
-            &file("store-ca.crt"),
-            "--cert",
-            &file("apiserver-store-client.pem"),
-            "--key",
-            &file("apiserver-store-client.pem"),
-        ],
-    )?;
+    let source = [
+        "--endpoints",
+        &endpoint,
+        "--cacert",
+        &file("store-ca.crt"),
+        "--cert",
+        &file("apiserver-store-client.pem"),
+        "--key",
+        &file("apiserver-store-client.pem"),
+    ];
+    let said = corten(cluster, &[&["backup", "--to"], &to[..], &source].concat())?;
     ensure!(said.contains("verified"), "{said}");
     create(cluster, "b-after")?;
     shows(cluster, &["a-before", "b-after"])?;
@@ -193,7 +206,7 @@ fn encrypt_config_maps(cluster: &Cluster) -> Result<()> {
     shows(cluster, &["a-before", "b-after"])
 }
 
-fn restore(cluster: &Cluster, backups: &str) -> Result<()> {
+fn restore(cluster: &Cluster, backups: &[&str]) -> Result<()> {
     step("all members lost, and restored");
     let hosts = cluster.lab().plan().hosts.iter();
     let peers: Vec<_> = hosts
@@ -205,20 +218,16 @@ fn restore(cluster: &Cluster, backups: &str) -> Result<()> {
     for host in MEMBERS {
         let config = config_of(cluster, host)?;
         std::fs::remove_dir_all(data_dir(&config)?)?;
-        corten(
-            cluster,
-            &[
-                "restore",
-                backups,
-                "--initial-cluster-token=restored",
-                "--initial-cluster",
-                &peers.join(","),
-                "--config",
-                &config,
-                "--bump-revision=1000000",
-                "--mark-compacted",
-            ],
-        )?;
+        let flags = [
+            "--initial-cluster-token=restored",
+            "--initial-cluster",
+            &peers.join(","),
+            "--config",
+            &config,
+            "--bump-revision=1000000",
+            "--mark-compacted",
+        ];
+        corten(cluster, &[&["restore"], backups, &flags].concat())?;
     }
     for host in MEMBERS {
         cluster.lab().start_host(host, Some(Role::Store))?;

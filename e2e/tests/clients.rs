@@ -2,26 +2,33 @@
 //!
 //! | clients | file |
 //! |---|---|
-//! | client-go's informers (JSON and protobuf) and leader election, controller-runtime; the official Python and JavaScript clients | `programs` |
+//! | client-go's informers (JSON and protobuf) and leader election, controller-runtime; the official Python and JavaScript clients; fabric8's Java client | `programs` |
 //! | kubectl of the two versions before and after ours, kustomize | `kubectls` |
 //! | Helm 3 and Helm 4 | `helm` |
 //! | kube-rs | `rust` |
+//! | Spark | `spark` |
+//! | kubectl with tokens from Keycloak | `keycloak` |
 
 mod helm;
+mod keycloak;
 mod kubectls;
 mod programs;
 mod rust;
+mod spark;
 
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use corten_e2e::cluster::Cluster;
+use corten_e2e::cluster::{Cluster, step, tool};
 use corten_e2e::image::web;
+use corten_e2e::shell::Shell;
 use corten_e2e::wait::has;
 
 #[test]
-fn helm_4_manages_releases() -> Result<()> {
-    helm::everything(&start("helm4")?, "helm-4")
+fn helm_4_manages_releases_and_the_java_client_works() -> Result<()> {
+    let cluster = start("helm4")?;
+    programs::java(&cluster)?;
+    helm::everything(&cluster, "helm-4")
 }
 
 #[test]
@@ -60,6 +67,16 @@ fn start(name: &str) -> Result<Cluster> {
         cluster.push(&web(version), &format!("web:{version}"))?;
     }
     Ok(cluster)
+}
+
+/// Runs `clients/<name>.sh` on the host, in a namespace of that name. Its arguments are the directory of the tool of that name,
+/// the host's address and `more`.
+fn run_script(cluster: &Cluster, name: &str, more: &str) -> Result<()> {
+    let script = format!("{}/tests/clients/{name}.sh", env!("CARGO_MANIFEST_DIR"));
+    let ip = cluster.lab().plan().hosts[0].ip;
+    let line = format!("bash '{script}' '{}' {ip} {more}", tool(name)?.display());
+    step(&Shell::new(cluster, name)?.run(&line)?);
+    Ok(())
 }
 
 /// A command for a cached tool, with admin credentials and its files in the lab's directory.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the Debian packages that building and running Corten needs. Quick and harmless when they are there.
-# usage: packages.sh build|check|package|cross-ARCH|run|test|builders|vm-ARCH|network|ecosystem|node|python|javascript|conformance ...
+# usage: packages.sh build|check|package|cross-ARCH|run|test|builders|vm-ARCH|network|ecosystem|node|python|java|javascript|conformance ...
 . "$(dirname "$0")/env.sh"
 want=()
 for group in "$@"; do
@@ -30,6 +30,7 @@ for group in "$@"; do
         ecosystem) want+=(redis-tools) ;;
         node) want+=(conmon) ;;
         python) want+=(python3 python3-venv) ;;
+        java) want+=(default-jdk-headless maven) ;;
         javascript) want+=(nodejs npm) ;;
         conformance) want+=(bind9-dnsutils netcat-openbsd bash bzip2 stress wget) ;;
         *) echo "unknown package group $group" >&2; exit 2 ;;

@@ -79,6 +79,45 @@ javascript_clients() {
     (cd "$bin/$name" && npm ci --no-audit --no-fund --loglevel=error)
 }
 
+# The JDK and Maven need not be Debian's.
+need_java() { { command -v javac && command -v mvn; } >/dev/null || "$CORTEN_ROOT/xtask/setup/packages.sh" java; }
+
+# usage: maven_download GOAL ARGUMENT...; runs a goal of Maven's dependency plugin that fills the tool's directory.
+maven_download() {
+    need_java
+    rm -rf "${bin:?}/$name"
+    mvn -q -B "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:$1" -DoutputDirectory="$bin/$name" "${@:2}" >&2
+}
+
+java_clients() {
+    maven_download copy-dependencies -f "$tools/java/pom.xml"
+    javac -proc:none -cp "$bin/$name/*" -d "$bin/$name" "$tools/java/Fabric8.java"
+}
+
+# usage: unpack_keycloak VERSION
+unpack_keycloak() {
+    maven_download copy -Dartifact="org.keycloak:keycloak-quarkus-dist:$1:tar.gz"
+    tar -xf "$bin/$name/"*.tar.gz -C "$bin/$name" --strip-components=1
+    rm "$bin/$name/"*.tar.gz
+}
+
+# usage: install_spark VERSION; the Python package has all of Spark.
+install_spark() {
+    need_java
+    "$CORTEN_ROOT/xtask/setup/packages.sh" python
+    python3 -m venv --clear "$bin/$name"
+    "$bin/$name/bin/pip" install -q --disable-pip-version-check --no-compile --no-deps --target "$bin/$name/packages" "pyspark==$1"
+}
+
+# `make test` must work without micromamba, and Debian has no MinIO.
+optional_minio() {
+    if command -v micromamba >/dev/null; then
+        once "$1" conda_build "$1" minio-server
+    else
+        echo "without micromamba there is no MinIO: the test of backups uses a directory instead" >&2
+    fi
+}
+
 snapshot_manifests() {
     . "$CORTEN_ROOT/xtask/setup/go.sh"
     module() { go mod download -C "$tools/snapshot-controller" -json "$csi/external-snapshotter/$1" | jq -r .Dir; }
@@ -111,7 +150,9 @@ for name in "$@"; do
         go-clients) go_tool clients . ;;
         h2spec) go_tool h2spec github.com/summerwind/h2spec/cmd/h2spec ;;
         helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
+        java-clients) once "$(digest "$tools/java")" java_clients ;;
         javascript-clients) once "$(digest "$tools/javascript")" javascript_clients ;;
+        keycloak) once 26.7.3 unpack_keycloak 26.7.3 ;;
         ko) once 0.18.1 conda_build 0.18.1 ;;
         kube-controller-manager) go_tool kube-apiserver ./controller-manager ;;
         kube-proxy) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
@@ -124,6 +165,7 @@ for name in "$@"; do
         kustomize) go_tool kustomize sigs.k8s.io/kustomize/kustomize/v5 ;;
         local-path-provisioner) go_tool csi github.com/rancher/local-path-provisioner ;;
         metrics-server) go_tool metrics-server sigs.k8s.io/metrics-server/cmd/metrics-server ;;
+        minio) optional_minio 2025.01.20.14.49.07 ;;
         nginx) once debian unpack_nginx ;;
         oauth2-proxy) once 7.15.1 conda_build 7.15.1 ;;
         oracle-autoscaler) go_tool oracle ./autoscaler ;;
@@ -136,7 +178,9 @@ for name in "$@"; do
         runc-notice) once "$(digest "$tools/runc")" go_file runc github.com/opencontainers/runc NOTICE ;;
         snapshot-controller) go_tool "$name" $csi/external-snapshotter/v8/cmd/snapshot-controller ;;
         snapshot-manifests) once "$(digest "$tools/snapshot-controller")" snapshot_manifests ;;
+        spark) once 4.3.0 install_spark 4.3.0 ;;
         traefik) once 3.7.1 conda_build 3.7.1 ;;
+        weed) once 4.18 conda_build 4.18 seaweedfs ;;
         *) echo "unknown tool: $name" >&2; exit 2 ;;
     esac
 done

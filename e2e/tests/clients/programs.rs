@@ -26,6 +26,15 @@ pub(crate) fn run(cluster: &Cluster) -> Result<()> {
     runs(cluster, "node", &[&source], JAVASCRIPT)
 }
 
+/// fabric8 has its own parser for the kubeconfig's key, and Java its own TLS.
+pub(crate) fn java(cluster: &Cluster) -> Result<()> {
+    let directory = installed("java-clients")?;
+    let class_path = format!("{directory}:{directory}/*");
+    // The optimizing compiler would take more CPU time than this short program.
+    let arguments = ["-XX:TieredStopAtLevel=1", "-cp", &class_path, "Fabric8"];
+    runs(cluster, "java", &arguments, &["watches", "pods"])
+}
+
 /// Finds a file that `xtask/setup/tools.sh` installed in the cache, by way of `PATH`.
 fn installed(file: &str) -> Result<String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
