@@ -338,7 +338,9 @@ impl State {
             let target = ExternalTarget::of(service, &reference.port, &view.inputs.settings);
             let target_name = target.as_ref().ok().map(|target| target.name.clone());
             self.external_names.set(&key, [target_name]);
-            target.and_then(|target| target.resolve(protocol, view.sources, view.inputs, &network))
+            target.and_then(|target| {
+                target.resolve(service, protocol, view.sources, view.inputs, &network)
+            })
         } else {
             let backend = service.and_then(|service| {
                 let mut backend = reference.resolve(&service, by_port, &network)?;
@@ -349,7 +351,7 @@ impl State {
             backend.ok_or_else(|| reference.not_found())
         };
         let message = backend.as_ref().err().cloned();
-        if backend.is_ok() || matches!(reference.used_by, Use::Ingress(_)) {
+        if backend.is_ok() || matches!(reference.used_by, Use::Ingress(_) | Use::AuthService(_)) {
             self.backends
                 .insert(key.clone(), Arc::new(backend.unwrap_or_default()));
         }

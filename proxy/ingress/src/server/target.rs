@@ -79,7 +79,11 @@ impl Originals {
         }
     }
 
+    /// Keeps a target in origin form. hyper writes any other in another form than it has read, so that one stays encoded.
     fn push(&self, escaped: Escaped) {
+        if !escaped.encoded.starts_with('/') || escaped.encoded.contains('#') {
+            return;
+        }
         let mut waiting = self.0.lock();
         if waiting.len() == ORIGINALS_MAX {
             waiting.pop_front();

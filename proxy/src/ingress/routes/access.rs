@@ -201,7 +201,7 @@ impl AuthUrl {
             {
                 (
                     ObjectName::new(namespace, name),
-                    Use::Ingress(Some(Protocol { http2: false, tls })),
+                    Use::AuthService(Protocol { http2: false, tls }),
                 )
             }
             _ => (ObjectName::new("", host), Use::AuthHost { tls }),

@@ -37,6 +37,8 @@ pub(crate) struct ServiceRef {
 pub(crate) enum Use {
     /// With a protocol that overrides the port's `appProtocol`.
     Ingress(Option<Protocol>),
+    /// A Service in an `auth-url`. An ExternalName is not followed, because its target would not be verified.
+    AuthService(Protocol),
     Route(RouteKind),
     /// A TLSRoute that leaves TLS to the backend.
     Passthrough,
@@ -142,7 +144,7 @@ impl ServiceRef {
             .unwrap_or_default();
         Some(Backend {
             protocol: match self.used_by {
-                Use::Ingress(Some(protocol)) => protocol,
+                Use::Ingress(Some(protocol)) | Use::AuthService(protocol) => protocol,
                 Use::Route(RouteKind::Grpc) => Protocol {
                     http2: true,
                     ..named

@@ -13,7 +13,7 @@ use k8s_openapi::api::networking::v1::ServiceBackendPort;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::annotations::protocol;
-use super::backends::{PodNetwork, ServiceRef, Use, outside_endpoints};
+use super::backends::{PodNetwork, ServiceRef, Use, is_too_large, outside_endpoints};
 use crate::ingress::inputs::Inputs;
 use crate::ingress::settings;
 use crate::ingress::sources::Sources;
@@ -84,10 +84,11 @@ impl ExternalTarget {
         })
     }
 
-    /// The target's endpoints, or a message. `annotated` is the protocol that the Ingress asks for. A second ExternalName is
-    /// not followed.
+    /// The endpoints behind the ExternalName Service `alias`, or a message. `annotated` is the protocol that the Ingress
+    /// asks for. A second ExternalName is not followed.
     pub(in crate::ingress) fn resolve(
         &self,
+        alias: &Service,
         annotated: Option<Protocol>,
         sources: &Sources,
         inputs: &Inputs,
@@ -112,9 +113,16 @@ impl ExternalTarget {
                 "Service {name} has over {ENDPOINTS_MAX} endpoints, which is too many behind an ExternalName"
             ));
         }
+        let service = sources.services.get_named(name);
+        if is_too_large(alias, &slices)
+            || service
+                .as_ref()
+                .is_some_and(|target| is_too_large(target, &slices))
+        {
+            return Err(format!("Service {name} has too many ports times endpoints"));
+        }
         let by_port = ByPort::new(slices.iter().map(|slice| &**slice));
         let reference = ServiceRef::numbered(name.clone(), Some(*port), Use::Ingress(protocol));
-        let service = sources.services.get_named(name);
         service
             .and_then(|service| reference.resolve(&service, &by_port, network))
             .ok_or_else(|| reference.not_found())

@@ -85,3 +85,28 @@ fn an_external_name_leaves_its_namespace_only_while_its_target_is_listed() {
         }
     }
 }
+
+#[test]
+fn an_authentication_service_is_not_reached_through_an_external_name() {
+    let mut objects = objects("web");
+    objects[1] = ingress(
+        "i",
+        &["x / Prefix missing"],
+        &[("auth-url", "http://alias.default.svc/")],
+    );
+    let inputs = Inputs::default();
+    let view = View {
+        sources: &sources(&objects),
+        inputs: &inputs,
+        admits: &|_, _| true,
+    };
+    let mut state = State::new("n0", true);
+    state.update([Key::Settings, Key::Node("n0".to_owned())].into(), &view);
+    let backends = state.config(&inputs).backends;
+    assert_eq!(backends.len(), 2);
+    assert!(
+        backends
+            .values()
+            .all(|backend| backend.endpoints.is_empty())
+    );
+}

@@ -93,7 +93,9 @@ impl<S> Escaping<S> {
             };
             rest = &rest[length..];
         }
-        self.held = rest.to_vec();
+        // A line that comes in many pieces is not copied again for each of them.
+        let is_unchanged = is_continued && rest.len() == joined.len();
+        self.held = if is_unchanged { joined } else { rest.to_vec() };
         in_place
     }
 }

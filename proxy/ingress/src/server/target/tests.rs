@@ -53,3 +53,12 @@ async fn only_a_path_outside_the_dynamic_table_changes_in_http2() {
     });
     assert_becomes(&input, &expected).await;
 }
+
+#[test]
+fn only_a_target_in_origin_form_keeps_its_original() {
+    for (target, kept) in [("/?a=<", 1), ("?a=<", 0), ("/<#a", 0), ("http://x/<", 0)] {
+        let originals = Originals::default();
+        originals.push(Escaped::of(target.as_bytes()).unwrap());
+        assert_eq!(originals.0.lock().len(), kept, "{target}");
+    }
+}
