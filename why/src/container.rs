@@ -19,6 +19,8 @@ use crate::text::{or_empty, quote};
 pub(crate) use config::missing_object;
 pub(crate) use probe::start_seconds;
 
+/// A large image may take this many seconds.
+pub(crate) const PULL_SECONDS: i64 = 900;
 /// A container that has ended within this many seconds may well end again.
 const RESTARTING_SECONDS: i64 = 600;
 
@@ -96,6 +98,9 @@ impl Subject<'_> {
             .last_state
             .as_ref()
             .and_then(|it| it.terminated.as_ref());
+        if let Some(cause) = image::pulls_replacement(self) {
+            return Some(("waits for its new image", cause));
+        }
         if let Some(waiting) = &state.waiting {
             let (reason, message) = (or_empty(&waiting.reason), or_empty(&waiting.message));
             let cause = image::cause(self, reason, message)

@@ -22,8 +22,6 @@ const SETUP_EVENTS: [&str; 6] = [
     "FailedPrepareDynamicResources",
     "Pulling",
 ];
-/// A large image may take this many seconds.
-const PULL_SECONDS: i64 = 900;
 /// For this many seconds an eviction counts as present, although the pod has been replaced.
 const EVICTED_SECONDS: i64 = 600;
 
@@ -166,7 +164,7 @@ fn setup(case: &Case<'_>) -> Option<Cause> {
     };
     Some(match or_empty(&event.reason) {
         "Pulling" => {
- let is_slow = !case.snapshot.is_within(event.last_timestamp.as_ref(), PULL_SECONDS);
+ let is_slow = !case.snapshot.is_within(event.last_timestamp.as_ref(), container::PULL_SECONDS);
  cause("Starting", "it is still starting".to_owned()).expected_if(!is_slow) }
         "FailedAttachVolume" => cause("AttachFailed", "a volume cannot be attached to its node".to_owned()),
         "FailedCreatePodSandBox" => cause("SandboxFailed", "its node cannot set up its sandbox and network".to_owned()),

@@ -65,6 +65,8 @@ pub struct PodMachine {
     pub containers: Vec<ContainerMachine>,
     pub sandbox: SetupState,
     pub volumes: SetupState,
+    /// Whether a setup of the volumes has succeeded. A later one is for ephemeral containers, and holds only those up.
+    pub has_volumes: bool,
     /// An ephemeral container has come that mounts a volume which the latest setup left out as unused.
     uses_new_volumes: bool,
     /// Whether the status may show the sandbox and its addresses. We create it while the volumes are set up, and the
@@ -75,7 +77,7 @@ pub struct PodMachine {
     /// All init containers have completed; survives restarts of app containers.
     pub initialized: bool,
     /// The index of the init container or sidecar that the initialization has come to.
-    pub(super) init_position: usize,
+    pub init_position: usize,
     /// Failed for a reason of the pod's own (rejected, deadline).
     pub failed: Option<(String, String)>,
     /// Node admission rejected it.
@@ -130,6 +132,7 @@ impl PodMachine {
             volumes: SetupState::Absent {
                 retry_at: Duration::ZERO,
             },
+            has_volumes: false,
             uses_new_volumes: false,
             shows_sandbox,
             ips: Vec::new(),
@@ -230,7 +233,7 @@ impl PodMachine {
         if self.stop.is_none() {
             self.plan_parts(now);
             self.plan_resize(now);
-            let ready = self.sandbox == SetupState::Ready && self.volumes == SetupState::Ready;
+            let ready = self.sandbox == SetupState::Ready && self.has_volumes;
             self.shows_sandbox |= ready;
             if ready && !self.resize_holds() {
                 self.plan_containers(now);

@@ -49,6 +49,15 @@ pub(super) async fn adopt(shared: &Arc<Shared>, machine: &mut PodMachine) {
         container.kind == ContainerKind::App
             && (container.run().is_some() || container.ended().is_some())
     });
+    let is_running_init = |container: &ContainerMachine| {
+        matches!(container.kind, ContainerKind::Init | ContainerKind::Sidecar)
+            && container.run().is_some()
+    };
+    machine.init_position = machine
+        .containers
+        .iter()
+        .rposition(is_running_init)
+        .unwrap_or(0);
     if !sound {
         machine.sandbox_lost();
     }

@@ -19,6 +19,7 @@ use crate::container::sandbox::owned::Owner;
 use crate::container::sandbox::{Sandbox, hostname, users, write_files};
 use crate::container::spec::sysctls::{self, Setting};
 use crate::container::spec::{resources, unused_volumes};
+use crate::pod::machine::SetupState;
 use crate::pod::{Action, Event, PodMachine};
 use crate::probes::{self, ProbeError, ProbeOutcome};
 use crate::supervisor::record::boot_id;
@@ -157,7 +158,7 @@ async fn setup_volumes(shared: Arc<Shared>, pod: Arc<Pod>) -> Event {
 
 /// Brings volumes up to date in the background; a failure waits for the next round.
 pub(super) fn refresh_volumes(shared: &Arc<Shared>, machine: &PodMachine) {
-    if machine.volumes != crate::pod::machine::SetupState::Ready || machine.stop.is_some() {
+    if !machine.has_volumes || machine.volumes == SetupState::Making || machine.stop.is_some() {
         return;
     }
     let request = volume_request(shared, machine.pod.clone(), machine.ips.clone());

@@ -386,11 +386,10 @@ fn container_view(
         }
     };
     let (state, _) = states(machine, container, shared.context.now());
-    // While a container waits for its restart, its latest run is also the one in `lastState`.
-    let previous_run = match state.waiting {
-        Some(_) if container.run().is_none() => latest_run,
-        _ => latest_run.and_then(|latest| latest.checked_sub(1)),
-    };
+    // Between two runs, the latest one is also the previous one.
+    let is_between_runs = id.is_empty() || (state.waiting.is_some() && container.run().is_none());
+    let previous_run =
+        latest_run.and_then(|latest| latest.checked_sub(u32::from(!is_between_runs)));
     let log = |attempt| {
         shared
             .context

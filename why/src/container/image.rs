@@ -4,25 +4,46 @@ use corten_api::rules::MetaExt;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
-use super::Subject;
+use super::{PULL_SECONDS, Subject, is_creating};
 use crate::finding::{Cause, ObjectRef, kubectl};
 use crate::request::Resource;
-use crate::text::{between, or_empty, quote, quote_name};
+use crate::text::{or_empty, quote, quote_name};
 
 /// The name that is suggested for a new pull Secret.
 const PULL_SECRET: &str = "registry-credentials";
+
+/// The cause if the node pulls an image that the pod has been given since the container last failed or ended. Until
+/// that pull has a result, the status still tells of the old image.
+pub(super) fn pulls_replacement(subject: &Subject<'_>) -> Option<Cause> {
+    let state = subject.status.state.as_ref()?;
+    let is_edited = subject.case.pod.metadata.generation > Some(1);
+    if !is_edited || state.running.is_some() || is_creating(subject.status) {
+        return None;
+    }
+    let image = format!("image \"{}\"", or_empty(&subject.spec.image));
+    let pulling = subject.event("Pulling", &image)?;
+    if subject
+        .event("Pulled", &image)
+        .or_else(|| subject.event("Failed", &image))
+        .is_some()
+    {
+        return None;
+    }
+    let is_recent = subject
+        .case
+        .snapshot
+        .is_within(pulling.last_timestamp.as_ref(), PULL_SECONDS);
+    let cause = subject
+        .cause("Starting", "it is still starting")
+        .evidence(or_empty(&pulling.message));
+    Some(cause.describe(&subject.case.object).expected_if(is_recent))
+}
 
 /// `None` unless the waiting reason is about the image.
 pub(super) fn cause(subject: &Subject<'_>, reason: &str, message: &str) -> Option<Cause> {
     let image = or_empty(&subject.spec.image);
     let has = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
-    let failed_image = between(message, "Back-off pulling image \"", "\"");
     let cause = match reason {
-        // The reason of the last failure stays while the node pulls the image that the pod has been given since.
-        "ImagePullBackOff" if failed_image.is_some_and(|failed| failed != image) => subject
-            .cause("Starting", "it is still starting")
-            .describe(&subject.case.object)
-            .expected(),
         "InvalidImageName" => other_image(
             subject,
             "InvalidImageName",

@@ -165,3 +165,17 @@
   involvedObject: {uid: web}
   reason: FailedMount
   message: 'PodCertificateRequest was permanently denied by signer "a.b/c": reason="Policy"'
+
+# ask: pod/web
+# says: container web waits for its new image
+# never says: keeps restarting
+- kind: Pod
+  metadata: {name: web, generation: 2}
+  spec: {nodeName: h1, containers: [{name: web, image: "web:2"}]}
+  status: {containerStatuses: [{name: web, image: "web:1", state: {terminated: {exitCode: 143, reason: Error}}}]}
+- kind: Event
+  metadata: {name: e}
+  involvedObject: {uid: web, fieldPath: "spec.containers{web}"}
+  reason: Pulling
+  message: Pulling image "web:2"
+  lastTimestamp: "2026-01-01T11:30:00Z"

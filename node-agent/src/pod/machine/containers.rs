@@ -2,7 +2,7 @@
 
 use corten_client::events::EventKind;
 
-use super::{PodMachine, SHOW_ERROR};
+use super::{PodMachine, SHOW_ERROR, SetupState};
 use crate::container::spec::ContainerKind;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
@@ -13,8 +13,10 @@ impl PodMachine {
         if !self.is_restarting_all() {
             self.plan_init_and_apps(now);
         }
-        for at in self.positions(ContainerKind::Ephemeral) {
-            self.plan_container(at, now);
+        if self.volumes == SetupState::Ready {
+            for at in self.positions(ContainerKind::Ephemeral) {
+                self.plan_container(at, now);
+            }
         }
     }
 

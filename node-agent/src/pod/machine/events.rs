@@ -61,7 +61,8 @@ impl PodMachine {
                 self.report(EventKind::Warning, reason, message, None);
             }
             Event::VolumesReady if self.volumes == SetupState::Making => {
-                self.volumes = SetupState::Ready
+                self.volumes = SetupState::Ready;
+                self.has_volumes = true;
             }
             Event::VolumesFailed { message } => self.setup_failed("FailedMount", message, now),
             Event::DevicesFailed { reason, message } => self.setup_failed(reason, message, now),

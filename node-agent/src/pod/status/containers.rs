@@ -3,6 +3,7 @@
 //! Invariant: a status describes the container's latest run until the next one has started. That includes its image and
 //! its restart count.
 
+use corten_api::rules::pod::may_restart_all;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
     ContainerStateWaiting, ContainerStatus, ContainerUser, VolumeMountStatus,
@@ -36,6 +37,11 @@ pub(super) fn container_status(
     now: Now,
 ) -> ContainerStatus {
     let (mut state, last_state) = states(machine, container, now);
+    if state.terminated.is_none()
+        && let Some(recorded) = recorded_success(machine, container)
+    {
+        state = recorded.clone();
+    }
     let mut last_state = last_state.unwrap_or_default();
     let ends = [&mut state.terminated, &mut last_state.terminated];
     for message in ends
@@ -136,6 +142,31 @@ pub fn states(
         Some(waiting) => (waiting, Some(terminated(latest))),
         None => (terminated(latest), earlier.map(terminated)),
     }
+}
+
+/// The state in the API of an init container that has succeeded, if the API refuses to take that back. The container
+/// runs again in a new sandbox, and the rest of the status must still be written, above all the pod's new address.
+fn recorded_success<'a>(
+    machine: &'a PodMachine,
+    container: &ContainerMachine,
+) -> Option<&'a ContainerState> {
+    let may_run_again =
+        machine.restart_policy() == "Always" || may_restart_all(machine.pod.spec.as_ref()?);
+    if container.kind != ContainerKind::Init || may_run_again {
+        return None;
+    }
+    let statuses = machine
+        .pod
+        .status
+        .as_ref()?
+        .init_container_statuses
+        .as_ref()?;
+    let state = statuses
+        .iter()
+        .find(|status| status.name == container.name())?
+        .state
+        .as_ref()?;
+    (state.terminated.as_ref()?.exit_code == 0).then_some(state)
 }
 
 /// Whether a container runs again although its restart policy makes its `latest` exit final. It must not be shown as

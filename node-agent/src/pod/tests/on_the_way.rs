@@ -145,6 +145,7 @@ fn an_unused_volume_is_set_up_when_an_ephemeral_container_mounts_it() {
     let debug = json!([{"name": "debug", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]);
     let actions = fixture.edit_spec(|spec| spec["ephemeralContainers"] = debug);
     assert_eq!(actions, [Action::SetupVolumes]);
+    assert_eq!(fixture.exit("c", 0, 1), [pull("c")], "others do not wait");
     assert_eq!(fixture.send(Event::VolumesReady), [pull("debug")]);
 }
 
@@ -160,4 +161,19 @@ fn a_sidecar_that_fails_later_does_not_hold_the_initialization_up() {
     fixture.run("side", 1);
     assert_eq!(fixture.exit("side", 1, 1), []);
     assert_eq!(fixture.exit("i", 0, 0), [pull("c")]);
+}
+
+/// The API refuses a status in which an init container of an `OnFailure` pod has left a successful exit.
+#[test]
+fn an_init_container_that_runs_again_in_a_new_sandbox_stays_terminated() {
+    let mut fixture = Fixture::ready(json!({
+        "restartPolicy": "OnFailure", "initContainers": [{"name": "i"}], "containers": [{"name": "c"}],
+    }));
+    fixture.sandbox();
+    fixture.run("i", 0);
+    fixture.exit("i", 0, 0);
+    let recorded = fixture.shown("/initContainerStatuses/0/state");
+    Arc::make_mut(&mut fixture.machine.pod).status = Some(fixture.status());
+    fixture.machine.sandbox_lost();
+    assert_eq!(fixture.shown("/initContainerStatuses/0/state"), recorded);
 }
