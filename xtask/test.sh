@@ -53,6 +53,7 @@ install_for() {
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
         *"::upstream oracle::"*) $tools oracle cel-oracle ;;
         *"::upstream controllers::"*) $tools kube-apiserver kube-controller-manager ;;
+        *"::upstream scheduler::"*) $tools kube-apiserver kube-scheduler scheduler-oracle ;;
         *"::upstream server::"* | *" upstream::"*) $tools kube-apiserver ;;
         *"::oracle::"*) $tools oracle-autoscaler ;;
     esac
@@ -82,7 +83,7 @@ suite_filter() {
     case "$1" in
         '') echo 'binary(=e2e)' ;;
         upstream) echo 'binary(=upstream) | test(/^(upstream|pod_lifecycle|websockets)::/) | test(/::oracle::/)' ;;
-        controllers) echo 'binary(=upstream) & test(/^controllers::/)' ;;
+        controllers | scheduler) echo "binary(=upstream) & test(/^$1::/)" ;;
         kubelet) echo 'binary(=e2e) & test(/kubelet/)' ;;
         images | ingress) echo "test(/^$1::/)" ;;
         ecosystem) echo 'test(/(^|::)ecosystem::/)' ;;

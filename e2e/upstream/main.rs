@@ -1,11 +1,12 @@
 //! Differential tests: Corten and upstream Kubernetes get the same input and must produce the same output.
 //!
 //! `server` compares the running API servers; `oracle` compares validation and server-side apply on random input.
-//! `controllers` compares the running controllers on random histories.
+//! `controllers` compares the running controllers on random histories, and `scheduler` the schedulers on random clusters.
 //! Inputs are in `data/`. Accepted differences are in `known/`, one per line: a substring of the report, a tab, the reason.
 //!
 //! Building upstream takes many minutes, so `make test` ignores these tests and `make e2e SUITE=upstream` runs them.
 
 mod controllers;
 mod oracle;
+mod scheduler;
 mod server;

@@ -6,7 +6,7 @@
 mod cel;
 mod mutate;
 mod pods;
-mod process;
+pub(crate) mod process;
 mod report;
 mod rules;
 mod writes;

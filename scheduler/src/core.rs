@@ -30,6 +30,7 @@ pub mod pod_groups;
 pub mod preempt;
 pub mod resources;
 pub mod score;
+pub mod services;
 pub mod statics;
 pub mod topology;
 pub mod volumes;

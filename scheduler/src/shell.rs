@@ -12,10 +12,9 @@ mod intake;
 mod report;
 mod volumes;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
-use corten_api::selector::LabelSelector;
 use corten_base::admin::{AdminServer, LoopLog};
 use corten_base::limit::ClientLimit;
 use corten_base::shutdown::Shutdown;
@@ -37,6 +36,7 @@ use crate::core::cluster::Cluster;
 use crate::core::disruption::Budget;
 use crate::core::explain::waits;
 use crate::core::place::Options;
+use crate::core::services::Services;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
 use bind::{BindResult, Binder};
@@ -85,8 +85,7 @@ struct State {
     cluster: Cluster,
     queue: Queue,
     budgets: BTreeMap<(String, String), Budget>,
-    /// Selectors of Services, by namespace and name: their pods are spread by default.
-    services: HashMap<String, BTreeMap<String, LabelSelector>>,
+    services: Services,
     /// The uids of pods whose binding is in flight or not yet observed.
     assumed: HashSet<String>,
     gangs: Gangs,
@@ -130,7 +129,7 @@ impl State {
             cluster: Cluster::new(),
             queue: Queue::default(),
             budgets: BTreeMap::new(),
-            services: HashMap::new(),
+            services: Services::default(),
             assumed: HashSet::new(),
             gangs: Gangs::default(),
             options: Options {

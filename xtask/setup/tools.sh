@@ -176,6 +176,7 @@ for name in "$@"; do
         runc-amd64) runc_for x86_64 ;;
         runc-arm64) runc_for aarch64 ;;
         runc-notice) once "$(digest "$tools/runc")" go_file runc github.com/opencontainers/runc NOTICE ;;
+        scheduler-oracle) go_tool kube-apiserver ./scheduler-oracle ;;
         snapshot-controller) go_tool "$name" $csi/external-snapshotter/v8/cmd/snapshot-controller ;;
         snapshot-manifests) once "$(digest "$tools/snapshot-controller")" snapshot_manifests ;;
         spark) once 4.3.0 install_spark 4.3.0 ;;

@@ -248,10 +248,18 @@ pub(crate) const TABLE: &[Edges] = &[
         normal: &["corten-base", "corten-proto", "corten-store-core"],
         dev: &[],
     },
+    // It asks the scheduler's pure core for its scores: docs/decisions/0053.
     Edges {
         name: "corten-e2e-upstream",
         normal: &[],
-        dev: &["corten-base", "corten-cel", "corten-api", "corten-bench"],
+        dev: &[
+            "corten-base",
+            "corten-cel",
+            "corten-api",
+            "corten-bench",
+            "corten-client",
+            "corten-scheduler",
+        ],
     },
     Edges {
         name: "corten-package",

@@ -1,4 +1,4 @@
-//! A controller manager on a [`ControlPlane`], without leader election. Dropping it kills it.
+//! A controller manager or a scheduler on a [`ControlPlane`], without leader election. Dropping it kills it.
 
 use anyhow::Result;
 
@@ -14,7 +14,12 @@ impl ControllerManager {
     ///
     /// It logs to `<side>-controllers.log`, beside the servers' logs.
     pub fn start(plane: &ControlPlane, extra_flags: &[&str]) -> Result<Self> {
-        let Launch { program, pki, log } = &plane.launch;
+        let Launch {
+            controllers,
+            pki,
+            logs,
+            ..
+        } = &plane.launch;
         let ca = pki.at("ca", "crt");
         let mut flags = vec![
             "--leader-elect=false".to_owned(),
@@ -28,7 +33,37 @@ impl ControllerManager {
             "controller"
         };
         flags.extend(pki.client_flags(plane.side, user, plane.admin.port)?);
-        Process::start(program, &flags, log.clone()).map(Self)
+        let log = logs.join(format!("{}-controllers.log", plane.side.name()));
+        Process::start(controllers, &flags, log).map(Self)
+    }
+
+    /// The tail of its log.
+    pub fn last_lines(&self) -> String {
+        self.0.last_lines()
+    }
+}
+
+/// corten-scheduler or kube-scheduler.
+pub struct Scheduler(Process);
+
+impl Scheduler {
+    /// Starts the scheduler of the plane's side. Does not wait until it is ready.
+    ///
+    /// It logs to `<side>-scheduler.log`, beside the servers' logs.
+    pub fn start(plane: &ControlPlane) -> Result<Self> {
+        let Launch {
+            scheduler,
+            pki,
+            logs,
+            ..
+        } = &plane.launch;
+        let mut flags = pki.client_flags(plane.side, "scheduler", plane.admin.port)?;
+        flags.push("--leader-elect=false".to_owned());
+        if plane.side != Side::Theirs {
+            flags.push("--admin-listen=127.0.0.1:0".to_owned());
+        }
+        let log = logs.join(format!("{}-scheduler.log", plane.side.name()));
+        Process::start(scheduler, &flags, log).map(Self)
     }
 
     /// The tail of its log.

@@ -48,14 +48,15 @@ pub struct ControlPlane {
     /// Number of large ConfigMaps that exist for the list loads.
     pub(crate) big: usize,
     pub(crate) has_pods: bool,
-    /// What a controller manager is started with.
+    /// What a controller manager and a scheduler are started with.
     pub(super) launch: Launch,
 }
 
 pub(super) struct Launch {
-    pub(super) program: PathBuf,
+    pub(super) controllers: PathBuf,
+    pub(super) scheduler: PathBuf,
     pub(super) pki: Pki,
-    pub(super) log: PathBuf,
+    pub(super) logs: PathBuf,
 }
 
 impl ControlPlane {
@@ -101,9 +102,10 @@ impl ControlPlane {
             big: 0,
             has_pods: false,
             launch: Launch {
-                program: binaries.controllers(),
+                controllers: binaries.controllers(),
+                scheduler: binaries.scheduler(),
                 pki: pki.clone(),
-                log: logs.join(format!("{}-controllers.log", side.name())),
+                logs: logs.to_owned(),
             },
         };
         let prepared = setup::prepare(&plane).await;

@@ -32,7 +32,10 @@ impl Upstream {
     /// # Panics
     /// If the program has exited.
     pub(crate) fn call(&mut self, request: &Value) -> Value {
-        writeln!(self.stdin, "{request}").expect("upstream's side listens");
+        // The pipe has no buffer of its own, and formatting into it would cost a system call for each token.
+        self.stdin
+            .write_all(format!("{request}\n").as_bytes())
+            .expect("upstream's side listens");
         let mut line = String::new();
         self.stdout
             .read_line(&mut line)

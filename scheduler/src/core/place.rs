@@ -50,29 +50,52 @@ pub fn place(
     options: &Options,
     rng: &mut impl Rng,
 ) -> Result<usize, NoFit> {
+    let Ranking { slots, scores } = rank(cluster, pod, options)?;
+    if let [only] = slots[..] {
+        return Ok(only);
+    }
+    let highest = scores.iter().copied().max().unwrap_or(0);
+    let best: Vec<usize> = slots
+        .into_iter()
+        .zip(scores)
+        .filter(|(_, score)| *score == highest)
+        .map(|(slot, _)| slot)
+        .collect();
+    Ok(*best.choose(rng).expect("the maximum is among the scores"))
+}
+
+/// The nodes among which [`place`] chooses.
+#[derive(Clone, Debug)]
+pub struct Ranking {
+    /// At least one feasible node. A pod that fits its nominated node has only that one.
+    pub slots: Vec<usize>,
+    /// The total score for each of `slots`. Only their differences have a meaning.
+    pub scores: Vec<i64>,
+}
+
+/// Filters and scores the nodes. The error has each node's reason for not fitting.
+pub fn rank(
+    cluster: &mut Cluster,
+    pod: &Arc<PodInfo>,
+    options: &Options,
+) -> Result<Ranking, NoFit> {
     let context = Context::build(cluster, pod);
-    if let Some(slot) = nominated(cluster, pod, &context) {
-        return Ok(slot);
-    }
-    let candidates = candidates(cluster, pod, &context, options.enough(cluster.len()));
-    match candidates.as_slice() {
-        [] => Err(explain(cluster, pod, &context)),
-        [only] => Ok(*only),
+    let slots = match nominated(cluster, pod, &context) {
+        Some(slot) => vec![slot],
+        None => candidates(cluster, pod, &context, options.enough(cluster.len())),
+    };
+    let scores = match slots.len() {
+        0 => return Err(explain(cluster, pod, &context)),
+        1 => vec![0],
         _ => {
-            let mut totals = score::totals(cluster, pod, &candidates);
+            let mut totals = score::totals(cluster, pod, &slots);
             if let Some(devices) = &context.devices {
-                devices.add_scores(&candidates, &mut totals);
+                devices.add_scores(&slots, &mut totals);
             }
-            let best = totals.iter().copied().max().unwrap_or(0);
-            let best: Vec<usize> = candidates
-                .iter()
-                .zip(&totals)
-                .filter(|(_, total)| **total == best)
-                .map(|(slot, _)| *slot)
-                .collect();
-            Ok(*best.choose(rng).expect("the maximum is among the totals"))
+            totals
         }
-    }
+    };
+    Ok(Ranking { slots, scores })
 }
 
 /// The pod's nominated node, if the pod now fits there.

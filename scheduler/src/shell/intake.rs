@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use corten_api::rules::MetaExt;
-use corten_api::rules::selector;
 use corten_client::ObjectName;
 use corten_client::cache::Change;
-use k8s_openapi::api::core::v1::{Namespace, Node, Service};
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -16,9 +15,8 @@ use super::{CachedPod, Event, State};
 use crate::core::devices::Update;
 use crate::core::disruption::Budget;
 use crate::core::explain::waits;
-use crate::core::hashed::Hashed;
 use crate::core::node::NodeSpec;
-use crate::core::pod::{PodInfo, Siblings};
+use crate::core::pod::PodInfo;
 use crate::core::pod_groups::GroupSpec;
 
 impl State {
@@ -28,7 +26,7 @@ impl State {
             Event::Node(change) => self.node(&change),
             Event::Namespace(change) => self.namespace(&change),
             Event::Budget(change) => self.budget(&change),
-            Event::Service(change) => self.service(&change),
+            Event::Service(change) => self.services.apply(&change),
             Event::PodGroup(change) => self.pod_group(&change),
             Event::Storage(update) => {
                 self.cluster.storage.apply(update);
@@ -94,11 +92,7 @@ impl State {
             // An update from before our binding.
             return;
         }
-        if info.owner.is_none()
-            && let Some(siblings) = self.service_siblings(&info)
-        {
-            Arc::make_mut(&mut info).default_siblings = Some(siblings);
-        }
+        self.services.set_default_siblings(&mut info);
         if let Some(node) = &info.nominated {
             self.cluster.nominate(&info, node);
         }
@@ -177,41 +171,5 @@ impl State {
             Change::Deleted(_) => self.budgets.remove(&key),
             _ => self.budgets.insert(key, Budget::read(change.object())),
         };
-    }
-
-    fn service(&mut self, change: &Change<Service>) {
-        let meta = &change.object().metadata;
-        let namespace = meta.namespace().to_owned();
-        let name = meta.name().to_owned();
-        let selector = change
-            .object()
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.selector.as_ref());
-        let selector = selector.filter(|selector| !selector.is_empty());
-        let services = self.services.entry(namespace.clone()).or_default();
-        match (change, selector) {
-            (Change::Added(_) | Change::Updated { .. }, Some(selector)) => {
-                services.insert(name, selector::requiring(selector));
-            }
-            _ => {
-                services.remove(&name);
-            }
-        }
-        if services.is_empty() {
-            self.services.remove(&namespace);
-        }
-    }
-
-    /// Pods of the first Service that selects this one.
-    fn service_siblings(&self, pod: &PodInfo) -> Option<Siblings> {
-        let services = self.services.get(&pod.namespace)?;
-        let selector = services
-            .values()
-            .find(|selector| selector.matches(&pod.labels))?;
-        Some(Siblings::Selected {
-            namespace: pod.namespace.clone(),
-            selector: Hashed::new(selector.clone()),
-        })
     }
 }

@@ -1,0 +1,197 @@
+//! Tells the accepted differences from new ones.
+//!
+//! Each line of `known/scheduler.tsv` names an edit that takes one cause out of a question. Invariant: a difference counts
+//! as known only if the sides agree in full after such edits, so a known cause does not hide another one in the same case.
+
+use serde_json::{Value, json};
+
+use super::cluster::{Question, is_terminating, items, name, push, text};
+use super::decision::Comparison;
+use super::generate::REQUIRED;
+use crate::oracle::process::Upstream;
+
+#[derive(PartialEq)]
+pub(super) enum Verdict {
+    Same,
+    /// Has the reason why the difference is accepted.
+    Known(&'static str),
+    /// Has the signature of the difference that is left without all known causes.
+    New(String),
+}
+
+/// Takes one cause of differences out of a question.
+enum Edit {
+    /// It leads upstream to Corten's answer. Corten keeps the original question, so the edit hides no fault of Corten's.
+    ForUpstream(fn(&mut Question)),
+    /// It removes a situation in which no question leads upstream to Corten's answer.
+    ForBoth(fn(&mut Question)),
+}
+
+/// Judges the answers to a question.
+pub(super) fn judge(question: &Question, answers: &Comparison, upstream: &mut Upstream) -> Verdict {
+    let Some(mut signature) = answers.signature() else {
+        return Verdict::Same;
+    };
+    let mut to_upstream = question.clone();
+    let mut to_corten = question.clone();
+    for line in include_str!("../known/scheduler.tsv").lines() {
+        let (cause, reason) = line.split_once('\t').expect("two columns");
+        let before = to_upstream.clone();
+        match edit_for(cause) {
+            Edit::ForUpstream(edit) => edit(&mut to_upstream),
+            Edit::ForBoth(edit) => {
+                edit(&mut to_upstream);
+                edit(&mut to_corten);
+            }
+        }
+        if to_upstream != before {
+            match Comparison::between(&to_upstream, &to_corten, upstream).signature() {
+                Some(remaining) => signature = remaining,
+                None => return Verdict::Known(reason),
+            }
+        }
+    }
+    Verdict::New(signature)
+}
+
+fn edit_for(cause: &str) -> Edit {
+    match cause {
+        "node names" => Edit::ForUpstream(filter_all_nodes),
+        "skipped filters" => Edit::ForUpstream(run_skipped_filters),
+        "uncounted pods" => Edit::ForUpstream(deselect_uncounted_pods),
+        "narrow Service" => Edit::ForUpstream(drop_services_of_replicas),
+        "ephemeral volume" => Edit::ForUpstream(name_ephemeral_claims),
+        "own attachment" => Edit::ForBoth(detach_own_volumes),
+        "reserved volume" => Edit::ForBoth(free_reserved_volumes),
+        "deleted node" => Edit::ForBoth(unmount_on_deleted_nodes),
+        "all devices" => Edit::ForBoth(drop_constraints_on_all_devices),
+        other => panic!("no edit takes out {other:?}"),
+    }
+}
+
+/// Gives the pod an anti-affinity and a disk that conflict with nothing. Upstream then runs both of their filters.
+fn run_skipped_filters(Question { objects, pod }: &mut Question) {
+    if objects
+        .all("Pod")
+        .any(|other| name(other) != pod && !text(&other["status"]["nominatedNodeName"]).is_empty())
+    {
+        let spec = &mut objects.pod(pod)["spec"];
+        push(
+            &mut spec["affinity"]["podAntiAffinity"][REQUIRED],
+            json!({"topologyKey": "unused"}),
+        );
+        let disk =
+            json!({"targetPortal": "portal", "iqn": "iqn.2020-01.com.example:unused", "lun": 0});
+        push(
+            &mut spec["volumes"],
+            json!({"name": "unused", "iscsi": disk}),
+        );
+    }
+}
+
+/// Makes the selectors of hard spread constraints miss the pods that they do not count anyway.
+fn deselect_uncounted_pods(Question { objects, pod }: &mut Question) {
+    let mut constraints = items(&objects.pod(pod)["spec"]["topologySpreadConstraints"]).to_vec();
+    if constraints.is_empty() {
+        return;
+    }
+    let labels = objects.pod(pod)["metadata"]["labels"].clone();
+    for constraint in constraints
+        .iter_mut()
+        .filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule")
+    {
+        let has_keys = items(&constraint["matchLabelKeys"])
+            .iter()
+            .any(|key| !labels[text(key)].is_null());
+        let selector = &mut constraint["labelSelector"];
+        if !has_keys && [json!({}), json!({"matchLabels": {}})].contains(selector) {
+            selector.take();
+        } else if !selector.is_null() {
+            push(
+                &mut selector["matchExpressions"],
+                json!({"key": "terminating", "operator": "DoesNotExist"}),
+            );
+        }
+    }
+    objects.pod(pod)["spec"]["topologySpreadConstraints"] = constraints.into();
+    for other in objects.all_mut("Pod").filter(|other| is_terminating(other)) {
+        other["metadata"]["labels"]["terminating"] = json!("yes");
+    }
+}
+
+/// Adds a term that matches no node to a node affinity by name. Upstream then runs its filters on all nodes.
+fn filter_all_nodes(Question { objects, pod }: &mut Question) {
+    let path = format!("/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms");
+    if let Some(terms) = objects.pod(pod).pointer_mut(&path)
+        && items(terms)
+            .iter()
+            .all(|term| !term["matchFields"].is_null())
+    {
+        push(terms, json!({}));
+    }
+}
+
+fn drop_services_of_replicas(Question { objects, pod }: &mut Question) {
+    let owner = text(&objects.pod(pod)["metadata"]["ownerReferences"][0]["kind"]);
+    if ["ReplicaSet", "ReplicationController", "StatefulSet"].contains(&owner) {
+        objects.0.retain(|object| object["kind"] != "Service");
+    }
+}
+
+/// The generator gives a claim, its volume and its attachment the same name.
+fn detach_own_volumes(Question { objects, pod }: &mut Question) {
+    let volumes = items(&objects.pod(pod)["spec"]["volumes"]).to_vec();
+    let is_own = |object: &Value| {
+        volumes.iter().any(|volume| {
+            volume["persistentVolumeClaim"]["claimName"] == name(object)
+                || name(object) == format!("{pod}-{}", text(&volume["name"]))
+        })
+    };
+    objects
+        .0
+        .retain(|object| object["kind"] != "VolumeAttachment" || !is_own(object));
+}
+
+fn free_reserved_volumes(question: &mut Question) {
+    for volume in question.objects.all_mut("PersistentVolume") {
+        if volume["status"]["phase"] == "Available" && !volume["spec"]["claimRef"].is_null() {
+            volume["spec"]["claimRef"].take();
+        }
+    }
+}
+
+/// Makes the pod refer to the bound claims of its ephemeral volumes by name.
+fn name_ephemeral_claims(Question { objects, pod }: &mut Question) {
+    let volumes = items(&objects.pod(pod)["spec"]["volumes"]).to_vec();
+    for (index, volume) in volumes.iter().enumerate() {
+        let wanted = format!("{pod}-{}", text(&volume["name"]));
+        if objects
+            .all("PersistentVolumeClaim")
+            .any(|claim| name(claim) == wanted && claim["status"]["phase"] == "Bound")
+        {
+            objects.pod(pod)["spec"]["volumes"][index] =
+                json!({"name": volume["name"], "persistentVolumeClaim": {"claimName": wanted}});
+        }
+    }
+}
+
+fn unmount_on_deleted_nodes(Question { objects, .. }: &mut Question) {
+    let nodes = Vec::from_iter(objects.all("Node").map(|node| json!(name(node))));
+    for pod in objects.all_mut("Pod") {
+        if pod["spec"]["nodeName"].is_string() && !nodes.contains(&pod["spec"]["nodeName"]) {
+            pod["spec"]["volumes"].take();
+        }
+    }
+}
+
+fn drop_constraints_on_all_devices(question: &mut Question) {
+    for claim in question.objects.all_mut("ResourceClaim") {
+        let devices = &mut claim["spec"]["devices"];
+        if devices["requests"]
+            .to_string()
+            .contains(r#""allocationMode":"All""#)
+        {
+            devices["constraints"].take();
+        }
+    }
+}
