@@ -62,10 +62,11 @@ pub fn in_use_with_defaults<'a>(
     // The node will never carry out an infeasible resize, so its desired resources do not count.
     let pending = condition(pod, RESIZE_PENDING);
     let infeasible = pending.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
-    let statuses = statuses_with_resources(pod);
+    let statuses = container_statuses(pod);
+    let list_at = |stage: Stage, container| stage.of(&statuses, container, field, infeasible);
     let total = |stage: Stage| {
         aggregate(spec, |container| {
-            let list = stage.of(&statuses, container, field);
+            let list = list_at(stage, container);
             let lacks =
                 move |(name, _): &(&str, Quantity)| list.is_none_or(|it| !it.contains_key(*name));
             entries(list).chain(defaults.iter().copied().filter(lacks))
@@ -73,7 +74,7 @@ pub fn in_use_with_defaults<'a>(
     };
     let mut totals = total(Stage::Actual);
     for stage in [Stage::Allocated, Stage::Desired] {
-        let differs = |it| stage.of(&statuses, it, field) != Stage::Actual.of(&statuses, it, field);
+        let differs = |container| list_at(stage, container) != list_at(Stage::Actual, container);
         if !(infeasible && stage == Stage::Desired) && containers(spec).any(differs) {
             raise(&mut totals, total(stage));
         }
@@ -109,19 +110,29 @@ enum Stage {
 }
 
 impl Stage {
-    /// A container that reports nothing has its desired resources at every stage.
+    /// Requests that a container does not report are those of the stage before. A container that waits for a restart, for
+    /// example, reports only what is allocated. One without a status has its desired resources at every stage.
     fn of<'a>(
         self,
         statuses: &BTreeMap<&str, &'a ContainerStatus>,
         container: &'a Container,
         field: Field,
+        is_infeasible: bool,
     ) -> Option<&'a ResourceList> {
-        match (self, statuses.get(container.name.as_str()).copied()) {
-            (Self::Desired, _) | (_, None) => field.of(&container.resources),
-            (Self::Allocated, Some(status)) if field == Field::Requests => {
-                status.allocated_resources.as_ref()
-            }
-            (_, Some(status)) => field.of(&status.resources),
+        let desired = field.of(&container.resources);
+        let Some(status) = statuses.get(container.name.as_str()).copied() else {
+            return desired;
+        };
+        let reported = |list: Option<&'a ResourceList>| list.filter(|list| !list.is_empty());
+        let actual = field.of(&status.resources);
+        let allocated =
+            reported(status.allocated_resources.as_ref()).or(desired.filter(|_| !is_infeasible));
+        match (self, field) {
+            (Self::Desired, _) => desired,
+            (Self::Allocated, Field::Requests) => allocated,
+            (Self::Actual, Field::Requests) => reported(actual).or(allocated),
+            (_, Field::Limits) if status.resources.is_none() => desired,
+            (_, Field::Limits) => actual,
         }
     }
 }
@@ -214,17 +225,15 @@ pub fn status_with_resources<'a>(pod: &'a Pod, name: &str) -> Option<&'a Contain
         .find(|status| status.name == name && status.resources.is_some())
 }
 
-/// [`status_with_resources`] of all containers, by name.
-fn statuses_with_resources(pod: &Pod) -> BTreeMap<&str, &ContainerStatus> {
+/// The statuses of all app and init containers, by name.
+fn container_statuses(pod: &Pod) -> BTreeMap<&str, &ContainerStatus> {
     let lists = pod
         .status
         .iter()
         .flat_map(|status| [&status.container_statuses, &status.init_container_statuses]);
     let mut by_name = BTreeMap::new();
     for status in lists.flatten().flatten() {
-        if status.resources.is_some() {
-            by_name.entry(status.name.as_str()).or_insert(status);
-        }
+        by_name.entry(status.name.as_str()).or_insert(status);
     }
     by_name
 }
