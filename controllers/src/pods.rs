@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use corten_api::rules::conditions;
 use corten_api::rules::pod::{condition, ready_since};
 use corten_client::events::EventKind;
 use corten_client::object::Object;
@@ -90,12 +91,11 @@ pub fn with_condition(pod: &Pod, new: PodCondition) -> Option<Pod> {
     }
     let mut changed = pod.clone();
     let status = changed.status.get_or_insert_default();
-    let conditions = status.conditions.get_or_insert_default();
-    conditions.retain(|other| other.type_ != new.type_);
-    conditions.push(PodCondition {
+    let new = PodCondition {
         observed_generation: pod.metadata.generation,
         ..new
-    });
+    };
+    conditions::set(status.conditions.get_or_insert_default(), new);
     Some(changed)
 }
 
@@ -174,6 +174,16 @@ pub fn short_name(seed: &[u8], length: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_reason_keeps_the_transition_time() {
+        let first = disruption_target("First", "", Timestamp::UNIX_EPOCH);
+        let pod = with_condition(&Pod::default(), first.clone()).unwrap();
+        let pod = with_condition(&pod, disruption_target("Second", "", Timestamp::MAX)).unwrap();
+        let second = condition(&pod, DISRUPTION_TARGET).unwrap();
+        assert_eq!(second.reason.as_deref(), Some("Second"));
+        assert_eq!(second.last_transition_time, first.last_transition_time);
+    }
 
     #[test]
     fn names_are_stable_and_short() {

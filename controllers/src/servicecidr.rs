@@ -5,14 +5,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_api::rules::MetaExt;
 use corten_api::rules::keys::LABEL_IP_MANAGED_BY;
+use corten_api::rules::{MetaExt, conditions};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::runner::{Action, Controller, Plan};
 use ipnet::IpNet;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use serde_json::json;
 
 use crate::finalizer;
@@ -129,17 +130,15 @@ fn ready(plan: &mut Plan, range: &ServiceCIDR, now: Timestamp, wanted: [&str; 3]
     }) {
         return;
     }
-    conditions.retain(|condition| condition.type_ != "Ready");
-    let mut conditions = json!(conditions);
-    if let Some(list) = conditions.as_array_mut() {
-        list.push(json!({
-            "type": "Ready",
-            "status": status,
-            "reason": reason,
-            "message": message,
-            "lastTransitionTime": corten_api::meta::format_time(now),
-        }));
-    }
+    let ready = Condition {
+        type_: "Ready".to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+        last_transition_time: Time(now),
+        observed_generation: None,
+    };
+    conditions::set(&mut conditions, ready);
     plan.push(Action::merge_status(
         range,
         json!({"status": {"conditions": conditions}}),

@@ -239,9 +239,10 @@ fn take_disruption(budget: &mut Value, pod: &Value, now: jiff::Timestamp) -> Res
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     let mut conditions = conditions.into_iter().flatten().filter(|_| is_spent);
     if let Some(allowed) = conditions.find(|it| it["type"] == "DisruptionAllowed") {
-        allowed["status"] = "False".into();
-        allowed["reason"] = "InsufficientPods".into();
-        allowed["lastTransitionTime"] = meta::format_time(now).into();
+        let mut spent = allowed.clone();
+        spent["status"] = "False".into();
+        spent["reason"] = "InsufficientPods".into();
+        conditions::set_in_status(status, spent, now);
     }
     Ok(true)
 }
@@ -342,6 +343,23 @@ mod tests {
         let cause = refused.to_json()["details"]["causes"][0]["message"].clone();
         let cause = cause.as_str().unwrap_or_default().to_owned();
         (refused.retry_after_seconds(), cause)
+    }
+
+    #[test]
+    fn a_spent_budget_gets_a_new_transition_time_only_with_a_new_status() {
+        let before = "2020-01-01T00:00:00Z";
+        let pod = json!({"metadata": {"name": "p"}, "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
+        for (status, time) in [("True", "1970-01-01T00:00:00Z"), ("False", before)] {
+            let condition = json!({"type": "DisruptionAllowed", "status": status, "lastTransitionTime": before});
+            let mut budget =
+                json!({"status": {"disruptionsAllowed": 1, "conditions": [condition]}});
+            assert!(take_disruption(&mut budget, &pod, jiff::Timestamp::UNIX_EPOCH).unwrap());
+            assert_eq!(budget["status"]["conditions"][0]["status"], "False");
+            assert_eq!(
+                budget["status"]["conditions"][0]["lastTransitionTime"],
+                time
+            );
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Conditions of Jobs: reading them, and changing them the way upstream does.
 
+use corten_api::rules::conditions::succeed;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -42,7 +43,7 @@ pub(super) fn ensure(conditions: &mut Vec<JobCondition>, wanted: JobCondition) -
                 && held.reason == wanted.reason
                 && held.message == wanted.message;
             if !same {
-                *held = wanted;
+                *held = succeed([&*held], wanted);
             }
             !same
         }

@@ -5,12 +5,12 @@ use corten_api::codec::Decode;
 use corten_api::custom::ANY_VERSION;
 use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
 use corten_api::kinds::registry;
+use corten_api::rules::conditions;
 use corten_client::object::Revision;
 use corten_client::options::{ListOptions, Patch};
 use corten_client::runner::Action;
 use corten_client::{Client, Error, ObjectName, Result, Target};
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -150,10 +150,11 @@ impl Resource {
                 ("False", "MigrationSucceeded", message)
             }
         };
-        let condition = json!({"type": MIGRATING, "status": status, "reason": reason, "message": message,
-            "lastTransitionTime": Time(now), "observedGeneration": definition.metadata.generation});
-        let others = definition.conditions().filter(|it| it["type"] != MIGRATING);
-        patch["status"]["conditions"] = others.cloned().chain([condition]).collect();
+        let condition = corten_api::json::json!({"type": MIGRATING, "status": status, "reason": reason, "message": message,
+            "observedGeneration": definition.metadata.generation});
+        let mut changed = corten_api::json::Value::from(&definition.status);
+        conditions::set_in_status(&mut changed, condition, now);
+        patch["status"]["conditions"] = changed["conditions"].clone().into();
         Some(Action::Patch {
             target: definition_of(&self.collection).sub("status"),
             patch: Patch::Merge(patch),

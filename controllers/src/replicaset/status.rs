@@ -95,9 +95,8 @@ fn conditions<K: Replicated>(
         } else {
             "FailedDelete"
         };
-        let before = old
-            .iter()
-            .find(|c| c.type_() == "ReplicaFailure" && c.reason.as_deref() == Some(reason));
+        // The first failure stays, with its time, until a reconcile has none.
+        let before = rules::conditions::find_true(&old, "ReplicaFailure");
         kept.push(before.cloned().unwrap_or_else(|| ReplicaSetCondition {
             type_: Some("ReplicaFailure".to_owned()),
             status: Some("True".to_owned()),

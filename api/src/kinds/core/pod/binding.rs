@@ -4,6 +4,7 @@ use corten_json::{Value, json};
 use jiff::Timestamp;
 
 use crate::json::{Get, object_at, remove, set};
+use crate::rules::conditions;
 
 /// Why a pod cannot be bound. All of them are conflicts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,20 +84,13 @@ fn set_scheduled(pod: &mut Value, now: Timestamp) {
     };
     // A bound pod needs no nomination.
     remove(status, "nominatedNodeName");
-    let mut conditions: Vec<Value> = status
-        .list("conditions")
-        .iter()
-        .filter(|c| c.text("type") != "PodScheduled")
-        .cloned()
-        .collect();
-    conditions.push(json!({
+    let condition = json!({
         "type": "PodScheduled",
         "status": "True",
         "lastProbeTime": null,
-        "lastTransitionTime": crate::meta::format_time(now),
         "observedGeneration": generation,
-    }));
-    set(status, "conditions", conditions);
+    });
+    conditions::set_in_status(status, condition, now);
 }
 
 #[cfg(test)]
