@@ -20,6 +20,7 @@ pub mod devices;
 pub mod disruption;
 mod eviction;
 pub mod explain;
+mod filter;
 pub mod gang;
 pub mod groups;
 pub mod hashed;

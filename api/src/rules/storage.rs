@@ -6,6 +6,7 @@ pub mod claim;
 pub mod local;
 pub mod snapshot;
 pub mod volume;
+pub mod zone;
 
 use corten_json::Value;
 use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, PersistentVolumeClaim, Pod, Volume};

@@ -11,7 +11,7 @@ use corten_scheduler::core::explain::Reason;
 use corten_scheduler::core::node::NodeSpec;
 use corten_scheduler::core::place::{Options, rank};
 use corten_scheduler::core::pod::PodInfo;
-use corten_scheduler::core::preempt::{preempt, still_waits};
+use corten_scheduler::core::preempt::{describe, preempt, still_waits};
 use corten_scheduler::core::services::Services;
 use corten_scheduler::core::{devices, volumes};
 use serde::Deserialize;
@@ -24,7 +24,7 @@ use crate::oracle::process::Upstream;
 pub(super) const SCORES: &str = "scores";
 
 /// The outcome of one scheduling attempt. `scheduler-oracle/main.go` describes the fields.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Decision {
     scores: BTreeMap<String, i64>,
@@ -32,12 +32,13 @@ pub(super) struct Decision {
     plugins: BTreeMap<String, BTreeMap<String, i64>>,
     /// Corten collects reasons only if no node is feasible.
     reasons: BTreeMap<String, BTreeSet<String>>,
-    message: String,
+    pub(super) message: String,
     pub(super) nominated: String,
     pub(super) victims: BTreeSet<String>,
 }
 
 /// The answers of both sides to one question.
+#[derive(Clone)]
 pub(super) struct Comparison {
     pub(super) upstream: Decision,
     pub(super) corten: Decision,
@@ -101,7 +102,7 @@ impl Comparison {
         }
     }
 
-    /// The gravest difference, in words that cases with the same cause share. `None` if the sides agree.
+    /// The gravest difference, as a text that cases with the same cause share. `None` if the sides agree.
     pub(super) fn signature(&self) -> Option<String> {
         let Self { upstream, corten } = self;
         for (side, refusing, other) in
@@ -206,7 +207,7 @@ fn decide(question: &Question) -> Decision {
             .map(|budget| Budget::read(&typed(budget))),
     );
     let preemption = preempt(&mut cluster, &pod, &no_fit, &Vec::from_iter(&budgets), 0);
-    decision.message = no_fit.message(&cluster, preemption.as_ref().err().map(String::as_str));
+    decision.message = no_fit.message(&cluster, Some(&describe(&preemption)));
     if let Ok(preemption) = preemption {
         decision.nominated = preemption.node;
         decision.victims = preemption

@@ -8,6 +8,7 @@ mod pods;
 mod storage;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use corten_api::rules::keys::{LABEL_HOSTNAME, LABEL_REGION, LABEL_ZONE, LABEL_ZONE_BETA};
@@ -264,6 +265,7 @@ impl Generator {
     /// Bound pods need not fit their nodes: they may have been bound by hand, or before a node changed.
     fn add_pods(&self, cluster: &mut Cluster) {
         let bound = self.number(self.nodes.len() - 1..=4 * self.nodes.len());
+        let mut ports = BTreeSet::new();
         for number in 0..bound + self.number(1..=3) {
             let name = format!("p{number}");
             let node = if self.chance(96) {
@@ -282,6 +284,7 @@ impl Generator {
             }
             cluster.bind(&name, &node);
             let pod = cluster.pod(&name);
+            drop_taken_ports(pod, &mut ports);
             // Upstream reads the clock for a pod that has not started, so two such pods would have no fixed order.
             if number == 0 && self.chance(50) {
                 pod["status"]["startTime"].take();
@@ -294,6 +297,20 @@ impl Generator {
                     pod,
                     self.pick(&["PreemptionByScheduler", "EvictionByEvictionAPI"]),
                 );
+            }
+        }
+    }
+}
+
+/// A node admits no second pod for a host port. `taken` has the ports of the pods that were bound before this one.
+fn drop_taken_ports(pod: &mut Value, taken: &mut BTreeSet<String>) {
+    let node = pod["spec"]["nodeName"].clone();
+    for list in ["containers", "initContainers"] {
+        for container in pod["spec"][list].as_array_mut().into_iter().flatten() {
+            if let Some(port) = container.pointer("/ports/0")
+                && !taken.insert(format!("{node} {} {}", port["hostPort"], port["protocol"]))
+            {
+                container["ports"].take();
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Tells the accepted differences from new ones.
 //!
-//! Each line of `known/scheduler.tsv` names an edit that takes one cause out of a question. Invariant: a difference counts
+//! Each line of `known/scheduler.tsv` names an edit that takes one cause out of the comparison. Invariant: a difference counts
 //! as known only if the sides agree in full after such edits, so a known cause does not hide another one in the same case.
 
 use serde_json::{Value, json};
 
 use super::cluster::{Question, is_terminating, items, name, push, text};
-use super::decision::Comparison;
+use super::decision::{Comparison, summary};
 use super::generate::REQUIRED;
 use crate::oracle::process::Upstream;
 
@@ -19,19 +19,22 @@ pub(super) enum Verdict {
     New(String),
 }
 
-/// Takes one cause of differences out of a question.
+/// Takes one cause of differences out of the comparison.
 enum Edit {
     /// It leads upstream to Corten's answer. Corten keeps the original question, so the edit hides no fault of Corten's.
     ForUpstream(fn(&mut Question)),
     /// It removes a situation in which no question leads upstream to Corten's answer.
     ForBoth(fn(&mut Question)),
+    /// It replaces a part of upstream's answer.
+    OfAnswer(fn(&mut Comparison)),
 }
 
 /// Judges the answers to a question.
 pub(super) fn judge(question: &Question, answers: &Comparison, upstream: &mut Upstream) -> Verdict {
-    let Some(mut signature) = answers.signature() else {
+    if answers.signature().is_none() {
         return Verdict::Same;
-    };
+    }
+    let mut answers = answers.clone();
     let mut to_upstream = question.clone();
     let mut to_corten = question.clone();
     for line in include_str!("../known/scheduler.tsv").lines() {
@@ -39,19 +42,20 @@ pub(super) fn judge(question: &Question, answers: &Comparison, upstream: &mut Up
         let before = to_upstream.clone();
         match edit_for(cause) {
             Edit::ForUpstream(edit) => edit(&mut to_upstream),
+            Edit::OfAnswer(edit) => edit(&mut answers),
             Edit::ForBoth(edit) => {
                 edit(&mut to_upstream);
                 edit(&mut to_corten);
             }
         }
         if to_upstream != before {
-            match Comparison::between(&to_upstream, &to_corten, upstream).signature() {
-                Some(remaining) => signature = remaining,
-                None => return Verdict::Known(reason),
-            }
+            answers = Comparison::between(&to_upstream, &to_corten, upstream);
+        }
+        if answers.signature().is_none() {
+            return Verdict::Known(reason);
         }
     }
-    Verdict::New(signature)
+    Verdict::New(answers.signature().expect("the sides still differ"))
 }
 
 fn edit_for(cause: &str) -> Edit {
@@ -65,6 +69,7 @@ fn edit_for(cause: &str) -> Edit {
         "reserved volume" => Edit::ForBoth(free_reserved_volumes),
         "deleted node" => Edit::ForBoth(unmount_on_deleted_nodes),
         "all devices" => Edit::ForBoth(drop_constraints_on_all_devices),
+        "unusable claim" => Edit::OfAnswer(complete_failed_post_filter),
         other => panic!("no edit takes out {other:?}"),
     }
 }
@@ -193,5 +198,13 @@ fn drop_constraints_on_all_devices(question: &mut Question) {
         {
             devices["constraints"].take();
         }
+    }
+}
+
+/// If a claim rules out all nodes, upstream's step after the filters fails with "not found", and gives no result to compare.
+fn complete_failed_post_filter(Comparison { upstream, corten }: &mut Comparison) {
+    if upstream.message == format!("{}. not found", summary(&corten.message)) {
+        upstream.message.clone_from(&corten.message);
+        upstream.nominated.clone_from(&corten.nominated);
     }
 }

@@ -9,7 +9,7 @@ use corten_api::rules::selector::LabelMap;
 
 use super::devices::Devices;
 use super::groups::{Groups, Namespaces};
-use super::node::{NodeInfo, NodeSpec, NominatedUsage};
+use super::node::{NodeInfo, NodeSpec};
 use super::pod::PodInfo;
 use super::pod_groups::PodGroups;
 use super::statics::Statics;
@@ -283,20 +283,21 @@ pub struct Reservations {
 }
 
 impl Reservations {
-    /// The usage of the pods nominated to this node that take precedence over `pod`.
-    pub fn before(&self, node: &NodeInfo, pod: &PodInfo) -> Option<NominatedUsage> {
+    /// The pods nominated to this node that take precedence over `pod`.
+    #[inline]
+    pub fn before(&self, node: &NodeInfo, pod: &PodInfo) -> Vec<&PodInfo> {
         if self.by_node.is_empty() {
-            return None;
+            return Vec::new();
         }
-        let mut extra = NominatedUsage::default();
-        for waiting in self.by_node.get(&node.name)? {
-            if waiting.uid != pod.uid && waiting.priority >= pod.priority {
-                extra.count += 1;
-                extra.requests.add(&waiting.requests, 1);
-                extra.ports.add(&waiting.ports);
-            }
-        }
-        (extra.count > 0).then_some(extra)
+        let nominees = self
+            .by_node
+            .get(&node.name)
+            .into_iter()
+            .flatten()
+            .map(Arc::as_ref);
+        nominees
+            .filter(|nominee| nominee.uid != pod.uid && nominee.priority >= pod.priority)
+            .collect()
     }
 
     fn clear(&mut self, uid: &str) -> Option<String> {

@@ -10,21 +10,22 @@ use super::devices;
 use super::explain::Reason;
 use super::groups::{Kind, Namespaces, PerNode};
 use super::hashed::Hashed;
-use super::node::NodeInfo;
+use super::node::{NodeInfo, Site};
 use super::pod::{PodInfo, PodSelector, Spread, Term};
 use super::topology::{NONE, Topologies};
-use super::volumes::filter::Verdicts;
+use super::volumes::Storage;
+use super::volumes::filter::{Conflict, Verdicts};
 
 /// Counts per domain of one topology key.
 #[derive(Clone, Debug)]
-pub(super) struct Domains {
-    pub(super) ids: Arc<Vec<u32>>,
-    pub(super) counts: Vec<i64>,
+struct Domains {
+    ids: Arc<Vec<u32>>,
+    counts: Vec<i64>,
 }
 
 impl Domains {
     /// The domain of a node, if it is in any.
-    pub(super) fn id(&self, slot: usize) -> Option<usize> {
+    fn id(&self, slot: usize) -> Option<usize> {
         self.ids
             .get(slot)
             .copied()
@@ -91,7 +92,7 @@ impl Sums {
 struct Affinity {
     selectors: Vec<Hashed<PodSelector>>,
     domains: Vec<Domains>,
-    /// Pods that match, anywhere.
+    /// The sum of all counts. A matching pod on a node without the topology labels is in none of them.
     total: i64,
     /// The pod matches its own terms: it may be the first.
     matches_itself: bool,
@@ -112,26 +113,47 @@ struct HardSpread {
 
 impl HardSpread {
     fn find_minimum(&mut self) {
-        let present = || {
-            self.domains
-                .counts
-                .iter()
-                .zip(&self.present)
-                .filter(|(_, present)| **present)
-        };
-        let domains = i64::try_from(present().count()).unwrap_or(i64::MAX);
-        self.minimum = if domains < self.constraint.min_domains {
-            0
-        } else {
-            present().map(|(count, _)| *count).min().unwrap_or(0)
-        };
+        self.minimum = self.minimum_with(0, 0);
     }
 
-    fn check(&self, slot: usize) -> Option<Reason> {
-        let Some(count) = self.domains.count(slot) else {
+    /// The lowest count among the domains, if the domain `id` had `extra` more pods.
+    fn minimum_with(&self, id: usize, extra: i64) -> i64 {
+        let counts = self.domains.counts.iter().zip(&self.present).enumerate();
+        let counts = counts
+            .filter(|(_, (_, present))| **present)
+            .map(|(other, (count, _))| count + if other == id { extra } else { 0 });
+        if i64::try_from(counts.clone().count())
+            .is_ok_and(|domains| domains < self.constraint.min_domains)
+        {
+            return 0;
+        }
+        counts.min().unwrap_or(0)
+    }
+
+    /// Whether the constraint counts this pod on this node.
+    fn counts(&self, other: &PodInfo, slot: usize) -> bool {
+        self.eligible.get(slot) == Some(&true)
+            && !other.terminating
+            && self.constraint.siblings.include(other)
+    }
+
+    #[inline(always)]
+    fn check(&self, site: Site<'_>) -> Option<Reason> {
+        let Some(id) = self.domains.id(site.slot) else {
             return Some(Reason::SpreadLabel);
         };
-        let skew = count + i64::from(self.counts_itself) - self.minimum;
+        let placed = self.domains.counts[id];
+        let nominated: i64 = site
+            .nominees
+            .iter()
+            .map(|nominee| i64::from(self.counts(nominee, site.slot)))
+            .sum();
+        let minimum = if nominated > 0 && placed == self.minimum {
+            self.minimum_with(id, nominated)
+        } else {
+            self.minimum
+        };
+        let skew = placed + nominated + i64::from(self.counts_itself) - minimum;
         (skew > self.constraint.max_skew).then_some(Reason::Spread)
     }
 }
@@ -139,6 +161,8 @@ impl HardSpread {
 /// The inter-pod, volume and device constraints on one pod.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
+    /// Whether any of the other fields has a constraint.
+    constrains: bool,
     has_too_many_terms: bool,
     affinity: Option<Affinity>,
     /// The pod's own anti-affinity terms; domains with matching pods are excluded.
@@ -156,7 +180,14 @@ impl Context {
     /// Computes the state for `pod`.
     pub fn build(cluster: &mut Cluster, pod: &PodInfo) -> Self {
         let (avoided_terms, avoided) = avoided(cluster, pod);
+        let volumes = Verdicts::of(cluster, pod);
+        let devices = devices::filter::Verdicts::of(cluster, pod);
         Self {
+            constrains: pod.has_too_many_terms
+                || pod.has_terms()
+                || !avoided.is_empty()
+                || volumes.is_some()
+                || devices.is_some(),
             has_too_many_terms: pod.has_too_many_terms,
             affinity: affinity(cluster, pod),
             avoid: pod
@@ -169,8 +200,8 @@ impl Context {
                 .collect(),
             avoided_terms,
             avoided,
-            volumes: Verdicts::of(cluster, pod),
-            devices: devices::filter::Verdicts::of(cluster, pod),
+            volumes,
+            devices,
             spread: pod
                 .spread_hard
                 .iter()
@@ -186,56 +217,141 @@ impl Context {
 
     /// Whether there are no such constraints.
     pub fn is_empty(&self) -> bool {
-        !self.has_too_many_terms
-            && self.affinity.is_none()
-            && self.avoid.is_empty()
-            && self.avoided.is_empty()
-            && self.spread.is_empty()
-            && self.volumes.is_none()
-            && self.devices.is_none()
+        !self.constrains
     }
 
-    /// Why the pod cannot go to a node, if so.
-    pub fn check(&self, slot: usize) -> Option<Reason> {
+    /// Why the pod cannot go to a node, if so. The filters run in upstream's order.
+    #[inline(always)]
+    pub(super) fn check(
+        &self,
+        pod: &PodInfo,
+        site: Site<'_>,
+        namespaces: &Namespaces,
+        storage: &Storage,
+    ) -> Option<Reason> {
         if self.has_too_many_terms {
             return Some(Reason::TooManyTerms);
         }
-        if let Some(conflict) = self.volumes.as_ref().and_then(|it| it.check(slot)) {
+        if let Some(conflict) = self
+            .volumes
+            .as_ref()
+            .and_then(|volumes| volumes.check(pod, site, storage))
+        {
             return Some(Reason::Volumes(conflict));
         }
-        if let Some(conflict) = self.devices.as_ref().and_then(|it| it.check(slot)) {
-            return Some(Reason::Devices(conflict));
+        for spread in &self.spread {
+            if let Some(reason) = spread.check(site) {
+                return Some(reason);
+            }
         }
-        if let Some(reason) = self.spread.iter().find_map(|spread| spread.check(slot)) {
+        if let Some(reason) = self.check_affinities(pod, site, namespaces) {
             return Some(reason);
         }
-        if self
-            .affinity
-            .as_ref()
-            .is_some_and(|affinity| !affinity.holds(slot))
+        self.devices.as_ref()?.check(site.slot).map(Reason::Devices)
+    }
+
+    #[inline(always)]
+    fn check_affinities(
+        &self,
+        pod: &PodInfo,
+        site: Site<'_>,
+        namespaces: &Namespaces,
+    ) -> Option<Reason> {
+        let Site {
+            slot,
+            node,
+            nominees,
+        } = site;
+        if let Some(affinity) = &self.affinity
+            && !affinity.holds(
+                slot,
+                nominees
+                    .iter()
+                    .any(|nominee| affinity.selects(nominee, namespaces)),
+            )
         {
             return Some(Reason::Affinity);
         }
-        let taken = |domains: &Domains| domains.count(slot).is_some_and(|count| count > 0);
-        if self.avoid.iter().any(|(_, domains)| taken(domains)) {
-            return Some(Reason::AntiAffinity);
+        for (term, domains) in &self.avoid {
+            if let Some(placed) = domains.count(slot)
+                && (placed > 0
+                    || nominees
+                        .iter()
+                        .any(|nominee| term.pods.selects(nominee, namespaces)))
+            {
+                return Some(Reason::AntiAffinity);
+            }
         }
-        (self.avoided.at(slot) > 0).then_some(Reason::ExistingAntiAffinity)
+        let labels = &node.spec.as_ref()?.labels;
+        let mut of_nominees = nominees.iter().flat_map(|nominee| &nominee.anti_affinity);
+        let is_avoided = self.avoided.at(slot) > 0
+            || of_nominees.any(|term| {
+                labels.contains_key(&term.topology_key) && term.pods.selects(pod, namespaces)
+            });
+        is_avoided.then_some(Reason::ExistingAntiAffinity)
     }
 
-    /// Simulates adding (1) or removing (-1) `other` on a node.
+    /// The reasons that the same filter gives besides `first`: bound and unbound claims can both rule out a node.
+    pub(super) fn further_reasons(&self, slot: usize, first: &Reason) -> Vec<Reason> {
+        match (first, &self.volumes) {
+            (Reason::Volumes(Conflict::Affinity), Some(volumes)) => volumes
+                .lasting(slot)
+                .skip(1)
+                .cloned()
+                .map(Reason::Volumes)
+                .collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The reason if a claim that the pod names is missing or not ready. It comes before all reasons of the node.
+    pub(super) fn unusable_claim(&self, pod: &PodInfo, slot: usize) -> Option<Reason> {
+        match (self.volume_conflict(slot), self.device_conflict(slot)) {
+            (Some(conflict @ Conflict::Claim(_)), _) => Some(Reason::Volumes(conflict.clone())),
+            (_, Some(conflict @ devices::filter::Conflict::Claim(_)))
+                if !pod.device_claims.is_empty() =>
+            {
+                Some(Reason::Devices(conflict))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the pod's affinity, spreading, volumes or devices ask for other nodes than this one.
+    pub(super) fn points_elsewhere(&self, slot: usize) -> bool {
+        self.has_too_many_terms
+            || self
+                .affinity
+                .as_ref()
+                .is_some_and(|affinity| !affinity.holds(slot, false))
+            || self
+                .spread
+                .iter()
+                .any(|spread| spread.domains.id(slot).is_none())
+            || matches!(
+                self.volume_conflict(slot),
+                Some(Conflict::Affinity | Conflict::Zone)
+            )
+            || self.device_conflict(slot) == Some(devices::filter::Conflict::AllocatedElsewhere)
+    }
+
+    fn volume_conflict(&self, slot: usize) -> Option<&Conflict> {
+        self.volumes.as_ref()?.lasting(slot).next()
+    }
+
+    fn device_conflict(&self, slot: usize) -> Option<devices::filter::Conflict> {
+        self.devices.as_ref()?.check(slot)
+    }
+
+    /// Simulates removing (-1) a placed pod from its node, or putting it back (1).
     pub fn adjust(&mut self, other: &PodInfo, slot: usize, by: i64, namespaces: &Namespaces) {
         if let Some(affinity) = &mut self.affinity
-            && affinity
-                .selectors
-                .iter()
-                .all(|selector| selector.selects(other, namespaces))
+            && affinity.selects(other, namespaces)
         {
-            affinity.total += by;
-            affinity
-                .domains
-                .iter_mut()
-                .for_each(|domains| domains.change(slot, by));
+            for domains in &mut affinity.domains {
+                domains.change(slot, by);
+                affinity.total += domains.id(slot).map_or(0, |_| by);
+            }
         }
         for (term, domains) in &mut self.avoid {
             if term.pods.selects(other, namespaces) {
@@ -253,8 +369,7 @@ impl Context {
             volumes.adjust(other, by);
         }
         for spread in &mut self.spread {
-            let eligible = spread.eligible.get(slot).copied().unwrap_or(false);
-            if eligible && !other.terminating && spread.constraint.siblings.include(other) {
+            if spread.counts(other, slot) {
                 spread.domains.change(slot, by);
                 spread.find_minimum();
             }
@@ -263,7 +378,14 @@ impl Context {
 }
 
 impl Affinity {
-    fn holds(&self, slot: usize) -> bool {
+    fn selects(&self, other: &PodInfo, namespaces: &Namespaces) -> bool {
+        self.selectors
+            .iter()
+            .all(|selector| selector.selects(other, namespaces))
+    }
+
+    /// `has_nominee` tells whether a matching pod is nominated to the node.
+    fn holds(&self, slot: usize, has_nominee: bool) -> bool {
         let mut all_near = true;
         for domains in &self.domains {
             match domains.count(slot) {
@@ -273,12 +395,12 @@ impl Affinity {
             }
         }
         // The first pod of a group with affinity to itself may go anywhere.
-        all_near || (self.total == 0 && self.matches_itself)
+        all_near || has_nominee || (self.total == 0 && self.matches_itself)
     }
 }
 
 /// Counts of a group per domain of a key.
-pub(super) fn count(cluster: &mut Cluster, kind: &Kind, key: &str) -> Domains {
+fn count(cluster: &mut Cluster, kind: &Kind, key: &str) -> Domains {
     let Cluster {
         nodes,
         groups,
@@ -308,7 +430,7 @@ fn affinity(cluster: &mut Cluster, pod: &PodInfo) -> Option<Affinity> {
     // A placed pod counts only if it matches all terms, so one group serves every topology key.
     let selectors: Vec<_> = pod.affinity.iter().map(|term| term.pods.clone()).collect();
     let per_node = groups.count(&Kind::Selected(selectors.clone()), nodes, namespaces);
-    let domains = pod
+    let domains: Vec<Domains> = pod
         .affinity
         .iter()
         .map(|term| {
@@ -324,8 +446,8 @@ fn affinity(cluster: &mut Cluster, pod: &PodInfo) -> Option<Affinity> {
         .all(|selector| selector.selects(pod, namespaces));
     Some(Affinity {
         selectors,
+        total: domains.iter().flat_map(|domains| &domains.counts).sum(),
         domains,
-        total: per_node.values().copied().map(i64::from).sum(),
         matches_itself,
     })
 }

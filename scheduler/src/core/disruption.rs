@@ -20,7 +20,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Reads a budget. One without a selector covers nothing.
+    /// Reads a budget. One with an absent or empty selector protects no pod from preemption, as in kube-scheduler.
     pub fn read(budget: &PodDisruptionBudget) -> Self {
         let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
         let status = budget.status.as_ref();
@@ -45,6 +45,7 @@ impl Budget {
 
     fn covers(&self, pod: &PodInfo) -> bool {
         self.namespace == pod.namespace
+            && !self.selector.is_everything()
             && !pod.labels.is_empty()
             && self.selector.matches(&pod.labels)
             && !self.disrupted.contains(&pod.name)

@@ -6,7 +6,6 @@ pub mod shortfall;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
-use std::fmt::Write;
 use std::mem::{Discriminant, discriminant};
 
 use super::cluster::Cluster;
@@ -76,9 +75,7 @@ impl Reason {
             Self::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
             Self::Features => "node(s) didn't match Pod's required features".to_owned(),
             Self::Unschedulable => "node(s) were unschedulable".to_owned(),
-            Self::Taint { key, value } => {
-                format!("node(s) had untolerated taint {{{key}: {value}}}")
-            }
+            Self::Taint { .. } => "node(s) had untolerated taint(s)".to_owned(),
             Self::Affinity => "node(s) didn't match pod affinity rules".to_owned(),
             Self::AntiAffinity => "node(s) didn't match pod anti-affinity rules".to_owned(),
             Self::ExistingAntiAffinity => {
@@ -97,15 +94,14 @@ impl Reason {
     }
 
     /// Equal for reasons with the same summary text, without formatting it.
-    fn summary_key(&self) -> (Discriminant<Self>, &str, &str) {
-        let kind = discriminant(self);
-        match self {
-            Self::Insufficient { resource, .. } => (kind, &**resource, ""),
-            Self::Volumes(conflict) => (kind, conflict.text(), ""),
-            Self::Devices(conflict) => (kind, conflict.text(), ""),
-            Self::Taint { key, value } => (kind, key.as_str(), value.as_str()),
-            _ => (kind, "", ""),
-        }
+    fn summary_key(&self) -> (Discriminant<Self>, &str) {
+        let text = match self {
+            Self::Insufficient { resource, .. } => &**resource,
+            Self::Volumes(conflict) => conflict.text(),
+            Self::Devices(conflict) => conflict.text(),
+            _ => "",
+        };
+        (discriminant(self), text)
     }
 
     /// The text in the per-node details.
@@ -164,23 +160,14 @@ impl Reason {
         }
     }
 
-    /// Whether it means that the pod asks for other nodes than this one.
-    pub(super) fn points_elsewhere(&self) -> bool {
-        matches!(
-            self,
-            Self::Affinity
-                | Self::SpreadLabel
-                | Self::TooManyTerms
-                | Self::Volumes(Conflict::Affinity)
-                | Self::Devices(DeviceConflict::AllocatedElsewhere)
-        )
-    }
-
     /// Whether evicting pods could help.
     pub fn is_resolvable(&self) -> bool {
         match self {
             Self::Insufficient { wanted, total, .. } => wanted <= total,
-            Self::Volumes(conflict) => *conflict == Conflict::InUse,
+            Self::Volumes(conflict) => matches!(
+                conflict,
+                Conflict::Disk | Conflict::InUse | Conflict::Limit | Conflict::NoDriver(_)
+            ),
             Self::TooManyPods
             | Self::Ports
             | Self::AntiAffinity
@@ -201,7 +188,9 @@ impl Reason {
     pub fn waits_for(&self) -> u8 {
         match self {
             Self::Insufficient { .. } | Self::TooManyPods | Self::Ports => waits::ROOM,
-            Self::Volumes(Conflict::InUse | Conflict::Limit) => waits::STORAGE | waits::ROOM,
+            Self::Volumes(Conflict::Disk | Conflict::InUse | Conflict::Limit) => {
+                waits::STORAGE | waits::ROOM
+            }
             Self::Volumes(_) => waits::STORAGE,
             Self::Devices(_) => waits::DEVICES,
             Self::NodeAffinity | Self::Unschedulable | Self::Features | Self::Taint { .. } => {
@@ -301,8 +290,11 @@ impl NoFit {
         if total == 0 {
             return format!("{lead}no nodes available to schedule pods");
         }
+        let preemption = preemption
+            .map(|text| format!(" preemption: {text}"))
+            .unwrap_or_default();
         if let Some(cause) = self.unusable_claim() {
-            return format!("{lead}0/{total} nodes are available: {cause}.");
+            return format!("{lead}0/{total} nodes are available: {cause}.{preemption}");
         }
         let mut different: HashMap<_, (&Reason, usize)> = HashMap::new();
         // Adjacent nodes mostly fail alike, and comparing is cheaper than hashing.
@@ -314,15 +306,10 @@ impl NoFit {
                     .1 += run.len();
             }
         }
-        let mut parts: Vec<String> = different
+        let counts = different
             .values()
-            .map(|(reason, count)| format!("{count} {}", reason.text()))
-            .collect();
-        parts.sort_unstable();
-        let mut message = format!("{lead}0/{total} nodes are available: {}.", parts.join(", "));
-        if let Some(preemption) = preemption {
-            let _ = write!(message, " preemption: {preemption}");
-        }
+            .map(|(reason, count)| (reason.text(), *count));
+        let mut message = format!("{lead}{}{preemption}", summary(total, counts));
         self.add_details(cluster, &mut message);
         message
     }
@@ -365,6 +352,14 @@ impl NoFit {
             message.push('.');
         }
     }
+}
+
+/// Upstream's sentence for `total` nodes, from each reason and the number of nodes that have it.
+pub(super) fn summary(total: usize, counts: impl IntoIterator<Item = (String, usize)>) -> String {
+    let counts = counts.into_iter().filter(|(_, count)| *count > 0);
+    let mut parts = Vec::from_iter(counts.map(|(reason, count)| format!("{count} {reason}")));
+    parts.sort_unstable();
+    format!("0/{total} nodes are available: {}.", parts.join(", "))
 }
 
 fn cut(text: &mut String, limit: usize) {

@@ -1,6 +1,7 @@
 //! The scheduler's view of a node: labels, taints, allocatable resources and its pods. Invariant: `requested` and
 //! `ports` are the sums over `pods`.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -93,8 +94,8 @@ impl NodeInfo {
     /// Adds a pod's requests and ports.
     pub fn add(&mut self, pod: &Arc<PodInfo>) {
         self.requested.add(&pod.requests, 1);
-        self.score_requested.0 += pod.score_requests.0;
-        self.score_requested.1 += pod.score_requests.1;
+        self.score_requested.0 += pod.score_requests.placed.0;
+        self.score_requested.1 += pod.score_requests.placed.1;
         self.ports.add(&pod.ports);
         let before = self.pods.insert(pod.uid.clone(), Arc::clone(pod));
         debug_assert!(before.is_none(), "a pod is counted once");
@@ -104,44 +105,67 @@ impl NodeInfo {
     pub fn remove(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(uid)?;
         self.requested.add(&pod.requests, -1);
-        self.score_requested.0 -= pod.score_requests.0;
-        self.score_requested.1 -= pod.score_requests.1;
+        self.score_requested.0 -= pod.score_requests.placed.0;
+        self.score_requested.1 -= pod.score_requests.placed.1;
         self.ports.remove(&pod.ports);
         Some(pod)
     }
-
-    /// Whether a host port that the pod wants is taken.
-    pub fn port_taken(&self, pod: &PodInfo) -> bool {
-        self.ports.conflicts(&pod.ports)
-    }
-
-    /// Whether the pod's requests fit in addition to those of placed pods and `extra`.
-    pub fn fits(
-        &self,
-        pod: &PodInfo,
-        extra: Option<&NominatedUsage>,
-        claimable: &[String],
-    ) -> bool {
-        let Some(spec) = &self.spec else { return false };
-        let count = self.pods.len() + extra.map_or(0, |extra| extra.count);
-        if count + 1 > spec.pods_limit {
-            return false;
-        }
-        let Some(extra) = extra else {
-            return fits_beside(&pod.requests, &spec.allocatable, &self.requested, claimable);
-        };
-        let mut used = self.requested.clone();
-        used.add(&extra.requests, 1);
-        fits_beside(&pod.requests, &spec.allocatable, &used, claimable)
-    }
 }
 
-/// The resources reserved for the pods nominated to a node.
-#[derive(Clone, Debug, Default)]
-pub struct NominatedUsage {
-    pub count: usize,
-    pub requests: Resources,
-    pub ports: UsedPorts,
+/// A node as the filters of one pod see it.
+#[derive(Clone, Copy)]
+pub(super) struct Site<'a> {
+    pub(super) slot: usize,
+    pub(super) node: &'a NodeInfo,
+    /// The nominated pods that count as placed on the node.
+    pub(super) nominees: &'a [&'a PodInfo],
+}
+
+impl<'a> Site<'a> {
+    /// The placed and the nominated pods.
+    pub(super) fn pods(self) -> impl Iterator<Item = &'a PodInfo> {
+        let placed = self.node.pods.values().map(Arc::as_ref);
+        placed.chain(self.nominees.iter().copied())
+    }
+
+    pub(super) fn pod_count(self) -> usize {
+        self.node.pods.len() + self.nominees.len()
+    }
+
+    /// The requests of the placed and the nominated pods.
+    pub(super) fn requested(self) -> Cow<'a, Resources> {
+        let mut requested = Cow::Borrowed(&self.node.requested);
+        for nominee in self.nominees {
+            requested.to_mut().add(&nominee.requests, 1);
+        }
+        requested
+    }
+
+    /// Whether a host port that the pod wants is taken.
+    #[inline]
+    pub(super) fn port_taken(self, pod: &PodInfo) -> bool {
+        if pod.ports.is_empty() {
+            return false;
+        }
+        let mut reserved = UsedPorts::default();
+        for nominee in self.nominees {
+            reserved.add(&nominee.ports);
+        }
+        self.node.ports.conflicts(&pod.ports) || reserved.conflicts(&pod.ports)
+    }
+
+    /// Whether the node takes one more pod with these requests.
+    #[inline]
+    pub(super) fn has_room(self, pod: &PodInfo, claimable: &[String]) -> bool {
+        let Some(spec) = &self.node.spec else {
+            return false;
+        };
+        let fits =
+            |used: &Resources| fits_beside(&pod.requests, &spec.allocatable, used, claimable);
+        self.pod_count() < spec.pods_limit
+            && fits(&self.node.requested)
+            && (self.nominees.is_empty() || fits(&self.requested()))
+    }
 }
 
 fn fits_beside(

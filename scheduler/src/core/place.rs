@@ -1,26 +1,24 @@
 //! Finding a node for a pod: filter until there are enough candidates, score them, take the best. Invariant: a node that
 //! is returned passes every filter against the cluster as it is.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use super::cluster::{Cluster, Reservations};
+use super::cluster::Cluster;
 use super::context::Context;
 use super::explain::{NoFit, NodeReasons, Reason};
+use super::filter::Filter;
 use super::node::{NodeInfo, NodeSpec};
 use super::pod::PodInfo;
 use super::score;
-use super::statics::Verdict;
+use super::statics::{Verdict, Verdicts};
 
 /// Clusters up to this size are searched whole; upstream's number.
 const SEARCH_WHOLE: usize = 100;
 /// Never fewer candidates than this share, in percent.
 const SHARE_MIN: usize = 5;
-/// The insufficient resources that are reported per node. A pod may request any number of extended resources.
-const SHORTAGES_MAX: usize = 8;
 
 /// How to place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -111,31 +109,37 @@ fn candidates(
     context: &Context,
     enough: usize,
 ) -> Vec<usize> {
-    let Cluster {
-        nodes,
-        statics,
-        reservations,
-        next_start,
-        ..
-    } = cluster;
-    let mut verdicts = statics.of(&pod.statics);
+    let start = cluster.next_start;
+    let (nodes, mut verdicts, filter) = filters(cluster, pod, context);
     let slots = nodes.len();
-    let start = *next_start;
     let mut found = Vec::with_capacity(enough.min(slots));
-    let (plain, claimable) = (context.is_empty(), context.claimable());
-    for step in 0..slots {
-        let slot = (start + step) % slots;
+    for slot in (start..slots).chain(0..start) {
         let node = &nodes[slot];
-        let free = verdicts.of(slot, node).allows() && has_room(node, reservations, pod, claimable);
-        if free && (plain || context.check(slot).is_none()) {
+        if verdicts.of(slot, node).allows() && filter.passes(slot, node) {
             found.push(slot);
             if found.len() >= enough {
-                *next_start = (slot + 1) % slots;
+                cluster.next_start = (slot + 1) % slots;
                 break;
             }
         }
     }
     found
+}
+
+/// The nodes by slot, the pod's filters on their labels and taints, and its filters on their pods.
+fn filters<'a>(
+    cluster: &'a mut Cluster,
+    pod: &'a PodInfo,
+    context: &'a Context,
+) -> (&'a [NodeInfo], Verdicts<'a>, Filter<'a>) {
+    let filter = Filter {
+        pod,
+        context,
+        reservations: &cluster.reservations,
+        namespaces: &cluster.namespaces,
+        storage: &cluster.storage,
+    };
+    (&cluster.nodes, cluster.statics.of(&pod.statics), filter)
 }
 
 /// Whether a node passes all filters.
@@ -145,81 +149,47 @@ pub(super) fn fits(
     context: &Context,
     slot: usize,
 ) -> bool {
-    let Cluster {
-        nodes,
-        statics,
-        reservations,
-        ..
-    } = cluster;
-    statics.of(&pod.statics).of(slot, &nodes[slot]).allows()
-        && has_room(&nodes[slot], reservations, pod, context.claimable())
-        && context.check(slot).is_none()
-}
-
-/// Whether resources and host ports suffice, counting placed and nominated pods.
-fn has_room(
-    node: &NodeInfo,
-    reservations: &Reservations,
-    pod: &PodInfo,
-    claimable: &[String],
-) -> bool {
-    let reserved = reservations.before(node, pod);
-    let port_reserved = || {
-        reserved
-            .as_ref()
-            .is_some_and(|extra| extra.ports.conflicts(&pod.ports))
-    };
-    node.fits(pod, reserved.as_ref(), claimable)
-        && (pod.ports.is_empty() || !(node.port_taken(pod) || port_reserved()))
+    let (nodes, mut verdicts, filter) = filters(cluster, pod, context);
+    verdicts.of(slot, &nodes[slot]).allows() && filter.passes(slot, &nodes[slot])
 }
 
 /// Collects the filter failures of every node.
 fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFit {
-    let Cluster {
-        nodes,
-        statics,
-        reservations,
-        ..
-    } = cluster;
-    let mut verdicts = statics.of(&pod.statics);
-    let nodes = nodes
-        .iter()
-        .enumerate()
-        .filter_map(|(slot, node)| {
-            let spec = node.spec.as_ref()?;
-            let (verdict, by_context) = (verdicts.of(slot, node), context.check(slot));
-            let is_offered = |name| {
-                spec.allocatable.extended.contains_key(name) || context.claimable().contains(name)
-            };
-            let is_wanted = verdict.selected
-                && pod.requests.extended.keys().all(is_offered)
-                && !by_context.as_ref().is_some_and(Reason::points_elsewhere);
-            if let Some(first) = by_statics(pod, spec, verdict) {
-                return Some(NodeReasons {
-                    slot,
-                    first,
-                    more: Vec::new(),
-                    is_wanted,
-                });
-            }
-            let mut reasons =
-                by_room(pod, node, spec, reservations, context.claimable()).into_iter();
-            // If nothing else failed, the cause is a host port reserved by a nominated pod.
-            let first = reasons.next().or(by_context).unwrap_or(Reason::Ports);
-            Some(NodeReasons {
-                slot,
-                first,
-                more: reasons.collect(),
-                is_wanted,
-            })
+    let (nodes, mut verdicts, filter) = filters(cluster, pod, context);
+    let nodes = nodes.iter().enumerate().filter_map(|(slot, node)| {
+        let spec = node.spec.as_ref()?;
+        let verdict = verdicts.of(slot, node);
+        let is_offered = |name| {
+            spec.allocatable.extended.contains_key(name) || context.claimable().contains(name)
+        };
+        let is_wanted = verdict.selected
+            && pod.requests.extended.keys().all(is_offered)
+            && !context.points_elsewhere(slot);
+        let (first, more) = match context
+            .unusable_claim(pod, slot)
+            .or_else(|| by_statics(pod, spec, verdict))
+        {
+            Some(reason) => (reason, Vec::new()),
+            // The node's declared features are the last filter.
+            None => filter
+                .reasons(slot, node)
+                .unwrap_or((Reason::Features, Vec::new())),
+        };
+        Some(NodeReasons {
+            slot,
+            first,
+            more,
+            is_wanted,
         })
-        .collect();
-    NoFit { nodes }
+    });
+    NoFit {
+        nodes: nodes.collect(),
+    }
 }
 
 /// The failure caused by the node's labels or taints, if any.
 fn by_statics(pod: &PodInfo, node: &NodeSpec, verdict: Verdict) -> Option<Reason> {
-    if verdict.allows() {
+    if verdict.admits() {
         return None;
     }
     if !verdict.open {
@@ -231,53 +201,5 @@ fn by_statics(pod: &PodInfo, node: &NodeSpec, verdict: Verdict) -> Option<Reason
             value: taint.value.clone().unwrap_or_default(),
         });
     }
-    Some(if verdict.selected {
-        Reason::Features
-    } else {
-        Reason::NodeAffinity
-    })
-}
-
-/// The failures caused by resources and host ports.
-fn by_room(
-    pod: &PodInfo,
-    node: &NodeInfo,
-    spec: &NodeSpec,
-    reservations: &Reservations,
-    claimable: &[String],
-) -> Vec<Reason> {
-    if !pod.ports.is_empty() && node.port_taken(pod) {
-        return vec![Reason::Ports];
-    }
-    let mut reasons = Vec::new();
-    let reserved = reservations.before(node, pod);
-    let count = node.pods.len() + reserved.as_ref().map_or(0, |extra| extra.count);
-    if count + 1 > spec.pods_limit {
-        reasons.push(Reason::TooManyPods);
-    }
-    let used = match &reserved {
-        None => Cow::Borrowed(&node.requested),
-        Some(extra) => {
-            let mut used = node.requested.clone();
-            used.add(&extra.requests, 1);
-            Cow::Owned(used)
-        }
-    };
-    reasons.extend(
-        pod.requests
-            .exceeding(&spec.allocatable, &used, claimable)
-            .take(SHORTAGES_MAX)
-            .map(|short| Reason::Insufficient {
-                resource: match short.name {
-                    "cpu" => Cow::Borrowed("cpu"),
-                    "memory" => Cow::Borrowed("memory"),
-                    "ephemeral-storage" => Cow::Borrowed("ephemeral-storage"),
-                    other => Cow::Owned(other.to_owned()),
-                },
-                wanted: short.wanted,
-                free: short.total - short.used,
-                total: short.total,
-            }),
-    );
-    reasons
+    Some(Reason::NodeAffinity)
 }

@@ -19,8 +19,9 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::hashed::Hashed;
-use super::resources::{Resources, pod_requests, pod_score_requests};
+use super::resources::{Resources, ScoreRequests, pod_requests};
 use super::volumes::PodClaim;
+use super::volumes::disk::Disk;
 
 /// The inter-pod terms and spread constraints of one pod. The work grows with their square, and one task schedules all pods.
 pub const TERMS_MAX: usize = 128;
@@ -118,8 +119,27 @@ pub struct Spread {
 }
 
 impl Spread {
-    fn compile(constraint: &TopologySpreadConstraint, namespace: &str) -> Self {
-        let selector = selector::compile(constraint.label_selector.as_ref());
+    fn compile(constraint: &TopologySpreadConstraint, namespace: &str, labels: &LabelMap) -> Self {
+        let mut selector = selector::compile(constraint.label_selector.as_ref());
+        // API servers before 1.34 stored pods without merging `matchLabelKeys` into the selector.
+        let own = constraint
+            .match_label_keys
+            .iter()
+            .flatten()
+            .filter_map(|key| Some((key.as_str(), labels.get(key)?.as_str())));
+        if !selector.is_nothing() {
+            selector = LabelSelector::new(
+                [
+                    selector.requirements(),
+                    LabelSelector::exactly(own).requirements(),
+                ]
+                .concat(),
+            );
+        }
+        // Unlike the empty selector of an affinity term, that of a spread constraint counts no pod.
+        if selector.is_everything() {
+            selector = LabelSelector::nothing();
+        }
         Self {
             topology_key: constraint.topology_key.clone(),
             siblings: Siblings::Selected {
@@ -143,7 +163,7 @@ pub struct PodInfo {
     pub namespace: String,
     pub name: String,
     pub labels: LabelMap,
-    /// The `namespace/uid` of the managing controller, unless it spreads its pods itself (DaemonSet, node). The namespace
+    /// The `namespace/uid` of its ReplicaSet, StatefulSet or ReplicationController, whose pods are spread by default. The namespace
     /// is included because a pod can name any UID as its owner.
     pub owner: Option<String>,
     pub scheduler_name: String,
@@ -158,7 +178,8 @@ pub struct PodInfo {
     /// Whether it is terminating as a victim of preemption.
     pub preempted: bool,
     pub requests: Resources,
-    pub score_requests: (i64, i64),
+    pub score_requests: ScoreRequests,
+    pub disks: Vec<Disk>,
     pub ports: Vec<HostPort>,
     pub images: Vec<String>,
     pub claims: Vec<PodClaim>,
@@ -173,7 +194,7 @@ pub struct PodInfo {
     pub preferred: Vec<(i32, Term)>,
     pub spread_hard: Vec<Spread>,
     pub spread_soft: Vec<Spread>,
-    /// The pods that default spreading counts if a Service selects this pod. Otherwise it counts the controller's pods.
+    /// The pods that default spreading counts if this pod has no `owner`: those that all of its Services select.
     pub default_siblings: Option<Siblings>,
     pub gated: bool,
     /// It had more than [`TERMS_MAX`] terms and spread constraints. They are dropped, and it fits no node.
@@ -184,6 +205,15 @@ pub struct PodInfo {
 
 /// The reason of a victim's condition `DisruptionTarget`.
 pub const PREEMPTED: &str = "PreemptionByScheduler";
+
+fn spreading_owner(pod: &Pod) -> Option<String> {
+    let owner = corten_client::object::controller_of(&pod.metadata)?;
+    let spreads = matches!(
+        (&*owner.api_version, &*owner.kind),
+        ("apps/v1", "ReplicaSet" | "StatefulSet") | ("v1", "ReplicationController")
+    );
+    spreads.then(|| [pod.metadata.namespace(), &owner.uid].join("/"))
+}
 
 fn is_preempted(pod: &Pod) -> bool {
     let mark = corten_api::rules::pod::condition(pod, "DisruptionTarget");
@@ -200,16 +230,13 @@ impl PodInfo {
         let namespace = meta.namespace().to_owned();
         let labels = meta.labels.clone().unwrap_or_default();
         let status = pod.status.as_ref();
-        let owner = corten_client::object::controller_of(meta)
-            .filter(|owner| owner.kind != "DaemonSet" && owner.kind != "Node")
-            .map(|owner| [namespace.as_str(), owner.uid.as_str()].join("/"));
         let (affinity, anti_affinity, preferred) = terms(spec, &namespace);
         let requests = pod_requests(pod);
         Self {
             uid: meta.uid().to_owned(),
             generation: meta.generation.unwrap_or(0),
             name: meta.name().to_owned(),
-            owner,
+            owner: spreading_owner(pod),
             scheduler_name: spec
                 .scheduler_name
                 .as_deref()
@@ -232,7 +259,8 @@ impl PodInfo {
                 false => ContainerRequest::all_of(spec),
             },
             requests,
-            score_requests: pod_score_requests(pod),
+            score_requests: ScoreRequests::of(pod),
+            disks: Disk::all_of(spec),
             ports: host_port::of_pod(pod),
             claims: PodClaim::all_of(pod),
             device_claims: devices::PodClaim::all_of(pod),
@@ -241,8 +269,8 @@ impl PodInfo {
             affinity,
             anti_affinity,
             preferred,
-            spread_hard: spreads(spec, &namespace, "DoNotSchedule"),
-            spread_soft: spreads(spec, &namespace, "ScheduleAnyway"),
+            spread_hard: spreads(spec, &namespace, &labels, "DoNotSchedule"),
+            spread_soft: spreads(spec, &namespace, &labels, "ScheduleAnyway"),
             default_siblings: None,
             has_too_many_terms: false,
             gated: spec
@@ -284,11 +312,11 @@ impl PodInfo {
     }
 }
 
-fn spreads(spec: &PodSpec, namespace: &str, action: &str) -> Vec<Spread> {
+fn spreads(spec: &PodSpec, namespace: &str, labels: &LabelMap, action: &str) -> Vec<Spread> {
     let constraints = spec.topology_spread_constraints.iter().flatten();
     constraints
         .filter(|constraint| constraint.when_unsatisfiable == action)
-        .map(|constraint| Spread::compile(constraint, namespace))
+        .map(|constraint| Spread::compile(constraint, namespace, labels))
         .collect()
 }
 

@@ -6,16 +6,22 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use jiff::Timestamp;
+
 use super::cluster::Cluster;
 use super::context::Context;
 use super::disruption::{Budget, violations};
-use super::explain::NoFit;
+use super::explain::{NoFit, Reason, summary};
+use super::filter::Filter;
 use super::node::NodeInfo;
 use super::pod::PodInfo;
 
 /// At least so many nodes are tried, and at least this share of them (percent): upstream's numbers.
 const TRY_MIN: usize = 100;
 const TRY_SHARE: usize = 10;
+
+const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
+const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
 /// A decision to evict.
 #[derive(Clone, Debug)]
@@ -45,7 +51,7 @@ impl Preemption {
             .victims
             .iter()
             .filter(|victim| victim.priority == top)
-            .filter_map(|victim| victim.started)
+            .map(|victim| start_time(victim))
             .min();
         (
             self.violations,
@@ -54,6 +60,22 @@ impl Preemption {
             self.victims.len(),
             Reverse(started),
         )
+    }
+}
+
+/// A pod that has not started has the least work to lose, so it counts as the newest.
+fn start_time(pod: &PodInfo) -> Timestamp {
+    pod.started.unwrap_or(Timestamp::MAX)
+}
+
+/// What a pod's message says about the result of [`preempt`].
+pub fn describe(result: &Result<Preemption, String>) -> String {
+    match result {
+        Ok(Preemption { node, victims, .. }) => format!(
+            "found a potential placement for pod on node {node}, preempting {} victims",
+            victims.len()
+        ),
+        Err(cause) => cause.clone(),
     }
 }
 
@@ -69,17 +91,28 @@ pub fn preempt(
         return Err(why);
     }
     let nodes: Vec<usize> = no_fit.resolvable().collect();
-    if !cluster.has_lower_priority(pod.priority) {
-        return Err(in_vain(no_fit.nodes.len(), nodes.len()));
+    let total = no_fit.nodes.len();
+    let mut refusals = BTreeMap::from([(NOT_HELPFUL.to_owned(), total - nodes.len())]);
+    if nodes.is_empty() || !cluster.has_lower_priority(pod.priority) {
+        refusals.insert(NO_VICTIMS.to_owned(), nodes.len());
+        return Err(summary(total, refusals));
     }
-    let enough = (no_fit.nodes.len() * TRY_SHARE / 100).max(TRY_MIN);
+    let enough = (nodes.len() * TRY_SHARE / 100).max(TRY_MIN);
+    let mut without_victims = 0;
     let mut context = Context::build(cluster, pod);
     let mut best: Option<Preemption> = None;
     let mut found = 0;
     for step in 0..nodes.len() {
         let slot = nodes[(offset + step) % nodes.len()];
-        let Some(candidate) = on_node(cluster, pod, &mut context, slot, budgets) else {
-            continue;
+        let candidate = match on_node(cluster, pod, &mut context, slot, budgets) {
+            Ok(candidate) => candidate,
+            Err(reasons) => {
+                without_victims += usize::from(reasons.is_empty());
+                for reason in reasons {
+                    *refusals.entry(reason.text()).or_default() += 1;
+                }
+                continue;
+            }
         };
         if best
             .as_ref()
@@ -88,16 +121,18 @@ pub fn preempt(
             best = Some(candidate);
         }
         found += 1;
-        if found >= enough {
+        // A budget is violated only if no node at all can do without that.
+        if found >= enough && best.as_ref().is_some_and(|best| best.violations == 0) {
             break;
         }
     }
-    best.ok_or_else(|| in_vain(no_fit.nodes.len(), nodes.len()))
+    refusals.insert(NO_VICTIMS.to_owned(), without_victims);
+    best.ok_or_else(|| summary(total, refusals))
 }
 
 /// Whether an unschedulable pod without new victims keeps its nominated node.
 pub fn still_waits(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> bool {
-    ineligible(cluster, pod, no_fit).is_some()
+    !cluster.is_empty() && ineligible(cluster, pod, no_fit).is_some()
 }
 
 fn ineligible(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> Option<String> {
@@ -123,29 +158,18 @@ pub(super) fn has_leaving_victims(cluster: &Cluster, pod: &PodInfo) -> bool {
     })
 }
 
-fn in_vain(all: usize, resolvable: usize) -> String {
-    let mut reasons = BTreeMap::new();
-    reasons.insert("No preemption victims found for incoming pod", resolvable);
-    reasons.insert("Preemption is not helpful for scheduling", all - resolvable);
-    let parts: Vec<String> = reasons
-        .iter()
-        .filter(|(_, count)| **count > 0)
-        .map(|(reason, count)| format!("{count} {reason}"))
-        .collect();
-    format!("0/{all} nodes are available: {}.", parts.join(", "))
-}
-
-/// The fewest victims on one node.
+/// The fewest victims on one node. The error says what stands in the way even without all pods of lower priority. It is
+/// empty if the node has no such pod.
 fn on_node(
     cluster: &Cluster,
     pod: &Arc<PodInfo>,
     context: &mut Context,
     slot: usize,
     budgets: &[&Budget],
-) -> Option<Preemption> {
+) -> Result<Preemption, Vec<Reason>> {
     let lower = candidates(cluster, slot, pod.priority);
     if lower.is_empty() {
-        return None;
+        return Err(Vec::new());
     }
     let mut trial = Trial {
         cluster,
@@ -157,13 +181,27 @@ fn on_node(
     for other in &lower {
         trial.take_away(other);
     }
-    let victims = trial.fits().then(|| trial.spare(&lower, budgets));
+    let mut reasons = Vec::new();
+    if let Some((first, further)) = trial.filter().reasons(slot, &trial.node) {
+        reasons.push(first);
+        reasons.extend(further);
+    }
+    if reasons.is_empty()
+        && !trial
+            .node
+            .spec
+            .as_ref()
+            .is_some_and(|spec| pod.statics.has_features(spec))
+    {
+        reasons.push(Reason::Features);
+    }
+    let victims = reasons.is_empty().then(|| trial.spare(&lower, budgets));
     // Restore the removed pods, so that the context can be reused for the next node.
     for other in &lower {
         trial.put_back(other);
     }
-    let (victims, violations) = victims?;
-    Some(Preemption {
+    let (victims, violations) = victims.ok_or(reasons)?;
+    Ok(Preemption {
         node: cluster.nodes[slot].name.clone(),
         victims,
         violations,
@@ -186,7 +224,7 @@ fn candidates(cluster: &Cluster, slot: usize, priority: i32) -> Vec<Candidate<'_
         (
             Reverse(pod.priority),
             group_of(*pod).is_none(),
-            pod.started,
+            start_time(pod),
             &pod.uid,
         )
     });
@@ -236,12 +274,14 @@ impl Trial<'_> {
         }
     }
 
-    fn fits(&self) -> bool {
-        let reserved = self.cluster.reservations.before(&self.node, self.pod);
-        self.node
-            .fits(self.pod, reserved.as_ref(), self.context.claimable())
-            && !self.node.port_taken(self.pod)
-            && self.context.check(self.slot).is_none()
+    fn filter(&self) -> Filter<'_> {
+        Filter {
+            pod: self.pod,
+            context: self.context,
+            reservations: &self.cluster.reservations,
+            namespaces: &self.cluster.namespaces,
+            storage: &self.cluster.storage,
+        }
     }
 
     /// Reprieves as many pods as possible, starting with those protected by a disruption budget.
@@ -263,7 +303,7 @@ impl Trial<'_> {
                 .filter(|(_, it)| (**it > 0) == wanted)
             {
                 self.put_back(other);
-                if self.fits() {
+                if self.filter().passes(self.slot, &self.node) {
                     continue;
                 }
                 self.take_away(other);

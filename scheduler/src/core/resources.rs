@@ -117,12 +117,46 @@ pub fn pod_requests(pod: &Pod) -> Resources {
     Resources::from_quantities(in_use(pod, Field::Requests), REQUEST_MAX)
 }
 
-/// (millicores, bytes of memory) for scoring, with defaults for containers without requests.
-pub fn pod_score_requests(pod: &Pod) -> (i64, i64) {
-    let defaults = [
+/// The millicores and bytes of memory with which a pod counts in the score for free resources. Containers without requests
+/// have defaults. The two values differ only for a pod with pod-level requests, and follow upstream's NodeResourcesFit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScoreRequests {
+    /// While nodes are scored for this pod. Its pod-level requests are left out.
+    pub pending: (i64, i64),
+    /// Once it is on a node. With pod-level requests, only a resource that no part of it requests has a default.
+    pub placed: (i64, i64),
+}
+
+impl ScoreRequests {
+    /// Reads a pod.
+    pub fn of(pod: &Pod) -> Self {
+        let pod_level = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+        if pod_level.is_none_or(BTreeMap::is_empty) {
+            let both = score_requests(pod, |_| true);
+            return Self {
+                pending: both,
+                placed: both,
+            };
+        }
+        let mut containers_only = pod.clone();
+        containers_only.spec.get_or_insert_default().resources = None;
+        let requests = in_use(pod, Field::Requests);
+        Self {
+            pending: score_requests(&containers_only, |_| true),
+            placed: score_requests(pod, |name| !requests.contains_key(name)),
+        }
+    }
+}
+
+fn score_requests(pod: &Pod, has_default: impl Fn(&str) -> bool) -> (i64, i64) {
+    let mut defaults = vec![
         ("cpu", Quantity::from_milli(DEFAULT_CPU_MILLI)),
         ("memory", Quantity::new(DEFAULT_MEMORY, Format::BinarySi)),
     ];
+    defaults.retain(|(name, _)| has_default(name));
     let requests = in_use_with_defaults(pod, Field::Requests, &defaults);
     let sum = Resources::from_quantities(requests, REQUEST_MAX);
     (sum.cpu_milli, sum.memory)
@@ -154,10 +188,22 @@ mod tests {
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
         let requests = pod_requests(&pod);
         assert_eq!(
-            pod_score_requests(&pod),
+            ScoreRequests::of(&pod).placed,
             (requests.cpu_milli, requests.memory)
         );
         (requests.cpu_milli, requests.memory)
+    }
+
+    #[test]
+    fn a_container_that_does_not_run_holds_what_is_allocated_to_it() {
+        let pod = json!({
+            "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
+            "status": {"containerStatuses": [{"name": "c", "allocatedResources": {"cpu": "2"}}]},
+        });
+        assert_eq!(
+            pod_requests(&serde_json::from_value(pod).expect("a pod")).cpu_milli,
+            2_000
+        );
     }
 
     #[test]

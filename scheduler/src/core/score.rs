@@ -1,15 +1,22 @@
 //! Scores feasible nodes: 0 to 100 per criterion, times its weight. Criteria, formulas and weights match upstream's
-//! score plugins. Integer arithmetic keeps the ranking the same on every machine.
+//! score plugins. So does the use of floating point, since rounding decides between close nodes.
 
-use std::collections::HashMap;
+#![expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    reason = "amounts are far below 2^53, and scores are truncated as upstream's are"
+)]
+
+use std::sync::Arc;
 
 use corten_api::rules::keys::{LABEL_HOSTNAME, LABEL_ZONE};
 
 use super::cluster::Cluster;
-use super::context::{Domains, Sums, count, eligible};
+use super::context::{Sums, eligible};
 use super::groups::Kind;
 use super::node::NodeInfo;
 use super::pod::{PodInfo, Siblings, Spread};
+use super::topology::NONE;
 
 const SCORE_MAX: i64 = 100;
 const WEIGHT_TAINTS: i64 = 3;
@@ -65,13 +72,18 @@ fn least_allocated(node: &NodeInfo, pod: &PodInfo) -> i64 {
     };
     let cpu = free(
         spec.allocatable.cpu_milli,
-        node.score_requested.0 + pod.score_requests.0,
+        node.score_requested.0 + pod.score_requests.pending.0,
     );
     let memory = free(
         spec.allocatable.memory,
-        node.score_requested.1 + pod.score_requests.1,
+        node.score_requested.1 + pod.score_requests.pending.1,
     );
-    (cpu + memory) / 2
+    // A resource that the node does not offer is left out of the mean.
+    if spec.allocatable.cpu_milli > 0 && spec.allocatable.memory > 0 {
+        (cpu + memory) / 2
+    } else {
+        cpu + memory
+    }
 }
 
 /// How much more alike the pod makes the used shares of cpu and memory: from 50 to 100, and 75 for no change.
@@ -80,21 +92,24 @@ fn balanced(node: &NodeInfo, pod: &PodInfo) -> i64 {
     if pod.requests.cpu_milli == 0 && pod.requests.memory == 0 {
         return 0;
     }
-    // Shares in millionths: their halved difference is the standard deviation of two values. Memory in KiB, so that
-    // the product stays far below 2^63.
-    let share = |total: i64, used: i64| {
-        (used.max(0).saturating_mul(1_000_000) / total.max(1)).min(1_000_000)
-    };
+    let offered = &spec.allocatable;
+    let share = |total: i64, used: i64| (used as f64 / total as f64).min(1.0);
     let balance = |cpu: i64, memory: i64| {
-        let cpu = share(spec.allocatable.cpu_milli, node.requested.cpu_milli + cpu);
-        let memory = share(
-            spec.allocatable.memory >> 10,
-            (node.requested.memory + memory) >> 10,
-        );
-        (1_000_000 - (cpu - memory).abs() / 2) * SCORE_MAX / 1_000_000
+        let cpu = share(offered.cpu_milli, node.requested.cpu_milli + cpu);
+        let memory = share(offered.memory, node.requested.memory + memory);
+        // Half their difference is the standard deviation of two values.
+        percent(1.0 - (cpu - memory).abs() / 2.0)
     };
-    let gain = balance(pod.requests.cpu_milli, pod.requests.memory) - balance(0, 0);
+    let gain = if offered.cpu_milli > 0 && offered.memory > 0 {
+        balance(pod.requests.cpu_milli, pod.requests.memory) - balance(0, 0)
+    } else {
+        0
+    };
     SCORE_MAX / 2 + (SCORE_MAX / 2 + gain) / 2
+}
+
+fn percent(share: f64) -> i64 {
+    (share * SCORE_MAX as f64) as i64
 }
 
 /// Soft taints (fewer is better) and preferred node affinity; `None` where all candidates are alike.
@@ -163,7 +178,7 @@ fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> O
     let (low, high) = (raw.iter().copied().min()?, raw.iter().copied().max()?);
     (high > low).then(|| {
         raw.iter()
-            .map(|score| (score - low) * SCORE_MAX / (high - low))
+            .map(|score| percent((score - low) as f64 / (high - low) as f64))
             .collect()
     })
 }
@@ -180,22 +195,9 @@ fn spread(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<
     } else {
         return None;
     };
-    // In thousandths, as the logarithm is the only fraction.
-    let mut raw = vec![Some(0_i64); candidates.len()];
-    for constraint in constraints {
-        let domains = sibling_counts(cluster, pod, constraint, constraints);
-        let weight = log_weight(different(&domains, candidates));
-        for (score, slot) in raw.iter_mut().zip(candidates) {
-            match (domains.id(*slot), score.as_mut()) {
-                (Some(id), Some(score)) => {
-                    *score += domains.counts[id] * weight + (constraint.max_skew - 1) * 1_000;
-                }
-                // A node without the topology label scores worst, except under the default constraints.
-                (None, _) if own => *score = None,
-                _ => {}
-            }
-        }
-    }
+    // A node that lacks a topology label scores worst, except under the default constraints.
+    let required = if own { constraints } else { &[] };
+    let raw = crowding(cluster, pod, candidates, constraints, required);
     let (low, high) = (
         raw.iter().flatten().copied().min()?,
         raw.iter().flatten().copied().max()?,
@@ -217,39 +219,84 @@ fn spread(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<
     )
 }
 
-/// How many domains the candidates lie in.
-fn different(domains: &Domains, candidates: &[usize]) -> usize {
-    let mut seen = vec![false; domains.counts.len()];
-    candidates
-        .iter()
-        .filter_map(|slot| domains.id(*slot))
-        .for_each(|id| seen[id] = true);
+/// For each candidate, a weighted sum of the pods in its domains; lower is better. `None` for a candidate that lacks the
+/// label of a `required` constraint.
+fn crowding(
+    cluster: &mut Cluster,
+    pod: &PodInfo,
+    candidates: &[usize],
+    constraints: &[Spread],
+    required: &[Spread],
+) -> Vec<Option<i64>> {
+    let mut raw = vec![Some(0.0); candidates.len()];
+    for constraint in required {
+        let ids = &cluster
+            .topologies
+            .of(&constraint.topology_key, &cluster.nodes)
+            .ids;
+        for (score, slot) in raw.iter_mut().zip(candidates) {
+            score.take_if(|_| ids[*slot] == NONE);
+        }
+    }
+    for constraint in constraints {
+        let counts = sibling_counts(cluster, pod, constraint, required);
+        let ids = &cluster
+            .topologies
+            .of(&constraint.topology_key, &cluster.nodes)
+            .ids;
+        let scored = candidates
+            .iter()
+            .zip(&raw)
+            .filter_map(|(slot, score)| score.map(|_| ids[*slot]));
+        let is_by_node = constraint.topology_key == LABEL_HOSTNAME;
+        let size = if is_by_node {
+            scored.count()
+        } else {
+            distinct(scored, counts.len())
+        };
+        // Topologies with more domains weigh more.
+        let weight = (size as f64 + 2.0).ln();
+        for (score, slot) in raw.iter_mut().zip(candidates) {
+            if let Some(score) = score
+                && ids[*slot] != NONE
+            {
+                let count = counts[if is_by_node {
+                    *slot
+                } else {
+                    ids[*slot] as usize
+                }];
+                *score += count as f64 * weight + (constraint.max_skew - 1) as f64;
+            }
+        }
+    }
+    // No score is negative, so this rounds to the nearest integer.
+    raw.into_iter()
+        .map(|score| score.map(|score: f64| (score + 0.5) as i64))
+        .collect()
+}
+
+/// The number of different ids, of which each is below `domains` or is `NONE`.
+fn distinct(ids: impl Iterator<Item = u32>, domains: usize) -> usize {
+    let mut seen = vec![false; domains + 1];
+    for id in ids {
+        seen[domains.min(id as usize)] = true;
+    }
     seen.into_iter().filter(|seen| *seen).count()
 }
 
-/// `ln(size + 2)` in thousandths: topologies with more domains weigh more.
-fn log_weight(size: usize) -> i64 {
-    #[expect(
-        clippy::cast_precision_loss,
-        clippy::cast_possible_truncation,
-        reason = "a few thousand at most"
-    )]
-    let weight = ((size as f64 + 2.0).ln() * 1_000.0) as i64;
-    weight
-}
-
+/// The pods that a constraint counts, by domain id. Only nodes with the labels of all `required` constraints take part.
+/// For the hostname label the counts are by slot: there each node is a domain of its own, even if two share a value.
 fn sibling_counts(
     cluster: &mut Cluster,
     pod: &PodInfo,
     constraint: &Spread,
-    all: &[Spread],
-) -> Domains {
+    required: &[Spread],
+) -> Vec<i64> {
     let kind = Kind::Siblings(constraint.siblings.clone());
-    let everywhere = pod.statics.required.is_unconstrained();
-    if (everywhere || !constraint.honor_affinity) && !constraint.honor_taints {
-        return count(cluster, &kind, &constraint.topology_key);
-    }
-    let eligible = eligible(cluster, pod, constraint, all);
+    let is_by_node = constraint.topology_key == LABEL_HOSTNAME;
+    let has_policy = constraint.honor_taints
+        || (constraint.honor_affinity && !pod.statics.required.is_unconstrained());
+    let eligible = (has_policy && !is_by_node).then(|| eligible(cluster, pod, constraint, &[]));
     let Cluster {
         nodes,
         groups,
@@ -257,12 +304,28 @@ fn sibling_counts(
         namespaces,
         ..
     } = cluster;
-    let topology = topologies.of(&constraint.topology_key, nodes);
     let per_node = groups.count(&kind, nodes, namespaces);
-    Domains {
-        ids: std::sync::Arc::clone(&topology.ids),
-        counts: topology.sum(per_node.iter().filter(|(slot, _)| eligible[**slot])),
+    if is_by_node {
+        let mut counts = vec![0; nodes.len()];
+        for (slot, count) in per_node {
+            counts[*slot] = i64::from(*count);
+        }
+        return counts;
     }
+    let labels = Vec::from_iter(
+        required
+            .iter()
+            .map(|other| Arc::clone(&topologies.of(&other.topology_key, nodes).ids)),
+    );
+    let takes_part = |slot: usize| {
+        eligible.as_ref().is_none_or(|eligible| eligible[slot])
+            && labels
+                .iter()
+                .all(|ids| ids.get(slot).is_some_and(|id| *id != NONE))
+    };
+    topologies
+        .of(&constraint.topology_key, nodes)
+        .sum(per_node.iter().filter(|(slot, _)| takes_part(**slot)))
 }
 
 /// By default, a controller's pods are spread over hosts and zones.
@@ -288,7 +351,7 @@ fn default_spread(pod: &PodInfo) -> Option<Vec<Spread>> {
 
 /// Image locality, scaled by how many nodes have the image so that pods do not pile up on one.
 fn images(cluster: &Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<Vec<i64>> {
-    let known: HashMap<String, usize> = pod
+    let known: Vec<(String, usize)> = pod
         .images
         .iter()
         .map(|image| normal_image(image))
@@ -297,15 +360,15 @@ fn images(cluster: &Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<Vec<
     if known.is_empty() {
         return None;
     }
-    let nodes = i64::try_from(cluster.len()).unwrap_or(i64::MAX).max(1);
+    let nodes = cluster.len() as f64;
     let high = IMAGE_MAX * i64::try_from(pod.images.len()).unwrap_or(1).max(1);
     let score = |slot: &usize| {
         let spec = cluster.nodes[*slot].spec.as_ref();
         let there = known.iter().filter_map(|(image, count)| {
             let size = spec?.images.get(image)?;
-            Some(size / nodes * i64::try_from(*count).unwrap_or(nodes))
+            Some((*size as f64 * (*count as f64 / nodes)) as i64)
         });
-        let sum: i64 = there.sum();
+        let sum = there.fold(0, i64::saturating_add);
         SCORE_MAX * (sum.clamp(IMAGE_MIN, high) - IMAGE_MIN) / (high - IMAGE_MIN)
     };
     Some(candidates.iter().map(score).collect())

@@ -38,15 +38,15 @@ impl Services {
         if pod.owner.is_some() {
             return;
         }
-        let mut selectors = self
+        let selectors = self
             .0
             .get(&pod.namespace)
             .into_iter()
             .flat_map(BTreeMap::values);
-        if let Some(selector) = selectors
-            .find(|selector| selector.matches(&pod.labels))
-            .cloned()
-        {
+        let selecting = selectors.filter(|selector| selector.matches(&pod.labels));
+        let labels = BTreeMap::from_iter(selecting.flat_map(LabelSelector::required_labels));
+        if !labels.is_empty() {
+            let selector = LabelSelector::exactly(labels);
             Arc::make_mut(pod).default_siblings = Some(Siblings::Selected {
                 namespace: pod.namespace.clone(),
                 selector: Hashed::new(selector),

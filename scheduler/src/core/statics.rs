@@ -34,8 +34,13 @@ pub struct Verdict {
 
 impl Verdict {
     /// Whether the pod may run there as far as labels and taints go.
+    pub fn admits(&self) -> bool {
+        self.selected && self.tolerated && self.open
+    }
+
+    /// Whether the node admits the pod, and declares the features that the pod needs.
     pub fn allows(&self) -> bool {
-        self.selected && self.tolerated && self.open && self.capable
+        self.admits() && self.capable
     }
 }
 
@@ -55,13 +60,17 @@ impl StaticSpec {
             selected: self.required.matches(name, &node.labels),
             tolerated: self.untolerated(node).is_none(),
             open: !node.unschedulable || self.tolerates(&cordon()),
-            capable: self
-                .features
-                .iter()
-                .all(|wanted| node.features.iter().any(|it| it == wanted)),
+            capable: self.has_features(node),
             soft_taints: self.soft_taints(node),
             preference: preferences.map(|(weight, _)| weight).sum(),
         }
+    }
+
+    /// Whether a node declares the features that the pod needs.
+    pub fn has_features(&self, node: &NodeSpec) -> bool {
+        self.features
+            .iter()
+            .all(|wanted| node.features.iter().any(|declared| declared == wanted))
     }
 
     /// The first taint that forbids scheduling.

@@ -99,7 +99,7 @@ pub(super) fn pod(name: &str, fields: &[(&str, &str)]) -> (Arc<PodInfo>, Option<
             "group" => pod["spec"]["schedulingGroup"] = json!({"podGroupName": value}),
             "image" => pod["spec"]["containers"][0]["image"] = json!(value),
             "owner" => {
-                let owner = json!({"apiVersion": "v1", "kind": "ReplicaSet", "name": value, "uid": value, "controller": true});
+                let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": value, "uid": value, "controller": true});
                 pod["metadata"]["ownerReferences"] = json!([owner]);
             }
             "host-port" => {
@@ -277,6 +277,8 @@ scenarios!(
     scores,
     preemption,
     nominated,
+    a_nominated_pod_counts_as_placed,
+    empty_and_absent_values,
     gangs_start_whole_or_not_at_all,
     gangs_preempt_and_are_preempted_as_one
 );
@@ -327,4 +329,16 @@ fn pods_of_different_namespaces_have_different_owners() {
     };
     assert_eq!(owner("a"), owner("a"));
     assert_ne!(owner("a"), owner("b"));
+}
+
+#[test]
+fn preemption_searches_on_while_every_candidate_violates_a_budget() {
+    let nodes = Vec::from_iter((0..=100).map(|n| {
+        let app = if n < 100 { "guarded" } else { "free" };
+        format!("node n{n} cpu=1\npod p{n} cpu=1 label=app={app} on=n{n}")
+    }));
+    run(&format!(
+        "{}\nbudget b label=app=guarded\npod high cpu=1 priority=1\npreempt high -> n100: p100",
+        nodes.join("\n")
+    ));
 }

@@ -1,6 +1,7 @@
 //! The scheduler's copy of the storage objects, including the bindings that it has assumed. `filter` decides on it.
 //! Invariant: a volume or pool space that was promised to a claim is not offered to another.
 
+pub mod disk;
 pub mod filter;
 pub(super) mod score;
 
@@ -66,7 +67,7 @@ pub struct Storage {
 }
 
 impl PodClaim {
-    /// The distinct claims of a pod.
+    /// The distinct claims of a pod, in the order of its volumes.
     pub fn all_of(pod: &Pod) -> Vec<Self> {
         let namespace = pod.metadata.namespace();
         let mut claims: Vec<Self> = storage::pod_claims(pod)
@@ -75,8 +76,8 @@ impl PodClaim {
                 ephemeral: volume.ephemeral.is_some(),
             })
             .collect();
-        claims.sort();
-        claims.dedup_by(|a, b| a.name == b.name);
+        let mut seen = HashSet::new();
+        claims.retain(|claim| seen.insert(claim.name.clone()));
         claims
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use corten_api::rules::conditions;
 use jiff::Timestamp;
 
 use super::bind::PreBind;
@@ -13,7 +14,7 @@ use crate::core::disruption::Budget;
 use crate::core::explain::{NoFit, waits};
 use crate::core::place::place;
 use crate::core::pod::PodInfo;
-use crate::core::preempt::{preempt, still_waits};
+use crate::core::preempt::{describe, preempt, still_waits};
 use crate::queue::QueuedPod;
 
 impl Shell {
@@ -91,8 +92,7 @@ impl Shell {
         let budgets: Vec<&Budget> = state.budgets.values().collect();
         let offset = state.cluster.next_search_offset();
         let preemption = preempt(&mut state.cluster, pod, no_fit, &budgets, offset);
-        let in_vain = preemption.as_ref().err().map(String::as_str);
-        let message = no_fit.message(&state.cluster, in_vain);
+        let message = no_fit.message(&state.cluster, Some(&describe(&preemption)));
         let mut report = self.report(pod, UNSCHEDULABLE, message);
         match preemption {
             Ok(preemption) => {
@@ -125,10 +125,13 @@ impl Shell {
     ) -> Report {
         let message = corten_client::message::shortened(message);
         let cached = self.caches.pods.get(&pod.namespace, &pod.name);
+        let old = cached
+            .as_ref()
+            .and_then(|cached| conditions::find(&cached.conditions, "PodScheduled"));
         Report {
             pod: Arc::clone(pod),
             reason,
-            has_message: cached.is_some_and(|it| it.unschedulable.as_ref() == Some(&message)),
+            has_message: old.is_some_and(|old| old.message.as_ref() == Some(&message)),
             message,
             nominated: None,
             gives_up: false,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use corten_api::codec::{Decode, Encode};
-use corten_api::rules::pod::{condition, is_terminal};
-use k8s_openapi::api::core::v1::Pod;
+use corten_api::rules::pod::is_terminal;
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
@@ -20,15 +20,26 @@ pub(super) struct CachedPod {
     pub(super) info: Arc<PodInfo>,
     pub(super) node: Option<String>,
     pub(super) terminal: bool,
-    /// The message of the condition that reports it as unschedulable.
-    pub(super) unschedulable: Option<String>,
+    /// Those of its conditions that the scheduler may replace: `PodScheduled` if false, and `DisruptionTarget` if true.
+    #[serde(skip_serializing)]
+    pub(super) conditions: Box<[PodCondition]>,
 }
 
 impl From<Pod> for CachedPod {
     fn from(pod: Pod) -> Self {
-        let unschedulable = condition(&pod, "PodScheduled")
-            .filter(|it| it.status == "False" && it.reason.as_deref() != Some("SchedulingGated"))
-            .and_then(|it| it.message.clone());
+        let conditions = pod
+            .status
+            .iter()
+            .flat_map(|status| &status.conditions)
+            .flatten()
+            .filter(|condition| {
+                matches!(
+                    (&*condition.type_, &*condition.status),
+                    ("PodScheduled", "False") | ("DisruptionTarget", "True")
+                )
+            })
+            .cloned()
+            .collect();
         let (info, terminal) = (Arc::new(PodInfo::read(&pod)), is_terminal(&pod));
         let (meta, spec) = (pod.metadata, pod.spec.unwrap_or_default());
         Self {
@@ -42,7 +53,7 @@ impl From<Pod> for CachedPod {
             info,
             node: spec.node_name.filter(|name| !name.is_empty()),
             terminal,
-            unschedulable,
+            conditions,
         }
     }
 }

@@ -58,6 +58,13 @@ impl State {
         let unchanged = old.is_some_and(|old| {
             (&old.info, &old.node, old.terminal) == (&pod.info, &pod.node, pod.terminal)
         });
+        if let Some(before) = old.and_then(|old| old.info.nominated.as_ref())
+            && pod.node.as_ref().or(pod.info.nominated.as_ref()) != Some(before)
+        {
+            // The node that it was nominated to is free for other pods again.
+            self.cluster.clear_nomination(&pod.info.uid);
+            self.queue.wake(waits::ROOM | waits::PODS, Instant::now());
+        }
         match &pod.node {
             _ if pod.terminal => self.pod_gone(&pod.metadata),
             Some(_) if unchanged => {}

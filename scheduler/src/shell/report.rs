@@ -12,7 +12,7 @@ use corten_client::options::{DeleteOptions, Patch};
 use corten_client::{Client, Error, ObjectName};
 use futures::StreamExt;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use serde_json::{Value, json};
@@ -149,7 +149,8 @@ impl Worker {
             }
             Job::NoFit(report) => {
                 if report.changes_status() {
-                    self.patch(&report.pod, unschedulable(&report)).await;
+                    let old = self.conditions_of(&report.pod);
+                    self.patch(&report.pod, unschedulable(&report, &old)).await;
                 }
                 let regarding = reference(&report.pod);
                 self.recorder.record(
@@ -158,9 +159,11 @@ impl Worker {
                     "FailedScheduling",
                     report.message.clone(),
                 );
+                // A pod that terminates already keeps its grace period, and does not become a disruption.
                 let evictions = report
                     .victims
                     .iter()
+                    .filter(|victim| !victim.terminating)
                     .map(|victim| self.evict(victim, &report));
                 futures::future::join_all(evictions).await;
             }
@@ -223,14 +226,19 @@ impl Worker {
                 report.nominated.as_deref().unwrap_or_default(),
             ),
         };
-        let condition = json!({
-            "type": "DisruptionTarget",
-            "status": "True",
-            "reason": crate::core::pod::PREEMPTED,
-            "message": format!("{}: preempting to accommodate a higher priority {kind}", self.scheduler_name),
-            "lastTransitionTime": Time(now()),
-            "observedGeneration": victim.generation,
-        });
+        let condition = PodCondition {
+            type_: "DisruptionTarget".to_owned(),
+            status: "True".to_owned(),
+            reason: Some(crate::core::pod::PREEMPTED.to_owned()),
+            message: Some(format!(
+                "{}: preempting to accommodate a higher priority {kind}",
+                self.scheduler_name
+            )),
+            last_transition_time: Some(Time(now())),
+            observed_generation: Some(victim.generation),
+            last_probe_time: None,
+        };
+        let condition = conditions::succeed(&self.conditions_of(victim), condition);
         // The preemptor waits only for victims that are marked. It tries again later.
         if !self
             .patch(victim, json!({"status": {"conditions": [condition]}}))
@@ -254,6 +262,14 @@ impl Worker {
                 tracing::warn!(pod = victim.full_name(), %error, "victim not deleted");
             }
         }
+    }
+
+    /// The conditions that the cache keeps of a pod.
+    fn conditions_of(&self, pod: &PodInfo) -> Box<[PodCondition]> {
+        let cached = self.pods.get(&pod.namespace, &pod.name);
+        cached
+            .map(|cached| cached.conditions.clone())
+            .unwrap_or_default()
     }
 
     fn is_late(&self, pod: &PodInfo) -> bool {
@@ -291,16 +307,18 @@ fn of_exactly(pod: &PodInfo, mut patch: Value) -> Value {
     patch
 }
 
-fn unschedulable(report: &Report) -> Value {
-    let condition = json!({
-        "type": "PodScheduled",
-        "status": "False",
-        "reason": report.reason,
-        "message": report.message,
-        "lastTransitionTime": Time(now()),
-        "observedGeneration": report.pod.generation,
-    });
-    let mut status = json!({"conditions": [condition]});
+/// The patch for a pod that has the conditions `old`.
+fn unschedulable(report: &Report, old: &[PodCondition]) -> Value {
+    let condition = PodCondition {
+        type_: "PodScheduled".to_owned(),
+        status: "False".to_owned(),
+        reason: Some(report.reason.to_owned()),
+        message: Some(report.message.clone()),
+        last_transition_time: Some(Time(now())),
+        observed_generation: Some(report.pod.generation),
+        last_probe_time: None,
+    };
+    let mut status = json!({"conditions": [conditions::succeed(old, condition)]});
     if let Some(node) = &report.nominated {
         status["nominatedNodeName"] = json!(node);
     } else if report.gives_up {
@@ -325,6 +343,29 @@ mod tests {
     }
 
     #[test]
+    fn a_new_message_keeps_the_time_since_which_a_pod_is_unschedulable() {
+        let since = "2020-01-01T00:00:00Z";
+        let old = json!({"type": "PodScheduled", "status": "False", "message": "old", "lastTransitionTime": since});
+        let cached: CachedPod =
+            serde_json::from_value(json!({"status": {"conditions": [old]}})).expect("a pod");
+        let report = Report {
+            pod: cached.info,
+            message: "new".to_owned(),
+            nominated: None,
+            gives_up: false,
+            victims: Vec::new(),
+            reason: UNSCHEDULABLE,
+            gang: None,
+            has_message: false,
+        };
+        let patch = unschedulable(&report, &cached.conditions);
+        assert_eq!(
+            patch["status"]["conditions"][0]["lastTransitionTime"],
+            since
+        );
+    }
+
+    #[test]
     fn reports_for_bound_or_recreated_pods_are_dropped() {
         let info = pod("u1", None).info;
         for (cached, late) in [
@@ -345,13 +386,13 @@ mod tests {
             gang: None,
             has_message: false,
         };
-        let patch = of_exactly(&info, unschedulable(&report));
+        let patch = of_exactly(&info, unschedulable(&report, &[]));
         let condition = &patch["status"]["conditions"][0];
         assert_eq!(condition["observedGeneration"], 2);
         assert_eq!(patch["metadata"], json!({"uid": "u1"}));
         let promise = |patch: &Value| patch["status"].get("nominatedNodeName").cloned();
         assert_eq!(promise(&patch), None);
         report.gives_up = true;
-        assert_eq!(promise(&unschedulable(&report)), Some(Value::Null));
+        assert_eq!(promise(&unschedulable(&report, &[])), Some(Value::Null));
     }
 }

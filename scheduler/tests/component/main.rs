@@ -362,7 +362,7 @@ async fn the_event_says_node_by_node_why() {
     let parts = [
         "1 Insufficient cpu",
         "1 node(s) didn't match Pod's node affinity/selector",
-        "1 node(s) had untolerated taint {gpu: yes}",
+        "1 node(s) had untolerated taint(s)",
         "1 node(s) were unschedulable",
         "cordoned (cordoned)",
         "full (cpu wants 2, free 1 of 1)",

@@ -55,6 +55,20 @@ pub(super) fn volumes(case: &Case<'_>, node: &str, conflict: &Conflict) -> Cause
             format!("no node of the cluster can reach the volume of {names}"),
         )
         .evidence("Its node may have been deleted, or the volumes are on different nodes."),
+        (Conflict::Zone, _) => Cause::new(
+            "VolumeUnavailable",
+            object,
+            format!("no node lies in the zone of the volume of {names}"),
+        )
+        .evidence("The volume has its zone or region in a label."),
+        (Conflict::Disk, _) => {
+            return Cause::new(
+                "VolumeUnavailable",
+                object,
+                format!("another pod on {node} uses one of its disks"),
+            )
+            .describe(&case.object);
+        }
         (Conflict::InUse, _) => Cause::new(
             "ClaimInUse",
             object,

@@ -12,6 +12,17 @@
       status: "False"
       message: "0/2 nodes are available: 2 Insufficient cpu. Node by node: h2 (cpu wants 2, free 1700m of 4); h1 (cpu wants 2, free 1500m of 4)."
 
+# ask: pod/web
+# says: no node lies in the zone of the volume of web-data
+- kind: Pod
+  metadata: {name: web}
+  spec: {containers: [], volumes: [{name: data, ephemeral: {}}]}
+  status:
+    conditions:
+    - type: PodScheduled
+      status: "False"
+      message: "0/1 nodes are available: 1 node(s) had no available volume zone. Node by node: h1 (volume zone)."
+
 # Another scheduler's message is passed on.
 # ask: pod/web
 # says: 3 Insufficient cpu

@@ -21,8 +21,10 @@ use crate::core::cluster::Cluster;
 use crate::core::node::NodeInfo;
 use crate::core::pod::PodInfo;
 
-/// The score of the nodes with the most preferred `firstAvailable` alternatives: upstream's weight 2, times 100.
-const PREFERENCE_SCORE: usize = 200;
+/// Upstream's weight of the score for `firstAvailable` alternatives.
+const WEIGHT: usize = 2;
+/// The points for a request's first alternative. Each later one gets a point less, and there are at most this many.
+const FIRST_CHOICE: usize = 8;
 
 /// Why a pod's claims keep it off a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub enum Conflict {
 pub struct Verdicts {
     /// The conflict, or how far the node's devices are from the preferred alternatives.
     by_slot: Vec<Result<usize, Conflict>>,
+    /// The number of requests that have alternatives.
+    choices: usize,
     /// The extended resources that a node need not advertise.
     pub claimable: Vec<String>,
 }
@@ -84,9 +88,20 @@ impl Verdicts {
                 .push(slot);
         }
         let mut by_slot = vec![Ok(0); cluster.nodes.len()];
+        let mut choices = 0;
         for (resources, slots) in slots_by_resources {
             let claim = extended.claim(&resources);
             let checked = Demand::of(&cluster.devices, pod, claim.as_ref()).and_then(|demand| {
+                let requests = demand
+                    .claims
+                    .iter()
+                    .filter_map(|claim| {
+                        corten_api::rules::devices::requested(claim)?
+                            .requests
+                            .as_ref()
+                    })
+                    .flatten();
+                choices = requests.filter(|request| request.exactly.is_none()).count();
                 let mut search = Search::new(&demand.requests);
                 for slot in &slots {
                     by_slot[*slot] = match demand.check(pod, cluster.node(*slot), &mut search) {
@@ -103,7 +118,11 @@ impl Verdicts {
             }
         }
         let claimable = extended.claimable.into_iter().map(str::to_owned).collect();
-        Some(Self { by_slot, claimable })
+        Some(Self {
+            by_slot,
+            choices,
+            claimable,
+        })
     }
 
     /// The conflict on a node, if any.
@@ -111,17 +130,15 @@ impl Verdicts {
         self.by_slot[slot].clone().err()
     }
 
-    /// Adds to the score of each candidate node that offers more preferred alternatives than the worst one.
+    /// Adds to each candidate's score its points for preferred alternatives, as a percentage of the best candidate's.
     pub fn add_scores(&self, candidates: &[usize], totals: &mut [i64]) {
         let ranks = candidates
             .iter()
             .map(|slot| self.by_slot[*slot].clone().unwrap_or_default());
-        let (best, worst) = (
-            ranks.clone().min().unwrap_or(0),
-            ranks.clone().max().unwrap_or(0),
-        );
-        for (total, rank) in totals.iter_mut().zip(ranks) {
-            *total += (PREFERENCE_SCORE * (worst - rank) / (worst - best).max(1)) as i64;
+        let points = ranks.map(|rank| (self.choices * FIRST_CHOICE).saturating_sub(rank));
+        let best = points.clone().max().unwrap_or(0).max(1);
+        for (total, points) in totals.iter_mut().zip(points) {
+            *total += (WEIGHT * (100 * points / best)) as i64;
         }
     }
 }
@@ -228,7 +245,7 @@ impl<'d> Demand<'d> {
         let eligible = node
             .spec
             .as_ref()
-            .filter(|spec| pod.statics.evaluate(&node.name, spec).allows());
+            .filter(|spec| pod.statics.evaluate(&node.name, spec).admits());
         let labels = &eligible.ok_or(Conflict::NoDevices)?.labels;
         if !self
             .allocated

@@ -6,7 +6,7 @@ use corten_api::rules::quantity::base_units;
 use super::{Conflict, DETAILS_LEAD, DeviceConflict, Reason};
 
 /// The reasons whose text has no variable part.
-const PLAIN: [Reason; 19] = [
+const PLAIN: [Reason; 21] = [
     Reason::TooManyPods,
     Reason::Ports,
     Reason::NodeAffinity,
@@ -21,6 +21,8 @@ const PLAIN: [Reason; 19] = [
     Reason::Volumes(Conflict::Affinity),
     Reason::Volumes(Conflict::NoVolume),
     Reason::Volumes(Conflict::NoSpace(None)),
+    Reason::Volumes(Conflict::Zone),
+    Reason::Volumes(Conflict::Disk),
     Reason::Volumes(Conflict::Limit),
     Reason::Volumes(Conflict::InUse),
     Reason::Devices(DeviceConflict::AllocatedElsewhere),
@@ -63,7 +65,13 @@ fn reasons(text: &str) -> Option<Vec<Reason>> {
                     value: value.to_owned(),
                 }
             } else {
-                PLAIN.into_iter().find(|reason| reason.detail() == part)?
+                // The details do not name a missing driver.
+                let no_driver =
+                    Conflict::NoDriver("a CSI driver is not installed on the node".into());
+                PLAIN
+                    .into_iter()
+                    .chain([Reason::Volumes(no_driver)])
+                    .find(|reason| reason.detail() == part)?
             },
         );
     }
@@ -110,6 +118,9 @@ mod tests {
         let more = [
             vec![taint("")],
             vec![taint("red")],
+            vec![Reason::Volumes(Conflict::NoDriver(
+                "a CSI driver is not installed on the node".into(),
+            ))],
             vec![Reason::Volumes(Conflict::NoSpace(Some((5 << 30, 123))))],
             vec![
                 Reason::TooManyPods,

@@ -1,5 +1,5 @@
-//! Which nodes can serve a pod's claims: node affinity, free volumes, topology, capacity, attach limits and
-//! ReadWriteOncePod. Pods without claims never get here.
+//! Which nodes can serve a pod's volumes: disks and ReadWriteOncePod claims in use, attach limits, node affinity, free
+//! volumes, topology, capacity and zone labels. Pods without claims or disks never get here.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -7,15 +7,15 @@ use std::sync::Arc;
 use corten_api::rules::quantity;
 use corten_api::rules::selector::{LabelMap, selects};
 use corten_api::rules::storage::volume::NodeAffinity;
-use corten_api::rules::storage::{self, NO_PROVISIONER, claim, format_size, local, volume};
+use corten_api::rules::storage::{self, NO_PROVISIONER, claim, format_size, local, volume, zone};
 use corten_client::ObjectName;
 use corten_client::message::shortened;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
+use k8s_openapi::api::storage::v1::{CSINodeDriver, CSIStorageCapacity, StorageClass};
 
 use super::{Binding, PodClaim, Storage};
 use crate::core::cluster::Cluster;
-use crate::core::node::NodeInfo;
+use crate::core::node::{NodeInfo, Site};
 use crate::core::pod::PodInfo;
 
 /// Why a node cannot serve a pod's claims.
@@ -24,6 +24,10 @@ pub enum Conflict {
     /// A claim is missing or not ready, whatever the node.
     Claim(Arc<str>),
     Affinity,
+    /// The node lies outside the zones or regions in the labels of a bound volume.
+    Zone,
+    /// Another pod on the node uses a disk that the pod names without a claim.
+    Disk,
     NoVolume,
     /// Too little capacity; for local volumes with the needed and the free bytes.
     NoSpace(Option<(i64, i64)>),
@@ -37,7 +41,12 @@ pub enum Conflict {
 /// The result of the filter for all nodes, computed once per attempt.
 #[derive(Clone, Debug)]
 pub struct Verdicts {
-    by_slot: Vec<Option<Conflict>>,
+    /// The conflicts that do not depend on a node's pods.
+    by_slot: Vec<[Option<Conflict>; 2]>,
+    /// The drivers that a node must have.
+    required_drivers: Vec<String>,
+    /// The drivers of all claims. Only their limits can be exceeded, and a node may list any number of others.
+    used_drivers: HashSet<String>,
     single_pod: Vec<ObjectName>,
     /// The placed pods that use one of `single_pod`.
     rivals: i64,
@@ -46,13 +55,8 @@ pub struct Verdicts {
 /// A pod's claims, resolved.
 pub(super) struct Demand<'a> {
     pub(super) storage: &'a Storage,
-    pod: &'a PodInfo,
-    bound: Vec<NodeAffinity>,
-    /// The drivers that a node must have.
-    drivers: Vec<&'a str>,
-    /// The drivers of all claims. Only their limits can be exceeded, and a node may list any number of others.
-    used_drivers: HashSet<&'a str>,
-    /// Smallest first, so that a small claim does not leave a large one without its volume.
+    bound: Vec<(&'a PersistentVolume, NodeAffinity)>,
+    /// Those with a selected node, then the smallest first, so that a small claim does not leave a large one without its volume.
     unbound: Vec<Unbound<'a>>,
     /// The bytes of local volumes that are being provisioned, by node.
     promised: HashMap<&'a str, i128>,
@@ -73,6 +77,8 @@ impl Conflict {
         match self {
             Self::Claim(text) | Self::NoDriver(text) => text,
             Self::Affinity => "node(s) didn't match PersistentVolume's node affinity",
+            Self::Zone => "node(s) had no available volume zone",
+            Self::Disk => "node(s) had no available disk",
             Self::NoVolume => "node(s) didn't find available persistent volumes to bind",
             Self::NoSpace(_) => "node(s) did not have enough free storage",
             Self::Limit => "node(s) exceed max volume count",
@@ -93,6 +99,8 @@ impl Conflict {
             Self::NoSpace(None) => "storage capacity".to_owned(),
             Self::Claim(_) | Self::InUse => "claim".to_owned(),
             Self::Affinity => "volume node affinity".to_owned(),
+            Self::Zone => "volume zone".to_owned(),
+            Self::Disk => "disk in use".to_owned(),
             Self::NoVolume => "no volume".to_owned(),
             Self::NoDriver(_) => "no CSI driver".to_owned(),
             Self::Limit => "too many volumes".to_owned(),
@@ -101,16 +109,18 @@ impl Conflict {
 }
 
 impl Verdicts {
-    /// `None` for a pod without claims.
+    /// `None` for a pod without claims and disks.
     pub fn of(cluster: &Cluster, pod: &PodInfo) -> Option<Self> {
-        pod.claims.first()?;
+        if pod.claims.is_empty() && pod.disks.is_empty() {
+            return None;
+        }
         let by_slot = match Demand::of(&cluster.storage, pod) {
             Ok(demand) => cluster
                 .nodes
                 .iter()
-                .map(|node| demand.on(node).err())
+                .map(|node| demand.conflicts(node))
                 .collect(),
-            Err(text) => vec![Some(Conflict::Claim(text.into())); cluster.nodes.len()],
+            Err(text) => vec![[Some(Conflict::Claim(text.into())), None]; cluster.nodes.len()],
         };
         let names = pod.claims.iter().map(|it| &it.name);
         let single_pod = names
@@ -123,7 +133,19 @@ impl Verdicts {
             })
             .cloned()
             .collect();
+        let drivers = pod
+            .claims
+            .iter()
+            .filter_map(|used| Some(attachable(&cluster.storage, used)?.0.to_owned()));
+        let is_required =
+            |name: &String| {
+                cluster.storage.drivers.get(name).is_some_and(|driver| {
+                    driver.spec.prevent_pod_scheduling_if_missing == Some(true)
+                })
+            };
         let mut verdicts = Self {
+            required_drivers: drivers.clone().filter(is_required).collect(),
+            used_drivers: drivers.collect(),
             by_slot,
             single_pod,
             rivals: 0,
@@ -136,22 +158,62 @@ impl Verdicts {
         Some(verdicts)
     }
 
-    /// Why the pod cannot go to a node, if so.
-    pub fn check(&self, slot: usize) -> Option<Conflict> {
-        self.by_slot[slot]
-            .clone()
-            .or((self.rivals > 0).then_some(Conflict::InUse))
+    /// Why the pod cannot go to a node, if so. The filters run in upstream's order.
+    pub(in crate::core) fn check(
+        &self,
+        pod: &PodInfo,
+        site: Site<'_>,
+        storage: &Storage,
+    ) -> Option<Conflict> {
+        if !pod.disks.is_empty()
+            && site
+                .pods()
+                .flat_map(|other| &other.disks)
+                .any(|disk| disk.conflicts(&pod.disks))
+        {
+            return Some(Conflict::Disk);
+        }
+        if self.rivals > 0 || site.nominees.iter().any(|nominee| self.is_rival(nominee)) {
+            return Some(Conflict::InUse);
+        }
+        let installed = storage
+            .nodes
+            .get(&site.node.name)
+            .map_or(&[][..], |node| &node.spec.drivers);
+        if let Some(name) = self
+            .required_drivers
+            .iter()
+            .find(|name| installed.iter().all(|driver| driver.name != **name))
+        {
+            return Some(Conflict::NoDriver(
+                format!("{name} CSI driver is not installed on the node").into(),
+            ));
+        }
+        if installed.iter().any(|driver| {
+            self.used_drivers.contains(&driver.name) && exceeds_limit(storage, pod, site, driver)
+        }) {
+            return Some(Conflict::Limit);
+        }
+        self.lasting(site.slot).next().cloned()
+    }
+
+    /// The conflicts of a node that remain whichever pods leave it.
+    pub(in crate::core) fn lasting(&self, slot: usize) -> impl Iterator<Item = &Conflict> {
+        self.by_slot[slot].iter().flatten()
     }
 
     /// Simulates adding (1) or removing (-1) another pod.
     pub fn adjust(&mut self, other: &PodInfo, by: i64) {
-        if other
-            .claims
-            .iter()
-            .any(|it| self.single_pod.contains(&it.name))
-        {
+        if self.is_rival(other) {
             self.rivals += by;
         }
+    }
+
+    fn is_rival(&self, other: &PodInfo) -> bool {
+        other
+            .claims
+            .iter()
+            .any(|used| self.single_pod.contains(&used.name))
     }
 }
 
@@ -168,29 +230,39 @@ pub fn bindings(cluster: &Cluster, pod: &PodInfo, slot: usize) -> Vec<Binding> {
 
 impl<'a> Demand<'a> {
     pub(super) fn of(storage: &'a Storage, pod: &'a PodInfo) -> Result<Self, String> {
-        let (mut bound, mut unbound) = (Vec::new(), Vec::new());
-        for used in &pod.claims {
-            let claim = usable_claim(storage, pod, used)?;
-            if let Some(name) = claim::bound_volume(claim) {
-                let missing = || {
-                    format!(
-                        "persistentvolumeclaim {:?} bound to non-existent persistentvolume {:?}",
-                        used.name.name,
-                        shortened(name)
-                    )
-                };
-                bound.push(NodeAffinity::of(
-                    storage.volumes.get(name).ok_or_else(missing)?,
-                ));
-                continue;
-            }
+        // Of several faults, upstream reports a missing claim first, and a missing volume last.
+        let missing = pod
+            .claims
+            .iter()
+            .filter(|used| !used.ephemeral && !storage.claims.contains_key(&used.name));
+        let claims: Vec<_> = missing
+            .chain(&pod.claims)
+            .map(|used| usable_claim(storage, pod, used))
+            .collect::<Result<_, _>>()?;
+        let mut unbound = Vec::new();
+        for &claim in claims
+            .iter()
+            .filter(|claim| claim::bound_volume(claim).is_none())
+        {
             let class = storage.class_of(claim).filter(|it| {
                 storage::waits_for_consumer(claim, it) && claim::volume_name(claim).is_none()
             });
             let class = class.ok_or("pod has unbound immediate PersistentVolumeClaims")?;
             unbound.push(Unbound::new(storage, claim, class));
         }
-        unbound.sort_by_key(|it| claim::requested(it.claim));
+        unbound.sort_by_key(|unbound| {
+            claim::selected_node(unbound.claim)
+                .is_none()
+                .then(|| claim::requested(unbound.claim))
+        });
+        let mut bound = Vec::new();
+        for name in claims.iter().filter_map(|claim| claim::bound_volume(claim)) {
+            let volume = storage
+                .volumes
+                .get(name)
+                .ok_or_else(|| format!("persistentvolume {:?} not found", shortened(name)))?;
+            bound.push((&**volume, NodeAffinity::of(volume)));
+        }
         let mut promised = HashMap::new();
         for claim in storage
             .provisioning
@@ -206,20 +278,9 @@ impl<'a> Demand<'a> {
         }
         Ok(Self {
             storage,
-            pod,
             bound,
             unbound,
             promised,
-            used_drivers: pod
-                .claims
-                .iter()
-                .filter_map(|it| driver_of(storage, it))
-                .collect(),
-            drivers: pod
-                .claims
-                .iter()
-                .filter_map(|it| required_driver(storage, it))
-                .collect(),
         })
     }
 
@@ -227,17 +288,44 @@ impl<'a> Demand<'a> {
         !self.unbound.is_empty()
     }
 
+    /// Why the node cannot serve the bound claims, and why not the unbound ones.
+    fn conflicts(&self, node: &NodeInfo) -> [Option<Conflict>; 2] {
+        let Some(spec) = &node.spec else {
+            return [Some(Conflict::Affinity), None];
+        };
+        let of_unbound = self.on(node).err();
+        let of_bound = if !self
+            .bound
+            .iter()
+            .all(|(_, affinity)| affinity.matches(&node.name, &spec.labels))
+        {
+            Some(Conflict::Affinity)
+        } else if of_unbound.is_none()
+            && !self
+                .bound
+                .iter()
+                .all(|(volume, _)| zone::contains(volume, &spec.labels))
+        {
+            Some(Conflict::Zone)
+        } else {
+            None
+        };
+        [of_bound, of_unbound]
+    }
+
+    /// How the unbound claims get their volumes on the node.
     pub(super) fn on(&self, node: &NodeInfo) -> Result<Vec<Binding>, Conflict> {
         let (name, labels) = (
             node.name.as_str(),
             &node.spec.as_ref().ok_or(Conflict::Affinity)?.labels,
         );
-        if !self
-            .bound
+        if self
+            .unbound
             .iter()
-            .all(|affinity| affinity.matches(name, labels))
+            .filter_map(|unbound| claim::selected_node(unbound.claim))
+            .any(|selected| selected != name)
         {
-            return Err(Conflict::Affinity);
+            return Err(Conflict::NoVolume);
         }
         let mut bindings: Vec<Binding> = Vec::new();
         let mut local_bytes = 0_i64;
@@ -261,7 +349,8 @@ impl<'a> Demand<'a> {
                 && class.provisioner != NO_PROVISIONER
                 && storage::allows_topology(class, labels);
             match claim::selected_node(claim) {
-                Some(selected) if selected == name => {}
+                // The pool has promised the space to this claim already.
+                Some(_) if class.provisioner == local::DRIVER => {}
                 None if found.is_some() => {}
                 None if provisions && class.provisioner == local::DRIVER => {
                     if let Some(cause) = local::unsupported(claim, class) {
@@ -270,7 +359,7 @@ impl<'a> Demand<'a> {
                     local_bytes = local_bytes.saturating_add(local::needed(claim, class));
                     self.check_pool(name, local_bytes)?;
                 }
-                None if provisions => self.check_capacity(claim, class, labels)?,
+                _ if provisions => self.check_capacity(claim, class, labels)?,
                 _ => return Err(Conflict::NoVolume),
             }
             bindings.push(Binding {
@@ -278,24 +367,7 @@ impl<'a> Demand<'a> {
                 volume: found.map(|(it, _)| Arc::clone(it)),
             });
         }
-        self.check_drivers(name)?;
-        self.check_limits(node)?;
         Ok(bindings)
-    }
-
-    fn check_drivers(&self, node: &str) -> Result<(), Conflict> {
-        let is_installed = |name: &str| {
-            self.storage
-                .nodes
-                .get(node)
-                .is_some_and(|it| it.spec.drivers.iter().any(|it| it.name == name))
-        };
-        match self.drivers.iter().find(|name| !is_installed(name)) {
-            Some(name) => Err(Conflict::NoDriver(
-                format!("{name} CSI driver is not installed on the node").into(),
-            )),
-            None => Ok(()),
-        }
     }
 
     /// In bytes; `None` if the node offers no local volumes.
@@ -324,6 +396,14 @@ impl<'a> Demand<'a> {
         }
     }
 
+    /// Whether the driver of a class has asked that its CSIStorageCapacities be used.
+    pub(super) fn publishes_capacity(&self, class: &StorageClass) -> bool {
+        self.storage
+            .drivers
+            .get(&class.provisioner)
+            .is_some_and(|driver| driver.spec.storage_capacity == Some(true))
+    }
+
     /// Only drivers that publish their capacity are checked.
     fn check_capacity(
         &self,
@@ -331,9 +411,8 @@ impl<'a> Demand<'a> {
         class: &StorageClass,
         labels: &LabelMap,
     ) -> Result<(), Conflict> {
-        let driver = self.storage.drivers.get(&class.provisioner);
-        let fits = driver.is_none_or(|it| it.spec.storage_capacity != Some(true))
-            || self.fitting(claim, class, labels).next().is_some();
+        let fits =
+            !self.publishes_capacity(class) || self.fitting(claim, class, labels).next().is_some();
         if fits {
             Ok(())
         } else {
@@ -358,60 +437,6 @@ impl<'a> Demand<'a> {
                 && largest.and_then(|size| quantity::whole(&size.0))
                     >= Some(claim::requested(claim))
         })
-    }
-
-    /// Counts distinct volumes, including those that no pod uses but that are not detached yet.
-    fn check_limits(&self, node: &NodeInfo) -> Result<(), Conflict> {
-        let storage = self.storage;
-        for driver in storage
-            .nodes
-            .get(&node.name)
-            .iter()
-            .flat_map(|it| &it.spec.drivers)
-            .filter(|it| self.used_drivers.contains(it.name.as_str()))
-        {
-            let Some(limit) = driver
-                .allocatable
-                .as_ref()
-                .and_then(|it| usize::try_from(it.count?).ok())
-            else {
-                continue;
-            };
-            let handle = |name: &str| {
-                let source = volume::csi(storage.volumes.get(name)?)?;
-                (source.driver == driver.name).then_some(&source.volume_handle)
-            };
-            let identity = |used: &PodClaim| {
-                let claim = storage.claims.get(&used.name)?;
-                match claim::volume_name(claim) {
-                    Some(name) => handle(name),
-                    None => storage
-                        .class_of(claim)
-                        .filter(|it| it.provisioner == driver.name)
-                        .and(claim.metadata.uid.as_ref()),
-                }
-            };
-            let mut volumes: HashSet<&String> = node
-                .pods
-                .values()
-                .flat_map(|it| &it.claims)
-                .filter_map(identity)
-                .collect();
-            volumes.extend(
-                storage
-                    .attached
-                    .get(&node.name)
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|name| handle(name)),
-            );
-            let before = volumes.len();
-            volumes.extend(self.pod.claims.iter().filter_map(identity));
-            if volumes.len() > before.max(limit) {
-                return Err(Conflict::Limit);
-            }
-        }
-        Ok(())
     }
 }
 
@@ -461,23 +486,52 @@ fn is_provisioned_on_selected_node(claim: &PersistentVolumeClaim, class: &Storag
         && local::unsupported(claim, class).is_none()
 }
 
-fn driver_of<'a>(storage: &'a Storage, used: &PodClaim) -> Option<&'a str> {
-    let claim = storage.claims.get(&used.name)?;
-    let name = match claim::volume_name(claim) {
-        Some(name) => &volume::csi(storage.volumes.get(name)?)?.driver,
-        None => &storage.class_of(claim)?.provisioner,
+/// Whether the pod adds volumes beyond a driver's attach limit. Volumes that no pod uses count until they are detached.
+fn exceeds_limit(storage: &Storage, pod: &PodInfo, site: Site<'_>, driver: &CSINodeDriver) -> bool {
+    let Some(limit) = driver
+        .allocatable
+        .as_ref()
+        .and_then(|allocatable| usize::try_from(allocatable.count?).ok())
+    else {
+        return false;
     };
-    Some(name.as_str())
+    let is_of_driver = |(name, _): &(&str, &str)| *name == driver.name;
+    let attached = storage
+        .attached
+        .get(&site.node.name)
+        .into_iter()
+        .flatten()
+        .filter_map(|name| handle(storage.volumes.get(name)?));
+    let in_use = site
+        .pods()
+        .flat_map(|other| &other.claims)
+        .filter_map(|used| attachable(storage, used));
+    let mut volumes: HashSet<_> = attached.chain(in_use).filter(is_of_driver).collect();
+    let before = volumes.len();
+    volumes.extend(
+        pod.claims
+            .iter()
+            .filter_map(|used| attachable(storage, used))
+            .filter(is_of_driver),
+    );
+    volumes.len() > before.max(limit)
 }
 
-fn required_driver<'a>(storage: &'a Storage, used: &PodClaim) -> Option<&'a str> {
-    let name = driver_of(storage, used)?;
-    storage
-        .drivers
-        .get(name)?
-        .spec
-        .prevent_pod_scheduling_if_missing?
-        .then_some(name)
+/// The driver and the handle of a claim's volume. Until the volume is known, the claim's class and UID stand in for them.
+fn attachable<'a>(storage: &'a Storage, used: &PodClaim) -> Option<(&'a str, &'a str)> {
+    let claim = storage.claims.get(&used.name)?;
+    match claim::volume_name(claim).and_then(|name| storage.volumes.get(name)) {
+        Some(volume) => handle(volume),
+        None => Some((
+            &storage.class_of(claim)?.provisioner,
+            claim.metadata.uid.as_deref()?,
+        )),
+    }
+}
+
+/// The driver and the handle of a CSI volume.
+fn handle(volume: &PersistentVolume) -> Option<(&str, &str)> {
+    volume::csi(volume).map(|source| (&*source.driver, &*source.volume_handle))
 }
 
 fn usable_claim<'a>(
@@ -493,6 +547,10 @@ fn usable_claim<'a>(
         None => Err(format!(
             "persistentvolumeclaim {:?} not found",
             shortened(name)
+        )),
+        Some(lost) if claim::phase(lost) == "Lost" => Err(format!(
+            "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {:?}",
+            shortened(claim::volume_name(lost).unwrap_or_default())
         )),
         Some(it) if it.metadata.deletion_timestamp.is_some() => {
             Err(format!("persistentvolumeclaim {name:?} is being deleted"))

@@ -30,7 +30,7 @@ pub(in crate::core) fn by_capacity(
     )
 }
 
-/// The mean over the classes. Where existing volumes serve some claims, only those count.
+/// The rounded mean over the classes. Where existing volumes serve some claims, only those count.
 fn free_percent(demand: &Demand<'_>, node: &NodeInfo) -> i64 {
     let bindings = demand.on(node).unwrap_or_default();
     let any_existing = bindings.iter().any(|it| it.volume.is_some());
@@ -50,7 +50,8 @@ fn free_percent(demand: &Demand<'_>, node: &NodeInfo) -> i64 {
     }
     let free =
         |(requested, offered): &(i128, i128)| 100 - (requested * 100 / offered.max(&1)).min(100);
-    let mean = classes.values().map(free).sum::<i128>() / classes.len().max(1) as i128;
+    let count = classes.len().max(1) as i128;
+    let mean = (classes.values().map(free).sum::<i128>() + count / 2) / count;
     i64::try_from(mean).unwrap_or(0)
 }
 
@@ -63,6 +64,7 @@ fn capacity(
     let size = match &binding.volume {
         Some(volume) => volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?,
         None if class.provisioner == local::DRIVER => return demand.free_in_pool(&node.name),
+        None if !demand.publishes_capacity(class) => return None,
         None => {
             let fitting = demand.fitting(&binding.claim, class, &node.spec.as_ref()?.labels);
             return fitting

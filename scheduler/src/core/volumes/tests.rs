@@ -1,13 +1,15 @@
 //! Placements of pods with claims on the nodes `a` and `b`.
 
+use corten_api::rules::keys::{LABEL_REGION, LABEL_ZONE, LABEL_ZONE_BETA};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::core::cluster::Cluster;
-use crate::core::place::{Options, place};
+use crate::core::place::{Options, place, rank};
 use crate::core::pod::PodInfo;
+use crate::core::preempt::preempt;
 
 fn add<K: Object>(
     cluster: &mut Cluster,
@@ -47,14 +49,19 @@ fn cluster(provisioner: &str, mode: &str) -> Cluster {
     cluster
 }
 
-/// Assumes a pod that has a claim for each character of its name. Returns its node, or why it has none.
-fn schedule(cluster: &mut Cluster, name: &str) -> String {
+/// A pod that has a claim for each character of its name.
+fn pod(name: &str) -> Arc<PodInfo> {
     let volumes: Vec<Value> = name
         .chars()
         .map(|claim| json!({"persistentVolumeClaim": {"claimName": claim}}))
         .collect();
     let pod = json!({"metadata": {"namespace": "n", "uid": name}, "spec": {"volumes": volumes}});
-    let pod = Arc::new(PodInfo::read(&serde_json::from_value(pod).unwrap()));
+    Arc::new(PodInfo::read(&serde_json::from_value(pod).unwrap()))
+}
+
+/// Assumes the [`pod`] of this name. Returns its node, or why it has none.
+fn schedule(cluster: &mut Cluster, name: &str) -> String {
+    let pod = pod(name);
     match place(
         cluster,
         &pod,
@@ -295,4 +302,63 @@ fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
         json!({"spec": {"drivers": [{"name": "d"}]}}),
     );
     assert_eq!(schedule(cluster, "0"), "b");
+}
+
+#[test]
+fn a_pod_stays_in_the_zones_that_its_volume_has_in_labels() {
+    for (key, zones, fits) in [
+        (LABEL_ZONE, "east", false),
+        (LABEL_ZONE, "east__west", true),
+        (LABEL_ZONE, "", true),
+        (LABEL_ZONE_BETA, "west", true),
+        (LABEL_REGION, "west", false),
+    ] {
+        let cluster = &mut Cluster::new();
+        cluster.set_node(
+            "a",
+            crate::core::tests::node("a", &[("label", &format!("{LABEL_ZONE}=west"))]),
+        );
+        add(
+            cluster,
+            Update::Volume,
+            "v",
+            json!({"metadata": {"labels": {key: zones}}}),
+        );
+        let metadata = json!({"annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+        add(
+            cluster,
+            Update::Claim,
+            "0",
+            json!({"metadata": metadata, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}}),
+        );
+        if fits {
+            assert_eq!(schedule(cluster, "0"), "a");
+        } else {
+            refused(cluster, "0", "had no available volume zone");
+        }
+    }
+}
+
+#[test]
+fn a_nominated_pod_holds_its_volumes_and_a_victim_frees_them() {
+    let cluster = &mut cluster("csi", "ReadWriteOncePod");
+    cluster.remove_node("b");
+    add(
+        cluster,
+        Update::Node,
+        "a",
+        json!({"spec": {"drivers": [{"name": "csi", "allocatable": {"count": 1}}]}}),
+    );
+    cluster.nominate(&pod("0"), "a");
+    refused(cluster, "00", "ReadWriteOncePod");
+    refused(cluster, "1", "exceed max volume count");
+
+    assert_eq!(schedule(cluster, "0"), "a");
+    let mut high = pod("1");
+    Arc::make_mut(&mut high).priority = 1;
+    let no_fit = rank(cluster, &high, &Options::default()).unwrap_err();
+    assert_eq!(
+        preempt(cluster, &high, &no_fit, &[], 0).unwrap().victims,
+        [pod("0")]
+    );
 }

@@ -1,0 +1,33 @@
+//! The zones and regions that a PersistentVolume names in its labels. Volumes used these labels before they had a node
+//! affinity, and upstream's scheduler plugin VolumeZone still reads them.
+
+use k8s_openapi::api::core::v1::PersistentVolume;
+
+use crate::rules::keys::{LABEL_REGION, LABEL_REGION_BETA, LABEL_ZONE, LABEL_ZONE_BETA};
+use crate::rules::selector::LabelMap;
+
+/// Each topology label, and the label of a node that stands in for it.
+const KEYS: [(&str, &str); 4] = [
+    (LABEL_ZONE, LABEL_ZONE),
+    (LABEL_REGION, LABEL_REGION),
+    (LABEL_ZONE_BETA, LABEL_ZONE),
+    (LABEL_REGION_BETA, LABEL_REGION),
+];
+
+/// Whether a node with these labels lies in the zones and regions of the volume.
+///
+/// A volume's label can list several, as in `a__b`. A list with an empty entry is ignored. A node without any topology
+/// label can use every volume, since its cluster has a single zone.
+pub fn contains(volume: &PersistentVolume, node: &LabelMap) -> bool {
+    let Some(labels) = &volume.metadata.labels else {
+        return true;
+    };
+    let is_inside = KEYS.into_iter().all(|(key, fallback)| {
+        labels.get(key).is_none_or(|list| {
+            let own = node.get(key).or_else(|| node.get(fallback));
+            list.split("__")
+                .any(|entry| entry.is_empty() || own.is_some_and(|own| own == entry))
+        })
+    });
+    is_inside || !KEYS.into_iter().any(|(key, _)| node.contains_key(key))
+}

@@ -1,0 +1,122 @@
+//! The filters that depend on a node's pods. Placement, explanation and preemption all run them from here.
+//!
+//! Invariant: on its node, a nominated pod counts as placed for every pod of the same or a lower priority. Yet no pod
+//! relies on it, since it may never come: a node must pass both with and without its nominees.
+
+use std::borrow::Cow;
+
+use super::cluster::Reservations;
+use super::context::Context;
+use super::explain::Reason;
+use super::groups::Namespaces;
+use super::node::{NodeInfo, Site};
+use super::pod::PodInfo;
+use super::volumes::Storage;
+
+/// The insufficient resources that are reported per node. A pod may request any number of extended resources.
+const SHORTAGES_MAX: usize = 8;
+
+/// One pod, and all that its filters read besides the node.
+pub(super) struct Filter<'a> {
+    pub(super) pod: &'a PodInfo,
+    pub(super) context: &'a Context,
+    pub(super) reservations: &'a Reservations,
+    pub(super) namespaces: &'a Namespaces,
+    pub(super) storage: &'a Storage,
+}
+
+impl Filter<'_> {
+    /// Whether the node passes. `node` is the one in `slot`, or a copy of it without some of its pods.
+    #[inline]
+    pub(super) fn passes(&self, slot: usize, node: &NodeInfo) -> bool {
+        let nominees = &self.reservations.before(node, self.pod);
+        if !nominees.is_empty() {
+            return self
+                .reasons_at(Site {
+                    slot,
+                    node,
+                    nominees,
+                })
+                .is_none();
+        }
+        // This is the path for nearly all nodes. With the constant, the compiler drops the code for nominees from it.
+        let site = Site {
+            slot,
+            node,
+            nominees: &[],
+        };
+        // The counts of the context lie close together in memory, so they refuse a node faster than its own fields do.
+        (self.context.is_empty() || self.by_context(site).is_none())
+            && site.has_room(self.pod, self.context.claimable())
+            && !site.port_taken(self.pod)
+    }
+
+    /// The first and the further reasons of the first filter that refuses the node, in upstream's order.
+    #[inline]
+    pub(super) fn reasons(&self, slot: usize, node: &NodeInfo) -> Option<(Reason, Vec<Reason>)> {
+        let nominees = &self.reservations.before(node, self.pod);
+        self.reasons_at(Site {
+            slot,
+            node,
+            nominees,
+        })
+    }
+
+    fn reasons_at(&self, site: Site<'_>) -> Option<(Reason, Vec<Reason>)> {
+        if site.port_taken(self.pod) {
+            return Some((Reason::Ports, Vec::new()));
+        }
+        if !site.has_room(self.pod, self.context.claimable()) {
+            let mut shortages = self.shortages(site).into_iter();
+            return Some((shortages.next()?, shortages.collect()));
+        }
+        match self.by_context(site) {
+            Some(first) => {
+                let further = self.context.further_reasons(site.slot, &first);
+                Some((first, further))
+            }
+            None if site.nominees.is_empty() => None,
+            None => self.reasons_at(Site {
+                nominees: &[],
+                ..site
+            }),
+        }
+    }
+
+    #[inline(always)]
+    fn by_context(&self, site: Site<'_>) -> Option<Reason> {
+        self.context
+            .check(self.pod, site, self.namespaces, self.storage)
+    }
+
+    fn shortages(&self, site: Site<'_>) -> Vec<Reason> {
+        let spec = site
+            .node
+            .spec
+            .as_ref()
+            .expect("a node that does not exist fails the filters on labels and taints");
+        let mut reasons =
+            Vec::from_iter((site.pod_count() >= spec.pods_limit).then_some(Reason::TooManyPods));
+        let used = site.requested();
+        let shortages =
+            self.pod
+                .requests
+                .exceeding(&spec.allocatable, &used, self.context.claimable());
+        reasons.extend(
+            shortages
+                .take(SHORTAGES_MAX)
+                .map(|short| Reason::Insufficient {
+                    resource: match short.name {
+                        "cpu" => Cow::Borrowed("cpu"),
+                        "memory" => Cow::Borrowed("memory"),
+                        "ephemeral-storage" => Cow::Borrowed("ephemeral-storage"),
+                        other => Cow::Owned(other.to_owned()),
+                    },
+                    wanted: short.wanted,
+                    free: short.total - short.used,
+                    total: short.total,
+                }),
+        );
+        reasons
+    }
+}
