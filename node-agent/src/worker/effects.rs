@@ -21,7 +21,7 @@ use crate::container::spec::sysctls::{self, Setting};
 use crate::container::spec::{resources, unused_volumes};
 use crate::pod::machine::SetupState;
 use crate::pod::{Action, Event, PodMachine};
-use crate::probes::{self, ProbeError, ProbeOutcome};
+use crate::probes::{self, ProbeError, ProbeKind, ProbeOutcome};
 use crate::supervisor::record::boot_id;
 use crate::traits::{
     ImageError, ImageRequest, NetworkError, NetworkRequest, PodIps, PullPolicy, PullProgress,
@@ -539,16 +539,7 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
                 attempt,
             },
             Action::Probe { kind, probe, .. } => {
-                let (outcome, output) = run_probe(&target, &probe).await;
-                if outcome != ProbeOutcome::Unknown {
-                    let counts = &worker.context.probes;
-                    counts.record(
-                        &worker.pod_ref,
-                        &name,
-                        kind,
-                        outcome == ProbeOutcome::Success,
-                    );
-                }
+                let (outcome, output) = run_probe(&worker, &target, kind, &probe).await;
                 Event::Probed {
                     container: name,
                     attempt,
@@ -571,9 +562,19 @@ fn perform_check(shared: Arc<Shared>, machine: &PodMachine, action: Action) {
     });
 }
 
-/// Runs a probe, and returns its outcome with the text for an event.
-async fn run_probe(target: &probes::Target<'_>, probe: &Probe) -> (ProbeOutcome, String) {
-    match probes::probe(target, probe).await {
+/// Runs and counts a probe, and returns its outcome with the text for an event.
+async fn run_probe(
+    shared: &Shared,
+    target: &probes::Target<'_>,
+    kind: ProbeKind,
+    probe: &Probe,
+) -> (ProbeOutcome, String) {
+    let result = probes::probe(target, probe).await;
+    if !matches!(result, Err(ProbeError::NotRun(_))) {
+        let counts = &shared.context.probes;
+        counts.record(&shared.pod_ref, &target.spec.name, kind, result.is_ok());
+    }
+    match result {
         Ok(warning) => (ProbeOutcome::Success, warning.unwrap_or_default()),
         Err(ProbeError::Failed(cause) | ProbeError::TimedOut(cause)) => {
             (ProbeOutcome::Failure, cause)
