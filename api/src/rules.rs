@@ -35,6 +35,7 @@ pub mod resources;
 pub mod selector;
 pub mod storage;
 pub mod taint;
+pub mod template;
 
 pub use metadata::MetaExt;
 

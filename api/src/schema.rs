@@ -17,10 +17,13 @@ mod table;
 mod tests;
 
 pub(crate) use equality::{FieldName, same_field};
-pub use go_form::{from_go_form, to_go_form};
+pub(crate) use go_form::add_nulls;
+pub use go_form::{Form, from_go_form, normalize, to_go_form};
 
 /// The package of the types every group shares.
 pub const META_V1: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
+/// The name of the type of pod templates.
+pub const POD_TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
 /// A type with named fields.
 #[derive(Debug)]
@@ -188,6 +191,12 @@ pub(crate) fn object_meta() -> &'static Type {
     by_name("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("the generated table has it")
 }
 
+/// The type of an object in a union such as `JSONSchemaPropsOrBool`.
+pub(crate) fn json_schema() -> &'static Type {
+    let name = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+    by_name(name).expect("the generated table has it")
+}
+
 /// All types, sorted by name.
 pub fn types() -> &'static [Type] {
     &GRAPH.types
@@ -210,6 +219,16 @@ impl Type {
     /// The fields, sorted by name.
     pub fn fields(&self) -> &[Field] {
         &self.fields
+    }
+
+    /// Whether an empty list in `field` differs from an absent one. Autoscaler policies are defaulted only when absent.
+    /// Clients generated before Kubernetes 1.37 refuse an EndpointSlice without `endpoints`.
+    pub(crate) fn keeps_empty(&self, field: &Field) -> bool {
+        matches!(
+            (self.name, field.name),
+            ("io.k8s.api.autoscaling.v2.HPAScalingRules", "policies")
+                | ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
+        )
     }
 
     /// Removes the fields that the type does not have, at any depth. Values are not checked.
@@ -252,6 +271,16 @@ impl Field {
         matches!(self.shape, Shape::Object(_)) && !self.pointer
     }
 
+    /// Whether it is a pointer to a boolean that upstream defaults to false, so that absent and false mean the same.
+    fn defaults_to_false(&self) -> bool {
+        self.pointer && self.default == Some("false")
+    }
+
+    /// Whether its zero value means something else than its absence.
+    fn has_distinct_zero(&self) -> bool {
+        self.pointer && !self.defaults_to_false()
+    }
+
     /// Whether Go writes a zero value for it if the client omits it.
     pub fn has_zero(&self) -> bool {
         self.is_struct_by_value() || (self.always_written && !self.pointer)
@@ -259,6 +288,19 @@ impl Field {
 }
 
 impl Shape {
+    /// Go's zero value, for the shapes that are a boolean, a number or a string when they are zero.
+    pub(crate) fn scalar_zero(&self) -> Option<Value> {
+        match self {
+            Shape::Bool => Some(Value::Bool(false)),
+            Shape::Int32 | Shape::Int64 | Shape::Double | Shape::IntOrString => {
+                Some(Value::from(0))
+            }
+            Shape::String | Shape::Bytes => Some(Value::from("")),
+            Shape::Quantity => Some(Value::from("0")),
+            _ => None,
+        }
+    }
+
     fn knows(&self, value: &Value) -> bool {
         match (self, value) {
             (Shape::Object(id), value) => id.get().knows(value),

@@ -92,13 +92,9 @@ fn any(shape: &Shape) -> bool {
 /// What a null inside of a list or map becomes: Go's zero value.
 fn zero(shape: &Shape) -> Value {
     match shape {
-        Shape::Bool => Value::Bool(false),
-        Shape::Int32 | Shape::Int64 | Shape::Double | Shape::IntOrString => Value::from(0),
-        Shape::String | Shape::Bytes => Value::from(""),
-        Shape::Quantity => Value::from("0"),
         Shape::Object(_) | Shape::Map(_) => Value::Object(Map::new()),
         Shape::List(_) => Value::Array(Vec::new()),
-        _ => Value::Null,
+        _ => shape.scalar_zero().unwrap_or_default(),
     }
 }
 
@@ -194,7 +190,7 @@ impl Walk<'_> {
             }
             let is_empty = !(field.required && field.always_written)
                 && is_empty_container(&field.shape, &value)
-                && !special::means_empty(ty, field);
+                && !ty.keeps_empty(field);
             let is_unset = value.is_null() || is_empty;
             if is_unset && self.context.drops_empty() {
                 out.remove(field.name);
@@ -344,7 +340,7 @@ impl<'de> Visitor<'de> for Walk<'_> {
             Expected::Root(ty) => self.object(ty, map),
             Expected::Shape(Shape::Object(id)) => self.object(id.get(), map),
             Expected::Shape(Shape::SchemaOrArray | Shape::SchemaOrBool) => {
-                self.object(special::json_schema(), map)
+                self.object(schema::json_schema(), map)
             }
             Expected::Shape(Shape::Map(item)) => self.map(item, map),
             Expected::Shape(Shape::Quantity) => self.text("{}"),

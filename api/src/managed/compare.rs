@@ -146,7 +146,9 @@ fn keys(view: View, old: Side, new: Side) -> Changes {
     let gone = old.fields().into_iter().flat_map(Map::keys).filter(is_gone);
     for name in here.chain(gone) {
         let (before, after) = (old.child(view, name), new.child(view, name));
+        let values = before.value.zip(after.value);
         if before == after
+            || values.is_some_and(|(old, new)| view.is_same_atom(name, old, new))
             || after.is_like_absent_from(before, old, view, name)
             || before.is_like_absent_from(after, new, view, name)
         {

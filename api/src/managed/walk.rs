@@ -132,6 +132,14 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether the field is an atomic struct or list, and Go cannot tell its two values apart.
+    pub(super) fn is_same_atom(self, name: &str, old: &Value, new: &Value) -> bool {
+        let Self::Struct(ty) = self else { return false };
+        (new.is_object() || new.is_array())
+            && matches!(self.child(name), Self::Leaf)
+            && ty.same_field(name, old, new)
+    }
+
     /// The view of a list item.
     pub(super) fn item(self) -> Self {
         match self {

@@ -5,7 +5,7 @@
 use std::fmt;
 
 use base64::Engine;
-use corten_json::{Number, Text, Value, raw};
+use corten_json::{Document, Number, Text, Value, raw};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
@@ -28,7 +28,15 @@ impl<'de> DeserializeSeed<'de> for Item<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<(), D::Error> {
         match self.shape {
-            Shape::Raw | Shape::FieldsV1 | Shape::Json => {
+            // Go's clients get these bytes as they are, and compare those of a ControllerRevision with their own.
+            Shape::Raw => {
+                let value = Value::deserialize(value)?;
+                if self.in_list || !value.is_null() {
+                    let json = Document::escaped_like_go(&value);
+                    nested(self.out, self.tag, |out| bytes_field(out, 1, json.as_ref()));
+                }
+            }
+            Shape::FieldsV1 | Shape::Json => {
                 let start = self.out.len();
                 nested(self.out, self.tag, |out| {
                     nested(out, 1, |out| raw::transcode(value, out))

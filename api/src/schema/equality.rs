@@ -5,8 +5,9 @@
 
 use corten_json::{Map, Value};
 
-use super::{Shape, Type, by_name};
+use super::{Shape, Type, by_name, json_schema};
 use crate::json::{Get, same};
+use crate::quantity::Quantity;
 
 /// A field of a type below `io.k8s.api`, such as `("core.v1.Pod", "spec")`.
 pub(crate) type FieldName<'a> = (&'static str, &'a str);
@@ -23,7 +24,7 @@ impl Type {
     pub(crate) fn same_field(&self, name: &str, a: &Value, b: &Value) -> bool {
         match self.field(name) {
             _ if a == b => true,
-            Some(field) if field.pointer && a.is_null() != b.is_null() => false,
+            Some(field) if field.has_distinct_zero() && a.is_null() != b.is_null() => false,
             Some(field) => field.shape.same(a, b),
             None => same(a, b),
         }
@@ -49,10 +50,18 @@ impl Shape {
                 let has_same = |key| b.get(key).is_some_and(|it| item.same(a.at(key), it));
                 keys(a).count() == keys(b).count() && keys(a).all(has_same)
             }
-            Shape::Bool | Shape::Int32 | Shape::Int64 | Shape::String | Shape::Bytes => {
-                a == b || (is_zero(a) && is_zero(b))
+            Shape::SchemaOrArray | Shape::SchemaOrBool if a.is_object() && b.is_object() => {
+                json_schema().same(a, b, &[])
             }
-            _ => same(a, b),
+            _ if a == b => true,
+            _ if a.is_null() || b.is_null() => self
+                .scalar_zero()
+                .is_some_and(|zero| zero == *a || zero == *b),
+            // `1Gi` and `1073741824` are both canonical.
+            Shape::Quantity => {
+                Quantity::from_json(a).is_ok_and(|amount| Quantity::from_json(b) == Ok(amount))
+            }
+            _ => false,
         }
     }
 }
@@ -60,10 +69,6 @@ impl Shape {
 fn keys(object: &Value) -> impl Iterator<Item = &str> {
     let entries = object.as_object().into_iter().flat_map(Map::iter);
     entries.map(|(key, _)| key.as_str())
-}
-
-fn is_zero(value: &Value) -> bool {
-    value.is_null() || *value == false || *value == "" || value.as_i64() == Some(0)
 }
 
 #[cfg(test)]
@@ -98,6 +103,16 @@ mod tests {
                 false,
             ),
             (json!({"runtimeClassName": ""}), json!({}), false),
+            (
+                json!({"overhead": {"memory": "1Ki"}}),
+                json!({"overhead": {"memory": "1024"}}),
+                true,
+            ),
+            (
+                json!({"overhead": {"memory": "1Ki"}}),
+                json!({"overhead": {"memory": "1k"}}),
+                false,
+            ),
             (json!({"hostUsers": false}), json!({}), false),
         ] {
             for (a, b) in [(&a, &b), (&b, &a)] {

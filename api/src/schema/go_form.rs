@@ -1,53 +1,172 @@
-//! Built-in objects as Go's structs serialize them, which is what webhooks and policies are written for.
+//! Built-in objects as Go's structs serialize them: docs/decisions/0054.
 //!
-//! There a by-value struct is always present (`resources: {}`) and an optional zero value never is (`paused: false`).
-//! Invariant: both forms of an object mean the same.
+//! Go cannot tell an absent field from its zero value, unless the field is a pointer. It writes some zero values always
+//! (`resources: {}`, `divisor: "0"`) and the others never (`paused: false`). Invariant: no function here changes what
+//! an object means.
 
 use corten_json::{Map, Value};
 
-use super::{Field, Shape, Type};
+use super::{Field, POD_TEMPLATE, Shape, Type, json_schema};
+use crate::json::{Get, NULL};
 
-/// Rewrites an object of type `ty` into Go's form.
+#[cfg(test)]
+mod tests;
+
+/// How zero values are written in the parts of an object that a request changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Form {
+    /// As the client sent them, which is what release 0.2 stores.
+    #[default]
+    AsSent,
+    /// As Go writes them, except that no nulls are added.
+    Go,
+}
+
+/// Rewrites an object of type `ty` into [`Form::Go`].
 pub fn to_go_form(ty: &Type, object: &mut Value) {
+    normalize(ty, object, &NULL, Form::Go);
+}
+
+/// Makes each part of `new` that Go cannot tell from the same part of `old` equal to it, and writes the rest in `form`.
+///
+/// `old` is null for a new object. Parts that are equal already are not visited. Returns whether all of `new` equals `old` now.
+pub fn normalize(ty: &Type, new: &mut Value, old: &Value, form: Form) -> bool {
+    let sent_template = (ty.name == POD_TEMPLATE && !old.is_null()).then(|| new.clone());
+    let Some(fields) = new.as_object_mut() else {
+        return false;
+    };
+    let mut is_same = old.is_object();
+    for field in ty.fields() {
+        is_same &= normalize_field(ty, field, fields, old, form);
+    }
+    if is_same {
+        new.clone_from(old);
+    } else if let Some(template) = sent_template {
+        // A template is hashed, so its form must not depend on the template that it replaces.
+        *new = template;
+        normalize(ty, new, &NULL, form);
+    }
+    is_same
+}
+
+/// Normalizes one field of the struct `new`. Returns whether it means the same as in the struct `old`.
+fn normalize_field(ty: &Type, field: &Field, new: &mut Map, old: &Value, form: Form) -> bool {
+    let before = old.at(field.name);
+    match new.get_mut(field.name) {
+        None if before.is_null() && !is_written(field) => return true,
+        Some(value) if !before.is_null() && value == before => return true,
+        Some(value) if !is_zero(ty, field, value) => {
+            return normalize_value(&field.shape, value, before, form);
+        }
+        _ => {}
+    }
+    // From here on the field is absent or zero in `new`.
+    let was_zero = is_zero(ty, field, before);
+    if was_zero && !before.is_null() {
+        new.insert(field.name, before.clone());
+    } else if !is_written(field) {
+        if form == Form::Go || (was_zero && old.is_object()) {
+            new.remove(field.name);
+        }
+    } else if form == Form::Go
+        && let Some(zero) = zero_of(field)
+    {
+        new.insert(field.name, zero);
+    }
+    was_zero
+}
+
+fn normalize_value(shape: &Shape, new: &mut Value, old: &Value, form: Form) -> bool {
+    let normalize_item = |shape: &Shape, new: &mut Value, old: &Value| {
+        new == old || normalize_value(shape, new, old, form)
+    };
+    match (shape, new) {
+        (Shape::Object(id), new) => normalize(id.get(), new, old, form),
+        (Shape::SchemaOrArray | Shape::SchemaOrBool, new) => {
+            normalize(json_schema(), new, old, form)
+        }
+        (Shape::List(shape), Value::Array(items)) => {
+            let mut is_same = old.as_array().map(Vec::len) == Some(items.len());
+            for (index, item) in items.iter_mut().enumerate() {
+                is_same &= normalize_item(shape, item, &old[index]);
+            }
+            is_same
+        }
+        (Shape::Map(shape), Value::Object(entries)) if shape.object().is_some() => {
+            let mut is_same = old.as_object().map(Map::len) == Some(entries.len());
+            for (key, item) in entries {
+                is_same &= normalize_item(shape, item, old.at(key));
+            }
+            is_same
+        }
+        // The callers have found the values unequal.
+        _ => false,
+    }
+}
+
+/// Whether Go decodes `value` as it decodes the field's absence.
+fn is_zero(ty: &Type, field: &Field, value: &Value) -> bool {
+    match (&field.shape, value) {
+        (_, Value::Null) => true,
+        _ if field.has_distinct_zero() => false,
+        (Shape::Object(id), Value::Object(fields)) => fields.iter().all(|(name, value)| {
+            let inner = id.get().field(name);
+            inner.is_some_and(|inner| is_zero(id.get(), inner, value))
+        }),
+        (Shape::List(_), Value::Array(items)) => items.is_empty() && !ty.keeps_empty(field),
+        (Shape::Map(_), Value::Object(entries)) => entries.is_empty(),
+        (shape, value) => shape.scalar_zero().as_ref() == Some(value),
+    }
+}
+
+/// Whether Go writes the field even if it is zero. `omitempty` has no effect on a struct, and these shapes are structs in Go.
+fn is_written(field: &Field) -> bool {
+    let is_struct = matches!(
+        field.shape,
+        Shape::Object(_) | Shape::Quantity | Shape::IntOrString | Shape::Time | Shape::MicroTime
+    );
+    field.always_written || (is_struct && !field.pointer) || field.defaults_to_false()
+}
+
+/// The zero value of a field that Go always writes; `None` if that is null.
+fn zero_of(field: &Field) -> Option<Value> {
+    match &field.shape {
+        _ if field.has_distinct_zero() => None,
+        Shape::Bytes => None,
+        Shape::Object(id) => {
+            let mut object = Value::Object(Map::new());
+            to_go_form(id.get(), &mut object);
+            Some(object)
+        }
+        shape => shape.scalar_zero(),
+    }
+}
+
+/// Adds the nulls that Go writes for nil pointers and lists without `omitempty`, to an object in [`Form::Go`].
+pub(crate) fn add_nulls(ty: &Type, object: &mut Value) {
     let Some(fields) = object.as_object_mut() else {
         return;
     };
-    fields.retain(|name, value| ty.field(name).is_none_or(|field| !is_omitted(field, value)));
     for field in ty.fields() {
-        let Some(inner) = field.shape.object() else {
-            continue;
-        };
-        if !fields.contains_key(field.name) && field.is_struct_by_value() {
-            fields.insert(field.name.to_owned(), Map::new().into());
+        if field.always_written {
+            fields.get_or_insert(field.name, Value::Null);
         }
-        match (&field.shape, fields.get_mut(field.name)) {
-            (Shape::Object(_), Some(value)) => to_go_form(inner, value),
-            (_, Some(Value::Array(items))) => {
-                items.iter_mut().for_each(|item| to_go_form(inner, item))
-            }
-            (_, Some(Value::Object(map))) => {
-                map.values_mut().for_each(|item| to_go_form(inner, item))
+        match (
+            &field.shape,
+            field.shape.object(),
+            fields.get_mut(field.name),
+        ) {
+            (Shape::Object(_), Some(inner), Some(value)) => add_nulls(inner, value),
+            (_, Some(inner), Some(Value::Array(items))) => {
+                items.iter_mut().for_each(|item| add_nulls(inner, item));
             }
             _ => {}
         }
     }
 }
 
-fn is_omitted(field: &Field, value: &Value) -> bool {
-    let zero = match (&field.shape, value) {
-        (_, Value::Null) => return !field.always_written,
-        (Shape::Bool, Value::Bool(flag)) => !flag,
-        (Shape::Int32 | Shape::Int64, Value::Number(number)) => number.as_i64() == Some(0),
-        (Shape::String | Shape::Bytes, Value::String(text)) => text.is_empty(),
-        (Shape::List(_), Value::Array(items)) => items.is_empty(),
-        (Shape::Map(_), Value::Object(map)) => map.is_empty(),
-        _ => false,
-    };
-    zero && !field.always_written && !field.pointer
-}
-
-/// Undoes [`to_go_form`] in the parts of `mutated` that equal `shown`, the Go form of `original`. Otherwise the change
-/// of form would count as a change of immutable fields and raise the generation.
+/// Undoes [`to_go_form`] in the parts of `mutated` that equal `shown`, the Go form of `original`. Otherwise a mutating
+/// webhook would change the form of an object that is to be stored in [`Form::AsSent`].
 pub fn from_go_form(original: &Value, shown: &Value, mutated: &mut Value) {
     if original == shown {
         return;

@@ -1,7 +1,7 @@
 //! Compact JSON that knows where its larger objects are, so that only those that are read get parsed.
 //!
-//! Invariant: the text was printed here, and is what `serde_json` would print. The reader therefore checks nothing, and
-//! never sees a client's input.
+//! Invariant: the text was printed here, and is what `serde_json` would print, apart from further escapes. The reader
+//! therefore checks nothing, and never sees a client's input.
 
 use std::fmt::{self, Write};
 use std::sync::Arc;
@@ -54,6 +54,14 @@ impl Document {
         Self(Arc::new(Contents {
             text: printer.text[..].into(),
             spans: printer.spans.unwrap_or_default()[..].into(),
+        }))
+    }
+
+    /// Prints a value with the escapes of Go's encoder, for readers that compare bytes. Its tree is parsed all at once.
+    pub fn escaped_like_go(value: &Value) -> Self {
+        Self(Arc::new(Contents {
+            text: escape_like_go(&print(value))[..].into(),
+            spans: Box::default(),
         }))
     }
 
@@ -110,6 +118,22 @@ impl Source {
         }
         .fields(usize::from(self.span().fields) + 1)
     }
+}
+
+/// Escapes in a JSON text what Go's encoder escapes and JSON does not require: `<`, `>`, `&`, U+2028 and U+2029.
+fn escape_like_go(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        match character {
+            '<' => escaped.push_str(r"\u003c"),
+            '>' => escaped.push_str(r"\u003e"),
+            '&' => escaped.push_str(r"\u0026"),
+            '\u{2028}' => escaped.push_str(r"\u2028"),
+            '\u{2029}' => escaped.push_str(r"\u2029"),
+            other => escaped.push(other),
+        }
+    }
+    escaped
 }
 
 /// Compact JSON, with spare capacity.

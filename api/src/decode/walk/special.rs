@@ -24,16 +24,6 @@ pub(super) fn round_quantities(ty: &Type, field: &Field, value: &mut Value) {
     }
 }
 
-/// Whether an empty list differs from an absent one. Autoscaler policies are defaulted only when absent.
-/// Clients generated before Kubernetes 1.37 refuse an EndpointSlice without `endpoints`.
-pub(super) fn means_empty(ty: &Type, field: &Field) -> bool {
-    matches!(
-        (ty.name, field.name),
-        ("io.k8s.api.autoscaling.v2.HPAScalingRules", "policies")
-            | ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
-    )
-}
-
 /// Combines duplicate JSON fields: structs and maps are merged, other values are replaced.
 pub(super) fn filled_further(shape: &Shape, earlier: Value, later: Value) -> Value {
     let (Value::Object(mut known), Value::Object(later)) = (earlier, &later) else {
@@ -52,10 +42,4 @@ pub(super) fn filled_further(shape: &Shape, earlier: Value, later: Value) -> Val
         known.insert(name.clone(), value);
     }
     Value::Object(known)
-}
-
-/// The type of an object in a union such as `JSONSchemaPropsOrBool`.
-pub(super) fn json_schema() -> &'static Type {
-    let name = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-    crate::schema::by_name(name).expect("the generated table has it")
 }

@@ -7,6 +7,7 @@ mod schema;
 pub mod status;
 #[cfg(test)]
 mod tests;
+pub mod v1beta1;
 mod validate;
 mod versions;
 
