@@ -115,10 +115,13 @@ impl History {
     }
 
     /// The newest revision that has the owner's template, if there is one.
+    ///
+    /// Release 0.2 has made revisions that differ only in their zero values. Of those the identical one wins, as it did in 0.2.
     pub(crate) fn newest_equal<K: Versioned>(&self, owner: &K) -> Option<&Arc<ControllerRevision>> {
-        let wanted = data::of(owner.template());
-        let mut newest_first = self.all.iter().rev();
-        newest_first.find(|revision| data::is_same(revision, &wanted))
+        let newest_first = || self.all.iter().rev();
+        newest_first()
+            .find(|revision| data::is_identical(revision, owner.template()))
+            .or_else(|| newest_first().find(|revision| data::is_same(revision, owner.template())))
     }
 
     /// The revision of the current template, with the highest number. Its creation may still be only in the plan.
@@ -220,10 +223,9 @@ pub(crate) fn collision<K: Versioned>(
     let namespace = owner.metadata().namespace();
     // A revision that is not cached yet may be our own. Only one that is known to differ is a collision.
     let rival = cache.get(namespace, name)?;
-    let wanted = data::of(owner.template());
     let managed = controller_of(&rival.metadata);
     let ours = managed.is_none_or(|by| Some(&by.uid) == owner.metadata().uid.as_ref());
-    if ours && fits(owner, &rival) && data::is_same(&rival, &wanted) {
+    if ours && fits(owner, &rival) && data::is_same(&rival, owner.template()) {
         return None;
     }
     let count = owner.collisions() + 1;

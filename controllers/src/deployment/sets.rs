@@ -107,12 +107,25 @@ impl Sets {
             })
             .collect();
         sets.sort_by_key(Set::age);
-        // Of several that fit, the oldest: the choice must be the same each time.
-        let new = sets
-            .iter()
-            .position(|set| Self::is_for(deployment, &set.object));
-        let new = new.map(|index| sets.remove(index));
+        let new = Self::position_of_new(deployment, &sets).map(|index| sets.remove(index));
         Self { new, old: sets }
+    }
+
+    /// Finds the new ReplicaSet among `sets`, which are sorted by age.
+    ///
+    /// Upstream takes the oldest one with an equal template. But release 0.2 has rolled out templates that differ only in
+    /// their zero values, and the oldest of such sets has no pods. So an identical template wins, as it did in 0.2, and
+    /// after that the latest revision.
+    fn position_of_new(deployment: &Deployment, sets: &[Set]) -> Option<usize> {
+        let is_identical = |set: &Set| {
+            let has = set.object.spec.template.as_ref();
+            has.is_some_and(|has| template::identical(&deployment.spec.template, has))
+        };
+        sets.iter().position(is_identical).or_else(|| {
+            (0..sets.len())
+                .filter(|index| Self::is_for(deployment, &sets[*index].object))
+                .max_by_key(|index| sets[*index].revision())
+        })
     }
 
     /// Whether a ReplicaSet has the Deployment's current template.

@@ -1,5 +1,6 @@
 //! Comparing pod templates, and the hash that names a ReplicaSet.
 
+use corten_api::rules;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
 use crate::pods::short_name;
@@ -12,6 +13,11 @@ const HASH_LETTERS: usize = 10;
 
 /// Whether two templates make the same pods. The hash label is ours, not the user's.
 pub(super) fn equal(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
+    rules::template::is_same(&without_hash(a), &without_hash(b))
+}
+
+/// Whether two templates are [`equal`], and also write their zero values alike.
+pub(super) fn identical(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     without_hash(a) == without_hash(b)
 }
 

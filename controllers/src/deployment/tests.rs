@@ -517,3 +517,25 @@ fn a_failed_replica_set_create_is_reported_on_the_deployment() {
     );
     assert_eq!(refused("NamespaceTerminating"), Plan::nothing());
 }
+
+#[test]
+fn a_zero_value_in_the_template_starts_no_rollout_and_revives_no_old_set() {
+    let with_zero = |field: &str| {
+        let mut template = template("v1");
+        template["spec"][field] = json!(false);
+        template
+    };
+    // Release 0.2 has rolled from the first set to the second.
+    let first = set("v1", 1, 0, 0, (3, 4));
+    let mut second = set("second", 2, 3, 3, (3, 4));
+    second.spec.template = serde_json::from_value(with_zero("hostNetwork")).expect("template");
+    for field in ["hostNetwork", "hostPID"] {
+        let mut spec = rolling(json!(1), json!(0));
+        spec["template"] = with_zero(field);
+        let plan = plan(
+            deployment("v1", 3, spec),
+            vec![first.clone(), second.clone()],
+        );
+        assert_eq!(changes(&plan), ["deployment#2"], "{field}");
+    }
+}

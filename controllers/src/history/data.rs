@@ -2,31 +2,42 @@
 //! it is, so its shape is upstream's. Pure.
 
 use corten_api::codec::{Decode, Encode};
+use corten_api::rules;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
 
-/// The lists of containers in a pod's spec.
-const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
-
-/// The patch for a template. Keys are sorted, and containers have `resources` even if empty: so kubectl, which makes the
-/// same patch of the live object to see whether there is anything to undo, gets the same bytes.
+/// The patch for a template, with sorted keys. kubectl and upstream's controllers make the same patch of the owner, and
+/// compare the bytes.
 pub(crate) fn of(template: &PodTemplateSpec) -> Value {
-    let mut template = template.to_value();
-    for list in CONTAINERS {
-        let containers = template["spec"]
-            .get_mut(list)
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten();
-        for container in containers.filter_map(Value::as_object_mut) {
-            container.entry("resources").or_insert_with(|| json!({}));
-        }
-    }
+    let template = &with_resources(template.clone());
+    let in_go_form = rules::template::in_go_form(template);
+    // Release 0.2 finds the revision only if it has the zero values that its owner has.
+    let is_lossless = PodTemplateSpec::from_value(&in_go_form).is_ok_and(|read| read == *template);
+    let mut template = if is_lossless {
+        in_go_form
+    } else {
+        template.to_value()
+    };
     template["$patch"] = json!("replace");
     let mut patch = json!({"spec": {"template": template}});
     patch.sort_all_objects();
     patch
+}
+
+/// Gives each container the empty `resources` that Go and every release of Corten record.
+fn with_resources(mut template: PodTemplateSpec) -> PodTemplateSpec {
+    if let Some(spec) = &mut template.spec {
+        for container in spec
+            .init_containers
+            .iter_mut()
+            .flatten()
+            .chain(&mut spec.containers)
+        {
+            container.resources.get_or_insert_default();
+        }
+    }
+    template
 }
 
 /// The template that a revision puts back.
@@ -35,13 +46,17 @@ pub(crate) fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSp
     PodTemplateSpec::from_value(template).ok()
 }
 
-/// Whether a revision records this patch. Compared as templates, because another writer may omit empty fields.
-pub(crate) fn is_same(revision: &ControllerRevision, wanted: &Value) -> bool {
-    revision.data.0 == *wanted
-        || template_of(revision).is_some_and(|template| of(&template) == *wanted)
+/// Whether a revision records a template that makes the same pods as `template`.
+pub(crate) fn is_same(revision: &ControllerRevision, template: &PodTemplateSpec) -> bool {
+    template_of(revision).is_some_and(|recorded| rules::template::is_same(&recorded, template))
 }
 
-/// Whether two revisions record the same.
+/// Whether a revision records exactly `template`, with the same zero values.
+pub(crate) fn is_identical(revision: &ControllerRevision, template: &PodTemplateSpec) -> bool {
+    template_of(revision).map(with_resources) == Some(with_resources(template.clone()))
+}
+
+/// Whether two revisions record identical templates.
 pub(crate) fn is_equal(a: &ControllerRevision, b: &ControllerRevision) -> bool {
-    template_of(b).is_some_and(|template| is_same(a, &of(&template)))
+    template_of(b).is_some_and(|template| is_identical(a, &template))
 }

@@ -200,3 +200,24 @@ fn only_a_foreign_revision_is_a_collision() {
         assert_eq!(counted.is_some(), expected, "{about}");
     }
 }
+
+#[test]
+fn a_zero_value_in_the_template_makes_no_revision_but_is_recorded_in_a_new_one() {
+    let mut owner = set("v1");
+    owner
+        .spec
+        .template
+        .spec
+        .as_mut()
+        .expect("a spec")
+        .host_network = Some(false);
+    let (known, mut plan) = history("v1", vec![revision("a", 1, "v1", "u")]);
+    assert_eq!(name_of(&known.current(&owner, &mut plan)), "a");
+    assert_eq!(summarize(&plan), [""; 0]);
+    // Without the zero, release 0.2 would make another revision after a rollback.
+    let (empty, _) = history("v1", vec![]);
+    assert_eq!(
+        created(&owner, &empty)["data"]["spec"]["template"]["spec"]["hostNetwork"],
+        false
+    );
+}
