@@ -9,13 +9,14 @@
 //! | 1 | users and roles: `RaftRequest.auth`, `user`, `auth_revision`, and the rows `A`, `u` and `r` |
 //! | 2 | transactions of more than `check::TXN_OPS_MAX` operations, which members of level 1 refuse when they apply them |
 //! | 3 | no new entry; it keeps release 0.1 away from objects of API level 37, whose fields that would drop |
+//! | 4 | no new entry; it keeps release 0.2 away from pod templates in Go's form, which that would roll out again |
 
 use corten_proto::corten::store::v1::raft_request::Command;
 
 use crate::check;
 
 /// The highest level that this version knows.
-pub const KNOWN: u32 = 3;
+pub const KNOWN: u32 = 4;
 /// Users and roles.
 pub const AUTH: u32 = 1;
 /// Large transactions.
