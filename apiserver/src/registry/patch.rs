@@ -5,6 +5,7 @@
 //! conflict.
 
 use corten_api::field::{FieldError, Path};
+use corten_api::json::Get;
 use corten_api::status::Status;
 use corten_api::{custom, decode, meta, patch};
 use corten_json::Value;
@@ -83,14 +84,41 @@ fn apply(
     old: &Value,
     patch: &Value,
 ) -> Result<Value, Status> {
-    Ok(match kind {
+    let mut patched = match kind {
         PatchKind::Json => patch::json_patch(old, patch)?,
         PatchKind::Merge => patch::merge_patch(old, patch)?,
         PatchKind::Strategic => patch::strategic_merge_patch(gvk, old, patch)?,
         PatchKind::Apply => {
             return Err(Status::internal("server-side apply is handled separately"));
         }
-    })
+    };
+    if patched.is_object() && may_name_its_type(kind, gvk, &patched) {
+        meta::set_gvk(&mut patched, gvk);
+    }
+    Ok(patched)
+}
+
+/// Whether the result of a patch counts as a `gvk`, even if its `apiVersion` or `kind` say something else.
+///
+/// Upstream ignores both after a strategic merge patch. It decodes the result of another patch in any version that it can
+/// still convert (apiserver, pkg/endpoints/handlers/patch.go).
+fn may_name_its_type(patch: PatchKind, gvk: &meta::GroupVersionKind, patched: &Value) -> bool {
+    if patch == PatchKind::Strategic {
+        let is_text = |name: &str| patched[name].is_string() || patched[name].is_null();
+        return is_text("apiVersion") && is_text("kind");
+    }
+    // These removed versions have the fields of today's.
+    let former_versions: &[&str] = match (&*gvk.group, &*gvk.kind) {
+        ("apps", "Deployment") => &["extensions/v1beta1", "apps/v1beta1", "apps/v1beta2"],
+        ("apps", "DaemonSet" | "ReplicaSet") => &["extensions/v1beta1", "apps/v1beta2"],
+        ("apps", "StatefulSet") => &["apps/v1beta1", "apps/v1beta2"],
+        ("batch", "CronJob") => &["batch/v1beta1"],
+        ("networking.k8s.io", "NetworkPolicy") => &["extensions/v1beta1"],
+        ("policy", "PodDisruptionBudget") => &["policy/v1beta1"],
+        ("rbac.authorization.k8s.io", _) => &["rbac.authorization.k8s.io/v1beta1"],
+        _ => &[],
+    };
+    patched.text("kind") == gvk.kind && former_versions.contains(&patched.text("apiVersion"))
 }
 
 /// Changing the UID by patch is a validation error (422), whereas in a PUT it is a failed precondition (409).
