@@ -119,7 +119,7 @@ impl Server {
     ) -> Result<Self, BuildError> {
         let inner = Shutdown::new();
         let store = Store::new(endpoints, Some(security::encryption(config)?));
-        let caches = Caches::with_limits(store.clone(), checked.cache, config.api_level);
+        let caches = Caches::with_limits(store.clone(), checked.cache, config.raise());
         let allocators = Allocators {
             service_cidr: checked.service_cidr,
             node_ports: checked.node_ports,
@@ -307,13 +307,16 @@ fn tokens(
         source,
     })?;
     let clock = Arc::new(SystemClock);
-    Ok(Some(Arc::new(Tokens::new(
+    let tokens = Tokens::new(
         keys,
         &checked.issuer,
         &config.api_audiences,
         Arc::clone(objects),
         clock,
-    ))))
+    );
+    Ok(Some(Arc::new(
+        tokens.with_jwks_uri(checked.jwks_uri.clone()),
+    )))
 }
 
 fn read(path: &Path) -> Result<String, BuildError> {
@@ -323,13 +326,13 @@ fn read(path: &Path) -> Result<String, BuildError> {
     })
 }
 
-/// Finalizes an upgrade: raises the API level in `store` to this release's, if it is lower.
+/// Finalizes an upgrade: raises the API level in `store` to this release's, if it is lower, and turns on Go's form of objects.
 ///
 /// # Errors
 /// The store is unavailable or full. The call may be repeated.
 pub async fn raise_api_level(store: Channel) -> Result<(), crate::storage::Error> {
     let store = Store::new(Endpoints::in_process(store), None);
-    Box::pin(store.raise_api_level(Some(corten_api::level::ApiLevel::LATEST))).await
+    Box::pin(store.raise(crate::storage::Raise::Everything)).await
 }
 
 /// A runtime whose threads have the stack that a server needs for deeply nested objects.

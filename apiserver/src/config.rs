@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 pub use front_proxy::FrontProxy;
 pub use security::Security;
 
+use crate::access::tokens::JWKS_PATH;
 use crate::fairness::max_in_flight::InFlight;
 use crate::registry::allocators::PortRange;
-use crate::storage::{cache, history};
+use crate::storage::{Raise, cache, history};
 
 const PORT: u16 = 6443;
 const SERVICE_CIDR: &str = "10.96.0.0/16";
@@ -57,6 +58,10 @@ pub struct Config {
     /// gets the latest, and any other keeps its level until an upgrade is finalized.
     #[arg(long)]
     pub api_level: Option<ApiLevel>,
+    /// Turn on all that waits for the end of an upgrade, the latest API level included. For clusters that neither `corten
+    /// upgrade` nor the Helm chart manages, once no older release runs or will run again.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub finalize_upgrade: Option<bool>,
     /// URLs of the store's members, as in https://10.0.0.1:2379. A real etcd will do too.
     #[arg(long, value_delimiter = ',')]
     pub store_endpoints: Vec<String>,
@@ -100,6 +105,10 @@ pub struct Config {
     /// Issuer in service-account tokens.
     #[arg(long)]
     pub service_account_issuer: Option<String>,
+    /// The https URL at which verifiers of service-account tokens find the public keys. Defaults to /openid/v1/jwks at the
+    /// advertised address.
+    #[arg(long)]
+    pub service_account_jwks_uri: Option<String>,
     /// Token audiences that this server accepts. Defaults to the issuer.
     #[arg(long, value_delimiter = ',')]
     pub api_audiences: Vec<String>,
@@ -164,6 +173,8 @@ pub struct Checked {
     pub service_cidr: PerFamily<IpNet>,
     pub node_ports: PortRange,
     pub issuer: String,
+    /// The URL of the issuer's keys; `None` if the settings do not tell the server's address.
+    pub jwks_uri: Option<String>,
     pub inflight: InFlight,
     /// Seats that the priority levels share; `None` without priority and fairness.
     pub seats: Option<u32>,
@@ -211,14 +222,8 @@ impl Config {
         if service_cidr.iter().any(|cidr| ip::size(*cidr) < 4) {
             errors.push("service_cluster_ip_range must hold at least four addresses".to_owned());
         }
-        let ports = self
-            .service_node_port_range
-            .as_deref()
-            .map_or(Ok(PortRange::default()), str::parse);
-        let node_ports = ports.unwrap_or_else(|error| {
-            errors.push(format!("service_node_port_range: {error}"));
-            PortRange::default()
-        });
+        let node_ports = self.node_ports(&mut errors);
+        let jwks_uri = self.jwks_uri(advertise, &mut errors);
         let cache = self.cache_limits(&mut errors);
         let (seats, history) = (self.seats(&mut errors), self.history(&mut errors));
         match serving {
@@ -235,6 +240,7 @@ impl Config {
                     .service_account_issuer
                     .clone()
                     .unwrap_or_else(|| ISSUER.to_owned()),
+                jwks_uri,
                 inflight: self.inflight(),
                 seats,
                 cache,
@@ -242,6 +248,40 @@ impl Config {
             }),
             _ => Err(ConfigError::Invalid(errors)),
         }
+    }
+
+    /// What the server turns on in the cluster when it starts.
+    pub(crate) fn raise(&self) -> Raise {
+        match self.finalize_upgrade {
+            Some(true) => Raise::Everything,
+            _ => self.api_level.map_or(Raise::Nothing, Raise::ToLevel),
+        }
+    }
+
+    fn node_ports(&self, errors: &mut Vec<String>) -> PortRange {
+        let ports = self
+            .service_node_port_range
+            .as_deref()
+            .map_or(Ok(PortRange::default()), str::parse);
+        ports.unwrap_or_else(|error| {
+            errors.push(format!("service_node_port_range: {error}"));
+            PortRange::default()
+        })
+    }
+
+    fn jwks_uri(&self, advertise: IpAddr, errors: &mut Vec<String>) -> Option<String> {
+        let Some(given) = &self.service_account_jwks_uri else {
+            let address = SocketAddr::new(advertise, self.secure_port.unwrap_or(PORT));
+            let is_known = self.advertise_file.is_none() && address.port() != 0;
+            return is_known.then(|| format!("https://{address}{JWKS_PATH}"));
+        };
+        let parsed = given.parse::<http::Uri>();
+        if !parsed.is_ok_and(|uri| uri.scheme_str() == Some("https")) {
+            errors.push(format!(
+                "service_account_jwks_uri must be an https URL, not {given:?}"
+            ));
+        }
+        Some(given.clone())
     }
 
     fn cache_limits(&self, errors: &mut Vec<String>) -> cache::Limits {
@@ -332,6 +372,7 @@ mod tests {
         let config = Config {
             store_endpoints: vec!["https://a:2379".to_owned()],
             service_node_port_range: Some("9".to_owned()),
+            service_account_jwks_uri: Some("http://keys.example".to_owned()),
             max_requests_inflight: Some(0),
             max_mutating_requests_inflight: Some(0),
             ..Config::default()
@@ -341,6 +382,7 @@ mod tests {
             "advertise_address",
             "tls_cert_file",
             "store_cafile",
+            "service_account_jwks_uri",
             "service_node_port_range",
             "max_requests_inflight",
         ] {

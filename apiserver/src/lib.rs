@@ -34,6 +34,7 @@ pub mod storage;
 pub use access::user::User;
 pub use app::{Server, raise_api_level, runtime};
 pub use config::Config;
+pub use storage::cache::check_stored;
 
 #[cfg(test)]
 mod fuzz;

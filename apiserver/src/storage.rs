@@ -24,6 +24,7 @@ use corten_proto::etcd::{etcdserverpb as pb, mvccpb};
 
 pub use compact::compact_regularly;
 pub use endpoints::{ConnectError, Endpoints};
+pub use level::Raise;
 pub use txn::{Committed, Guard, Op, Txn, batches};
 pub use watch::{Batch, Change, ProgressRequests, Watcher};
 
@@ -62,6 +63,8 @@ pub enum Error {
     NoSpace,
     #[error("the value of {key} cannot be decrypted")]
     Undecryptable { key: String, source: CryptError },
+    #[error(transparent)]
+    Undecodable(#[from] cache::DecodeError),
     #[error("encrypting the value of {key} failed")]
     Unencryptable { key: String, source: CryptError },
     #[error("the store refused the request")]

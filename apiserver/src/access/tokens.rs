@@ -11,7 +11,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::account_token;
@@ -31,6 +31,8 @@ use crate::objects::{Objects, Resource};
 pub const USER_PREFIX: &str = account_token::USER_PREFIX;
 /// Group of all service accounts. With the suffix `:<namespace>`, the group of those in one namespace.
 pub const GROUP_ALL: &str = "system:serviceaccounts";
+/// The path at which the API server publishes the keys that verify tokens.
+pub const JWKS_PATH: &str = "/openid/v1/jwks";
 
 /// Tolerated clock skew between API servers.
 const LEEWAY_SECONDS: i64 = 60;
@@ -39,6 +41,7 @@ const LEEWAY_SECONDS: i64 = 60;
 pub struct Tokens {
     keys: Keys,
     issuer: String,
+    jwks_uri: Option<String>,
     audiences: Vec<String>,
     objects: Arc<dyn Objects>,
     clock: Arc<dyn Clock>,
@@ -104,6 +107,7 @@ impl Tokens {
         Self {
             keys,
             issuer: issuer.to_owned(),
+            jwks_uri: None,
             audiences,
             objects,
             clock,
@@ -202,18 +206,26 @@ impl Tokens {
         at.is_some_and(|at| at.as_second() + LEEWAY_SECONDS < self.clock.wall().as_second())
     }
 
-    /// The OIDC discovery document.
+    /// Sets the URL of the public keys that the discovery document names.
+    #[must_use]
+    pub fn with_jwks_uri(self, jwks_uri: Option<String>) -> Self {
+        Self { jwks_uri, ..self }
+    }
+
+    /// The OIDC discovery document. Without a configured URL, the keys are at `host`, which the client has used.
     pub fn openid_configuration(&self, host: &str) -> Value {
-        let base = match self.issuer.starts_with("https://") {
-            true => self.issuer.trim_end_matches('/').to_owned(),
-            false => format!("https://{host}"),
-        };
+        let jwks = self.jwks();
+        let algorithms: BTreeSet<&str> = jwks
+            .list("keys")
+            .iter()
+            .map(|key| key.text("alg"))
+            .collect();
         json!({
             "issuer": self.issuer,
-            "jwks_uri": format!("{base}/openid/v1/jwks"),
+            "jwks_uri": self.jwks_uri.clone().unwrap_or_else(|| format!("https://{host}{JWKS_PATH}")),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": ["ES256"],
+            "id_token_signing_alg_values_supported": Value::of(&algorithms),
         })
     }
 
@@ -225,7 +237,7 @@ impl Tokens {
 
 /// The requested audiences that the token also has.
 fn accepted(asked: &[String], named: Vec<String>) -> Result<Vec<String>, TokenError> {
-    let has = std::collections::BTreeSet::from_iter(&named);
+    let has = BTreeSet::from_iter(&named);
     let accepted: Vec<String> = asked
         .iter()
         .filter(|audience| has.contains(audience))

@@ -3,6 +3,7 @@
 //! Invariant: no task delays the listener. During startup the server serves requests but is not ready.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
@@ -151,9 +152,20 @@ pub(super) fn readiness(
         _ => Ok(()),
     });
     let caches = Arc::clone(caches);
-    readiness.check("watch-cache", move || match caches.observed() {
-        Revision::ZERO => Err("nothing has been loaded from the store yet".to_owned()),
-        _ => Ok(()),
+    // Only a server that starts is held back by an unreadable object, as upstream's is. Otherwise one value would take all
+    // servers out of their load balancer at once.
+    let was_readable = AtomicBool::new(false);
+    readiness.check("watch-cache", move || {
+        if caches.observed() == Revision::ZERO {
+            return Err("nothing has been loaded from the store yet".to_owned());
+        }
+        if !was_readable.load(Ordering::Relaxed) {
+            // Anyone may read /readyz, so only the log has the object's name.
+            let readable = caches.require_readable();
+            readable.map_err(|error| format!("a stored value cannot be read: {}", error.defect))?;
+            was_readable.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     });
     let authorizer = Arc::clone(authorizer);
     readiness.check("authorization", move || {

@@ -71,6 +71,13 @@ impl Registry {
             }
             Err(_) => {
                 self.caches.wait_fresh().await?;
+                // If the definition cannot be read, a 404 would tell clients that its objects are deleted.
+                let definitions = self
+                    .caches
+                    .builtin("apiextensions.k8s.io", "customresourcedefinitions");
+                definitions
+                    .snapshot()
+                    .try_get("", &format!("{resource}.{group}"))?;
                 find()?
             }
         };

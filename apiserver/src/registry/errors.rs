@@ -42,6 +42,7 @@ impl From<storage::Error> for Status {
             E::NoSpace => Self::service_unavailable(
                 "the store has no space left: delete objects, or raise its quota",
             ),
+            E::Undecodable(error) => error.into(),
             E::Undecryptable { .. }
             | E::Unencryptable { .. }
             | E::Refused { .. }

@@ -1,7 +1,7 @@
 //! The metadata that identifies an object (name, namespace, UID, resourceVersion): assigned on create, checked on update.
 
 use corten_api::field::{FieldError, Path};
-use corten_api::meta::{self, Revision, Uid};
+use corten_api::meta::{self, GroupKind, Revision, Uid};
 use corten_api::status::Status;
 use corten_json::Value;
 
@@ -76,11 +76,13 @@ pub(super) fn check_revision(
         }
         let path = Path::new("metadata.resourceVersion");
         let error = FieldError::invalid(&path, 0, "must be specified for an update");
-        return Err(Status::invalid(
-            &target.group_kind(),
-            &target.name,
-            &[error],
-        ));
+        // In this one error upstream names the resource in place of the kind.
+        let descriptor = &target.descriptor;
+        let resource = GroupKind::new(
+            descriptor.group().to_owned(),
+            descriptor.resource().to_owned(),
+        );
+        return Err(Status::invalid(&resource, &target.name, &[error]));
     }
     match Revision::parse(given) {
         Ok(revision) if revision == current => Ok(()),

@@ -34,6 +34,18 @@ pub(super) fn set(object: &mut Value, managers: Value) {
     }
 }
 
+/// Whether two states of an object are equal, apart from the times in `managedFields`.
+///
+/// An apply gets a new time if its merge changes the object, although defaults or admission may then undo that change.
+pub(super) fn differ_only_in_times(new: &Value, old: &Value) -> bool {
+    let mut with_old_managers = new.clone();
+    set(
+        &mut with_old_managers,
+        old["metadata"]["managedFields"].clone(),
+    );
+    with_old_managers == *old && Managers::of(new).owns_the_same(&Managers::of(old))
+}
+
 /// `managedFields` of a new object. The creator does not own the status if the kind has a status subresource.
 pub(super) fn after_create(context: &Context, target: &Target, object: &mut Value) -> Value {
     let nothing = Value::Object(corten_json::Map::new());

@@ -29,7 +29,7 @@ impl Objects for Registry {
         let target = Target::of(resource.group, resource.name, namespace, name)?;
         self.caches.wait_for(Revision::ZERO).await?;
         let snapshot = self.cache(&target)?.snapshot();
-        Ok(snapshot.get(namespace, name).map(|item| item.value()))
+        Ok(snapshot.try_get(namespace, name)?.map(|item| item.value()))
     }
 
     async fn latest(

@@ -193,6 +193,7 @@ impl Registry {
     fn budgets_of(&self, pod: &Target, item: &Item) -> Result<Vec<Target>, Status> {
         let any = Target::of(POLICY, BUDGETS, &pod.namespace, "")?;
         let snapshot = self.cache(&any)?.snapshot();
+        snapshot.require_complete(Some(&pod.namespace))?;
         let mut found = Vec::new();
         for budget in snapshot.range(Some(&pod.namespace), None) {
             let selector = &budget.value()["spec"]["selector"];

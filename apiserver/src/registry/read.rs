@@ -111,7 +111,7 @@ impl Registry {
         self.wait_for_version(resource_version.unwrap_or(""))
             .await?;
         let snapshot = cache.snapshot();
-        let found = snapshot.get(&target.namespace, &target.name);
+        let found = snapshot.try_get(&target.namespace, &target.name)?;
         found.cloned().ok_or_else(|| target.not_found())
     }
 
@@ -169,7 +169,10 @@ impl Registry {
             revision,
         };
         match source {
-            Source::Snapshot(snapshot) => Ok(page.of_snapshot(&snapshot, &self.lists).await),
+            Source::Snapshot(snapshot) => {
+                snapshot.require_selectable(&selection, target.descriptor.namespaced())?;
+                Ok(page.of_snapshot(&snapshot, &self.lists).await)
+            }
             Source::Store => page.of_store(&self.store).await,
         }
     }
@@ -216,6 +219,10 @@ impl Registry {
         };
         if let WatchStart::After(since) = start {
             Box::pin(self.caches.extend_history(cache, since)).await;
+        } else {
+            cache
+                .snapshot()
+                .require_selectable(&selection, target.descriptor.namespaced())?;
         }
         Ok(Watch::open(cache, selection, start, observed)?)
     }
@@ -338,6 +345,9 @@ impl Page<'_> {
                 Err(storage::Error::Compacted { .. }) => return Err(self.expired()),
                 other => other?,
             };
+            if let Some(unreadable) = range.unreadable.first() {
+                return Err(storage::Error::from(unreadable.clone()).into());
+            }
             let (count, mut seen) = (range.count, 0);
             for stored in &range.items {
                 seen += 1;

@@ -8,6 +8,7 @@ use corten_api::field::{FieldError, Path};
 use corten_api::managed::{self, Managers};
 use corten_api::meta::{self, GroupKind};
 use corten_api::patch;
+use corten_api::schema;
 use corten_api::selector::{LabelSelector, Operator, Requirement};
 use corten_api::status::Status;
 use corten_json::{Value, json};
@@ -33,7 +34,7 @@ impl Registry {
                 "the spec replicas field {path:?} does not exist"
             )));
         }
-        Ok(Reply::value(scale_of(target, &object)))
+        Ok(reply_of(target, &object))
     }
 
     pub(super) async fn update_scale(
@@ -70,7 +71,7 @@ impl Registry {
         let reply = self
             .modify(context, target, Part::Main, &mut on_object)
             .await?;
-        Ok(Reply::value(scale_of(target, &reply.into_value())))
+        Ok(reply_of(target, &reply.into_value()))
     }
 
     /// Server-side apply of a Scale. `spec.replicas` is applied at its path in the parent object, and
@@ -125,7 +126,7 @@ impl Registry {
         let reply = self
             .modify_with(context, target, Part::Main, Ownership::Keep, &mut compute)
             .await?;
-        Ok(Reply::value(scale_of(target, &reply.into_value())).warn(warnings))
+        Ok(reply_of(target, &reply.into_value()).warn(warnings))
     }
 }
 
@@ -176,6 +177,15 @@ fn custom_paths(target: &Target) -> Option<&ScalePaths> {
 
 fn replicas_path(target: &Target) -> &str {
     custom_paths(target).map_or(".spec.replicas", |paths| &paths.spec_replicas_path)
+}
+
+/// The response with the Scale of `object`. Like upstream's it leaves out zero replicas and an empty selector.
+fn reply_of(target: &Target, object: &Value) -> Reply {
+    let mut scale = scale_of(target, object);
+    if let Some(ty) = schema::lookup(&target.gvk()) {
+        schema::to_go_form(ty, &mut scale);
+    }
+    Reply::value(scale)
 }
 
 pub(super) fn scale_of(target: &Target, object: &Value) -> Value {

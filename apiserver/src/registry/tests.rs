@@ -7,7 +7,9 @@ mod large;
 mod pods;
 mod services;
 mod stored;
+mod unreadable;
 mod watches;
+mod zero_values;
 
 use corten_api::status::Reason;
 use corten_json::{Value, json};
@@ -486,4 +488,42 @@ async fn secrets_are_encrypted_at_rest() {
         serde_json::from_slice::<Value>(&stored.value).is_ok(),
         "the store's handle decrypts"
     );
+}
+
+#[tokio::test]
+async fn only_a_strategic_merge_patch_may_name_another_type() {
+    let api = TestApi::start().await;
+    api.create("", "configmaps", "default", config_map("a", json!({})))
+        .await;
+    let patch = br#"{"apiVersion": "extensions/v1beta1", "kind": "Secret", "data": {"a": "c"}}"#;
+    let send = async |kind| {
+        api.registry
+            .patch(&Context::internal(), &maps("a"), kind, patch)
+            .await
+    };
+    assert_eq!(send(PatchKind::Merge).await.unwrap_err().code(), 422);
+    let patched = send(PatchKind::Strategic).await.unwrap().into_value();
+    assert_eq!(patched["kind"], "ConfigMap");
+    assert_eq!(patched["data"]["a"], "c");
+}
+
+#[tokio::test]
+async fn a_status_needs_a_resource_version_if_its_kind_does() {
+    let api = TestApi::start().await;
+    for (group, resource, code) in [
+        ("policy", "poddisruptionbudgets", 422),
+        ("", "resourcequotas", 200),
+    ] {
+        let object = json!({"metadata": {"name": "a"}, "spec": {}});
+        api.create(group, resource, "default", object.clone()).await;
+        let target = Target::resolve(group, "v1", resource, "default", "a", "status").unwrap();
+        let reply = api
+            .registry
+            .update(&Context::internal(), &target, object)
+            .await;
+        assert_eq!(
+            reply.map_or_else(|status| status.code(), |reply| reply.code),
+            code
+        );
+    }
 }

@@ -14,7 +14,7 @@ use corten_json::Value;
 use super::admission::{self, Operation, Review};
 use super::identity::{check_names, check_uid};
 use super::write::{Outcome, Ownership, Part, Write, part_of};
-use super::{Context, Registry, Reply, Target};
+use super::{Context, Registry, Reply, Target, managed_fields};
 use crate::access::authz::Attributes;
 use crate::http::compute::isolate_for_bytes;
 use crate::storage::cache::Item;
@@ -242,13 +242,18 @@ impl Registry {
             ownership,
             charge_quota: true,
         };
-        let prepared = write.prepare(compute(&old)?).await?;
+        let mut prepared = write.prepare(compute(&old)?).await?;
         if super::delete::is_released(&target.descriptor, &prepared.object) {
             return self
                 .remove_released(context, target, current, prepared.object)
                 .await;
         }
         meta::set_revision(&mut stored, None);
+        if ownership == Ownership::Keep
+            && managed_fields::differ_only_in_times(&prepared.object, &stored)
+        {
+            prepared.object.clone_from(&stored);
+        }
         if prepared.object == stored && !target.descriptor.is_custom() {
             return Ok(Attempt::Unchanged(prepared.warnings));
         }

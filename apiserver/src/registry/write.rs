@@ -12,11 +12,11 @@ use corten_api::custom::same_content;
 use corten_api::field::{FieldError, Path};
 use corten_api::kinds::core::service;
 use corten_api::level::ApiLevel;
-use corten_api::managed::validate_given;
+use corten_api::managed::{ObjectType, validate_given};
 use corten_api::meta;
 use corten_api::status::Status;
-use corten_api::strategy;
-use corten_json::{Document, Map, Value};
+use corten_api::{schema, strategy};
+use corten_json::{Map, Value};
 
 use super::admission::dynamic::Attributes;
 use super::admission::namespace::commit_while_active;
@@ -24,7 +24,7 @@ use super::admission::{Operation, Review};
 use super::allocators::{AddressPool, Plan};
 use super::custom::is_definition;
 use super::{Context, Registry, Reply, Target, identity, managed_fields, names};
-use crate::storage::cache::{Item, read_built_in};
+use crate::storage::cache::{Item, document_of, read_built_in};
 use crate::storage::history::Record;
 use crate::storage::{Committed, Revision, Stored, Txn};
 
@@ -112,11 +112,10 @@ impl Write<'_> {
 
         // Defaulting, so that all later steps see a complete object.
         if !self.is_unchanged_apply(&object) {
-            self.target
-                .descriptor
-                .strategy()
-                .default_changes(&mut object, old.unwrap_or(&Value::Null));
+            let strategy = self.target.descriptor.strategy();
+            strategy.default_changes(&mut object, old.unwrap_or(&Value::Null));
         }
+        self.normalize(&mut object);
 
         // Field ownership precedes admission: the client must not own what a plugin adds.
         let managers =
@@ -132,6 +131,7 @@ impl Write<'_> {
             .await?
         {
             object = mutated;
+            self.normalize(&mut object);
             is_unlabelled = false;
             // A mutation may name a new object, but cannot move one or rename an existing one.
             self.identify(&mut object)?;
@@ -193,7 +193,7 @@ impl Write<'_> {
         } = prepared;
         let (registry, target, old) = (self.registry, &*self.target, self.old_revision());
         let (cache, mut own) = (registry.cache(target)?, None);
-        let value = Document::of(&object);
+        let value = document_of(&cache.descriptor, &object);
         let length = value.as_ref().len();
         if (STORE_BYTES_MAX - RESERVED_BYTES..=STORE_BYTES_MAX).contains(&length)
             && stored.is_none_or(|stored| encode(stored).len() < length)
@@ -262,7 +262,7 @@ impl Write<'_> {
         let Some((old, revision)) = self.old else {
             return identity::assign(self.context, target, object);
         };
-        let required = self.part == Part::Main
+        let required = self.part != Part::Internal
             && !target
                 .descriptor
                 .strategy()
@@ -274,6 +274,14 @@ impl Write<'_> {
         meta::set_name(object, target.name.clone());
         meta::set_namespace(object, target.namespace.clone());
         Ok(())
+    }
+
+    /// Rewrites the zero values of a built-in object, so that no later step takes another way to write one for a change.
+    fn normalize(&self, object: &mut Value) {
+        if let Some(ObjectType::BuiltIn(ty)) = self.target.descriptor.object_type() {
+            let old = self.old.map_or(&Value::Null, |(old, _)| old);
+            schema::normalize(ty, object, old, self.registry.caches.form());
+        }
     }
 
     /// Whether an apply left a custom object as it was. The stored object lacks the defaults that only the
@@ -427,7 +435,8 @@ impl Write<'_> {
         target.descriptor.strategy().encode_for_storage(&mut object);
         // What is stored must equal what a read makes of it: the cache takes it as it is, and the next update compares it.
         if self.registry.caches.converts(&target.descriptor) {
-            read_built_in(&self.registry.cache(target)?.descriptor, &mut object);
+            read_built_in(&self.registry.cache(target)?.descriptor, &mut object)
+                .map_err(Status::internal)?;
         } else if !target.descriptor.is_custom() && self.part != Part::Internal {
             target
                 .descriptor

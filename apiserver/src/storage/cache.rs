@@ -37,12 +37,13 @@ mod watch;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use corten_api::handle::Descriptor;
 use corten_api::kinds;
-use corten_api::level::{ApiLevel, UnknownLevel};
+use corten_api::level::UnknownLevel;
 use corten_base::admin::{AdminServer, LoopLog};
 use corten_base::shutdown::Shutdown;
 use tokio::sync::watch as latest;
@@ -53,7 +54,10 @@ pub use encodings::CachedEncoding;
 pub use event::{Event, EventType};
 pub use feeder::object_key;
 pub use hub::ResourceCache;
-pub use item::{DecodeError, Item, is_rarely_read, metadata_of, read_built_in};
+pub use item::{
+    DecodeError, Defect, Item, check_stored, document_of, is_rarely_read, metadata_of,
+    parse_stored, read_built_in,
+};
 pub use own_writes::OwnWrite;
 pub use selection::Selection;
 pub use snapshot::Snapshot;
@@ -61,7 +65,7 @@ pub use watch::{Delivery, Watch, WatchStart};
 
 use budget::Budget;
 
-use crate::storage::{self, ProgressRequests, ROOT, Revision, Store};
+use crate::storage::{self, ProgressRequests, ROOT, Raise, Revision, Store};
 
 /// A read that has waited this long for its revision is answered with 504 rather than with old data.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -96,8 +100,10 @@ pub struct Caches {
     catalog: latest::Sender<Arc<Catalog>>,
     observed: latest::Sender<Revision>,
     level: latest::Sender<level::Observed>,
-    /// The level that the cluster is raised to before a load.
-    level_min: Option<ApiLevel>,
+    /// Whether the store has the key that turns on Go's form.
+    has_go_form: AtomicBool,
+    /// What is turned on in the cluster before a load.
+    raise: Raise,
     progress: ArcSwapOption<ProgressRequests>,
     /// Status of the feeder loop, for the admin endpoint.
     log: LoopLog,
@@ -106,11 +112,11 @@ pub struct Caches {
 impl Caches {
     /// Empty caches for every stored kind; [`Caches::run`] fills them.
     pub fn new(store: Store) -> Arc<Self> {
-        Self::with_limits(store, Limits::default(), None)
+        Self::with_limits(store, Limits::default(), Raise::Nothing)
     }
 
-    /// Like [`Caches::new`], with explicit memory limits, and the least API level that the cluster is to have.
-    pub fn with_limits(store: Store, limits: Limits, level_min: Option<ApiLevel>) -> Arc<Self> {
+    /// Like [`Caches::new`], with explicit memory limits, and what to turn on in the cluster.
+    pub fn with_limits(store: Store, limits: Limits, raise: Raise) -> Arc<Self> {
         let budget = Arc::new(Budget::new(limits));
         let (mut by_prefix, mut by_storage_prefix) = (BTreeMap::new(), HashMap::new());
         for descriptor in kinds::registry().all().filter(|kind| !kind.is_virtual()) {
@@ -133,7 +139,8 @@ impl Caches {
             catalog: latest::Sender::default(),
             observed: latest::Sender::new(Revision::default()),
             level: latest::Sender::default(),
-            level_min,
+            has_go_form: AtomicBool::new(false),
+            raise,
             progress: ArcSwapOption::empty(),
             log: LoopLog::default(),
         })
@@ -176,6 +183,12 @@ impl Caches {
             .chain(self.catalog().caches())
             .cloned()
             .collect()
+    }
+
+    /// Fails if an object of a built-in kind cannot be read.
+    pub fn require_readable(&self) -> Result<(), DecodeError> {
+        let mut caches = self.by_prefix.values();
+        caches.try_for_each(|cache| cache.snapshot().require_complete(None))
     }
 
     /// Registers the cache metrics.

@@ -27,6 +27,8 @@ pub use root_keys::{KeyChange, RootKeys};
 
 /// Prefix of every encrypted value.
 const PREFIX: &str = "k8s:enc:corten:";
+/// Prefix of the values that kube-apiserver has encrypted, with any of its providers.
+const UPSTREAM_PREFIX: &str = "k8s:enc:";
 /// The name of the key of a value that has none.
 const PLAINTEXT: &str = "plaintext";
 /// Where values are always encrypted.
@@ -50,6 +52,10 @@ pub enum CryptError {
     Authentication,
     #[error("the value is encrypted with a key that this server does not have")]
     NoKey,
+    #[error(
+        "the value is encrypted in a format of kube-apiserver or of a later release, which this release cannot decrypt"
+    )]
+    UnknownFormat,
     #[error("the KMS plugin is unavailable: {0}")]
     KmsUnavailable(String),
     #[error("the key file cannot be used: {0}")]
@@ -163,7 +169,7 @@ impl Crypt {
             Provider::V1 => return self.open_v1(key, data),
             Provider::RootKey(id) => self.root_key(id),
             Provider::Kms(wrapped) => self.kms.as_ref().and_then(|kms| kms.seed(wrapped)),
-            Provider::Unknown => None,
+            Provider::Unknown => return Err(CryptError::UnknownFormat),
         };
         let (salt, data) = data.split_first_chunk().ok_or(CryptError::Authentication)?;
         let cipher = derive(&secret.ok_or(CryptError::NoKey)?, salt);
@@ -202,10 +208,22 @@ impl Provider<'_> {
     }
 }
 
+/// Whether a stored value is encrypted. Fails if no key would let this release decrypt it.
+pub(super) fn is_encrypted(value: &[u8]) -> Result<bool, CryptError> {
+    match split(value).0 {
+        Provider::Plaintext => Ok(false),
+        Provider::V1 | Provider::RootKey(_) | Provider::Kms(_) => Ok(true),
+        Provider::Unknown => Err(CryptError::UnknownFormat),
+    }
+}
+
 /// A value's provider, and what follows its header.
 fn split(value: &[u8]) -> (Provider<'_>, &[u8]) {
     let Some(rest) = value.strip_prefix(PREFIX.as_bytes()) else {
-        return (Provider::Plaintext, value);
+        return match value.starts_with(UPSTREAM_PREFIX.as_bytes()) {
+            true => (Provider::Unknown, value),
+            false => (Provider::Plaintext, value),
+        };
     };
     if let Some(data) = rest.strip_prefix(b"v1:") {
         return (Provider::V1, data);

@@ -145,8 +145,8 @@ async fn start(
 /// The only API server has no store members to find, and no other server to hand its clients to.
 fn apiserver(settings: &HostSettings) -> corten_apiserver::Config {
     corten_apiserver::Config {
-        // There is no upgrade to finalize, and no way back.
-        api_level: Some(corten_api::level::ApiLevel::LATEST),
+        // All roles are upgraded at once, and there is no way back.
+        finalize_upgrade: Some(true),
         store_discovery: None,
         startup_wait_seconds: None,
         shutdown_delay_seconds: None,

@@ -258,10 +258,31 @@ async fn the_published_key_is_the_signing_key() {
     );
     assert_eq!(keys["keys"][0]["crv"], "P-256");
     let configuration = fixture.tokens.openid_configuration("host");
-    assert_eq!(
-        configuration["jwks_uri"],
-        format!("{ISSUER}/openid/v1/jwks")
-    );
+    assert_eq!(configuration["jwks_uri"], "https://host/openid/v1/jwks");
+}
+
+#[test]
+fn discovery_names_the_algorithms_of_all_published_keys_and_the_configured_url() {
+    let generated = std::process::Command::new("openssl")
+        .args(["genrsa", "2048"])
+        .output();
+    let rsa = String::from_utf8(generated.unwrap().stdout).unwrap();
+    let (_, ecdsa) = corten_base::pki::signing_key_pair().unwrap();
+    for (further_keys, algorithms) in [
+        (vec![], json!(["RS256"])),
+        (vec![ecdsa], json!(["ES256", "RS256"])),
+    ] {
+        let Fixture { objects, clock, .. } = fixture();
+        let keys = Keys::new(&rsa, &further_keys).unwrap();
+        let document = Tokens::new(keys, ISSUER, &[], objects, clock)
+            .with_jwks_uri(Some("https://keys.example/a".to_owned()))
+            .openid_configuration("host");
+        assert_eq!(
+            document["id_token_signing_alg_values_supported"],
+            algorithms
+        );
+        assert_eq!(document["jwks_uri"], "https://keys.example/a");
+    }
 }
 
 #[tokio::test]

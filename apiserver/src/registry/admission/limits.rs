@@ -56,6 +56,8 @@ pub(super) fn validate(
     if !looked_at || is_exempt(old) {
         return Ok(());
     }
+    let all = registry.caches().builtin("", "limitranges").snapshot();
+    all.require_complete(Some(&review.target.namespace))?;
     for range in ranges(registry, review) {
         let errors = limit_range::violations(&range, resource, new);
         match &errors[..] {

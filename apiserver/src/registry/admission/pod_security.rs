@@ -140,7 +140,10 @@ fn template<'a>(review: &Review<'_>, object: &'a Value) -> Option<&'a Value> {
 /// `None` if the cache does not hold the namespace.
 fn namespace_labels(registry: &Registry, review: &Review<'_>) -> Option<Value> {
     let namespaces = registry.caches().builtin("", "namespaces").snapshot();
-    let namespace = namespaces.get("", &review.target.namespace)?.value();
+    let namespace = namespaces
+        .try_get("", &review.target.namespace)
+        .ok()??
+        .value();
     Some(namespace.at("metadata").at("labels").clone())
 }
 

@@ -52,6 +52,7 @@ pub(in crate::registry) async fn check(
         .caches
         .builtin("", "persistentvolumeclaims")
         .snapshot();
+    claims.require_complete(Some(&target.name))?;
     let protected = claims
         .range(Some(&target.name), None)
         .find(|it| is_protected(&it.value()));

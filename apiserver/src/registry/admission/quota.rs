@@ -42,6 +42,7 @@ pub(super) async fn charge(
     let new = resized.as_ref().unwrap_or(new);
     let (target, now) = (review.target, review.context.now);
     let snapshot = registry.caches().builtin("", "resourcequotas").snapshot();
+    snapshot.require_complete(Some(&target.namespace))?;
     let (mut cached, mut bytes) = (Vec::new(), 0);
     for item in snapshot.range(Some(&target.namespace), None) {
         cached.push(item.value());

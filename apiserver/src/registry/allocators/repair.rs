@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
-use corten_json::Value;
 use jiff::Timestamp;
 
 use super::addresses::{IP_PREFIX, is_ours};
 use super::{PORT_PREFIX, keys_of, value_of};
+use crate::storage::cache::{DecodeError, parse_stored};
 use crate::storage::{Committed, Error, Guard, Store, Stored, Txn};
 
 /// As often as upstream repairs its bitmaps.
@@ -46,14 +46,15 @@ async fn repair_once(store: &Store) -> Result<(), Error> {
     }
     let mut wanted: BTreeMap<String, &Stored> = BTreeMap::new();
     let services = store.range_all(SERVICES).await?;
+    // An unreadable Service may use values that look leaked, so nothing is released while there is one.
     if let Some(unreadable) = services.unreadable.into_iter().next() {
-        // An unreadable Service may use values that look leaked, so release nothing.
         return Err(unreadable.into());
     }
     for stored in &services.items {
-        let Ok(service) = serde_json::from_slice::<Value>(&stored.value) else {
-            continue;
-        };
+        let service = parse_stored(&stored.value).map_err(|defect| DecodeError {
+            key: stored.key.clone(),
+            defect,
+        })?;
         for key in keys_of(&service) {
             if let Some(other) = wanted.insert(key.clone(), stored) {
                 tracing::error!(
@@ -97,6 +98,17 @@ fn restoration(key: &str, service: &Stored) -> Txn {
 mod tests {
     use super::*;
     use crate::storage::Endpoints;
+
+    #[tokio::test]
+    async fn nothing_is_released_while_a_service_is_unreadable() {
+        let store = Store::new(Endpoints::in_process(corten_store::memory::channel()), None);
+        let port = format!("{PORT_PREFIX}30000");
+        let service = Txn::create(&format!("{SERVICES}default/a"), "k8s\0".into(), None);
+        let both = service.and(Txn::create(&port, "default/a".into(), None));
+        store.commit(&both).await.unwrap();
+        assert!(repair_once(&store).await.is_err());
+        assert!(store.get(&port).await.unwrap().is_some());
+    }
 
     #[tokio::test]
     async fn a_key_is_restored_only_while_its_service_exists() {

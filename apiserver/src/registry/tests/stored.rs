@@ -79,7 +79,7 @@ async fn a_field_of_a_later_release_does_not_fail_a_strict_write() {
 }
 
 #[tokio::test]
-async fn an_object_stored_in_an_unknown_version_is_served_in_the_known_one() {
+async fn an_object_stored_in_another_served_version_is_converted() {
     let api = TestApi::start().await;
     let (group, resource) = (
         "admissionregistration.k8s.io",

@@ -165,7 +165,7 @@ impl FilterChain {
         let host = host
             .or_else(|| request.uri().authority().map(http::uri::Authority::as_str))
             .unwrap_or("localhost");
-        Ok(match configuration {
+        let mut response = match configuration {
             true => respond::json(&tokens.openid_configuration(host)),
             false => {
                 let mut response = respond::json(&tokens.jwks());
@@ -175,7 +175,13 @@ impl FilterChain {
                     .insert(http::header::CONTENT_TYPE, kind);
                 response
             }
-        })
+        };
+        // Verifiers keep the keys for as long as this header allows. The hour is upstream's.
+        let lifetime = http::HeaderValue::from_static("public, max-age=3600");
+        response
+            .headers_mut()
+            .insert(http::header::CACHE_CONTROL, lifetime);
+        Ok(response)
     }
 }
 

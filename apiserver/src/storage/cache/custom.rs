@@ -14,6 +14,7 @@ use imbl::OrdMap;
 use parking_lot::Mutex;
 use tokio::sync::watch as latest;
 
+use super::hub::Contents;
 use super::{Caches, Error, Item, ResourceCache, feeder};
 use crate::storage::{Change, ROOT, Revision};
 
@@ -186,7 +187,9 @@ impl Caches {
             };
             let key = format!("{group}/{plural}");
             let mut before = catalog.resources.remove(&key);
-            if let Some(mut definition) = snapshot.get("", name).and_then(|item| parse(item)) {
+            // The last readable state of a definition must not be used: its schema could prune what a later one has added.
+            let item = snapshot.try_get("", name).ok().flatten();
+            if let Some(mut definition) = item.and_then(|item| parse(item)) {
                 let kept = before.take_if(|before| before.definition.reads_like(&definition));
                 if let Some(kept) = &kept {
                     definition.versions = Arc::clone(&kept.definition.versions);
@@ -253,14 +256,14 @@ impl CustomObjects {
             LoadGuard(&self.state)
         };
         let revision = caches.wait_fresh().await?;
-        let items = feeder::read_all(caches, &self.cache, revision).await?;
+        let contents = feeder::read_all(caches, &self.cache, revision).await?;
         let mut state = self.state.lock();
         if let State::Loading(since, changes) = &mut *state {
             let later =
                 changes.split_off(changes.partition_point(|change| change.revision <= revision));
             // The state is that of the last change, so a watch can resume from a list that another server answered.
             self.cache.replace(
-                items,
+                contents,
                 changes.last().map_or(*since, |change| change.revision),
             );
             feeder::apply_to(&self.cache, later);
@@ -290,7 +293,7 @@ impl CustomObjects {
 impl Drop for CustomObjects {
     /// Returns the objects' bytes to the budget.
     fn drop(&mut self) {
-        self.cache.replace(Vec::new(), Revision::ZERO);
+        self.cache.replace(Contents::default(), Revision::ZERO);
     }
 }
 
@@ -312,7 +315,7 @@ impl Drop for LoadGuard<'_> {
 /// A built-in kind wins over a definition that an older release, which lacked the kind, has accepted.
 fn parse(item: &Item) -> Option<Definition> {
     let mut definition = Definition::parse(&item.json())
-        .inspect_err(|error| feeder::skip(&item.key, error))
+        .inspect_err(|error| tracing::error!(%error, name = &*item.name, "not serving a malformed definition"))
         .ok()?;
     if kinds::registry()
         .preferred(&definition.group, &definition.plural)

@@ -14,7 +14,8 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
-use super::{Caches, Item, ResourceCache};
+use super::hub::Contents;
+use super::{Caches, DecodeError, Item, ResourceCache};
 use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision, level};
 
 /// Interval between bookmarks, from which watchers can resume.
@@ -163,8 +164,9 @@ fn is_stalled(before: Revision, now: Revision, current: Revision) -> bool {
 
 async fn load(caches: &Caches) -> Result<Revision, Error> {
     let started = Instant::now();
-    caches.store.raise_api_level(caches.level_min).await?;
+    caches.store.raise(caches.raise).await?;
     let revision = caches.store.current_revision().await?;
+    caches.observe_go_form(caches.store.get(level::GO_FORM_KEY).await?.is_some());
     let stored = caches.store.get(level::KEY).await?;
     caches.observe_level(stored.as_ref().map(|stored| &*stored.value));
     let loads: Vec<BoxFuture<'_, _>> = caches
@@ -187,9 +189,9 @@ async fn load_one(
     cache: &Arc<ResourceCache>,
     revision: Revision,
 ) -> Result<usize, Error> {
-    let items = read_all(caches, cache, revision).await?;
-    let count = items.len();
-    cache.replace(items, revision);
+    let contents = read_all(caches, cache, revision).await?;
+    let count = contents.items.len();
+    cache.replace(contents, revision);
     Ok(count)
 }
 
@@ -198,29 +200,31 @@ pub(super) async fn read_all(
     caches: &Caches,
     cache: &ResourceCache,
     revision: Revision,
-) -> Result<Vec<Item>, Error> {
-    let mut items = Vec::new();
+) -> Result<Contents, Error> {
+    let mut contents = Contents::default();
     let mut query = RangeQuery::paged(cache.prefix());
     query.revision = Some(revision);
     loop {
         let page = caches.store.range(&query).await?;
         let more = query.advance(&page);
-        for unreadable in &page.unreadable {
-            skip(&unreadable.key, &unreadable.source);
+        for value in page.unreadable {
+            let key = &value.key[cache.prefix().len()..];
+            let error = DecodeError::new(&cache.descriptor, key, value.source.into());
+            contents.unreadable.insert(key.to_owned(), error);
         }
         for stored in page.items {
-            items.extend(decode(
-                cache,
-                &stored.key,
-                &stored.value,
-                stored.mod_revision,
-            ));
+            let key = &stored.key[cache.prefix().len()..];
+            match Item::decode(&cache.descriptor, key, &stored.value, stored.mod_revision) {
+                Ok(item) => contents.items.push(item),
+                Err(error) => drop(contents.unreadable.insert(key.to_owned(), error)),
+            }
         }
         if !more {
             break;
         }
     }
-    Ok(items)
+    contents.unreadable.values().for_each(report);
+    Ok(contents)
 }
 
 fn apply(caches: &Caches, changes: Vec<Change>) {
@@ -231,6 +235,10 @@ fn apply(caches: &Caches, changes: Vec<Change>) {
     while let Some(change) = changes.next() {
         if change.key == level::KEY {
             caches.observe_level(change.value.and_then(Result::ok).as_deref());
+            continue;
+        }
+        if change.key == level::GO_FORM_KEY {
+            caches.observe_go_form(change.value.is_some());
             continue;
         }
         let (built_in, catalog) = (caches.by_key(&change.key), caches.catalog());
@@ -262,22 +270,24 @@ fn apply(caches: &Caches, changes: Vec<Change>) {
 
 /// Applies changes of keys that all belong to one cache.
 pub(super) fn apply_to(cache: &ResourceCache, run: Vec<Change>) {
-    let run = run.into_iter().filter_map(|change| {
+    let mut readable = Vec::with_capacity(run.len());
+    for change in run {
         let key = change.key[cache.prefix().len()..].to_owned();
-        match change.value {
-            None => Some((key, None, change.revision)),
-            Some(Ok(value)) => cache
-                .item_of(&key, &value, change.revision)
-                .inspect_err(|error| skip(&change.key, error))
-                .ok()
-                .map(|item| (key, Some(item), change.revision)),
-            Some(Err(error)) => {
-                skip(&change.key, &error);
-                None
+        let item = change.value.map(|value| match value {
+            Ok(value) => cache.item_of(&key, &value, change.revision),
+            Err(error) => Err(DecodeError::new(&cache.descriptor, &key, error.into())),
+        });
+        match item.transpose() {
+            Ok(item) => readable.push((key, item, change.revision)),
+            Err(error) => {
+                report(&error);
+                // Earlier changes come first, as one of the same key would clear the mark.
+                cache.apply(std::mem::take(&mut readable), Instant::now());
+                cache.mark_unreadable(key, error, change.revision);
             }
         }
-    });
-    cache.apply(run.collect(), Instant::now());
+    }
+    cache.apply(readable, Instant::now());
 }
 
 fn advance(caches: &Caches, revision: Revision) {
@@ -290,20 +300,8 @@ fn advance(caches: &Caches, revision: Revision) {
     });
 }
 
-fn decode(cache: &ResourceCache, key: &str, value: &[u8], revision: Revision) -> Option<Item> {
-    let short = &key[cache.prefix().len()..];
-    match Item::decode(&cache.descriptor, short, value, revision) {
-        Ok(item) => Some(item),
-        Err(error) => {
-            skip(key, &error);
-            None
-        }
-    }
-}
-
-/// One broken value must not hide all others; it stays in the store for a person to look at.
-pub(super) fn skip(key: &str, error: &(dyn std::error::Error + 'static)) {
-    tracing::error!(error, key, "skipping a broken object");
+fn report(error: &DecodeError) {
+    tracing::error!(%error, "reads that include this object fail until its value is replaced or deleted in the store");
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use super::mailbox::{Flow, Mailbox, Put, Wake};
 use super::own_writes::OwnWrites;
 use super::pacer::UNPACED_MAX;
 use super::selection::{Scope, scopes_of};
-use super::{Error, Event, Item, Selection, Snapshot};
+use super::{DecodeError, Error, Event, Item, Selection, Snapshot};
 use crate::storage::Revision;
 
 /// Maximum number of retained events.
@@ -89,6 +89,14 @@ struct Hub {
 pub(super) struct Subscription {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) mailbox: Arc<Mailbox>,
+}
+
+/// All that the store has of one resource.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) items: Vec<Item>,
+    /// The values that cannot be read, by their keys without the resource prefix.
+    pub(super) unreadable: imbl::OrdMap<String, DecodeError>,
 }
 
 /// The cache of one resource.
@@ -253,15 +261,18 @@ impl ResourceCache {
     }
 
     /// Replaces the contents after a full list. Open watchers are closed and must relist.
-    pub(super) fn replace(&self, items: Vec<Item>, revision: Revision) {
+    pub(super) fn replace(&self, contents: Contents, revision: Revision) {
+        let Contents { items, unreadable } = contents;
         let bytes = items.iter().map(|item| item.json_length()).sum();
         let floor_min = match self.descriptor.is_custom() {
             // A change of the definition changes its objects without an event.
             true => revision,
+            false if !unreadable.is_empty() => revision,
             false => items.iter().map(|it| it.revision).max().unwrap_or_default(),
         };
         self.own_writes.clear();
-        let snapshot = Snapshot::of(items.into_iter().map(|item| self.share(item)), revision);
+        let mut snapshot = Snapshot::of(items.into_iter().map(|item| self.share(item)), revision);
+        snapshot.unreadable = unreadable;
         let mut hub = self.hub.lock();
         let _replaced = std::mem::replace(&mut *self.snapshot.write(), Arc::new(snapshot));
         let left = self.object_bytes.swap(0, Ordering::Relaxed);
@@ -312,7 +323,9 @@ impl ResourceCache {
         let mut snapshot = self.snapshot.write();
         let next = Arc::make_mut(&mut snapshot);
         let mut events = Vec::with_capacity(changes.len());
+        let mut is_deletion_lost = false;
         for (key, new, revision) in changes {
+            let was_unreadable = next.unreadable.remove(&key).is_some();
             let old = match &new {
                 Some(item) => next.put(Arc::clone(item)),
                 None => next.take(&key),
@@ -328,6 +341,8 @@ impl ResourceCache {
             }
             if new.is_some() || old.is_some() {
                 events.push(Arc::new(Event::new(revision, new, old, now, &self.budget)));
+            } else {
+                is_deletion_lost |= was_unreadable;
             }
         }
         let revision = next.revision;
@@ -344,10 +359,27 @@ impl ResourceCache {
                 break;
             }
         }
+        if is_deletion_lost {
+            // There is no object for the event, but a watcher may know it from another server. All must list again.
+            while hub.forget_oldest() {}
+            hub.floor = revision;
+            hub.floor_min = revision;
+        }
         drop(hub);
+        if is_deletion_lost {
+            self.close_watchers();
+        }
         let churn = self.churn.load(Ordering::Relaxed);
         self.history.lock().shrink(churn, self.budget.limits.pages);
         self.changed.send_replace(revision);
+    }
+
+    /// Records that a key, without its prefix, has got a value that cannot be read. Watchers keep the state that they have.
+    pub(super) fn mark_unreadable(&self, key: String, error: DecodeError, revision: Revision) {
+        let mut snapshot = self.snapshot.write();
+        let next = Arc::make_mut(&mut snapshot);
+        next.unreadable.insert(key, error);
+        next.revision = revision;
     }
 
     /// Drops at least `bytes` of history, oldest first.

@@ -5,32 +5,25 @@
 
 mod custom;
 mod json;
+mod stored;
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use corten_api::handle::Descriptor;
-use corten_api::json::Get;
 use corten_api::references::{self, Referent};
 use corten_api::selector::Labels;
 use corten_api::strategy::Fields;
-use corten_api::{kinds, meta, schema};
 use corten_json::{Document, Text, Value, raw};
 
 use custom::CustomIndex;
 use json::Json;
+pub use json::document_of;
+pub use stored::{DecodeError, Defect, check_stored, parse_stored, read_built_in};
 
 use super::encodings::{CachedEncoding, Encoding, EncodingCache};
 use crate::http::gzip::Deflated;
 use crate::storage::Revision;
-
-/// A stored value is not a JSON object.
-#[derive(Debug, thiserror::Error)]
-#[error("the stored value of {key} is not a JSON object")]
-pub struct DecodeError {
-    key: String,
-    source: Option<serde_json::Error>,
-}
 
 /// One object at one revision.
 #[derive(Debug)]
@@ -89,10 +82,11 @@ impl Item {
         value: &[u8],
         revision: Revision,
     ) -> Result<Self, DecodeError> {
-        let mut object = parse(key, value)?;
+        let unreadable = |defect| DecodeError::new(descriptor, key, defect);
+        let mut object = parse_stored(value).map_err(unreadable)?;
         match descriptor.custom() {
             Some(kind) => custom::read_stored(kind, &mut object),
-            None => read_built_in(descriptor, &mut object),
+            None => read_built_in(descriptor, &mut object).map_err(unreadable)?,
         }
         Self::from_value(descriptor, key, object, revision)
     }
@@ -104,10 +98,7 @@ impl Item {
         mut object: Value,
         revision: Revision,
     ) -> Result<Self, DecodeError> {
-        let not_an_object = || DecodeError {
-            key: key.to_owned(),
-            source: None,
-        };
+        let not_an_object = || DecodeError::new(descriptor, key, Defect::NoObject);
         let metadata = object
             .get_mut("metadata")
             .and_then(Value::as_object_mut)
@@ -295,34 +286,6 @@ impl Item {
 /// Whether it does not pay to keep what a write has computed. Events and Leases are most writes, and have few readers.
 pub fn is_rarely_read(kind: &Descriptor) -> bool {
     matches!(kind.resource(), "events" | "leases")
-}
-
-/// Parses a stored value.
-fn parse(key: &str, value: &[u8]) -> Result<Value, DecodeError> {
-    Value::parse(value).map_err(|source| DecodeError {
-        key: key.to_owned(),
-        source: Some(source),
-    })
-}
-
-/// Converts, prunes and defaults an object as a read from the store does.
-pub fn read_built_in(descriptor: &Descriptor, object: &mut Value) {
-    // The caller reports a value without metadata.
-    if !object["metadata"].is_object() {
-        return;
-    }
-    let gvk = descriptor.gvk();
-    let stored_as = object.text("apiVersion");
-    if stored_as != gvk.api_version() {
-        if let Some(other) = kinds::registry().type_meta(stored_as, &gvk.kind) {
-            other.strategy.encode_for_storage(object);
-        }
-        meta::set_gvk(object, &gvk);
-    }
-    if let Some(ty) = schema::lookup(&gvk) {
-        ty.prune(object);
-    }
-    descriptor.strategy().default(object);
 }
 
 /// The JSON of the metadata of an object that the cache encoded.

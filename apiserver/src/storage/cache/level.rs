@@ -1,6 +1,9 @@
 //! The API level as this server has observed it. Invariant: it is at least as new as the caches.
 
+use std::sync::atomic::Ordering;
+
 use corten_api::level::{ApiLevel, UnknownLevel};
+use corten_api::schema::Form;
 use tokio::sync::watch;
 
 use super::{Caches, Error};
@@ -17,6 +20,18 @@ impl Caches {
             Some(Ok(level)) => level,
             _ => ApiLevel::OLDEST,
         }
+    }
+
+    /// The form in which built-in objects are written.
+    pub fn form(&self) -> Form {
+        match self.has_go_form.load(Ordering::Relaxed) {
+            true => Form::Go,
+            false => Form::AsSent,
+        }
+    }
+
+    pub(super) fn observe_go_form(&self, has_key: bool) {
+        self.has_go_form.store(has_key, Ordering::Relaxed);
     }
 
     /// The level, once it is loaded. Fails if that takes too long, or if this release does not know it.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::selection::{Scope, node_of};
-use super::{Item, Selection};
+use super::{DecodeError, Item, Selection};
 use crate::storage::Revision;
 
 /// All objects of one resource at one revision.
@@ -19,6 +19,8 @@ pub struct Snapshot {
     objects: OrdMap<Arc<str>, Arc<Item>>,
     /// Pods indexed by node name, for the node agents' lists.
     by_node: OrdMap<Arc<str>, OrdMap<Arc<str>, Arc<Item>>>,
+    /// The keys whose stored values cannot be read. `objects` keeps the last readable state of such a key, if it had one.
+    pub(super) unreadable: OrdMap<String, DecodeError>,
 }
 
 /// The part of `objects` that lies in a namespace, or all, from `start` on.
@@ -123,6 +125,40 @@ impl Snapshot {
     /// One object; the namespace is empty for cluster-scoped kinds.
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Item>> {
         self.objects.get(&*super::object_key(namespace, name))
+    }
+
+    /// Like [`Snapshot::get`], but fails if the object exists and cannot be read.
+    pub fn try_get(&self, namespace: &str, name: &str) -> Result<Option<&Arc<Item>>, DecodeError> {
+        let key = super::object_key(namespace, name);
+        match self.unreadable.get(&key) {
+            Some(error) => Err(error.clone()),
+            None => Ok(self.objects.get(&*key)),
+        }
+    }
+
+    /// Fails if an object of the namespace, or of any for `None`, cannot be read. Whoever acts on the absence of objects
+    /// must call this first.
+    pub fn require_complete(&self, namespace: Option<&str>) -> Result<(), DecodeError> {
+        if self.unreadable.is_empty() {
+            return Ok(());
+        }
+        let prefix = namespace.map(|name| format!("{name}/")).unwrap_or_default();
+        match self.unreadable.range(prefix.clone()..).next() {
+            Some((key, error)) if key.starts_with(&prefix) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the selection may include an object that cannot be read. Only its name and namespace are known.
+    pub fn require_selectable(
+        &self,
+        selection: &Selection,
+        is_namespaced: bool,
+    ) -> Result<(), DecodeError> {
+        match selection.scope(is_namespaced) {
+            Scope::Key(key) => self.unreadable.get(&*key).cloned().map_or(Ok(()), Err),
+            _ => self.require_complete(selection.namespace.as_deref()),
+        }
     }
 
     /// The objects of a namespace, or all, whose key is at least `start`.

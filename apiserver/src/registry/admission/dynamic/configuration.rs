@@ -18,7 +18,7 @@ use super::metrics::Metrics;
 use super::policy::{Binding, BoundPolicy, Policy};
 use super::webhook::Webhook;
 use crate::storage::Revision;
-use crate::storage::cache::{Caches, Item, ResourceCache, Snapshot};
+use crate::storage::cache::{Caches, DecodeError, Item, ResourceCache, Snapshot};
 
 /// For each phase: webhook configurations, policies, bindings.
 const RESOURCES: [[&str; 3]; 2] = [
@@ -82,10 +82,14 @@ impl Source {
         }
     }
 
-    pub(super) async fn current(&self, metrics: &Metrics) -> Arc<Configuration> {
+    /// Fails if a webhook configuration, policy or binding cannot be read, since it may apply to any request.
+    pub(super) async fn current(
+        &self,
+        metrics: &Metrics,
+    ) -> Result<Arc<Configuration>, DecodeError> {
         let wanted = self.each(|cache| cache.snapshot().revision);
         if let Some(current) = self.built_at(&wanted) {
-            return current;
+            return Ok(current);
         }
         let mut parsed = self.parsed.lock().await;
         let snapshots = self.each(ResourceCache::snapshot);
@@ -93,7 +97,10 @@ impl Source {
             .each_ref()
             .map(|phase| phase.each_ref().map(|it| it.revision));
         if let Some(current) = self.built_at(&revisions) {
-            return current;
+            return Ok(current);
+        }
+        for snapshot in snapshots.as_flattened() {
+            snapshot.require_complete(None)?;
         }
         let built = Arc::new(Configuration {
             revisions,
@@ -101,7 +108,7 @@ impl Source {
             validating: parsed[1].update(&snapshots[1], metrics),
         });
         self.current.store(Some(Arc::clone(&built)));
-        built
+        Ok(built)
     }
 
     fn built_at(&self, revisions: &[[Revision; 3]; 2]) -> Option<Arc<Configuration>> {

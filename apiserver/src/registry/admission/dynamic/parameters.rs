@@ -94,6 +94,9 @@ impl ParamSource {
             ),
             (true, "", namespace) | (true, namespace, _) => Ok(Some(namespace)),
         }?;
+        self.snapshot
+            .require_complete(namespace)
+            .map_err(|error| error.to_string())?;
         let selected: Vec<_> = match reference.name.as_str() {
             "" => self
                 .snapshot

@@ -42,6 +42,15 @@ pub(super) enum Json {
     },
 }
 
+/// Prints an object as it is stored and served.
+pub fn document_of(kind: &Descriptor, object: &Value) -> Document {
+    match kind.built_in().map(|kind| kind.resource) {
+        // kubectl and upstream's controllers compare the bytes of a revision's `data` with what Go writes.
+        Some("controllerrevisions") => Document::escaped_like_go(object),
+        _ => Document::of(object),
+    }
+}
+
 impl Json {
     /// The form that suits how objects of the kind are read.
     pub(super) fn of(kind: &Descriptor, object: &Value) -> Self {
@@ -49,7 +58,7 @@ impl Json {
         if built_in == Some("events") {
             return Self::compressed(object);
         }
-        let document = Document::of(object);
+        let document = document_of(kind, object);
         let bytes = Bytes::from_owner(document.clone());
         match built_in {
             // Admission reads these for other objects' writes, several times each.
