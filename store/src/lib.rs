@@ -47,7 +47,9 @@ pub use corten_store_core::Refounding;
 pub use level::{FINALIZED_LEVEL_KEY, RaiseLevel, known_level};
 pub use raft::identity::stored_identity;
 pub use recovery::repair::Refusal as RepairRefusal;
-pub use recovery::restore::{RestoreError, Restored, check_empty, restore};
+pub use recovery::restore::{
+    RestoreError, Restored, ValueCheck, check_empty, restore, restore_checked,
+};
 pub use recovery::survivor::{RecoverError, Recovered, Recovery, Refusal, recover};
 pub use server::{Store, StoreError};
 pub use snapshot::{BoltError, EtcdError};

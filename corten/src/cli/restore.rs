@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use clap::Args;
-use corten_store::{Config, Refounding};
+use corten_store::{Config, Refounding, RestoreError, ValueCheck};
 use corten_store_backup::Location;
 
 use super::backup::{BucketArgs, SecretArgs, newest};
@@ -43,6 +43,9 @@ pub(super) struct Restore {
     /// Restore a backup whose manifest is lost, relying on its embedded checksum.
     #[arg(long)]
     without_manifest: bool,
+    /// Do not check that Corten's API server can read the objects. For a store that runs under kube-apiserver.
+    #[arg(long)]
+    store_only: bool,
     #[command(flatten)]
     secret: SecretArgs,
     #[command(flatten)]
@@ -104,7 +107,9 @@ impl Restore {
                 ),
             }
         }
-        let restored = corten_store::restore(&config, file.path(), &secret, how)?;
+        let check = (!self.store_only).then_some(corten_apiserver::check_stored as ValueCheck);
+        let restored = corten_store::restore_checked(&config, file.path(), &secret, how, check)
+            .map_err(explain)?;
         println!(
             "restored {} rows at revision {} (hash {:08x}) as member {:x} of cluster {:x}",
             restored.rows,
@@ -134,6 +139,18 @@ impl Restore {
         let (dir, name) = text.rsplit_once('/').unwrap_or((".", text));
         let dir = if dir.is_empty() { "/" } else { dir };
         Ok((self.bucket.location(dir)?, name.to_owned()))
+    }
+}
+
+/// Adds what the operator can do about a backup whose objects cannot be served.
+fn explain(error: RestoreError) -> anyhow::Error {
+    match error {
+        RestoreError::Unusable(reasons) => anyhow!(
+            "nothing was restored, because Corten's API server cannot serve this backup:\n  {}\n\
+             --store-only restores it all the same: to run the store under kube-apiserver, or to delete these keys",
+            reasons.join("\n  ")
+        ),
+        other => other.into(),
     }
 }
 

@@ -180,6 +180,27 @@ async fn a_backup_is_taken_listed_verified_and_restored() {
     restore_bare(root.path(), to, key);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_the_api_server_cannot_serve_is_restored_only_on_request() {
+    let root = tempfile::tempdir().expect("temp dir");
+    let old = Store::new(root.path(), "old");
+    let _running = old.start();
+    old.put("/registry/pods/default/a").await;
+    old.put("/registry/pods/default/b").await;
+    let backups = root.path().join("backups");
+    std::fs::create_dir(&backups).expect("created");
+    ok(&["backup", "--to", text(&backups), "--endpoints", &old.client]);
+    let new = Store::new(root.path(), "new");
+    let restore = ["restore", text(&backups), "--config", new.config()];
+    fails(
+        &restore,
+        1,
+        "/registry/pods/default/a (and 1 more): it is not a JSON object",
+    );
+    assert!(!root.path().join("new").exists());
+    ok(&[&restore[..], &["--store-only"]].concat());
+}
+
 async fn restore_whole(root: &Path, to: &str, key: &str) {
     let new = Store::new(root, "new");
     let restore = [

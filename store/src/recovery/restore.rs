@@ -3,6 +3,7 @@
 //! Every member is restored from the same file with the same `--initial-cluster`, and gets a new id. Invariant: the
 //! directory gets its final name only when it is complete, synced and read back.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corten_proto::etcd::etcdserverpb::RangeRequest;
 use corten_store_backup::rows;
 use corten_store_backup::{OpenError, Secret};
 use corten_store_core::backend::{Backend, BackendError};
@@ -48,6 +50,9 @@ pub enum RestoreError {
     /// The etcd snapshot cannot be imported.
     #[error("the snapshot {0} cannot be restored")]
     Etcd(PathBuf, #[source] EtcdError),
+    /// The caller's [`ValueCheck`] has refused values. There is a line for each reason, with the first key that has it.
+    #[error("the backup has unusable values: {}", .0.join("; "))]
+    Unusable(Vec<String>),
     /// The state cannot be written or read back.
     #[error(transparent)]
     State(#[from] BackendError),
@@ -88,19 +93,33 @@ pub fn restore(
     secret: &Secret,
     how: Refounding,
 ) -> Result<Restored, RestoreError> {
+    restore_checked(config, backup, secret, how, None)
+}
+
+/// Takes a key and its latest value, and returns the reason if the store's client could not use them.
+pub type ValueCheck = fn(&[u8], &[u8]) -> Result<(), String>;
+
+/// Like [`restore`], but fails with [`RestoreError::Unusable`] and leaves nothing behind if `check` refuses a value.
+pub fn restore_checked(
+    config: &Config,
+    backup: &Path,
+    secret: &Secret,
+    how: Refounding,
+    check: Option<ValueCheck>,
+) -> Result<Restored, RestoreError> {
     let settings = config.check()?;
     check_empty(&config.data_dir)?;
     let unusable = |error| RestoreError::Open(backup.to_owned(), error);
     let file = File::open(backup).map_err(|error| unusable(error.into()))?;
     if etcd::is_snapshot(&file).map_err(|error| unusable(error.into()))? {
         corten_store_backup::refuse_plain(secret).map_err(unusable)?;
-        return fill(&settings, how, |rocks| {
+        return fill(&settings, how, check, |rocks| {
             let rows = etcd::import(&file, rocks);
             rows.map_err(|error| RestoreError::Etcd(backup.to_owned(), error))
         });
     }
     let mut copy = corten_store_backup::open(file, secret).map_err(unusable)?;
-    fill(&settings, how, |rocks| {
+    fill(&settings, how, check, |rocks| {
         let rows = rows::restore(rocks, &mut copy);
         rows.map_err(|error| RestoreError::Backup(backup.to_owned(), error))
     })
@@ -110,10 +129,11 @@ pub fn restore(
 fn fill(
     settings: &Settings,
     how: Refounding,
+    check: Option<ValueCheck>,
     rows: impl FnOnce(&Rocks) -> Result<u64, RestoreError>,
 ) -> Result<Restored, RestoreError> {
     build(&settings.config.data_dir, |dir| {
-        found(settings, dir, how, |state| {
+        let restored = found::<RestoreError>(settings, dir, how, |state| {
             let rocks = Arc::new(Rocks::open(state, RocksOptions::default())?);
             let rows = rows(&rocks);
             if rows.is_err() {
@@ -121,8 +141,54 @@ fn fill(
                 rocks.close();
             }
             Ok((rocks, rows?))
-        })
+        })?;
+        if let Some(check) = check {
+            let rocks = Arc::new(Rocks::open(&dir.join("state"), RocksOptions::default())?);
+            let checked = check_values(Arc::clone(&rocks) as Arc<dyn Backend>, check);
+            rocks.close();
+            checked?;
+        }
+        Ok(restored)
     })
+}
+
+/// Shows each key with its latest value to `check`.
+fn check_values(backend: Arc<dyn Backend>, check: ValueCheck) -> Result<(), RestoreError> {
+    let (store, _writer) = Store::open(backend)?;
+    let read = |request: RangeRequest| {
+        let response = store.range(&request);
+        response.map_err(|error| RestoreError::ReadBack(error.to_string()))
+    };
+    // The values are read one by one, since together they may not fit into memory.
+    let keys = read(RangeRequest {
+        key: Bytes::from_static(&[0]),
+        range_end: Bytes::from_static(&[0]),
+        keys_only: true,
+        ..RangeRequest::default()
+    })?;
+    let mut refused = BTreeMap::<String, (Bytes, usize)>::new();
+    for listed in keys.kvs {
+        let request = RangeRequest {
+            key: listed.key,
+            ..RangeRequest::default()
+        };
+        for stored in read(request)?.kvs {
+            if let Err(reason) = check(&stored.key, &stored.value) {
+                let (_first_key, count) = refused.entry(reason).or_insert((stored.key, 0));
+                *count += 1;
+            }
+        }
+    }
+    if refused.is_empty() {
+        return Ok(());
+    }
+    let lines = refused
+        .iter()
+        .map(|(reason, (first_key, count))| match count - 1 {
+            0 => format!("{}: {reason}", first_key.escape_ascii()),
+            more => format!("{} (and {more} more): {reason}", first_key.escape_ascii()),
+        });
+    Err(RestoreError::Unusable(lines.collect()))
 }
 
 /// Refuses a directory that holds anything.
