@@ -14,6 +14,7 @@ mod generate;
 mod history;
 mod nodes;
 mod object;
+mod revisions;
 mod run;
 mod shrink;
 mod stand_in;

@@ -7,11 +7,13 @@ mod apply;
 mod custom;
 pub(crate) mod diff;
 mod differences;
+mod identity;
 mod objects;
 mod openapi;
 mod resources;
 mod scripts;
 mod updates;
+pub(crate) mod zeros;
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -39,6 +41,16 @@ async fn updates_may_change_the_same_fields_as_on_kube_apiserver() -> Result<()>
     with_servers("upstream-logs/updates", async |ours, theirs| {
         let [ours, theirs] = prepare(ours, theirs).await?;
         updates::compare(&objects::cases()?, [&ours, &theirs]).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs upstream's kube-apiserver: make e2e SUITE=upstream"]
+async fn zero_values_in_a_pod_template_mean_the_same_as_on_kube_apiserver() -> Result<()> {
+    with_servers("upstream-logs/zeros", async |ours, theirs| {
+        let [ours, theirs] = prepare(ours, theirs).await?;
+        zeros::compare([&ours, &theirs]).await
     })
     .await
 }

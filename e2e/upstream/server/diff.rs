@@ -81,6 +81,10 @@ fn normalize_string(text: &str) -> String {
     if text.starts_with("10.96.") && text.parse::<Ipv4Addr>().is_ok() {
         return "an address of a service".to_owned();
     }
+    if let Some(port_and_path) = text.strip_prefix("https://127.0.0.1:") {
+        let path = port_and_path.trim_start_matches(|c: char| c.is_ascii_digit());
+        return format!("the server's address{path}");
+    }
     if text.starts_with(TOKEN_VOLUME) {
         return TOKEN_VOLUME.to_owned();
     }

@@ -148,7 +148,7 @@ async fn run_script(side: &Connection, script: &Script) -> Result<Vec<Value>> {
 }
 
 /// `METHOD path name=value … body`, where the body begins with the first word that is no header.
-fn request(line: &str) -> Result<Request<Full<Bytes>>> {
+pub(super) fn request(line: &str) -> Result<Request<Full<Bytes>>> {
     let (method, rest) = line.split_once(' ').context("no path")?;
     let (path, mut rest) = rest.split_once(' ').unwrap_or((rest, ""));
     let mut request = Request::builder()

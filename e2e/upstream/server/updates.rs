@@ -13,6 +13,7 @@ use corten_bench::api::client::{Call, Connection, Format};
 use serde_json::{Value, json};
 
 use super::differences::Differences;
+use super::identity;
 use super::objects::Case;
 
 /// Objects of each collection, the largest first.
@@ -108,14 +109,12 @@ async fn compare_edits(
     of_struct(ty, "", &stored[1], &mut edits);
     let writers = kind.subresources.iter();
     let writers = writers.filter(|it| it.kind == kind.kind && it.verbs.contains(&"patch"));
-    let mut count = 0;
+    let object_path = format!("{collection}/{}", text("/metadata/name"));
+    let mut count = identity::compare(sides, kind, &object_path, differences).await?;
     for subresource in
         std::iter::once(String::new()).chain(writers.map(|it| format!("/{}", it.name)))
     {
-        let path = format!(
-            "{collection}/{}{subresource}?dryRun=All",
-            text("/metadata/name")
-        );
+        let path = format!("{object_path}{subresource}?dryRun=All");
         for edit in edits.iter().filter(|it| is_tried(&subresource, &it.0)) {
             let (ours, theirs) = tokio::try_join!(
                 outcome(sides[0], &path, &stored[0], edit),
@@ -198,11 +197,11 @@ fn of_struct(ty: &Type, pointer: &str, object: &Value, edits: &mut Vec<Edit>) {
     }
 }
 
-/// Makes only edits that Go can tell from no edit.
+/// Makes edits that Go can tell from no edit, and one that it cannot: a zero for an absent field that is no pointer.
 fn of_field(field: &Field, pointer: &str, value: &Value, edits: &mut Vec<Edit>) {
     let mut add = |new: Value| edits.push((pointer.to_owned(), new));
     let is_zero = [Value::Null, json!([]), zero(&field.shape)].contains(value);
-    if field.pointer && value.is_null() && !zero(&field.shape).is_null() {
+    if value.is_null() && !zero(&field.shape).is_null() {
         add(zero(&field.shape));
     }
     if (field.pointer && !value.is_null()) || !(is_zero || field.is_struct_by_value()) {
@@ -233,7 +232,7 @@ fn of_field(field: &Field, pointer: &str, value: &Value, edits: &mut Vec<Edit>) 
     }
 }
 
-fn zero(shape: &Shape) -> Value {
+pub(super) fn zero(shape: &Shape) -> Value {
     match shape {
         Shape::Bool => json!(false),
         Shape::Int32 | Shape::Int64 | Shape::IntOrString => json!(0),
