@@ -12,7 +12,7 @@ use corten_base::version;
 use corten_e2e::cluster::{Cluster, binary, dist};
 
 /// The store level of the older release; the newer one has the build's, which is higher.
-pub(crate) const OLD_LEVEL: u32 = 2;
+pub(crate) const OLD_LEVEL: u32 = 3;
 
 pub(crate) struct Release {
     pub(crate) version: String,
