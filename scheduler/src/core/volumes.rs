@@ -56,8 +56,8 @@ pub struct Storage {
     drivers: ByName<CSIDriver>,
     nodes: ByName<CSINode>,
     capacities: HashMap<ObjectName, Arc<CSIStorageCapacity>>,
-    /// The names of attached volumes, by node.
-    attached: HashMap<String, HashSet<String>>,
+    /// The names of attached volumes, by node and by VolumeAttachment. A volume can have several on one node.
+    attached: HashMap<String, HashMap<String, String>>,
     /// The bytes that existing local volumes take, by pool.
     reserved: HashMap<String, i128>,
     /// Claims with a selected node whose volume has not been seen yet.
@@ -108,9 +108,10 @@ impl Storage {
                     return;
                 };
                 let attached = self.attached.entry(spec.node_name.clone()).or_default();
+                let name = change.object().metadata.name();
                 if !change.is_removed() {
-                    attached.insert(volume.clone());
-                } else if attached.remove(volume) && attached.is_empty() {
+                    attached.insert(name.to_owned(), volume.clone());
+                } else if attached.remove(name).is_some() && attached.is_empty() {
                     self.attached.remove(&spec.node_name);
                 }
             }

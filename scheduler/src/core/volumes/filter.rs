@@ -500,7 +500,7 @@ fn exceeds_limit(storage: &Storage, pod: &PodInfo, site: Site<'_>, driver: &CSIN
         .attached
         .get(&site.node.name)
         .into_iter()
-        .flatten()
+        .flat_map(|by_attachment| by_attachment.values())
         .filter_map(|name| handle(storage.volumes.get(name)?));
     let in_use = site
         .pods()

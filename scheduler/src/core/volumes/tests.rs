@@ -198,6 +198,15 @@ fn attach_limits_count_volumes_that_are_not_detached_yet() {
         "x",
         json!({"spec": {"nodeName": "a", "source": {"persistentVolumeName": "v"}}}),
     );
+    // The end of a second attachment of that volume frees nothing.
+    add(
+        cluster,
+        |added: Change<k8s_openapi::api::storage::v1::VolumeAttachment>| {
+            Update::Attachment(Change::Deleted(added.object().clone()))
+        },
+        "second",
+        json!({"spec": {"nodeName": "a", "source": {"persistentVolumeName": "v"}}}),
+    );
     assert_eq!(schedule(cluster, "0"), "b");
     assert_eq!(schedule(cluster, "00"), "b");
     refused(cluster, "1", "2 node(s) exceed max volume count");
