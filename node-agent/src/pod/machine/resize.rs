@@ -255,14 +255,16 @@ impl PodMachine {
                 .shown
                 .iter()
                 .find(|c| c.type_ == name && c.reason.as_deref() == reason);
-            let since = old.and_then(|c| c.last_transition_time.clone());
+            let since = old
+                .and_then(|c| c.last_transition_time.clone())
+                .unwrap_or(Time(now.wall));
             PodCondition {
                 type_: name.to_owned(),
                 status: "True".to_owned(),
                 reason: reason.map(str::to_owned),
                 message,
-                last_probe_time: None,
-                last_transition_time: Some(since.unwrap_or(Time(now.wall))),
+                last_probe_time: Some(since.clone()),
+                last_transition_time: Some(since),
                 observed_generation: generation,
             }
         };
