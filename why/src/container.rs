@@ -129,6 +129,15 @@ impl Subject<'_> {
                 _ => Some(("keeps restarting", exit::cause(self, ended, false))),
             };
         }
+        self.diagnose_running(last)
+    }
+
+    /// The state and its cause for a container that runs. `last` is the end of its previous run.
+    fn diagnose_running(
+        &self,
+        last: Option<&ContainerStateTerminated>,
+    ) -> Option<(&'static str, Cause)> {
+        let state = self.status.state.as_ref()?;
         let started = state.running.as_ref()?.started_at.as_ref();
         let restarts = last.is_some_and(|last| {
             let is_repeated = self.status.restart_count > 1
