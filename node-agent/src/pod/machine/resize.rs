@@ -180,7 +180,11 @@ impl PodMachine {
         let group =
             self.sandbox == SetupState::Ready && self.resize.group != Some(of_pod(&self.pod, None));
         if sizings.is_empty() && !group {
-            if !self.resize.working && !self.containers.iter().any(|c| c.again) {
+            // A container that cannot start does not keep the resize open: its next run will have the new size.
+            let is_restarting = |container: &super::ContainerMachine| {
+                container.again && self.start_failure(container, now).is_none()
+            };
+            if !self.resize.working && !self.containers.iter().any(is_restarting) {
                 self.resize_done();
             }
             return;

@@ -10,6 +10,7 @@ use corten_client::events::EventKind;
 
 use super::PodMachine;
 use crate::container::spec::ContainerKind;
+use crate::pod::backoff::Backoff;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
 
@@ -26,7 +27,9 @@ pub type FirstAttempts = BTreeMap<String, u32>;
 pub struct RestartAll {
     /// Checkpointed; empty if there was no such restart.
     pub first_attempts: FirstAttempts,
-    /// The end of the crash back-off of the container that caused it.
+    /// Spaces the restarts of all. They do not count towards the crash back-off of a single container.
+    backoff: Backoff,
+    /// The end of the back-off of the latest restart.
     pub(super) resume_at: Duration,
 }
 
@@ -94,7 +97,7 @@ impl PodMachine {
     }
 
     fn supersede_all(&mut self, cause: usize, now: Now) {
-        let container = &mut self.containers[cause];
+        let container = &self.containers[cause];
         let Some(ended) = container.ended() else {
             return;
         };
@@ -103,8 +106,9 @@ impl PodMachine {
             "Container {name} exited with code {}, all containers will be restarted",
             ended.exit.exit_code
         );
-        self.restart_all.resume_at = container.restart_at(ended).max(now.mono);
-        container.backoff.tried(self.restart_all.resume_at);
+        self.restart_all.resume_at =
+            (ended.at + self.restart_all.backoff.delay(ended.at)).max(now.mono);
+        self.restart_all.backoff.tried(self.restart_all.resume_at);
         self.report(EventKind::Normal, RESTARTING_ALL, text, Some(&name));
         for container in self
             .containers

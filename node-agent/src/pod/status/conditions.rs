@@ -111,7 +111,8 @@ fn initialized(machine: &PodMachine, phase: &str) -> Result<(), (&'static str, S
     }
     let open = names(machine.containers.iter().filter(|c| match c.kind {
         ContainerKind::Init => !c.is_ready(),
-        ContainerKind::Sidecar => !c.is_started(),
+        // A sidecar that is about to stop would make the condition true for only a moment.
+        ContainerKind::Sidecar => !c.is_started() || machine.stop.is_some(),
         ContainerKind::App | ContainerKind::Ephemeral => false,
     }));
     if open.is_empty() {

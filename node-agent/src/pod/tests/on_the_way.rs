@@ -177,3 +177,16 @@ fn an_init_container_that_runs_again_in_a_new_sandbox_stays_terminated() {
     fixture.machine.sandbox_lost();
     assert_eq!(fixture.shown("/initContainerStatuses/0/state"), recorded);
 }
+
+#[test]
+fn a_pod_does_not_become_initialized_while_its_sidecar_stops() {
+    let inits = json!([{"name": "side", "restartPolicy": "Always"}, {"name": "i"}]);
+    let mut fixture =
+        Fixture::ready(json!({"initContainers": inits, "containers": [{"name": "c"}]}));
+    fixture.sandbox();
+    fixture.run("side", 0);
+    fixture.run("i", 0);
+    fixture.delete(30);
+    fixture.exit("i", 0, 0);
+    assert_eq!(fixture.condition("Initialized"), "False");
+}
