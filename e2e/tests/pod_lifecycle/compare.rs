@@ -123,6 +123,12 @@ fn only_in(own: &[&str], other: &[&str]) -> Vec<String> {
 /// Compares which Events the pods have had. Their number and order depend on timers.
 pub(super) fn events(kubelet: &[Value], corten: &[Value], circumstances: &str) -> Differences {
     let mut differences = Differences::new();
+    let mut circumstances = circumstances.to_owned();
+    // Without a restart, the message about an app container ends with the probe.
+    let mut messages = corten.iter().map(|event| text(&event["message"]));
+    if messages.any(|message| message.starts_with("Container app") && message.ends_with(" probe")) {
+        circumstances += " <a probe ended the pod>";
+    }
     for (node, own, other) in [
         ("the kubelet", kubelet, corten),
         ("Corten", corten, kubelet),

@@ -144,6 +144,8 @@ impl Run<'_> {
                 latest.iter().all(|pod| pod.is_running(container))
             }
             Step::Patch { patch, .. } if changes_starting_sidecar(patch, &latest[0]) => false,
+            // While the kubelet waits for a volume, it takes no note of a change of the pod for up to two minutes.
+            Step::Patch { .. } if !latest[0].has_sandbox() => false,
             Step::Delete { .. } => !latest.iter().all(|pod| pod.is_gone),
             _ => !latest.iter().all(Snapshot::has_terminal_phase),
         }

@@ -128,6 +128,11 @@ impl Snapshot {
         phase.is_some_and(|phase| phase == "Succeeded" || phase == "Failed")
     }
 
+    pub(super) fn has_sandbox(&self) -> bool {
+        let ready = self.aspects.get("condition PodReadyToStartContainers");
+        ready.is_some_and(|status| status == "True")
+    }
+
     pub(super) fn is_running(&self, container: &str) -> bool {
         self.aspects
             .get(container)
@@ -149,10 +154,6 @@ impl Snapshot {
             .iter()
             .find(|container| container["name"] == name);
         let lacks_image = spec.is_some_and(|spec| spec["image"] == MISSING_IMAGE);
-        let has_sandbox = self
-            .aspects
-            .get("condition PodReadyToStartContainers")
-            .is_some_and(|ready| ready == "True");
         let has_succeeded = ended["exitCode"] == 0;
         let situations = [
             (
@@ -165,7 +166,10 @@ impl Snapshot {
             ),
             (
                 "a sidecar exited with 0",
-                name.starts_with("sidecar") && has_succeeded && has_sandbox && !self.is_terminating,
+                name.starts_with("sidecar")
+                    && has_succeeded
+                    && self.has_sandbox()
+                    && !self.is_terminating,
             ),
             (
                 "a sized init container has ended",
@@ -234,6 +238,10 @@ pub(super) fn event_line(event: &Value) -> Option<String> {
     let reason = text(&event["reason"]);
     let mut message =
         text(&event["message"]).trim_start_matches("(combined from similar events): ");
+    // The kubelet combines many similar events into one, which keeps the first one's container.
+    if reason == "Unhealthy" && event["message"] != message {
+        return None;
+    }
     let is_intended = ["statuscode: 404", "can't open", "no-such-"]
         .iter()
         .any(|cause| message.contains(cause));
