@@ -80,8 +80,10 @@ fn an_exec_ends_as_under_the_kubelet() -> Result<()> {
             let pod = format!("images-{}", side.node);
             let output = cluster
                 .kubectl_output(&[&["exec", &pod, "-c", "c0", "--"], command].concat(), "")?;
+            // The one accepted difference: the kubelet's message has this prefix twice.
+            let prefix = "Internal error occurred: ";
+            let errors = String::from_utf8(output.stderr)?.replace(&prefix.repeat(2), prefix);
             // The runtime's own words follow this text.
-            let errors = String::from_utf8(output.stderr)?;
             let errors = errors
                 .split_inclusive("in container: ")
                 .next()
