@@ -89,8 +89,8 @@ impl Client {
         }
     }
 
-    /// The same client for the kinds of aggregated API servers, which gRPC does not reach. Its gets, patches and deletes
-    /// of single objects and its caches use REST. Other calls are unchanged.
+    /// Returns a client for the kinds of aggregated API servers, which gRPC does not reach. That client uses REST for
+    /// caches, and to get, patch and delete single objects. Other calls are unchanged.
     ///
     /// The revisions of such a cache mean nothing, and each refresh of it costs a list.
     #[must_use]

@@ -1,5 +1,5 @@
 //! `corten console` in Debian's Chromium. `console/drive.py` has the steps, and leaves screenshots beside the test logs.
-//! Its last step uses the same browser and cluster to open the API's own WebSockets.
+//! The last step of that script also opens a watch, a log and an exec on the API server, over WebSocket.
 
 use anyhow::{Result, ensure};
 use corten_e2e::cluster::binary;

@@ -42,7 +42,7 @@ fn pods_live_as_under_the_kubelet() -> Result<()> {
     }
     std::fs::create_dir_all(&logs)?;
     step(&format!("each run leaves its log in {}", logs.display()));
-    // Of the lab's files, the kubelet sees only those of its own host.
+    // The pods' control directories lie below the root of h2, because the kubelet there sees no other files of the lab.
     let control = cluster.layout("h2")?.root.join("control");
     let kubeconfig = cluster.lab().kubeconfig();
     let network = File::open(format!("/run/netns/{}-net", cluster.lab().plan().name))?;

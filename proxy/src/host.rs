@@ -123,7 +123,8 @@ pub async fn write_dns_table(dns: IpAddr, is_reserved: bool) -> Result<(), Comma
     Ok(())
 }
 
-/// Its translation comes before that of host ports. While no socket is open, a query gets no ICMP error, so that the
+/// The nftables table for the cluster's DNS address. Its NAT rules run before those of host ports.
+/// While no socket is open, a query gets no ICMP error, so that the
 /// client asks again instead of failing. An address that `is_reserved` for DNS leads to no other port of the host.
 fn dns_table(dns: IpAddr, is_reserved: bool) -> String {
     let (ip, icmp) = (

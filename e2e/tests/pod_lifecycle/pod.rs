@@ -180,7 +180,7 @@ impl<'a> Pod<'a> {
             .collect()
     }
 
-    /// For a person: the aspects that changed with each version, and then the pod's events and journal.
+    /// This pod's lines for the log file of a run, with their times: each change of its status, its events and its journal.
     pub(super) fn log(&self) -> Vec<(Instant, String)> {
         let side = self.side.namespace;
         let mut lines = Vec::new();

@@ -12,7 +12,7 @@ const REPETITIONS: usize = 3;
 /// A round of shrinking runs the case once for each of its parts.
 const ROUNDS_MAX: usize = 3;
 
-/// Those of a case's `differences` that repeat.
+/// Runs a case several more times, and returns the `differences` that showed in every run.
 pub(super) async fn confirm(
     runner: &Runner<'_>,
     case: &Case,

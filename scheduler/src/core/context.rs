@@ -343,7 +343,7 @@ impl Context {
         self.devices.as_ref()?.check(slot)
     }
 
-    /// Simulates removing (-1) a placed pod from its node, or putting it back (1).
+    /// Updates the counts as if the placed pod `other` left the node in `slot` (`by` is -1) or came back to it (`by` is 1).
     pub fn adjust(&mut self, other: &PodInfo, slot: usize, by: i64, namespaces: &Namespaces) {
         if let Some(affinity) = &mut self.affinity
             && affinity.selects(other, namespaces)

@@ -16,7 +16,7 @@ use super::volumes::Storage;
 /// The insufficient resources that are reported per node. A pod may request any number of extended resources.
 const SHORTAGES_MAX: usize = 8;
 
-/// One pod, and all that its filters read besides the node.
+/// The inputs of the filters that are the same for every node: the pod to be placed, and the state around it.
 pub(super) struct Filter<'a> {
     pub(super) pod: &'a PodInfo,
     pub(super) context: &'a Context,

@@ -41,7 +41,7 @@ impl PodMachine {
             let container = &self.containers[at];
             let through = match container.kind {
                 ContainerKind::Init => container.ended().is_some_and(|e| e.exit.exit_code == 0),
-                // A sidecar that fails after the next container has begun restarts beside it, and holds nothing up.
+                // Once the initialization has passed a sidecar, later containers do not wait for that sidecar's restarts.
                 ContainerKind::Sidecar => container.is_started() || at < self.init_position,
                 ContainerKind::App | ContainerKind::Ephemeral => continue,
             };

@@ -56,7 +56,8 @@ pub struct Verdicts {
 pub(super) struct Demand<'a> {
     pub(super) storage: &'a Storage,
     bound: Vec<(&'a PersistentVolume, NodeAffinity)>,
-    /// Those with a selected node, then the smallest first, so that a small claim does not leave a large one without its volume.
+    /// The pod's unbound claims. Claims with a selected node come first. The others are sorted by size, smallest first,
+    /// so that a small claim does not leave a large one without its volume.
     unbound: Vec<Unbound<'a>>,
     /// The bytes of local volumes that are being provisioned, by node.
     promised: HashMap<&'a str, i128>,
