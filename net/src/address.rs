@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage::{DelAddress, NewAddress};
@@ -12,10 +13,13 @@ use nix::sys::socket::SockaddrStorage;
 
 use crate::error::{Result, during, found};
 use crate::link::index;
+use crate::route;
 use crate::socket::{REPLACE, change};
 
 /// The lifetime that never ends, as `ip address` shows "forever".
 const FOREVER: u32 = u32::MAX;
+/// How long a new IPv6 address may wait for its local route. That usually takes well below a millisecond.
+const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An address of a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +87,23 @@ fn set(
             AddressAttribute::Flags(flags),
             AddressAttribute::CacheInfo(lifetimes),
         ]);
-        change(NewAddress(message), REPLACE)
+        change(NewAddress(message), REPLACE)?;
+        match address {
+            IpNet::V4(_) => Ok(()),
+            IpNet::V6(_) => wait_for_local_route(address.addr()),
+        }
     })
+}
+
+/// The kernel acknowledges an IPv6 address before it receives packets for it. A work queue adds the local route later, also
+/// without duplicate address detection (findings/ipv6-address-is-acknowledged-before-it-receives.sh).
+/// The time limit is no error: the address is assigned, and a link in a VRF has its local routes in another table.
+fn wait_for_local_route(ip: IpAddr) -> io::Result<()> {
+    let deadline = Instant::now() + LOCAL_ROUTE_TIMEOUT;
+    while !route::is_local(ip)? && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 fn message(link: &str, address: IpNet) -> io::Result<AddressMessage> {

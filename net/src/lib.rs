@@ -7,7 +7,8 @@
 //!
 //! ```text
 //! monitor, probe            notifications of changes; a test packet through a bridge
-//! address, route, neighbor  what is configured on a link
+//! address                   the IP addresses of links
+//! route, neighbor           routes; entries of the neighbour and forwarding tables
 //! link                      bridges, veth pairs and VXLAN devices
 //! conntrack, nftables       tracked connections; elements of sets
 //! namespace, socket         another network namespace; one netlink request

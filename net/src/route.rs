@@ -83,6 +83,20 @@ pub fn delete_local(ip: IpAddr) -> Result<()> {
     })
 }
 
+/// Whether the kernel delivers packets for `ip` to this host, as `ip route get` tells.
+pub(crate) fn is_local(ip: IpAddr) -> io::Result<bool> {
+    let mut is_local = false;
+    let mut look = |response| {
+        is_local = matches!(response, NewRoute(route) if route.header.kind == RouteType::Local);
+    };
+    let socket = Socket::open(SockProtocol::NetlinkRoute)?;
+    let mut query = message(ip.into());
+    query.header.table = RouteHeader::RT_TABLE_UNSPEC;
+    // The kernel answers with an error if there is no route, or one that rejects packets.
+    let has_route = socket.request(GetRoute(query), 0, &mut look).is_ok();
+    Ok(has_route && is_local)
+}
+
 /// Whether there is a default route in the IP family of `ip`.
 pub fn has_default(ip: IpAddr) -> Result<bool> {
     Ok(destinations()?.contains(&IpNet::new_assert(ip, 0).trunc()))

@@ -1,6 +1,6 @@
 //! Each request against the kernel, judged by iproute2, nft and conntrack. Needs root.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use corten_net::link::Vxlan;
@@ -94,6 +94,22 @@ fn a_tunnel_is_what_iproute2_makes_of_it() -> corten_net::Result<()> {
         })?;
     }
     Ok(())
+}
+
+// The kernel adds the local route of an IPv6 address from a work queue, so a few of these connections failed.
+#[test]
+fn an_ipv6_address_receives_as_soon_as_it_is_set() {
+    alone(|| {
+        link::set_up("lo", None).expect("the link");
+        let listener = TcpListener::bind("[::]:0").expect("a listener");
+        let port = listener.local_addr().expect("a port").port();
+        for number in 1..=500 {
+            let own = ip(&format!("fd00::{number}"));
+            address::replace_passive("lo", own, None).expect("the address");
+            TcpStream::connect((own, port)).expect("a connection");
+            listener.accept().expect("the other end");
+        }
+    });
 }
 
 #[test]
