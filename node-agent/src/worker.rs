@@ -4,6 +4,7 @@
 mod adopt;
 pub mod context;
 mod effects;
+mod env_files;
 mod exit;
 mod image_volumes;
 mod inputs;

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use corten_base::tasks::blocking;
-use k8s_openapi::api::core::v1::{Container as ContainerSpec, VolumeMount};
+use k8s_openapi::api::core::v1::{Container as ContainerSpec, FileKeySelector, VolumeMount};
 use oci_spec::runtime::{LinuxSeccomp, Spec};
 
+use super::env_files::EnvFiles;
 use super::start::{Request, cgroup_path, previous_run};
 use super::{Shared, mount_points, subpath};
 use crate::container::rootfs::RootFs;
@@ -229,8 +230,25 @@ async fn environment(
         env_sources(shared, request).await?,
         context.pod_facts(pod_ips),
     );
-    in_turn(shared, request, move |_, request| {
-        env::resolve(&request.pod, &request.spec, &sources, &facts)
+    in_turn(shared, request, move |shared, request| {
+        let volumes = shared.volumes.lock().clone();
+        let mut files = EnvFiles::new();
+        let mut file_value = |selector: &FileKeySelector| {
+            let name = &selector.volume_name;
+            let volume = volumes.get(name).ok_or_else(|| {
+                SpecError::Config(format!(
+                    "cannot find the volume {name:?} referenced by FileKeyRef"
+                ))
+            })?;
+            files.value(&volume.host_path, selector)
+        };
+        env::resolve(
+            &request.pod,
+            &request.spec,
+            &sources,
+            &facts,
+            &mut file_value,
+        )
     })
     .await?
 }

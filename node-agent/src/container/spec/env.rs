@@ -2,6 +2,7 @@
 //! fetched; `references` says which ones to fetch.
 
 mod fields;
+pub mod file;
 mod services;
 
 use std::collections::{BTreeMap, HashMap};
@@ -9,7 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use corten_api::rules::MetaExt;
-use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Container, EnvVarSource, FileKeySelector, Pod, Secret, Service,
+};
 
 use super::SpecError;
 use super::expand::{Budget, expand};
@@ -87,11 +90,13 @@ pub fn service_links(
 }
 
 /// The container's variables in order (without the image's). Later names replace earlier ones in place.
+/// `file_value` gives the value of a `fileKeyRef`, or `None` to leave the variable out.
 pub fn resolve(
     pod: &Pod,
     container: &Container,
     sources: &EnvSources,
     facts: &PodFacts,
+    file_value: &mut dyn FnMut(&FileKeySelector) -> Result<Option<String>, SpecError>,
 ) -> Result<Vec<(String, String)>, SpecError> {
     let mut env = Environment::default();
     let mut services = sources.service_links.clone();
@@ -99,10 +104,14 @@ pub fn resolve(
     let mut references = Budget::default();
     for var in container.env.iter().flatten() {
         let value = match (&var.value, &var.value_from) {
-            (_, Some(source)) => match from_source(pod, container, source, sources, facts)? {
-                Some(value) => value,
-                None => continue,
-            },
+            (_, Some(source)) => {
+                let found = match &source.file_key_ref {
+                    Some(selector) => file_value(selector)?,
+                    None => from_source(pod, container, source, sources, facts)?,
+                };
+                let Some(value) = found else { continue };
+                value
+            }
             (Some(value), None) => {
                 let lookup = |name: &str| env.get(name).or_else(|| services.get(name).cloned());
                 expand(value, &lookup, &mut references)?

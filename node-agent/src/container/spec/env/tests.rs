@@ -38,7 +38,7 @@ fn env_of(
         pod_ips: vec!["10.1.1.1".parse().expect("an address")],
         allocatable: [("cpu".to_owned(), 2000)].into(),
     };
-    resolve(&pod(), &container, &sources, &facts)
+    resolve(&pod(), &container, &sources, &facts, &mut |_| Ok(None))
 }
 
 #[test]
