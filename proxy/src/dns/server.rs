@@ -183,7 +183,13 @@ async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdow
                 continue;
             }
         };
-        match server.local(&buffer[..length], false) {
+        let mut step = server.local(&buffer[..length], false);
+        // The backlog of a restart can exceed the limit of tasks. The rest of it then stays in the socket, and is not dropped.
+        if matches!(step, Step::AwaitZone(_)) && server.forwards.try_acquire(peer.ip()).is_none() {
+            server.wait_for_zone().await;
+            step = server.local(&buffer[..length], false);
+        }
+        match step {
             Step::Answer(answer) => {
                 if let Err(error) = socket.send_to(&answer, peer).await {
                     tracing::debug!(%error, %peer, "cannot answer");
@@ -277,12 +283,17 @@ impl Server {
                 Step::Forward(forward) => return Some(self.forward(&forward, over_tcp).await),
                 Step::Drop => return None,
                 Step::AwaitZone(question) => {
-                    while !self.zone.is_ready() && self.is_starting() {
-                        tokio::time::sleep(ZONE_POLL).await;
-                    }
+                    self.wait_for_zone().await;
                     step = self.local(&question, over_tcp);
                 }
             }
+        }
+    }
+
+    /// Returns when the caches have synced, or [`ZONE_WAIT`] after the start.
+    async fn wait_for_zone(&self) {
+        while !self.zone.is_ready() && self.is_starting() {
+            tokio::time::sleep(ZONE_POLL).await;
         }
     }
 

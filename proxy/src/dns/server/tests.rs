@@ -385,21 +385,47 @@ async fn a_stopping_server_waits_for_the_queries_that_it_has_forwarded() {
     assert!(sent.elapsed() >= DRAIN_TIMEOUT);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_query_fails_for_lack_of_caches_only_after_its_client_would_have_given_up() {
+/// A server whose caches never sync, and that has one slot for a waiting query.
+fn server_without_caches(started: Instant) -> Server {
     let dir = tempfile::tempdir().unwrap();
     let client = crate::testing::unreachable_client(dir.path());
     let mut zone = zone(1);
     zone.slices = Cache::start(&client, CacheOptions::all(), &Shutdown::new());
-    let server = Server {
-        started: Instant::now(),
+    Server {
+        started,
         _in_use: watch::channel(()).1,
         current: RwLock::default(),
         zone,
         upstreams: Upstreams::new(Vec::new(), "".into(), Ipv4Addr::LOCALHOST.into()),
         forwards: ClientLimit::new(1, 1),
         clients: ClientLimit::new(1, 1),
-    };
+    }
+}
+
+#[tokio::test]
+async fn every_query_of_a_backlog_gets_an_answer_also_beyond_the_limit_of_tasks() {
+    const BACKLOG: usize = 20;
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    client.connect(socket.local_addr().unwrap()).await.unwrap();
+    let question = question("big.d.svc.cluster.local.");
+    for _ in 0..BACKLOG {
+        client.send(&question).await.unwrap();
+    }
+    // The server waits for its caches for one more second.
+    let server = server_without_caches(Instant::now() - ZONE_WAIT + Duration::from_secs(1));
+    let serving = udp_loop(Arc::new(server), Arc::new(socket), Shutdown::new());
+    spawn("dns-udp", TaskKind::Background, serving);
+    let mut buffer = [0; 512];
+    for _ in 0..BACKLOG {
+        let answer = tokio::time::timeout(Duration::from_secs(30), client.recv(&mut buffer));
+        answer.await.expect("an answer to each query").unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_query_fails_for_lack_of_caches_only_after_its_client_would_have_given_up() {
+    let server = server_without_caches(Instant::now());
     let step = server.local(&question("big.d.svc.cluster.local."), false);
     let answer = Message::from_vec(&server.finish(step, false).await.unwrap()).unwrap();
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
