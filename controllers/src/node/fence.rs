@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 use corten_api::rules::MetaExt;
 use corten_api::rules::fence::{FenceState, TAINT, TAKEOVER};
 use corten_api::rules::pod::is_terminal;
+use corten_api::rules::selector::LabelMap;
 use corten_api::rules::storage::volume::NodeAffinity;
+use corten_api::rules::storage::zone;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
 use corten_client::object::{Cached, controller_of};
@@ -198,14 +200,7 @@ impl Fencing {
             let volume = self
                 .volumes
                 .get("", claim.spec.as_ref()?.volume_name.as_ref()?)?;
-            // Without an affinity, a node that joins later reaches it too.
-            volume.spec.as_ref()?.node_affinity.as_ref()?;
-            let affinity = NodeAffinity::of(&volume);
-            let reaches = |other: &Arc<Node>| {
-                let name = other.metadata.name();
-                name != node && affinity.matches(name, &other.metadata.labels)
-            };
-            Some(!self.nodes.list().iter().any(reaches))
+            Some(is_confined_to(&volume, node, &self.nodes.list()))
         };
         // Ephemeral claims are made anew for the replacement.
         let volumes = pod.spec.as_ref()?.volumes.iter().flatten();
@@ -264,6 +259,22 @@ impl Fencing {
     }
 }
 
+/// Whether the affinity or the zone labels of `volume` exclude all of `nodes` but the one named `node`.
+fn is_confined_to(volume: &PersistentVolume, node: &str, nodes: &[Arc<Node>]) -> bool {
+    let spec = volume.spec.as_ref();
+    if spec.is_none_or(|spec| spec.node_affinity.is_none()) && !zone::is_named_by(volume) {
+        // A node that joins later can use the volume too.
+        return false;
+    }
+    let affinity = NodeAffinity::of(volume);
+    let no_labels = LabelMap::new();
+    let mut others = nodes.iter().filter(|other| other.metadata.name() != node);
+    !others.any(|other| {
+        let labels = other.metadata.labels.as_ref().unwrap_or(&no_labels);
+        affinity.matches(other.metadata.name(), labels) && zone::contains(volume, labels)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -289,5 +300,16 @@ mod tests {
     #[test]
     fn the_wait_starts_again_after_a_pause_of_the_controller() {
         assert!(longest((0..8).chain(20..30).map(|second| (second, 1))) < TAKEOVER);
+    }
+
+    #[test]
+    fn a_volume_of_a_zone_cannot_follow_its_pod_into_another_zone() {
+        let in_zone = |name: &str, zone: &str| json!({"metadata": {"name": name, "labels": {"topology.kubernetes.io/zone": zone}}});
+        let volume = serde_json::from_value(in_zone("disk", "a")).unwrap();
+        for (zone, is_confined) in [("a", false), ("b", true)] {
+            let nodes = [in_zone("lost", "a"), in_zone("other", zone)];
+            let nodes = nodes.map(|node| Arc::new(serde_json::from_value(node).unwrap()));
+            assert_eq!(is_confined_to(&volume, "lost", &nodes), is_confined);
+        }
     }
 }

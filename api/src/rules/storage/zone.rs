@@ -14,6 +14,12 @@ const KEYS: [(&str, &str); 4] = [
     (LABEL_REGION_BETA, LABEL_REGION),
 ];
 
+/// Whether the labels of the volume name a zone or a region.
+pub fn is_named_by(volume: &PersistentVolume) -> bool {
+    let labels = volume.metadata.labels.as_ref();
+    labels.is_some_and(|labels| KEYS.into_iter().any(|(key, _)| labels.contains_key(key)))
+}
+
 /// Whether a node with these labels lies in the zones and regions of the volume.
 ///
 /// A volume's label can list several, as in `a__b`. A list with an empty entry is ignored. A node without any topology
