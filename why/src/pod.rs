@@ -164,8 +164,10 @@ fn setup(case: &Case<'_>) -> Option<Cause> {
     };
     Some(match or_empty(&event.reason) {
         "Pulling" => {
- let is_slow = !case.snapshot.is_within(event.last_timestamp.as_ref(), container::PULL_SECONDS);
- cause("Starting", "it is still starting".to_owned()).expected_if(!is_slow) }
+            let since = event.last_timestamp.as_ref();
+            let is_recent = case.snapshot.is_within(since, container::PULL_SECONDS);
+            cause("Starting", "it is still starting".to_owned()).expected_if(is_recent)
+        }
         "FailedAttachVolume" => cause("AttachFailed", "a volume cannot be attached to its node".to_owned()),
         "FailedCreatePodSandBox" => cause("SandboxFailed", "its node cannot set up its sandbox and network".to_owned()),
         "FailedAllocateDevices" => cause("DevicesNotAllocated", "it waits for a device plugin".to_owned()),
