@@ -113,12 +113,6 @@ fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Dura
     let mut objects = EveryKind::discover(cluster)?;
     objects.step(cluster)?;
     let load = Load::start(cluster, SERVERS)?;
-    if old.version.starts_with("0.1.") {
-        contains(
-            &cluster.corten_fails("h1", &["token", "create", "server"])?,
-            "upgrade it first",
-        )?;
-    }
 
     new.stage_defective(cluster, &HOSTS, "*'exec store'*", "exit 1")?;
     let began = Instant::now();
@@ -149,7 +143,7 @@ fn there_and_back(cluster: &Cluster, options: &[&str]) -> Result<(Duration, Dura
             "leadership moved more than once"
         );
         all_run(cluster, &HOSTS, release)?;
-        levels_are(cluster, OLD_LEVEL, 35)?;
+        levels_are(cluster, OLD_LEVEL, releases::old_api_level())?;
         objects.step(cluster)?;
     }
     wait_for_gauge(cluster, HALTED, |value| value == 0)?;
@@ -221,10 +215,6 @@ fn single_host(cluster: &Cluster) -> Result<()> {
 }
 
 fn refuses_unsigned(cluster: &Cluster, new: &Release) -> Result<()> {
-    // Release 0.1 verifies nothing.
-    if releases::previous().is_some() {
-        return Ok(());
-    }
     step("an unsigned release is not executed");
     new.install_unsigned(cluster, &["h1"])?;
     for command in [
@@ -257,7 +247,7 @@ fn soak_and_finalize(shell: &Shell<'_>, old: &Release, new: &Release) -> Result<
         patch,
     ])?;
     wait_for_status(cluster, "proxy on h1 runs")?;
-    levels_are(cluster, OLD_LEVEL, 35)?;
+    levels_are(cluster, OLD_LEVEL, releases::old_api_level())?;
     cluster.corten("h1", &["upgrade", "resume"])?;
     wait_for_status(cluster, "Complete")?;
     levels_are(cluster, OLD_LEVEL + 1, 37)?;

@@ -17,10 +17,6 @@ fn a_worker_that_lies_is_left_out_and_catches_up_later() {
 fn lie(cluster: &Cluster) -> Result<()> {
     let hosts = &HOSTS[..2];
     let (old, new) = install_servers(cluster, hosts, 1, true)?;
-    // Release 0.1 believes every report.
-    if releases::previous().is_some() {
-        return Ok(());
-    }
     new.install(cluster, hosts)?;
     releases::kill_daemon(cluster, "h2")?;
     let label = json!({"labels": {"node-role.kubernetes.io/control-plane": ""}});

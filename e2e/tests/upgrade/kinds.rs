@@ -10,9 +10,12 @@ use serde_json::{Value, json};
 use super::TIMEOUT;
 
 const TEMPLATE: &str = "template: {metadata: {labels: {set: NAME}}, spec: {POD}}";
-/// It has the parts whose defaults or schema differ between Kubernetes releases.
-const POD: &str = "schedulerName: none, resources: {requests: {cpu: 20m}}, volumes: [{name: v, projected: {sources: []}}], \
-    containers: [{name: c, image: none, resources: {limits: {cpu: 10m}}, readinessProbe: {httpGet: {port: 80}}}]";
+/// A pod spec with the parts whose defaults or schema differ between Kubernetes releases, and with zero values that Go leaves out.
+const POD: &str = "schedulerName: none, hostNetwork: false, resources: {requests: {cpu: 20m}}, \
+    volumes: [{name: v, projected: {sources: []}}], \
+    containers: [{name: c, image: none, command: [sh, -c, 'a && b > c'], resources: {limits: {cpu: 10m}}, \
+    env: [{name: EMPTY, value: ''}, {name: CPU, valueFrom: {resourceFieldRef: {resource: limits.cpu}}}], \
+    volumeMounts: [{name: v, mountPath: /v, subPath: ''}], readinessProbe: {httpGet: {port: 80}, initialDelaySeconds: 0}}]";
 const SIGNING_REQUEST: &str = "openssl req -new -newkey ed25519 -nodes -keyout /dev/null -subj /CN=a -outform PEM | base64 -w0";
 
 /// One object of each kind, as it was after its last write.

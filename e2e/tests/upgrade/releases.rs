@@ -111,7 +111,7 @@ impl Release {
         Ok(())
     }
 
-    /// As release 0.1 is. By hard links: a debug build is too large to copy for each host.
+    /// Lays it down without a signature. By hard links: a debug build is too large to copy for each host.
     pub(crate) fn install_unsigned(&self, cluster: &Cluster, hosts: &[&str]) -> Result<()> {
         for host in hosts {
             let layout = cluster.layout(host)?;
@@ -243,6 +243,12 @@ pub(crate) fn sh(dir: &Path, script: &str) -> Result<String> {
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     ensure!(output.status.success(), "{script}: {stdout}{stderr}");
     Ok(stdout.into_owned())
+}
+
+/// The API level before the upgrade. Release 0.2 has 37. A patched executable gets 35, which also makes it store zero values as
+/// they were sent, as 0.2 does.
+pub(crate) fn old_api_level() -> u32 {
+    if previous().is_some() { 37 } else { 35 }
 }
 
 pub(crate) fn previous() -> Option<PathBuf> {

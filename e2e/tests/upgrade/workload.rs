@@ -11,6 +11,7 @@ use corten_e2e::wait::until;
 
 use super::TIMEOUT;
 
+/// The template has zero values, whose stored form changes when the upgrade from release 0.2 is finalized.
 const MANIFEST: &str = "apiVersion: v1
 kind: Service
 metadata: {name: echo}
@@ -27,7 +28,8 @@ spec:
     metadata: {labels: {app: echo}}
     spec:
       terminationGracePeriodSeconds: 1
-      containers: [{name: echo, image: 'registry.test/echo:1'}]
+      hostNetwork: false
+      containers: [{name: echo, image: 'registry.test/echo:1', env: [{name: EMPTY, value: ''}]}]
 ";
 
 pub(crate) struct Workload {
@@ -75,6 +77,8 @@ impl Workload {
     }
 
     pub(crate) fn verify(mut self, cluster: &Cluster) -> Result<()> {
+        cluster.apply(&MANIFEST.replace("      hostNetwork: false\n", ""))?;
+        cluster.rolled_out("daemonset/echo", TIMEOUT)?;
         let now = containers(cluster)?;
         ensure!(
             now == self.containers,
