@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
 # `make conformance`: FOCUS and SKIP are regular expressions of names, CONTENT is protobuf or json, PROCS tests run at the same
-# time, LOOK=1 leaves the table as it is. LABELS is a Ginkgo label filter. Other flags go through ARGS.
+# time, LOOK=1 leaves the table as it is. LABELS is a Ginkgo label filter. PROFILE=dev takes the tests' build
+# in place of an optimized one. Other flags go through ARGS.
 . "$(dirname "$0")/setup/env.sh"
-build_optimized dist corten
-add_runc "$CARGO_TARGET_DIR/dist"
-export CORTEN_E2E_BINARY="$CARGO_TARGET_DIR/dist/corten"
+if [ "${PROFILE:-}" != dev ]; then
+    build_optimized dist corten
+    add_runc "$CARGO_TARGET_DIR/dist"
+    export CORTEN_E2E_BINARY="$CARGO_TARGET_DIR/dist/corten"
+fi
 # A test target makes cargo choose the features of the tests' build.
 cargo build --locked --workspace --bin conformance --test cli
 read -ra args <<<"${ARGS:-}"

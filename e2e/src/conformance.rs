@@ -2,6 +2,7 @@
 //!
 //! Invariant: every recorded result comes from the runner; a test that did not run is never recorded as passed.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -11,12 +12,16 @@ use corten::dev::lab::Shape;
 
 use crate::cluster::{Cluster, step};
 
-pub mod images;
-pub mod report;
-pub mod table;
+mod hosts;
+mod images;
+mod notes;
+mod pages;
+mod record;
+mod report;
 
+use notes::{EXCLUDED, Notes};
+use record::Record;
 use report::Outcome;
-use table::Tests;
 
 /// The content type that the suite's clients send and accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -57,6 +62,9 @@ pub struct Options {
     /// Skip tests whose names match this regular expression.
     #[arg(long, default_value = "")]
     skip: String,
+    /// Only tests that have failed or have not run, according to the record.
+    #[arg(long)]
+    resume: bool,
     /// The content type of the suite's clients.
     #[arg(long, value_enum, default_value_t = Content::Protobuf)]
     content: Content,
@@ -84,7 +92,7 @@ pub struct Options {
     /// Print the names of the selected tests; run nothing.
     #[arg(long)]
     list: bool,
-    /// Regenerate the page from the recorded results, as after a merge; run nothing.
+    /// Regenerate the pages from the recorded results, as after a merge; run nothing.
     #[arg(long)]
     render: bool,
     /// Do not record the results.
@@ -102,18 +110,6 @@ enum Part {
 }
 
 impl Part {
-    /// The label filter `selected`, narrowed to this part.
-    fn labels(self, selected: &str) -> String {
-        let part = match self {
-            Part::Parallel => "!Serial",
-            Part::Serial => "Serial",
-        };
-        match selected {
-            "" => part.to_owned(),
-            _ => format!("({selected}) && {part}"),
-        }
-    }
-
     /// The suite repeats a test's labels in its name.
     fn contains(self, test: &str) -> bool {
         test.contains("[Serial]") == (self == Part::Serial)
@@ -127,12 +123,23 @@ impl Part {
     }
 }
 
+/// Names of the suite's tests.
+#[derive(Debug, Default)]
+struct Tests {
+    /// All that the suite has.
+    all: BTreeSet<String>,
+    /// Those that this run is for.
+    selected: BTreeSet<String>,
+}
+
 /// Runs the selected tests and records their results.
 pub fn run(options: &Options) -> Result<()> {
+    let project = &options.project;
     if options.render {
-        return table::render(&options.project);
+        return pages::write(project, &Record::read(project)?);
     }
-    let (tests, commit) = (dry_run(options)?, table::commit(&options.project)?);
+    let commit = record::commit(project)?;
+    let tests = select(options)?;
     ensure!(
         !tests.selected.is_empty(),
         "no test matches the labels, the focus and the skip"
@@ -148,15 +155,26 @@ pub fn run(options: &Options) -> Result<()> {
         segments: 1,
     };
     let cluster = Cluster::prepare_stack(&options.lab, shape, options.ip_family)?;
+    let _namespaces = hosts::MountNamespaces::create(cluster.lab())?;
     images::push(&cluster, &options.programs)?;
     let cluster = cluster.run()?;
     configure(&cluster, options)?;
-    let mut outcomes = Vec::new();
     for part in [Part::Parallel, Part::Serial] {
-        if tests.selected.iter().any(|test| part.contains(test)) {
-            outcomes.extend(run_part(options, &cluster, part)?);
+        let mut names = tests.selected.clone();
+        names.retain(|name| part.contains(name));
+        if names.is_empty() {
+            continue;
+        }
+        let outcomes = run_part(options, &cluster, part, &names)?;
+        summarize(&outcomes);
+        if !options.look {
+            save(options, &commit, &tests, &outcomes)?;
         }
     }
+    Ok(())
+}
+
+fn summarize(outcomes: &[Outcome]) {
     let count = |state: &str| outcomes.iter().filter(|o| o.state == state).count();
     step(&format!(
         "{} ran: {} passed, {} skipped themselves, {} failed",
@@ -169,16 +187,33 @@ pub fn run(options: &Options) -> Result<()> {
         step(&format!("{}: {}", outcome.state, outcome.name));
         step(&format!("    {}", outcome.reason));
     }
-    if !options.look {
-        table::update(
-            &options.project,
-            &commit,
-            &tests,
-            &outcomes,
-            options.content,
-        )?;
+}
+
+/// Records the results of a commit and regenerates the pages.
+fn save(options: &Options, commit: &str, tests: &Tests, outcomes: &[Outcome]) -> Result<()> {
+    let project = &options.project;
+    // Other runs may end at the same time.
+    let lock = std::fs::File::open(project.join(record::RESULTS))?;
+    lock.lock()?;
+    let mut record = Record::read(project)?;
+    record.follow_suite(&tests.all, &Notes::read(project, EXCLUDED)?);
+    for outcome in outcomes {
+        record.add(commit, outcome, options.content);
     }
-    Ok(())
+    record.write(project)?;
+    pages::write(project, &record)
+}
+
+/// The tests that match the options, without those that a lab does not run.
+fn select(options: &Options) -> Result<Tests> {
+    let excluded = Notes::read(&options.project, EXCLUDED)?;
+    let record = Record::read(&options.project)?;
+    let mut tests = dry_run(options)?;
+    tests.selected.retain(|name| {
+        let is_done = matches!(record.result(name, options.content), "passed" | "skipped");
+        record::exclusion(name, &excluded).is_none() && !(options.resume && is_done)
+    });
+    Ok(tests)
 }
 
 /// Labels the nodes with zones, and adds an address pool: many tests want a load balancer on the same port.
@@ -202,7 +237,7 @@ fn dry_run(options: &Options) -> Result<Tests> {
     let out = Command::new(options.programs.join("e2e.test"))
         .args(["--ginkgo.dry-run", "--ginkgo.silence-skips"])
         .arg(format!("--ginkgo.label-filter={}", options.labels))
-        .args(name_filters(options, "--ginkgo."))
+        .args(name_filters(options))
         .arg(driver_flag(options))
         .arg(format!("--ginkgo.json-report={}", report.display()))
         .current_dir(&dir)
@@ -216,20 +251,35 @@ fn dry_run(options: &Options) -> Result<Tests> {
     let mut tests = Tests::default();
     for outcome in report::read(&report)? {
         if outcome.ran() {
-            tests.selected.push(outcome.name.clone());
+            tests.selected.insert(outcome.name.clone());
         }
         tests.all.insert(outcome.name);
     }
     Ok(tests)
 }
 
-/// The runner's flags for the focus and the skip, each after `prefix`.
-fn name_filters(options: &Options, prefix: &str) -> Vec<String> {
+/// The suite's flags for the focus and the skip.
+fn name_filters(options: &Options) -> Vec<String> {
     [("focus", &options.focus), ("skip", &options.skip)]
         .into_iter()
         .filter(|(_, expression)| !expression.is_empty())
-        .map(|(flag, expression)| format!("{prefix}{flag}={expression}"))
+        .map(|(flag, expression)| format!("--ginkgo.{flag}={expression}"))
         .collect()
+}
+
+/// The runner's flag that selects the test with this name. Ginkgo puts the suite's title before a name, and keeps repeated blanks.
+fn focus_on(name: &str) -> String {
+    let mut flag = "--focus=^Kubernetes e2e suite +".to_owned();
+    for character in name.chars() {
+        if character.is_ascii_punctuation() {
+            flag.push('\\');
+        }
+        flag.push(character);
+        if character == ' ' {
+            flag.push('+');
+        }
+    }
+    flag + " *$"
 }
 
 fn tempdir(options: &Options, name: &str) -> Result<PathBuf> {
@@ -238,7 +288,12 @@ fn tempdir(options: &Options, name: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-fn run_part(options: &Options, cluster: &Cluster, part: Part) -> Result<Vec<Outcome>> {
+fn run_part(
+    options: &Options,
+    cluster: &Cluster,
+    part: Part,
+    names: &BTreeSet<String>,
+) -> Result<Vec<Outcome>> {
     // This directory outlives the lab, because the log has more detail than the table.
     let dir = tempdir(options, part.name())?;
     let report = dir.join("report.json");
@@ -260,13 +315,17 @@ fn run_part(options: &Options, cluster: &Cluster, part: Part) -> Result<Vec<Outc
     command
         .arg(search_path(&options.programs))
         .arg(options.programs.join("ginkgo"))
-        .args(["--no-color", "--silence-skips", "--keep-going"])
+        .args([
+            "--no-color",
+            "--silence-skips",
+            "--keep-going",
+            "--randomize-all",
+        ])
         .arg(format!("--timeout={}", options.timeout))
         .arg(format!("--procs={procs}"))
-        .arg(format!("--label-filter={}", part.labels(&options.labels)))
         .arg(format!("--output-dir={}", dir.display()))
         .arg("--json-report=report.json")
-        .args(name_filters(options, "--"))
+        .args(names.iter().map(|name| focus_on(name)))
         .arg(options.programs.join("e2e.test"))
         .arg("--")
         .args(suite_args(options, cluster))

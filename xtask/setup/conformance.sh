@@ -6,9 +6,10 @@ module="$CORTEN_ROOT/e2e/conformance"
 version="$(sed -n 's,.*k8s.io/kubernetes v,v,p' "$module/go.mod" | head -n 1)"
 out="$CORTEN_CACHE/conformance"
 mkdir -p "$out"
-"$CORTEN_ROOT/xtask/setup/tools.sh" kubectl
+tools=(kubectl hostpathplugin csi-{attacher,node-driver-registrar,provisioner,resizer})
+"$CORTEN_ROOT/xtask/setup/tools.sh" "${tools[@]}"
 "$CORTEN_ROOT/xtask/setup/conformance-images.sh"
-ln -sf "$CORTEN_CACHE/bin/kubectl" "$out/kubectl"
+ln -sf "${tools[@]/#/$CORTEN_CACHE/bin/}" "$out/"
 [ "$(cat "$out/version" 2>/dev/null)" = "$version" ] && [ -e "$out/consume-cpu" ] && exit 0
 . "$(dirname "$0")/go.sh"
 step "building upstream's suite $version (ten minutes or more, once)"

@@ -150,6 +150,7 @@ for name in "$@"; do
         go-clients) go_tool clients . ;;
         h2spec) go_tool h2spec github.com/summerwind/h2spec/cmd/h2spec ;;
         helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
+        hostpathplugin) go_tool ../conformance ./hostpathplugin ;;
         java-clients) once "$(digest "$tools/java")" java_clients ;;
         javascript-clients) once "$(digest "$tools/javascript")" javascript_clients ;;
         keycloak) once 26.7.3 unpack_keycloak 26.7.3 ;;

@@ -136,6 +136,15 @@ impl Lab {
         Ok(())
     }
 
+    /// Runs what is started on a host from now on in the mount namespace of the process `pid`, as long as that process lives.
+    pub fn use_mount_namespace(&self, host: &str, pid: u32) -> Result<()> {
+        let link = net::host_mount_namespace(&self.plan, self.host(host)?);
+        Ok(std::os::unix::fs::symlink(
+            format!("/proc/{pid}/ns/mnt"),
+            link,
+        )?)
+    }
+
     /// Starts one role (or all) of a host, where it does not run.
     pub fn start_host(&self, host: &str, role: Option<Role>) -> Result<()> {
         let args = [&["host", "start"], role.map(Role::name).as_slice()].concat();

@@ -17,7 +17,7 @@ const AGNHOST: [&str; 2] = ["agnhost:2.66.1", "agnhost:2.55"];
 const UPSTREAM: &str = "registry.k8s.io";
 
 /// Pushes all images, and lets every node look for them here.
-pub fn push(cluster: &Cluster, programs: &Path) -> Result<()> {
+pub(super) fn push(cluster: &Cluster, programs: &Path) -> Result<()> {
     cluster
         .lab()
         .add_registry(UPSTREAM, &cluster.registry().url())?;
@@ -46,6 +46,8 @@ fn recipes(programs: &Path) -> Vec<(String, Recipe)> {
         },
     ));
     all.extend(aggregated_server(programs));
+    all.extend(storage_drivers(programs));
+    all.push((test("busybox:1.36.1-1"), busybox(programs)));
     all.push((
         "pause:3.10.2".to_owned(),
         Recipe {
@@ -154,6 +156,25 @@ fn consumer(programs: &Path) -> Recipe {
     }
 }
 
+/// Upstream's CSI sidecars, and the stand-in for its driver `hostpathplugin`. The tests of DRA use that image too.
+fn storage_drivers(programs: &Path) -> [(String, Recipe); 5] {
+    let versions = [
+        ("csi-attacher", "v4.12.0"),
+        ("csi-node-driver-registrar", "v2.17.0"),
+        ("csi-provisioner", "v6.3.0"),
+        ("csi-resizer", "v2.2.0"),
+        ("hostpathplugin", "v1.17.1"),
+    ];
+    versions.map(|(name, version)| {
+        let recipe = Recipe {
+            entrypoint: vec![format!("/{name}")],
+            binaries: vec![program(programs, name, name)],
+            ..Recipe::default()
+        };
+        (format!("sig-storage/{name}:{version}"), recipe)
+    })
+}
+
 /// The two containers of the aggregator test.
 fn aggregated_server(programs: &Path) -> [(String, Recipe); 2] {
     let server = Recipe {
@@ -194,6 +215,10 @@ fn agnhost(programs: &Path) -> Recipe {
         files: vec![
             hosts_first(),
             ("etc/wgetrc".to_owned(), "tries = 1\n".to_owned()),
+            (
+                "usr/bin/nsenter".to_owned(),
+                super::hosts::NSENTER.to_owned(),
+            ),
         ],
         programs: vec![
             "/usr/bin/curl",

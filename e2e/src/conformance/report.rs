@@ -7,26 +7,26 @@ use serde_json::Value;
 
 /// The result of one test.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Outcome {
+pub(super) struct Outcome {
     /// The full name, as the runner prints it.
-    pub name: String,
+    pub(super) name: String,
     /// Ginkgo's state: passed, failed, skipped, timedout, panicked, interrupted or aborted.
-    pub state: String,
+    pub(super) state: String,
     /// Wall clock.
-    pub seconds: f64,
+    pub(super) seconds: f64,
     /// The first line of why it failed.
-    pub reason: String,
+    pub(super) reason: String,
 }
 
 impl Outcome {
     /// False if the runner left the test out. A test that skips itself has run, and gives a reason.
-    pub fn ran(&self) -> bool {
+    pub(super) fn ran(&self) -> bool {
         self.state != "pending" && (self.state != "skipped" || !self.reason.is_empty())
     }
 }
 
 /// Reads the outcomes of all tests in a report.
-pub fn read(path: &Path) -> Result<Vec<Outcome>> {
+pub(super) fn read(path: &Path) -> Result<Vec<Outcome>> {
     let bytes = std::fs::read(path).with_context(|| {
         format!(
             "the runner left no report in {}; see the log beside it",

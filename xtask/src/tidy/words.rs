@@ -27,7 +27,11 @@ const RETIRED: &[(&[&str], &str)] = &[
     (&["in words"], "with an error message"),
 ];
 /// This list itself, and the page that is generated from upstream's test names.
-const EXEMPT: [&str; 2] = ["xtask/src/tidy/words.rs", "docs/conformance.md"];
+const EXEMPT: [&str; 3] = [
+    "xtask/src/tidy/words.rs",
+    "docs/conformance.md",
+    "docs/upstream-tests.md",
+];
 const CHECKED_SUFFIXES: [&str; 5] = [".rs", ".md", ".sh", ".proto", "Makefile"];
 const CELL_CHARS_MAX: usize = 120;
 

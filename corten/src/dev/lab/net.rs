@@ -24,6 +24,11 @@ fn host_uts(plan: &Plan, host: &Host) -> PathBuf {
     plan.host_dir(host).join("uts")
 }
 
+/// A link to the host's mount namespace. Without it, the host has the mounts of the machine.
+pub(super) fn host_mount_namespace(plan: &Plan, host: &Host) -> PathBuf {
+    plan.host_dir(host).join("mount-namespace")
+}
+
 /// `nsenter` and not `ip netns exec`: that one would hide the cgroups behind a fresh /sys.
 fn enter(namespace: &str) -> Command {
     let mut command = Command::new("nsenter");
@@ -38,6 +43,10 @@ pub(super) fn on_host(plan: &Plan, host: &Host, program: &str) -> Command {
     // Labs of earlier versions have none.
     if uts.exists() {
         command.arg(format!("--uts={}", uts.display()));
+    }
+    let mounts = host_mount_namespace(plan, host);
+    if mounts.exists() {
+        command.arg(format!("--mount={}", mounts.display()));
     }
     command.arg(program).env("CORTEN_ROOT", plan.host_dir(host));
     command

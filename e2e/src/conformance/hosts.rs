@@ -1,0 +1,76 @@
+//! Gives each host of the suite's lab the paths that upstream's tests expect of a node.
+//!
+//! The tests' drivers have `/var/lib/kubelet` and `/var/run/cdi` in their manifests, and a lab's hosts share one file system.
+//! So each host gets a mount namespace in which those directories are its own, and in which mounts propagate as under systemd.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use corten::cluster::roles::Role;
+use corten::dev::lab::Lab;
+
+/// Runs in the new namespace, with the host's directory as `$1`. It keeps the namespace alive until its input is closed.
+const HOLDER: &str = r#"
+    for path in /var/lib/kubelet /run/cdi; do
+        mkdir -p "$1/private$path" "$path"
+        mount --bind "$1/private$path" "$path"
+    done
+    mount --make-rshared /
+    echo $$ > /var/lib/kubelet/host-pid
+    echo ready
+    read -r _
+"#;
+
+/// The `nsenter` of the tests' image. The tests enter the mount namespace of PID 1 to reach their node. In a lab that is the
+/// machine's namespace, so they get the host's instead.
+pub(super) const NSENTER: &str = r#"#!/bin/sh
+[ "$1" = --mount=/rootfs/proc/1/ns/mnt ] || exec /bin/nsenter "$@"
+shift
+exec /bin/nsenter "-m/rootfs/proc/$(cat /rootfs/var/lib/kubelet/host-pid)/ns/mnt" "$@"
+"#;
+
+/// The processes that hold the hosts' mount namespaces. They end when this is dropped.
+pub(super) struct MountNamespaces(Vec<Child>);
+
+impl MountNamespaces {
+    /// Call this before the hosts start.
+    pub(super) fn create(lab: &Lab) -> Result<Self> {
+        let mut holders = Self(Vec::new());
+        for host in &lab.plan().hosts {
+            let mut holder = Command::new("unshare")
+                .args([
+                    "--mount",
+                    "--propagation=private",
+                    "sh",
+                    "-ec",
+                    HOLDER,
+                    "sh",
+                ])
+                .arg(lab.plan().host_dir(host))
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .context("cannot run unshare")?;
+            let output = holder.stdout.take().context("unshare has no pipe")?;
+            let pid = holder.id();
+            holders.0.push(holder);
+            let mut line = String::new();
+            BufReader::new(output).read_line(&mut line)?;
+            ensure!(line == "ready\n", "{} got no mount namespace", host.name);
+            lab.use_mount_namespace(&host.name, pid)?;
+            let setting = r#"kubelet_dir = "/var/lib/kubelet""#;
+            lab.override_setting(&host.name, Role::NodeAgent, setting)?;
+        }
+        Ok(holders)
+    }
+}
+
+impl Drop for MountNamespaces {
+    fn drop(&mut self) {
+        for holder in &mut self.0 {
+            // This closes the holder's input first.
+            let _ = holder.wait();
+        }
+    }
+}

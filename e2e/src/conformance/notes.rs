@@ -1,0 +1,39 @@
+//! The two hand-written lists of `e2e/conformance`: which tests a lab does not run, and why a test fails.
+//!
+//! Each line has a substring of test names, a tab, and a reason. The first line that matches a name holds.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+/// The tests that are never selected.
+pub(super) const EXCLUDED: &str = "e2e/conformance/excluded.tsv";
+/// What Corten or the lab lacks for a test to pass.
+pub(super) const MISSING: &str = "e2e/conformance/missing.tsv";
+
+/// Reasons for tests, by substrings of their names.
+#[derive(Debug, Default)]
+pub(super) struct Notes(Vec<(String, String)>);
+
+impl Notes {
+    /// Reads `file`, a path in the repository at `project`.
+    pub(super) fn read(project: &Path, file: &'static str) -> Result<Self> {
+        let text = std::fs::read_to_string(project.join(file)).context(file)?;
+        Ok(Self::parse(&text))
+    }
+
+    pub(super) fn parse(text: &str) -> Self {
+        let lines = text.lines().filter_map(|line| line.split_once('\t'));
+        Self(
+            lines
+                .map(|(part, reason)| (part.to_owned(), reason.to_owned()))
+                .collect(),
+        )
+    }
+
+    /// The reason for the test with this full name.
+    pub(super) fn reason(&self, test: &str) -> Option<&str> {
+        let found = self.0.iter().find(|(part, _)| test.contains(part));
+        found.map(|(_, reason)| reason.as_str())
+    }
+}
