@@ -19,13 +19,14 @@ use jiff::Timestamp;
 use oci_spec::runtime::{LinuxNamespaceType, Process, Spec};
 use sha2::{Digest, Sha256};
 
+use super::UNKNOWN_EXIT_CODE;
 use super::sandbox::Sandbox;
 use super::sandbox::owned::Owner;
 use super::spec::devices::images_are_nodev;
 use super::spec::sysctls::Setting;
 use crate::cgroup::{Cgroups, ContainerStats};
 use crate::supervisor::record::{
-    ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, read_json,
+    ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, boot_id, read_json,
 };
 use crate::traits::{StreamRequest, StreamSession};
 
@@ -252,12 +253,18 @@ impl OciRuntime {
             };
             let _ = corten_base::tasks::blocking(clear).await;
         }
+        let started = container.dir.started();
+        let ended_with_host = started.as_ref().is_some_and(|run| run.boot_id != boot_id());
         let exit = ExitRecord {
-            exit_code: 137,
+            exit_code: if ended_with_host {
+                UNKNOWN_EXIT_CODE
+            } else {
+                137
+            },
             signal: None,
             oom_killed: false,
             memory_peak: None,
-            started_at: container.dir.started().map(|started| started.started_at),
+            started_at: started.map(|started| started.started_at),
             finished_at: Timestamp::now(),
             start_error: None,
             lost: true,

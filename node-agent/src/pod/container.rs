@@ -389,6 +389,8 @@ impl ContainerMachine {
         self.retried = None;
         let reason = if exit.start_error.is_some() {
             "StartError"
+        } else if exit.lost && exit.exit_code == crate::container::UNKNOWN_EXIT_CODE {
+            "Unknown"
         } else if exit.lost {
             "ContainerStatusUnknown"
         } else if exit.oom_killed {

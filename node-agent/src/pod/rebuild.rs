@@ -8,24 +8,30 @@ use super::machine::PodMachine;
 use crate::container::spec::ContainerKind;
 
 impl PodMachine {
-    /// Records the loss of the sandbox: completed init containers will run again. Has no effect on pods that are
-    /// finished or never restart.
+    /// Records the loss of the sandbox: completed init containers will run again. A pod fails instead if none of its
+    /// containers may run twice. Has no effect on pods that are finished.
     pub fn sandbox_lost(&mut self) {
         self.initialized = false;
         self.init_position = 0;
-        let policy = self.restart_policy();
-        let runs_once = |container: &ContainerMachine| !container.is_restartable(policy);
-        let mut apps = self
-            .containers
-            .iter()
-            .filter(|container| container.kind == ContainerKind::App);
-        let stays = self.failed.is_some()
-            || self.is_frozen()
-            || self.is_complete()
-            || self.is_deleted()
-            || apps.all(runs_once);
-        if stays {
+        if self.failed.is_some() || self.is_frozen() || self.is_complete() || self.is_deleted() {
             return;
+        }
+        let policy = self.restart_policy();
+        let of_kind = |kind| {
+            let containers = self.containers.iter();
+            containers.filter(move |container| container.kind == kind)
+        };
+        let runs_once = |container: &ContainerMachine| !container.is_restartable(policy);
+        if of_kind(ContainerKind::App).all(runs_once) {
+            if of_kind(ContainerKind::Init).all(|init| init.ended().is_none()) {
+                return;
+            }
+            if of_kind(ContainerKind::Init).any(|init| runs_once(init) && init.ended().is_some()) {
+                // The kubelet makes no new sandbox here either, but leaves the pod Pending for good.
+                let message = "Pod sandbox was lost after an init container that may not run again";
+                self.end_for("SandboxLost", message.to_owned());
+                return;
+            }
         }
         let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
         self.report(EventKind::Normal, "SandboxChanged", text, None);
@@ -81,8 +87,8 @@ mod tests {
         machine.containers[at].exited("id".to_owned(), exit, now());
     }
 
-    /// A pod whose init container is through and whose app container ended with this code.
-    fn lost(policy: &str, app: i32) -> PodMachine {
+    /// A pod whose init container is through, and whose app container ended with this code or has not started.
+    fn lost(policy: &str, app: Option<i32>) -> PodMachine {
         let pod = serde_json::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"restartPolicy": policy,
@@ -95,13 +101,24 @@ mod tests {
         let at = |machine: &PodMachine, name| machine.position(name).expect("a container");
         let (init, main) = (at(&machine, "i"), at(&machine, "c"));
         ended(&mut machine, init, 0);
-        ended(&mut machine, main, app);
+        if let Some(exit_code) = app {
+            ended(&mut machine, main, exit_code);
+        }
         machine.sandbox_lost();
         machine
     }
 
     fn init(machine: &PodMachine) -> &ContainerMachine {
         &machine.containers[machine.position("i").expect("init")]
+    }
+
+    // The app container started without what the init container had set up.
+    #[test]
+    fn a_pod_whose_init_container_may_not_run_again_fails_with_its_sandbox() {
+        let reason = |machine: PodMachine| machine.failed.map(|(reason, _)| reason);
+        assert_eq!(reason(lost("Never", None)).as_deref(), Some("SandboxLost"));
+        assert_eq!(reason(lost("Never", Some(255))), None);
+        assert!(init(&lost("OnFailure", None)).ended().is_none());
     }
 
     #[test]
@@ -112,7 +129,7 @@ mod tests {
             ("OnFailure", 0, false), // the pod is over
             ("Never", 137, false),
         ] {
-            let machine = lost(policy, app);
+            let machine = lost(policy, Some(app));
             let init = init(&machine);
             assert!(!machine.initialized, "{policy} {app}");
             assert_eq!(init.restart_count, u32::from(again), "{policy} {app}");

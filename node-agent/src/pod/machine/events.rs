@@ -19,7 +19,7 @@ impl PodMachine {
     }
 
     /// Terminates the pod on the node's initiative.
-    fn end_for(&mut self, reason: &'static str, message: String) {
+    pub(in crate::pod) fn end_for(&mut self, reason: &'static str, message: String) {
         self.report(EventKind::Warning, reason, message.clone(), None);
         // An eviction replaces an earlier reason, because it shortens the grace period.
         if self.failed.is_none() || reason == EVICTED && !self.is_evicted() {
