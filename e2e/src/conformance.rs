@@ -2,7 +2,7 @@
 //!
 //! Invariant: every recorded result comes from the runner; a test that did not run is never recorded as passed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -128,8 +128,8 @@ impl Part {
 struct Tests {
     /// All that the suite has.
     all: BTreeSet<String>,
-    /// Those that this run is for.
-    selected: BTreeSet<String>,
+    /// Those that this run is for, each with its [`Outcome::exact_name`].
+    selected: BTreeMap<String, String>,
 }
 
 /// Runs the selected tests and records their results.
@@ -146,7 +146,7 @@ pub fn run(options: &Options) -> Result<()> {
     );
     step(&format!("{} tests are selected", tests.selected.len()));
     if options.list {
-        tests.selected.iter().for_each(|name| step(name));
+        tests.selected.keys().for_each(|name| step(name));
         return Ok(());
     }
     let shape = Shape {
@@ -160,8 +160,8 @@ pub fn run(options: &Options) -> Result<()> {
     let cluster = cluster.run()?;
     configure(&cluster, options)?;
     for part in [Part::Parallel, Part::Serial] {
-        let mut names = tests.selected.clone();
-        names.retain(|name| part.contains(name));
+        let names = tests.selected.values().map(String::as_str);
+        let names: Vec<_> = names.filter(|name| part.contains(name)).collect();
         if names.is_empty() {
             continue;
         }
@@ -209,7 +209,7 @@ fn select(options: &Options) -> Result<Tests> {
     let excluded = Notes::read(&options.project, EXCLUDED)?;
     let record = Record::read(&options.project)?;
     let mut tests = dry_run(options)?;
-    tests.selected.retain(|name| {
+    tests.selected.retain(|name, _| {
         let is_done = matches!(record.result(name, options.content), "passed" | "skipped");
         record::exclusion(name, &excluded).is_none() && !(options.resume && is_done)
     });
@@ -251,7 +251,9 @@ fn dry_run(options: &Options) -> Result<Tests> {
     let mut tests = Tests::default();
     for outcome in report::read(&report)? {
         if outcome.ran() {
-            tests.selected.insert(outcome.name.clone());
+            tests
+                .selected
+                .insert(outcome.name.clone(), outcome.exact_name);
         }
         tests.all.insert(outcome.name);
     }
@@ -267,19 +269,17 @@ fn name_filters(options: &Options) -> Vec<String> {
         .collect()
 }
 
-/// The runner's flag that selects the test with this name. Ginkgo puts the suite's title before a name, and keeps repeated blanks.
-fn focus_on(name: &str) -> String {
-    let mut flag = "--focus=^Kubernetes e2e suite +".to_owned();
-    for character in name.chars() {
-        if character.is_ascii_punctuation() {
-            flag.push('\\');
-        }
-        flag.push(character);
-        if character == ' ' {
-            flag.push('+');
-        }
-    }
-    flag + " *$"
+/// The runner's flags that select the tests with these sorted names.
+///
+/// Go makes a tree of sorted literal alternatives. With a flag for each test, matching takes minutes.
+fn focus_flags(exact_names: &[&str]) -> Vec<String> {
+    /// Linux limits an argument to 128 KiB.
+    const NAMES_PER_FLAG: usize = 200;
+    let flag = |names: &[&str]| {
+        let literals: Vec<_> = names.iter().map(|name| format!(r"\Q{name}\E")).collect();
+        format!("--focus=^Kubernetes e2e suite (?:{})$", literals.join("|"))
+    };
+    exact_names.chunks(NAMES_PER_FLAG).map(flag).collect()
 }
 
 fn tempdir(options: &Options, name: &str) -> Result<PathBuf> {
@@ -292,7 +292,7 @@ fn run_part(
     options: &Options,
     cluster: &Cluster,
     part: Part,
-    names: &BTreeSet<String>,
+    exact_names: &[&str],
 ) -> Result<Vec<Outcome>> {
     // This directory outlives the lab, because the log has more detail than the table.
     let dir = tempdir(options, part.name())?;
@@ -325,7 +325,7 @@ fn run_part(
         .arg(format!("--procs={procs}"))
         .arg(format!("--output-dir={}", dir.display()))
         .arg("--json-report=report.json")
-        .args(names.iter().map(|name| focus_on(name)))
+        .args(focus_flags(exact_names))
         .arg(options.programs.join("e2e.test"))
         .arg("--")
         .args(suite_args(options, cluster))

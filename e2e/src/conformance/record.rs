@@ -166,6 +166,7 @@ mod tests {
         record.follow_suite(&suite.into(), &Notes::parse("disk\ta cloud\n"));
         let outcome = Outcome {
             name: "new".to_owned(),
+            exact_name: "new".to_owned(),
             state: "skipped".to_owned(),
             seconds: 1.0,
             reason: "needs three nodes".to_owned(),

@@ -10,6 +10,8 @@ use serde_json::Value;
 pub(super) struct Outcome {
     /// The full name, as the runner prints it.
     pub(super) name: String,
+    /// The name as a focus must match it, which can have repeated blanks.
+    pub(super) exact_name: String,
     /// Ginkgo's state: passed, failed, skipped, timedout, panicked, interrupted or aborted.
     pub(super) state: String,
     /// Wall clock.
@@ -50,14 +52,13 @@ fn outcome(spec: &Value) -> Outcome {
     let around = spec["ContainerHierarchyTexts"].as_array();
     let mut words: Vec<String> = around.into_iter().flatten().map(text).collect();
     words.push(text(&spec["LeafNodeText"]));
+    words.retain(|word| !word.is_empty());
+    let exact_name = words.join(" ");
     let message = text(&spec["Failure"]["Message"]);
     let reason = message.split_whitespace().collect::<Vec<_>>().join(" ");
     Outcome {
-        name: words
-            .join(" ")
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" "),
+        name: exact_name.split_whitespace().collect::<Vec<_>>().join(" "),
+        exact_name,
         state: text(&spec["State"]),
         // Nanoseconds.
         seconds: spec["RunTime"].as_f64().unwrap_or_default() / 1e9,
@@ -80,6 +81,7 @@ mod tests {
             parse(&report),
             [Outcome {
                 name: "[sig-apps] Job more should run [Conformance]".to_owned(),
+                exact_name: "[sig-apps] Job  more  should run  [Conformance]".to_owned(),
                 state: "failed".to_owned(),
                 seconds: 1.5,
                 reason: "it did not".to_owned(),
