@@ -62,14 +62,14 @@ fn view_bytes(call: &Call<'_>, object: Value) -> Result<Bytes, Status> {
     let value = match call.accepted.view {
         View::Object => object,
         View::Metadata => table::partial(&object),
-        View::Table(include) if call.target.subresource == "scale" => {
-            table::of_scale(object, include, call.context.now)
+        View::Table(form) if call.target.subresource == "scale" => {
+            table::of_scale(object, form, call.context.now)
         }
-        View::Table(include) => {
+        View::Table(form) => {
             let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
             let descriptor = &call.target.descriptor;
-            let rows = vec![table::row(descriptor, object, include, call.context.now)];
-            table::table(descriptor, metadata, rows, true)
+            let rows = vec![table::row(descriptor, object, form, call.context.now)];
+            table::table(descriptor, form, metadata, rows, true)
         }
     };
     pretty::write(&value, call.accepted.format, call.query.pretty)

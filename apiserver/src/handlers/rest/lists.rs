@@ -81,9 +81,10 @@ fn metadata(list: &List) -> Value {
 
 /// The list without items. They are its last field.
 fn empty(call: &Call<'_>, mut head: Value) -> Value {
-    if let View::Table(_) = call.accepted.view {
+    if let View::Table(form) = call.accepted.view {
         return table::table(
             &call.target.descriptor,
+            form,
             head["metadata"].take(),
             vec![],
             true,
@@ -154,7 +155,7 @@ impl ItemEncoder {
                 object
             }
             View::Metadata => table::partial(&object),
-            View::Table(include) => table::row(&self.descriptor, object, include, self.now),
+            View::Table(form) => table::row(&self.descriptor, object, form, self.now),
         }
     }
 

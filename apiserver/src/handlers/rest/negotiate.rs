@@ -25,9 +25,17 @@ pub(super) enum View {
     /// The object or list as it is.
     Object,
     /// Rows and columns.
-    Table(Include),
+    Table(TableForm),
     /// `PartialObjectMetadata` or its list.
     Metadata,
+}
+
+/// The form of a Table that the client asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct TableForm {
+    pub(super) include: Include,
+    /// Whether it is labelled `meta.k8s.io/v1beta1`, which has the same fields as `v1`.
+    pub(super) is_beta: bool,
 }
 
 /// What a table's row carries besides its cells.
@@ -108,7 +116,9 @@ fn view(
     target: &Target,
 ) -> Result<Option<View>, Status> {
     let version = range.parameter("v");
-    let ours = range.parameter("g") == "meta.k8s.io" && version == "v1";
+    let is_meta = range.parameter("g") == "meta.k8s.io";
+    let ours = is_meta && version == "v1";
+    let is_beta = is_meta && version == "v1beta1";
     // Virtual resources such as reviews have no Table or metadata view.
     let convertible = target.descriptor.has_verb("get")
         && (target.is_own_kind() || target.subresource == "scale");
@@ -116,8 +126,9 @@ fn view(
         "" if format == Format::Protobuf && target.custom_kind().is_some() => None,
         "" => Some(View::Object),
         // Tables have no protobuf encoding.
-        "Table" if ours && convertible && format != Format::Protobuf => {
-            Some(View::Table(include(query)?))
+        "Table" if (ours || is_beta) && convertible && format != Format::Protobuf => {
+            let include = include(query)?;
+            Some(View::Table(TableForm { include, is_beta }))
         }
         "PartialObjectMetadata" | "PartialObjectMetadataList" if ours && convertible => {
             Some(View::Metadata)

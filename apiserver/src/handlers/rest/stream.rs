@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use tokio::time::Instant;
 
 use super::encode::set_headers;
-use super::negotiate::{Format, Include, View};
+use super::negotiate::{Format, Include, TableForm, View};
 use super::{Call, binary, table};
 use crate::fairness::throttle::Throttle;
 use crate::http::request::{Body, BoxError, full};
@@ -165,8 +165,9 @@ impl WatchEncoder {
 
     /// The line of an event, shared between the watchers with the same view.
     fn event_line(&mut self, kind: EventType, event: &Arc<Event>) -> Bytes {
-        let first_row = matches!(self.view, View::Table(_)) && !self.columns_sent;
-        if first_row || !self.stored {
+        let is_own_table =
+            matches!(self.view, View::Table(form) if form.is_beta || !self.columns_sent);
+        if is_own_table || !self.stored {
             let bytes = event.object(kind);
             return self.object_line(kind, &bytes, || tree(&bytes));
         }
@@ -175,9 +176,11 @@ impl WatchEncoder {
             View::Metadata if self.binary => 7,
             View::Object => 1,
             View::Metadata => 2,
-            View::Table(Include::Metadata) => 3,
-            View::Table(Include::Object) => 4,
-            View::Table(Include::Nothing) => 5,
+            View::Table(form) => match form.include {
+                Include::Metadata => 3,
+                Include::Object => 4,
+                Include::Nothing => 5,
+            },
         };
         if self.is_plain_binary()
             && kind != EventType::Deleted
@@ -222,7 +225,7 @@ impl WatchEncoder {
         let value = match self.view {
             View::Object => object,
             View::Metadata => table::partial(&object),
-            View::Table(include) => self.table(object, include),
+            View::Table(form) => self.table(object, form),
         };
         written(self.binary, kind.as_str(), &value)
     }
@@ -235,12 +238,12 @@ impl WatchEncoder {
     }
 
     /// A table of one row. Only the first of a watch names the columns.
-    fn table(&mut self, object: Value, include: Include) -> Value {
+    fn table(&mut self, object: Value, form: TableForm) -> Value {
         let with_columns = !std::mem::replace(&mut self.columns_sent, true);
         let descriptor = &self.descriptor;
         let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-        let row = table::row(descriptor, object, include, Timestamp::now());
-        table::table(descriptor, metadata, vec![row], with_columns)
+        let row = table::row(descriptor, object, form, Timestamp::now());
+        table::table(descriptor, form, metadata, vec![row], with_columns)
     }
 
     fn bookmark(&mut self, revision: Revision, initial_end: bool) -> Bytes {
@@ -258,8 +261,11 @@ impl WatchEncoder {
             View::Object => object,
             View::Metadata => table::partial(&object),
             // Table metadata has no annotations, so the row must carry them regardless of `includeObject`.
-            View::Table(Include::Nothing) if initial_end => self.table(object, Include::Metadata),
-            View::Table(include) => self.table(object, include),
+            View::Table(form) if initial_end && form.include == Include::Nothing => {
+                let include = Include::Metadata;
+                self.table(object, TableForm { include, ..form })
+            }
+            View::Table(form) => self.table(object, form),
         };
         written(self.binary, "BOOKMARK", &object)
     }

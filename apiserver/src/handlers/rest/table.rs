@@ -8,9 +8,17 @@ use corten_api::strategy::duration;
 use corten_json::{Map, Value, json};
 use jiff::Timestamp;
 
-use super::negotiate::Include;
+use super::negotiate::{Include, TableForm};
 
 pub(super) const API_VERSION: &str = "meta.k8s.io/v1";
+
+fn api_version(form: TableForm) -> &'static str {
+    if form.is_beta {
+        "meta.k8s.io/v1beta1"
+    } else {
+        API_VERSION
+    }
+}
 
 /// Wraps the object's metadata in a `PartialObjectMetadata`.
 pub(super) fn partial(object: &Value) -> Value {
@@ -32,20 +40,22 @@ pub(super) fn partial_json(metadata: &str) -> String {
 pub(super) fn row(
     descriptor: &Descriptor,
     object: Value,
-    include: Include,
+    form: TableForm,
     now: Timestamp,
 ) -> Value {
     let cells = descriptor.strategy().row(&object, now).into();
-    with_object(cells, object, include)
+    with_object(cells, object, form)
 }
 
-fn with_object(cells: Value, object: Value, include: Include) -> Value {
+fn with_object(cells: Value, object: Value, form: TableForm) -> Value {
     let mut row = Map::new();
     row.insert("cells".to_owned(), cells);
-    match include {
+    match form.include {
         Include::Nothing => {}
         Include::Metadata => {
-            row.insert("object".to_owned(), partial(&object));
+            let mut metadata = partial(&object);
+            metadata["apiVersion"] = api_version(form).into();
+            row.insert("object".to_owned(), metadata);
         }
         Include::Object => {
             row.insert("object".to_owned(), object);
@@ -55,7 +65,7 @@ fn with_object(cells: Value, object: Value, include: Include) -> Value {
 }
 
 /// A Scale as a table: `kubectl get --subresource=scale`.
-pub(super) fn of_scale(scale: Value, include: Include, now: Timestamp) -> Value {
+pub(super) fn of_scale(scale: Value, form: TableForm, now: Timestamp) -> Value {
     let column = |name: &str, of_type: &str, description: &str| json!({"name": name, "type": of_type, "format": "", "description": description, "priority": 0});
     let count = |part: &str| scale[part]["replicas"].as_i64().unwrap_or(0);
     let metadata = &scale["metadata"];
@@ -67,7 +77,7 @@ pub(super) fn of_scale(scale: Value, include: Include, now: Timestamp) -> Value 
     ]);
     json!({
         "kind": "Table",
-        "apiVersion": API_VERSION,
+        "apiVersion": api_version(form),
         "metadata": {"resourceVersion": metadata["resourceVersion"]},
         "columnDefinitions": [
             column("Name", "string", "Name of the object."),
@@ -75,13 +85,14 @@ pub(super) fn of_scale(scale: Value, include: Include, now: Timestamp) -> Value 
             column("Available", "integer", "Pods that there are."),
             column("Age", "string", "Time since the object was created."),
         ],
-        "rows": [with_object(cells, scale, include)],
+        "rows": [with_object(cells, scale, form)],
     })
 }
 
 /// A table of these rows; later events of a watch leave the columns out.
 pub(super) fn table(
     descriptor: &Descriptor,
+    form: TableForm,
     metadata: Value,
     rows: Vec<Value>,
     with_columns: bool,
@@ -93,7 +104,7 @@ pub(super) fn table(
     };
     json!({
         "kind": "Table",
-        "apiVersion": API_VERSION,
+        "apiVersion": api_version(form),
         "metadata": metadata,
         "columnDefinitions": columns,
         "rows": rows,
