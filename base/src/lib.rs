@@ -17,7 +17,7 @@
 //! config, command  configuration files; programs of the host
 //! backoff, tokens  delays: exponential, and by token bucket
 //! limit            connections and requests, in total and for each client
-//! body             reads a peer's HTTP body
+//! body             reads and leaves out HTTP bodies
 //! linger, trace    closing a stream; trace context
 //! ports, poll      for tests and benchmarks: free ports; waiting for a condition
 //! version          what this build is

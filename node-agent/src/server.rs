@@ -157,7 +157,8 @@ async fn serve(stream: TlsStream<Stream>, router: route::Router) {
     }
     let service = service_fn(move |request| {
         let router = router.clone();
-        async move { Ok::<_, Infallible>(router.answer(request).await) }
+        let fit = corten_base::body::fit_to(&request);
+        async move { Ok::<_, Infallible>(fit(router.answer(request).await)) }
     });
     builder
         .http1()

@@ -81,17 +81,16 @@ impl AdminServer {
         spawn("admin-connection", TaskKind::Connection, async move {
             let service = service_fn(move |request: Request<hyper::body::Incoming>| {
                 let admin = self.clone();
+                let fit = crate::body::fit_to(&request);
                 async move {
                     if !is_local && !admin.is_public(request.uri().path()) {
-                        return Ok(refusal(
-                            StatusCode::FORBIDDEN,
-                            "this is served only to the same host\n",
-                        ));
+                        let cause = "this is served only to the same host\n";
+                        return Ok(fit(refusal(StatusCode::FORBIDDEN, cause)));
                     }
-                    Ok::<_, Infallible>(match super::profile(request.uri()) {
+                    Ok::<_, Infallible>(fit(match super::profile(request.uri()) {
                         Some(profile) => profile.await,
                         None => admin.answer_or_explain(&request),
-                    })
+                    }))
                 }
             });
             let mut builder = auto::Builder::new(TokioExecutor::new());

@@ -104,13 +104,14 @@ async fn serve(
         let (installation, review) = (Arc::clone(&installation), review.clone());
         let name = request.uri().path().strip_prefix("/metrics/");
         let unit = name.and_then(|name| name.parse::<Unit>().ok());
+        let fit = corten_base::body::fit_to(&request);
         async move {
             if let Some(review) = review
                 && let Err(refusal) = review.authorize_token(client, request.headers()).await
             {
-                return Ok(text(refusal));
+                return Ok(fit(text(refusal)));
             }
-            Ok::<_, Infallible>(text(scrape(&installation, unit).await))
+            Ok::<_, Infallible>(fit(text(scrape(&installation, unit).await)))
         }
     });
     let builder = auto::Builder::new(TokioExecutor::new());

@@ -387,19 +387,7 @@ impl ContainerMachine {
             self.new_run();
         }
         self.retried = None;
-        let reason = if exit.start_error.is_some() {
-            "StartError"
-        } else if exit.lost && exit.exit_code == crate::container::UNKNOWN_EXIT_CODE {
-            "Unknown"
-        } else if exit.lost {
-            "ContainerStatusUnknown"
-        } else if exit.oom_killed {
-            "OOMKilled"
-        } else if exit.exit_code == 0 {
-            "Completed"
-        } else {
-            "Error"
-        };
+        let reason = exit.reason();
         self.backoff_reported = false;
         self.state = State::Ended(Ended {
             id,

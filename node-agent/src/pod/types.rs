@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{LifecycleHandler, LinuxContainerUser, Pod, Prob
 
 use super::machine::Resized;
 use super::resize::{ContainerResize, Verdict};
+use crate::container::UNKNOWN_EXIT_CODE;
 use crate::probes::{ProbeKind, ProbeOutcome};
 use crate::traits::ImageRecord;
 
@@ -39,6 +40,25 @@ pub struct Exit {
     pub lost: bool,
     /// Content of the termination message file, or of the log's tail.
     pub message: Option<String>,
+}
+
+impl Exit {
+    /// The `reason` of the container's terminated state.
+    pub fn reason(&self) -> &'static str {
+        if self.start_error.is_some() {
+            "StartError"
+        } else if self.lost && self.exit_code == UNKNOWN_EXIT_CODE {
+            "Unknown"
+        } else if self.lost {
+            "ContainerStatusUnknown"
+        } else if self.oom_killed {
+            "OOMKilled"
+        } else if self.exit_code == 0 {
+            "Completed"
+        } else {
+            "Error"
+        }
+    }
 }
 
 /// An input of the state machine.

@@ -73,15 +73,15 @@ pub(super) fn full(bytes: impl Into<Bytes>) -> Body {
 impl Router {
     pub(super) async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path().to_owned();
+        let _turn = match self.authorize(&path, request.headers()).await {
+            Ok(turn) => turn,
+            Err(HttpError(code, message)) => return text(code, message),
+        };
         if matches!(path.as_str(), "/healthz" | "/livez" | "/readyz")
             && let Some(response) = self.admin.handle(&path, request.uri().query())
         {
             return response.map(|body| body.map_err(|never| match never {}).boxed());
         }
-        let _turn = match self.authorize(&path, request.headers()).await {
-            Ok(turn) => turn,
-            Err(HttpError(code, message)) => return text(code, message),
-        };
         match self.dispatch(&path, request).await {
             Ok(response) => response,
             Err(HttpError(code, message)) => text(code, message),
@@ -168,7 +168,8 @@ impl Router {
                 let summary = stats::summary(&usage).to_string();
                 Ok(typed("application/json", summary))
             }
-            ["pods"] => Ok(corten_base::tasks::isolated(true, || self.list())),
+            ["pods"] => Ok(self.list(|_| true)),
+            ["runningpods"] => Ok(self.list(|pod| pod.containers.iter().any(|it| it.running))),
             _ => Err(HttpError(
                 StatusCode::NOT_FOUND,
                 format!("the node agent has nothing at {path}"),
@@ -206,16 +207,14 @@ impl Router {
         }
     }
 
-    /// The pods of this node as this agent sees them, as a v1 PodList.
-    fn list(&self) -> Response<Body> {
-        let items: Vec<_> = self
-            .access
-            .pods()
-            .into_iter()
-            .map(|view| view.pod)
-            .collect();
-        let list = serde_json::json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": items});
-        typed("application/json", list.to_string())
+    /// The wanted pods of this node as this agent sees them, as a v1 PodList.
+    fn list(&self, is_wanted: fn(&PodView) -> bool) -> Response<Body> {
+        corten_base::tasks::isolated(true, || {
+            let views = self.access.pods().into_iter().filter(is_wanted);
+            let items: Vec<_> = views.map(|view| view.pod).collect();
+            let list = serde_json::json!({"apiVersion": "v1", "kind": "PodList", "metadata": {}, "items": items});
+            typed("application/json", list.to_string())
+        })
     }
 }
 

@@ -1,5 +1,5 @@
-//! Lets metrics-server and Prometheus read `/metrics` and `/stats` directly. As with the kubelet, a TokenReview
-//! authenticates and a SubjectAccessReview for `nodes/metrics` or `nodes/stats` authorizes.
+//! Lets metrics-server and Prometheus read `/metrics`, `/stats`, `/pods` and the health checks directly. As with the kubelet,
+//! a TokenReview authenticates, and a SubjectAccessReview for a subresource such as `nodes/metrics` authorizes.
 //!
 //! Invariant: no other path is opened this way, and a review that fails denies.
 
@@ -63,9 +63,12 @@ pub(super) struct Peer {
 /// The subresource of `nodes` that guards a path; `None` if scrapers cannot read it.
 pub(super) fn subresource(path: &str) -> Option<&'static str> {
     let first = path.strip_prefix('/')?.split('/').next()?;
-    ["metrics", "stats", "pods"]
-        .into_iter()
-        .find(|name| *name == first)
+    match first {
+        "healthz" | "livez" | "readyz" => Some("healthz"),
+        _ => ["metrics", "stats", "pods"]
+            .into_iter()
+            .find(|name| *name == first),
+    }
 }
 
 impl Scrapers {
@@ -90,8 +93,10 @@ impl Scrapers {
         let mut groups = peer.certificate.iter().flat_map(|(_, groups)| groups);
         if !(subresource == "metrics" && groups.any(|group| group == MONITORING_GROUP)) {
             match self.decide(peer, bearer(headers), subresource).await {
-                // `nodes/proxy` guarded this path before KEP-2862, and still opens it.
-                Err(HttpError(StatusCode::FORBIDDEN, _)) if subresource == "pods" => {
+                // `nodes/proxy` guarded these paths before KEP-2862, and still opens them.
+                Err(HttpError(StatusCode::FORBIDDEN, _))
+                    if matches!(subresource, "pods" | "healthz") =>
+                {
                     self.decide(peer, bearer(headers), "proxy").await?
                 }
                 decision => decision?,

@@ -294,9 +294,11 @@ async fn unauthorized_clients_and_unknown_paths_are_rejected() {
             .get("system:node:n2", "system:nodes", "/healthz")
             .await
             .0,
-        200
+        403
     );
     for (path, code) in [
+        ("/healthz", 200),
+        ("/runningpods/", 200),
         ("/containerLogs/d/p/x", 404),
         ("/containerLogs/d/q/c", 404),
         ("/containerLogs/d/p/c?tailLines=-3", 400),
@@ -307,5 +309,22 @@ async fn unauthorized_clients_and_unknown_paths_are_rejected() {
         let (seen, body) = fixture.get("admin", ALLOWED_GROUP, path).await;
         assert_eq!(seen, code, "{path}: {body}");
     }
+    fixture.shutdown.trigger();
+}
+
+// hyper leaves out the body only over HTTP/1.1, and curl reported a broken stream.
+#[tokio::test]
+async fn the_response_to_head_has_no_body_over_http2() {
+    let fixture = start(LOG).await;
+    let stream = TokioIo::new(fixture.connect("admin", ALLOWED_GROUP).await);
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);
+    let (mut sender, connection) = handshake.await.unwrap();
+    spawn("client", TaskKind::Connection, async move {
+        drop(connection.await)
+    });
+    let request = http::Request::head("https://node/what").body(Empty::<bytes::Bytes>::new());
+    let response = sender.send_request(request.unwrap()).await.unwrap();
+    assert_eq!(response.status(), 404);
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "");
     fixture.shutdown.trigger();
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Container as ContainerSpec;
+use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
 
 use super::Shared;
 use crate::container::runtime::Container;
@@ -43,6 +43,12 @@ pub(super) async fn report_exit(
 ) {
     let container = shared.container(&spec.name, attempt);
     let exit = exit_of(shared, spec, attempt, &container, record);
+    let container_type = container_type(&shared.first, &spec.name);
+    shared
+        .context
+        .metrics
+        .operations
+        .terminated(container_type, &exit);
     let event = Event::Exited {
         container: spec.name.clone(),
         attempt,
@@ -50,6 +56,16 @@ pub(super) async fn report_exit(
         exit,
     };
     let _ = shared.sender.send(event).await;
+}
+
+/// The kubelet's label for the list of the pod that has this container. Only ephemeral containers are added later.
+fn container_type(pod: &Pod, name: &str) -> &'static str {
+    let has_it = |list: &[ContainerSpec]| list.iter().any(|container| container.name == name);
+    match &pod.spec {
+        Some(spec) if has_it(&spec.containers) => "container",
+        Some(spec) if spec.init_containers.as_deref().is_some_and(has_it) => "init_container",
+        _ => "ephemeral_container",
+    }
 }
 
 /// The record of a run with its termination message.

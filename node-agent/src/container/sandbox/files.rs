@@ -12,18 +12,20 @@ use crate::supervisor::record::write_atomic;
 /// Longest hostname that Linux takes.
 const HOSTNAME_MAX: usize = 63;
 
-/// The short hostname of a pod, and its fully qualified one when it has a subdomain.
+/// The short hostname of a pod, and its fully qualified one when it has a subdomain. `hostnameOverride` replaces both.
 fn names(pod: &Pod, domain: &str) -> (String, Option<String>) {
     let spec = pod.spec.as_ref();
-    let name = spec
-        .and_then(|s| s.hostname.clone())
+    let overridden = spec.and_then(|s| s.hostname_override.clone());
+    let has_override = overridden.is_some();
+    let name = overridden
+        .or_else(|| spec?.hostname.clone())
         .or_else(|| pod.metadata.name.clone())
         .unwrap_or_default();
     let short: String = name.chars().take(HOSTNAME_MAX).collect();
     let short = short.trim_end_matches(['-', '.']).to_owned();
     let subdomain = spec
         .and_then(|s| s.subdomain.as_deref())
-        .filter(|text| !text.is_empty());
+        .filter(|text| !text.is_empty() && !has_override);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
     let full = subdomain.map(|sub| format!("{short}.{sub}.{namespace}.svc.{domain}"));
     (short, full)
@@ -34,9 +36,6 @@ pub fn hostname(pod: &Pod, domain: &str, node_name: &str) -> String {
     let spec = pod.spec.as_ref();
     if spec.and_then(|s| s.host_network) == Some(true) {
         return node_name.to_owned();
-    }
-    if let Some(name) = spec.and_then(|s| s.hostname_override.clone()) {
-        return name;
     }
     let (short, full) = names(pod, domain);
     let qualified = spec.and_then(|s| s.set_hostname_as_fqdn) == Some(true);
@@ -94,4 +93,18 @@ pub fn write_files(
         write_atomic(&etc.join(file), text.as_bytes())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overridden_hostname_resolves_in_the_pod() {
+        let spec = serde_json::json!({"hostname": "a", "subdomain": "b", "hostnameOverride": "mail.example", "containers": []});
+        let pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
+        assert_eq!(hostname(&pod, "cluster.local", "node"), "mail.example");
+        let hosts = hosts(&pod, &[[10, 0, 0, 2].into()], "cluster.local");
+        assert!(hosts.ends_with("10.0.0.2\tmail.example\n"), "{hosts}");
+    }
 }

@@ -69,7 +69,9 @@ impl PodMachine {
     pub(super) fn plan_restart_all(&mut self, now: Now) {
         let is_cause =
             |it: &ContainerMachine| it.restarts_all() && !self.restart_all.supersedes(it);
-        if let Some(cause) = self.containers.iter().position(is_cause) {
+        if let Some(cause) = self.containers.iter().position(is_cause)
+            && !(self.containers[cause].kind == ContainerKind::App && self.has_first_starts(now))
+        {
             self.supersede_all(cause, now);
         }
         let superseded: Vec<usize> = (0..self.containers.len())
@@ -94,6 +96,22 @@ impl PodMachine {
                     (137, Some(RESTARTING_ALL_MESSAGE.to_owned()));
             }
         }
+    }
+
+    /// Whether an app container is about to start for the first time. The kubelet tries to start all of them before it looks
+    /// at any exit, so each takes part in a restart of all.
+    fn has_first_starts(&self, now: Now) -> bool {
+        let is_about_to_start = |app: &ContainerMachine| match app.state {
+            State::Waiting { retry_at, .. } => retry_at <= now.mono,
+            State::Pulling | State::Creating => true,
+            State::Running(_) | State::Ended(_) => false,
+        };
+        self.initialized
+            && self.containers.iter().any(|container| {
+                container.kind == ContainerKind::App
+                    && container.last.is_none()
+                    && is_about_to_start(container)
+            })
     }
 
     fn supersede_all(&mut self, cause: usize, now: Now) {

@@ -143,10 +143,12 @@ fn all_containers_are_killed_before_the_first_starts_again() {
 }
 
 #[test]
-fn a_pull_from_before_the_restart_of_all_starts_nothing() {
+fn every_app_container_starts_once_before_a_restart_of_all() {
     let mut fixture = restarting_all();
-    assert_eq!(fixture.exit("c", 0, 42), [pull("i")]);
-    assert_eq!(fixture.send(image_of_d()), []);
+    assert_eq!(fixture.exit("c", 0, 42), []);
+    fixture.run("d", 0);
+    assert!(holds(&mut fixture, "AllContainersRestarting"));
+    assert_eq!(fixture.exit("d", 0, 137), [pull("i")]);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use prometheus_client::registry::Registry;
 
 use crate::host::pressure::Resource;
 use crate::pod::Event;
+use crate::pod::types::Exit;
 
 type Labels = Vec<(&'static str, &'static str)>;
 type Durations = Family<Labels, Histogram, fn() -> Histogram>;
@@ -22,6 +23,7 @@ pub(crate) struct Operations {
     storage_seconds: Durations,
     cgroup_seconds: Durations,
     worker_seconds: Durations,
+    terminations: Family<[(&'static str, String); 3], Counter>,
     /// Only ever incremented. As a counter it would get the suffix `_total`, which the kubelet's lacks.
     evictions: Family<Labels, Gauge>,
 }
@@ -40,6 +42,7 @@ impl Default for Operations {
             storage_seconds: durations(),
             cgroup_seconds: durations(),
             worker_seconds: durations(),
+            terminations: Family::default(),
             evictions: Family::default(),
         }
     }
@@ -94,6 +97,12 @@ impl Operations {
                 family.clone(),
             );
         }
+        let help = "Containers that have ended";
+        registry.register(
+            "kubelet_terminated_containers",
+            help,
+            self.terminations.clone(),
+        );
         // `rate` misses the first eviction unless the series exists before it.
         for resource in [
             Resource::Memory,
@@ -148,6 +157,16 @@ impl Operations {
             .get_or_create(&labels)
             .observe(started.elapsed().as_secs_f64());
         result
+    }
+
+    /// Counts the end of a run. `container_type` is `container`, `init_container` or `ephemeral_container`.
+    pub(crate) fn terminated(&self, container_type: &str, exit: &Exit) {
+        let labels = [
+            ("container_type", container_type.to_owned()),
+            ("exit_code", exit.exit_code.to_string()),
+            ("reason", exit.reason().to_owned()),
+        ];
+        self.terminations.get_or_create(&labels).inc();
     }
 
     pub(crate) fn evicted(&self, resource: Resource) {

@@ -57,7 +57,7 @@ pub fn field_value(
     Ok(text)
 }
 
-/// The value of a resource field: the container's own number, or for limits what the node can give.
+/// The value of a resource field. A limit that is absent or zero is that of the pod, or else what the node can give.
 pub fn resource_value(
     pod: &Pod,
     container: &Container,
@@ -80,7 +80,9 @@ pub fn resource_value(
     let (list, name) = field.resource.split_once('.').ok_or_else(unknown)?;
     let limit = || quantity::of(resources.and_then(|it| it.limits.as_ref()), name);
     let base = match list {
-        "limits" => limit().unwrap_or_else(|| facts.allocatable.get(name).copied().unwrap_or(0)),
+        "limits" => limit()
+            .filter(|limit| *limit != 0)
+            .unwrap_or_else(|| default_limit(pod, name, facts)),
         "requests" => quantity::of(resources.and_then(|it| it.requests.as_ref()), name)
             .or_else(limit)
             .unwrap_or(0),
@@ -100,4 +102,17 @@ pub fn resource_value(
         .div_euclid(divisor)
         .saturating_add(i64::from(base.rem_euclid(divisor) > 0))
         .to_string())
+}
+
+/// What a container without a limit of its own can use of the resource `name`.
+fn default_limit(pod: &Pod, name: &str, facts: &PodFacts) -> i64 {
+    // Huge pages are never overcommitted, so such a container has none.
+    if name.starts_with("hugepages-") {
+        return 0;
+    }
+    let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
+    quantity::of(resources.and_then(|it| it.limits.as_ref()), name)
+        .filter(|limit| *limit != 0)
+        .or_else(|| facts.allocatable.get(name).copied())
+        .unwrap_or(0)
 }

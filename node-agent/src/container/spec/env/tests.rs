@@ -128,3 +128,24 @@ fn the_variables_of_services_count_toward_the_budget_as_they_are_made() {
     let fits = |count| service_links(&pod(), &vec![Arc::clone(&service); count]).is_ok();
     assert_eq!([5_000, 20_000].map(fits), [true, false]);
 }
+
+#[test]
+fn a_limit_that_is_absent_or_zero_is_that_of_the_pod_or_else_of_the_node() {
+    let pod: Pod = serde_json::from_value(json!({"spec": {
+        "resources": {"limits": {"memory": "64Mi"}},
+        "containers": [{"name": "c", "resources": {"limits": {"cpu": "0"}}}],
+    }}))
+    .unwrap();
+    let facts = PodFacts {
+        allocatable: [("cpu".to_owned(), 2000), ("memory".to_owned(), 1 << 30)].into(),
+        ..PodFacts::default()
+    };
+    let container = &pod.spec.as_ref().unwrap().containers[0];
+    for (resource, expected) in [("limits.memory", "67108864"), ("limits.cpu", "2")] {
+        let field = serde_json::from_value(json!({"resource": resource})).unwrap();
+        assert_eq!(
+            resource_value(&pod, container, &field, &facts).unwrap(),
+            expected
+        );
+    }
+}
