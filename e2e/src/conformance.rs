@@ -227,6 +227,10 @@ fn configure(cluster: &Cluster, options: &Options) -> Result<()> {
     let pool = format!("--from-literal=default={a}.{b}.{c}.200-{a}.{b}.{c}.240");
     let create = ["create", "configmap", "load-balancer-pools"];
     cluster.kubectl(&[&create[..], &["-n", "kube-system", &pool]].concat())?;
+    // All hosts share one disk, which the trash of the tests' volumes would fill. A class's parameters cannot be changed.
+    let mut class = cluster.get("storageclass", "local")?;
+    class["parameters"]["keepDeleted"] = "0".into();
+    cluster.kubectl_with(&["replace", "--force", "-f", "-"], &class.to_string())?;
     Ok(())
 }
 

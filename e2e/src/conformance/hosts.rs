@@ -11,6 +11,7 @@ use corten::cluster::roles::Role;
 use corten::dev::lab::Lab;
 
 /// Runs in the new namespace, with the host's directory as `$1`. It keeps the namespace alive until its input is closed.
+/// A test finds the node agent's mount namespace by `pidof kubelet`, so the host gets a `pidof` that names this process.
 const HOLDER: &str = r#"
     for path in /var/lib/kubelet /run/cdi; do
         mkdir -p "$1/private$path" "$path"
@@ -18,6 +19,8 @@ const HOLDER: &str = r#"
     done
     mount --make-rshared /
     echo $$ > /var/lib/kubelet/host-pid
+    printf '#!/bin/sh\n[ "$1" = kubelet ] && echo %s || exec /bin/pidof "$@"\n' $$ > /var/lib/kubelet/pidof
+    chmod +x /var/lib/kubelet/pidof
     echo ready
     read -r _
 "#;
@@ -25,9 +28,10 @@ const HOLDER: &str = r#"
 /// The `nsenter` of the tests' image. The tests enter the mount namespace of PID 1 to reach their node. In a lab that is the
 /// machine's namespace, so they get the host's instead.
 pub(super) const NSENTER: &str = r#"#!/bin/sh
-[ "$1" = --mount=/rootfs/proc/1/ns/mnt ] || exec /bin/nsenter "$@"
+[ "$1" = --mount=/rootfs/proc/1/ns/mnt ] || exec /usr/bin/nsenter "$@"
 shift
-exec /bin/nsenter "-m/rootfs/proc/$(cat /rootfs/var/lib/kubelet/host-pid)/ns/mnt" "$@"
+export PATH="/var/lib/kubelet:$PATH"
+exec /usr/bin/nsenter "--mount=/rootfs/proc/$(cat /rootfs/var/lib/kubelet/host-pid)/ns/mnt" "$@"
 "#;
 
 /// The processes that hold the hosts' mount namespaces. They end when this is dropped.

@@ -216,7 +216,7 @@ fn agnhost(programs: &Path) -> Recipe {
             hosts_first(),
             ("etc/wgetrc".to_owned(), "tries = 1\n".to_owned()),
             (
-                "usr/bin/nsenter".to_owned(),
+                "usr/local/bin/nsenter".to_owned(),
                 super::hosts::NSENTER.to_owned(),
             ),
         ],
@@ -230,8 +230,14 @@ fn agnhost(programs: &Path) -> Recipe {
             "/usr/bin/ss",
             "/usr/bin/nc.openbsd",
             "/usr/bin/wget",
+            "/usr/bin/nsenter",
+            "/usr/bin/printenv",
         ],
-        links: vec![("usr/bin/nc".to_owned(), "nc.openbsd".to_owned()), bash()],
+        links: vec![
+            ("usr/bin/nc".to_owned(), "nc.openbsd".to_owned()),
+            ("bin/bash".to_owned(), "../usr/bin/bash".to_owned()),
+            bash(),
+        ],
         users: vec![("user-defined-in-image".to_owned(), 1000)],
         groups: vec![(
             "group-defined-in-image".to_owned(),
