@@ -203,10 +203,15 @@ impl Queue {
         self.waiting[usize::from(bits) % WAIT_SETS].insert(self.turn, uid.to_owned());
     }
 
-    /// Lets a waiting pod be retried as soon as it is woken.
+    /// Lets a waiting pod be retried as soon as it is woken, or now if it has been woken already.
     pub fn skip_backoff(&mut self, uid: &str) {
-        if let Some(entry) = self.entries.get_mut(uid) {
-            entry.failed_at = None;
+        let Some(entry) = self.entries.get_mut(uid) else {
+            return;
+        };
+        entry.failed_at = None;
+        if matches!(entry.stage, Stage::Backoff(..)) {
+            self.unlink(uid);
+            self.make_ready(uid);
         }
     }
 

@@ -37,9 +37,7 @@ impl Store {
     /// Writes the keys that `raise` asks for, and those of a new cluster.
     pub async fn raise(&self, raise: Raise) -> Result<(), Error> {
         let mut go_form = Txn::create(GO_FORM_KEY, "true".into(), None);
-        // A cluster that is founded at an earlier level must work with the components of that release.
-        let is_held_back = matches!(raise, Raise::ToLevel(level) if level < ApiLevel::LATEST);
-        let mut is_due = !is_held_back && self.get(GO_FORM_KEY).await?.is_none();
+        let mut is_due = self.get(GO_FORM_KEY).await?.is_none();
         if is_due && !matches!(raise, Raise::Everything) {
             // A full store refuses even a write whose guard fails, and a server must still start on it.
             is_due = self.get(SYSTEM_NAMESPACE).await?.is_none();

@@ -46,13 +46,9 @@ impl Shell {
                 self.bind(turn, &node, pre_binds);
             }
             Err(no_fit) => {
-                let has_preempted = self.no_fit(&turn.pod, no_fit);
+                self.no_fit(&turn.pod, no_fit);
                 self.release_devices(&turn.pod, no_fit);
                 self.wait_for_change(std::slice::from_ref(turn), no_fit, no_fit.waits_for());
-                if has_preempted {
-                    // A nomination holds only its node. During a back-off, a lesser pod could take a victim's claim to another.
-                    self.state.queue.skip_backoff(&turn.pod.uid);
-                }
                 self.metrics.attempt("unschedulable", begin.elapsed());
             }
         }
@@ -91,15 +87,13 @@ impl Shell {
         }
     }
 
-    /// Preempts if that helps, and reports. Returns whether it has preempted.
-    fn no_fit(&mut self, pod: &Arc<PodInfo>, no_fit: &NoFit) -> bool {
+    fn no_fit(&mut self, pod: &Arc<PodInfo>, no_fit: &NoFit) {
         let state = &mut self.state;
         let budgets: Vec<&Budget> = state.budgets.values().collect();
         let offset = state.cluster.next_search_offset();
         let preemption = preempt(&mut state.cluster, pod, no_fit, &budgets, offset);
         let message = no_fit.message(&state.cluster, Some(&describe(&preemption)));
         let mut report = self.report(pod, UNSCHEDULABLE, message);
-        let has_preempted = preemption.is_ok();
         match preemption {
             Ok(preemption) => {
                 self.metrics.preempted(preemption.victims.len());
@@ -111,7 +105,6 @@ impl Shell {
         let why = format!("{}: {}", pod.full_name(), report.message);
         self.log.failed(Timestamp::now(), why);
         self.send(report);
-        has_preempted
     }
 
     /// Frees the pod's nominated node, which would stay reserved for a pod that cannot use it. Returns whether it had one.

@@ -111,6 +111,12 @@ impl State {
         self.assumed.remove(uid);
         self.queue.remove(uid);
         let cleared = self.cluster.clear_nomination(uid).is_some();
+        // A nomination holds only its node. During the nominee's back-off, a lesser pod could take a victim's claim to another.
+        if let Some(node) = self.cluster.node_of(uid) {
+            for nominee in self.cluster.nominated_to(&node.name) {
+                self.queue.skip_backoff(&nominee.uid);
+            }
+        }
         if self.cluster.remove_pod(uid).is_some() || cleared {
             self.queue.wake(waits::ROOM | waits::PODS, Instant::now());
         }
