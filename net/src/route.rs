@@ -87,7 +87,10 @@ pub fn delete_local(ip: IpAddr) -> Result<()> {
 pub(crate) fn is_local(ip: IpAddr) -> io::Result<bool> {
     let mut is_local = false;
     let mut look = |response| {
-        is_local = matches!(response, NewRoute(route) if route.header.kind == RouteType::Local);
+        if let NewRoute(route) = response {
+            // A router also has the first address of each subnet as an anycast address, and the lookup may find that.
+            is_local = matches!(route.header.kind, RouteType::Local | RouteType::Anycast);
+        }
     };
     let socket = Socket::open(SockProtocol::NetlinkRoute)?;
     let mut query = message(ip.into());

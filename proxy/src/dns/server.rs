@@ -185,8 +185,13 @@ async fn udp_loop(server: Arc<Server>, socket: Arc<UdpSocket>, shutdown: Shutdow
         };
         let mut step = server.local(&buffer[..length], false);
         // The backlog of a restart can exceed the limit of tasks. The rest of it then stays in the socket, and is not dropped.
+        // Queries for names outside the cluster wait too, until `ZONE_WAIT` after the start at most.
         if matches!(step, Step::AwaitZone(_)) && server.forwards.try_acquire(peer.ip()).is_none() {
-            server.wait_for_zone().await;
+            tokio::select! {
+                biased;
+                () = shutdown.wait() => return,
+                () = server.wait_for_zone() => {}
+            }
             step = server.local(&buffer[..length], false);
         }
         match step {
