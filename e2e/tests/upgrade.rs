@@ -295,6 +295,9 @@ fn install_servers(
             lab.corten(host, &["join", "--token-file", "-"], &token)?;
         }
     }
+    if releases::previous().is_none() {
+        store_zero_values_as_sent(cluster)?;
+    }
     until("all hosts report to be healthy", TIMEOUT, || {
         let status = status(cluster);
         let rows = status
@@ -306,6 +309,18 @@ fn install_servers(
             .ok_or(status)
     })?;
     Ok((old, new))
+}
+
+/// Removes the key that a cluster of release 0.2 lacks until its upgrade is finalized (docs/decisions/0054-zero-values.md).
+fn store_zero_values_as_sent(cluster: &Cluster) -> Result<()> {
+    let pki = cluster.layout("h1")?.root.join("etc/corten/pki");
+    let script = format!(
+        "cd {}; etcdctl-3.6 --endpoints https://{}:2379 --cacert store-ca.crt \
+         --cert apiserver-store-client.pem --key apiserver-store-client.pem del /registry/corten/go-form",
+        pki.display(),
+        cluster.lab().plan().hosts[0].ip
+    );
+    contains(&cluster.on("h1", &["sh", "-ec", &script])?, "1")
 }
 
 fn all_run(cluster: &Cluster, hosts: &[&str], release: &Release) -> Result<()> {

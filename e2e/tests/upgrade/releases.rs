@@ -245,8 +245,7 @@ pub(crate) fn sh(dir: &Path, script: &str) -> Result<String> {
     Ok(stdout.into_owned())
 }
 
-/// The API level before the upgrade. Release 0.2 has 37. A patched executable gets 35, which also makes it store zero values as
-/// they were sent, as 0.2 does.
+/// The API level before the upgrade. Release 0.2 has 37. A patched executable gets 35, so that the finalize raises it.
 pub(crate) fn old_api_level() -> u32 {
     if previous().is_some() { 37 } else { 35 }
 }
