@@ -11,6 +11,7 @@ DriverInfo:
     fsGroup: true
     exec: true
     multipods: true
+    pvcDataSource: true
     singleNodeVolume: true
     readWriteOncePod: true
     controllerExpansion: true

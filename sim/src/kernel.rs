@@ -229,7 +229,7 @@ impl ContainerRuntime for Kernel {
         Ok(container.dir.started().map(|started| {
             let lost = ExitRecord {
                 lost: true,
-                ..exit_record(&started, 137)
+                ..exit_record(&started, corten_node_agent::container::UNKNOWN_EXIT_CODE)
             };
             container
                 .dir

@@ -9,7 +9,8 @@ mkdir -p "$out"
 tools=(kubectl hostpathplugin csi-{attacher,node-driver-registrar,provisioner,resizer})
 "$CORTEN_ROOT/xtask/setup/tools.sh" "${tools[@]}"
 "$CORTEN_ROOT/xtask/setup/conformance-images.sh"
-ln -sf "${tools[@]/#/$CORTEN_CACHE/bin/}" "$out/"
+# Hard links, because a test copies kubectl into a pod.
+ln -f "${tools[@]/#/$CORTEN_CACHE/bin/}" "$out/"
 [ "$(cat "$out/version" 2>/dev/null)" = "$version" ] && [ -e "$out/consume-cpu" ] && exit 0
 . "$(dirname "$0")/go.sh"
 step "building upstream's suite $version (ten minutes or more, once)"

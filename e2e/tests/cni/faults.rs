@@ -158,10 +158,19 @@ fn reboot(host: &Host) -> Result<()> {
     std::fs::write(host.plugin("before-bridge-DEL"), REFUSE)?;
     cluster.lab().start_host("h1", None)?;
     host.serves("rebooted")?;
-    eventually("the new address", || {
-        ensure!(cluster.field("pod", "rebooted", "/status/podIP")? != before);
-        Ok(())
-    })?;
+    eventually(
+        "the new address, and the run that the reboot has ended",
+        || {
+            ensure!(cluster.field("pod", "rebooted", "/status/podIP")? != before);
+            let pod = cluster.get("pod", "rebooted")?;
+            let ended = &pod["status"]["containerStatuses"][0]["lastState"]["terminated"];
+            ensure!(
+                ended["exitCode"] == 255 && ended["reason"] == "Unknown",
+                "{ended}"
+            );
+            Ok(())
+        },
+    )?;
     has(
         &cluster.on(
             "h1",

@@ -8,8 +8,8 @@ use super::machine::PodMachine;
 use crate::container::spec::ContainerKind;
 
 impl PodMachine {
-    /// Records the loss of the sandbox: completed init containers will run again. A pod fails instead if none of its
-    /// containers may run twice. Has no effect on pods that are finished.
+    /// Records the loss of the sandbox: completed init containers will run again. The pod fails instead if its app
+    /// containers run only once and a completed init container may not run again. Has no effect on pods that are finished.
     pub fn sandbox_lost(&mut self) {
         self.initialized = false;
         self.init_position = 0;

@@ -152,6 +152,18 @@ fn every_app_container_starts_once_before_a_restart_of_all() {
 }
 
 #[test]
+fn a_pull_from_before_the_restart_of_all_starts_nothing() {
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}});
+    let sidecar = json!({"name": "s", "restartPolicy": "Always", "restartPolicyRules": [rule]});
+    let mut fixture =
+        Fixture::ready(json!({"initContainers": [sidecar], "containers": [{"name": "d"}]}));
+    fixture.sandbox();
+    assert_eq!(fixture.run("s", 0), [pull("d")]);
+    assert_eq!(fixture.exit("s", 0, 42), [pull("s")]);
+    assert_eq!(fixture.send(image_of_d()), []);
+}
+
+#[test]
 fn a_restart_of_all_waits_for_a_container_that_is_being_created() {
     let mut fixture = restarting_all();
     fixture.send(image_of_d());
