@@ -43,7 +43,12 @@ pub(super) fn prepare(
     let medium = source.medium.as_deref().unwrap_or("");
     match medium {
         "" => make_once(dir, access),
-        "Memory" => ensure_mounted(dir, "tmpfs", memory_size(request, limits, source), access),
+        "Memory" => {
+            // The kubelet leaves the sticky bit that a tmpfs has by default. Some programs accept no /tmp without it.
+            let mode = access.mode | 0o1000;
+            let size = memory_size(request, limits, source);
+            ensure_mounted(dir, "tmpfs", size, Access { mode, ..access })
+        }
         _ if medium.starts_with(HUGE_PAGES) => {
             let size = page_size(&limits.page_sizes, medium)?;
             let pages = Some(format!("pagesize={size}"));

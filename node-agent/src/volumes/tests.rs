@@ -232,12 +232,12 @@ async fn an_agent_restart_keeps_the_mode_that_a_pod_gave_its_empty_dir() {
         let pod = Arc::make_mut(&mut request.pod);
         pod.spec.as_mut().expect("spec").security_context =
             serde_json::from_value(json!({"fsGroup": group})).expect("context");
-        for name in ["disk", "memory"] {
+        for (name, sticky) in [("disk", 0), ("memory", 0o1000)] {
             let volumes = Volumes::new(Arc::new(Objects::default()));
             let path = volumes.setup(&request).await.expect("setup")[name]
                 .host_path
                 .clone();
-            assert_eq!(access(&path), fresh, "{name}");
+            assert_eq!(access(&path), (fresh.0 | sticky, fresh.1), "{name}");
             set_mode(&path, 0o700).expect("the pod's own choice");
             std::os::unix::fs::chown(&path, Some(1000), Some(1000)).expect("chown");
             let restarted = Volumes::new(Arc::new(Objects::default()));

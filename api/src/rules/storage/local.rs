@@ -28,6 +28,8 @@ pub const THIN: &str = "thin";
 pub const KEEP_DELETED: &str = "keepDeleted";
 /// The class parameter and volume attribute that, set to `directory`, makes a volume a plain directory without a limit.
 pub const LAYOUT: &str = "layout";
+/// The class parameter with which the classes of all CSI drivers choose a file system.
+const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 /// The volume attribute with the handle of the volume that this one starts as a copy of.
 pub const SOURCE: &str = "local.corten.dev/source";
 /// The annotation in which a volume's node says when it has taken that copy.
@@ -213,12 +215,30 @@ pub fn unsupported(claim: &PersistentVolumeClaim, class: &StorageClass) -> Optio
         THIN => value.parse::<bool>().is_ok(),
         KEEP_DELETED => parse_keep_deleted(value).is_some(),
         LAYOUT => ["file", "directory"].contains(&value.as_str()),
+        FS_TYPE => ["", "ext4"].contains(&value.as_str()),
         _ => false,
     }) {
         Some(
-            "the parameters of a local StorageClass are thin (true or false), keepDeleted (a time as in 24h) and layout (file or directory)",
+            "the parameters of a local StorageClass are thin (true or false), keepDeleted (a time as in 24h), \
+             layout (file or directory) and csi.storage.k8s.io/fstype (ext4)",
         )
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_may_name_the_file_system_that_local_volumes_have() {
+        let claim = serde_json::from_value(serde_json::json!({"spec": {}})).unwrap();
+        for (file_system, is_refused) in [("ext4", false), ("xfs", true)] {
+            let class =
+                serde_json::json!({"provisioner": "", "parameters": {FS_TYPE: file_system}});
+            let class = serde_json::from_value(class).unwrap();
+            assert_eq!(unsupported(&claim, &class).is_some(), is_refused);
+        }
     }
 }
