@@ -34,6 +34,12 @@ export PATH="/var/lib/kubelet:$PATH"
 exec /usr/bin/nsenter "--mount=/rootfs/proc/$(cat /rootfs/var/lib/kubelet/host-pid)/ns/mnt" "$@"
 "#;
 
+/// The tests of RuntimeClasses expect a handler of this name.
+const AGENT_SETTINGS: &str = r#"
+    kubelet_dir = "/var/lib/kubelet"
+    runtime_handlers = { test-handler = "/usr/sbin/runc" }
+"#;
+
 /// The processes that hold the hosts' mount namespaces. They end when this is dropped.
 pub(super) struct MountNamespaces(Vec<Child>);
 
@@ -63,8 +69,7 @@ impl MountNamespaces {
             BufReader::new(output).read_line(&mut line)?;
             ensure!(line == "ready\n", "{} got no mount namespace", host.name);
             lab.use_mount_namespace(&host.name, pid)?;
-            let setting = r#"kubelet_dir = "/var/lib/kubelet""#;
-            lab.override_setting(&host.name, Role::NodeAgent, setting)?;
+            lab.override_setting(&host.name, Role::NodeAgent, AGENT_SETTINGS)?;
         }
         Ok(holders)
     }

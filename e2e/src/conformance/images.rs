@@ -214,6 +214,7 @@ fn agnhost(programs: &Path) -> Recipe {
         // The tests expect busybox's wget, which tries once.
         files: vec![
             hosts_first(),
+            ("var/tmp/.keep".to_owned(), String::new()),
             ("etc/wgetrc".to_owned(), "tries = 1\n".to_owned()),
             (
                 "usr/local/bin/nsenter".to_owned(),

@@ -86,6 +86,8 @@ impl Record {
             return;
         };
         let (result, skip_reason) = match outcome.state.as_str() {
+            // Ctrl-C says nothing about the test.
+            "interrupted" => return,
             "passed" => ("passed", ""),
             "skipped" if !is_conformance(&outcome.name) => ("skipped", outcome.reason.as_str()),
             _ => ("failed", ""),
