@@ -1,7 +1,7 @@
 //! The registered DRA drivers and the calls to them. The node's ResourceSlices of a driver that stays away are deleted,
 //! so that the scheduler stops sending pods for it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use corten_proto::plugins::dra::{
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -35,6 +36,8 @@ pub(super) struct Drivers {
     /// Oldest first. During a rolling update, a driver has two.
     plugins: Mutex<Vec<Plugin>>,
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// By the name of a driver that has departed, when it loses its slices. One driver's restarts delay no other's.
+    grace_ends: Mutex<HashMap<String, Instant>>,
     departed: Notify,
     pub(super) health: Health,
 }
@@ -46,6 +49,7 @@ impl Drivers {
         let drivers = Arc::new(Drivers {
             plugins: Mutex::default(),
             locks: Mutex::default(),
+            grace_ends: Mutex::default(),
             departed: Notify::new(),
             health: Health::new(stop),
         });
@@ -83,18 +87,15 @@ impl Drivers {
         }
     }
 
-    /// Runs after the agent's start, and after each departure.
+    /// Runs when the grace period has passed since the agent's start, and since each departure.
     async fn delete_stale_slices(self: Arc<Self>, node: String, client: Client) {
+        let mut due = Instant::now() + SLICE_GRACE;
         loop {
-            while tokio::time::timeout(SLICE_GRACE, self.departed.notified())
-                .await
-                .is_ok()
-            {}
-            let present: String = self
-                .plugins
-                .lock()
+            tokio::time::sleep_until(due).await;
+            let kept = self.names_that_keep_slices(Instant::now());
+            let present: String = kept
                 .iter()
-                .map(|it| format!(",spec.driver!={}", it.name))
+                .map(|name| format!(",spec.driver!={name}"))
                 .collect();
             let stale = ListOptions::default().fields(&format!("spec.nodeName={node}{present}"));
             match client
@@ -105,10 +106,31 @@ impl Drivers {
                 )
                 .await
             {
-                Ok(()) => self.departed.notified().await,
+                Ok(()) => due = self.next_end_of_grace().await,
                 Err(error) => {
-                    tracing::info!(%error, "stale ResourceSlices are not deleted yet, will retry")
+                    tracing::info!(%error, "stale ResourceSlices are not deleted yet, will retry");
+                    due = Instant::now() + SLICE_GRACE;
                 }
+            }
+        }
+    }
+
+    /// The drivers that are registered, or still within their grace period. The others are forgotten.
+    fn names_that_keep_slices(&self, now: Instant) -> BTreeSet<String> {
+        let plugins = self.plugins.lock();
+        let mut grace_ends = self.grace_ends.lock();
+        grace_ends.retain(|_, end| now < *end);
+        let registered = plugins.iter().map(|plugin| &plugin.name);
+        registered.chain(grace_ends.keys()).cloned().collect()
+    }
+
+    /// Waits until a driver has departed, if none has.
+    async fn next_end_of_grace(&self) -> Instant {
+        loop {
+            let first = self.grace_ends.lock().values().min().copied();
+            match first {
+                Some(end) => return end,
+                None => self.departed.notified().await,
             }
         }
     }
@@ -139,6 +161,8 @@ impl Handler for Drivers {
     }
 
     async fn deregister(&self, plugin: &Plugin) {
+        let end = Instant::now() + SLICE_GRACE;
+        self.grace_ends.lock().insert(plugin.name.clone(), end);
         self.plugins
             .lock()
             .retain(|known| known.socket != plugin.socket);
@@ -211,4 +235,38 @@ fn wire(claim: &Checkpoint) -> Vec<Claim> {
         uid: claim.uid.clone(),
         name: claim.name.clone(),
     }]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // All drivers had one timer, which each departure restarted.
+    #[tokio::test(start_paused = true)]
+    async fn a_driver_loses_its_slices_on_time_while_another_comes_and_goes() {
+        let drivers = Drivers {
+            plugins: Mutex::default(),
+            locks: Mutex::default(),
+            grace_ends: Mutex::default(),
+            departed: Notify::new(),
+            health: Health::new(&Shutdown::new()),
+        };
+        let start = Instant::now();
+        for name in ["gone", "restarting"] {
+            let plugin = Plugin {
+                name: name.to_owned(),
+                socket: name.into(),
+                versions: Vec::new(),
+                channel: crate::plugins::channel(name.as_ref()),
+            };
+            drivers.deregister(&plugin).await;
+            tokio::time::advance(SLICE_GRACE / 3).await;
+        }
+        let due = drivers.next_end_of_grace().await;
+        assert_eq!(due, start + SLICE_GRACE);
+        assert_eq!(
+            drivers.names_that_keep_slices(due),
+            ["restarting".to_owned()].into()
+        );
+    }
 }
