@@ -126,9 +126,9 @@ impl Part {
 /// Names of the suite's tests.
 #[derive(Debug, Default)]
 struct Tests {
-    /// All that the suite has.
+    /// The names of all tests that the suite has.
     all: BTreeSet<String>,
-    /// Those that this run is for, each with its [`Outcome::exact_name`].
+    /// The tests that this run is for, by name, each with its [`Outcome::exact_name`].
     selected: BTreeMap<String, String>,
 }
 
@@ -189,7 +189,7 @@ fn summarize(outcomes: &[Outcome]) {
     }
 }
 
-/// Records the results of a commit and regenerates the pages.
+/// Adds the outcomes of testing `commit` to `results.tsv`, and regenerates the two pages in `docs` that show it.
 fn save(options: &Options, commit: &str, tests: &Tests, outcomes: &[Outcome]) -> Result<()> {
     let project = &options.project;
     // Other runs may end at the same time.

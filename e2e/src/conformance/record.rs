@@ -18,10 +18,10 @@ pub(super) const RESULTS: &str = "e2e/conformance/results.tsv";
 /// Each line has a reason of `excluded.tsv`, and the number of tests that it excludes.
 const NOT_RUN: &str = "e2e/conformance/not-run.tsv";
 
-/// All that the pages are made of.
+/// The recorded results of upstream's suite, from which its pages in `docs` are generated.
 #[derive(Debug, Default)]
 pub(super) struct Record {
-    /// By the test's full name.
+    /// The results of each test, by its full name.
     pub(super) rows: BTreeMap<String, Row>,
     /// The number of excluded tests, by reason.
     pub(super) not_run: BTreeMap<String, usize>,
