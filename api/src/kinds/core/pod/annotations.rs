@@ -50,7 +50,7 @@ pub(super) fn copy_app_armor_to_fields(pod: &mut Value) {
 
 /// Converts the value of an AppArmor annotation into the equivalent `appArmorProfile` field. `None` if the value has no
 /// valid equivalent.
-fn app_armor_field(annotation: &str) -> Option<Value> {
+pub(super) fn app_armor_field(annotation: &str) -> Option<Value> {
     match annotation {
         "unconfined" => Some(json!({"type": "Unconfined"})),
         "runtime/default" => Some(json!({"type": "RuntimeDefault"})),

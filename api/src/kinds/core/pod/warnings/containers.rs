@@ -7,6 +7,7 @@ use corten_json::Value;
 use super::Warnings;
 use crate::field::Path;
 use crate::json::Get;
+use crate::kinds::core::pod::annotations::app_armor_field;
 use crate::quote::quote;
 
 const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
@@ -43,8 +44,8 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
     if is_noted(SECCOMP_OF_POD) && !has_field(spec, "seccompProfile") {
         found.warn(&annotations.key(SECCOMP_OF_POD), seccomp);
     }
-    // A pod is warned about a deprecated AppArmor annotation even if the container also has `appArmorProfile`. A pod
-    // template is warned only if that field is missing.
+    // A pod is warned about a deprecated AppArmor annotation even if the container has `appArmorProfile`, because the
+    // annotation has been copied into that field by now. A pod template is warned only if the field is missing.
     let is_pod = path.is_root();
     let mut ports = Vec::new();
     for list in ["initContainers", "containers", "ephemeralContainers"] {
@@ -57,7 +58,12 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
                 found.warn(&annotations.key(&key), seccomp);
             }
             let key = format!("{APPARMOR_OF}{name}");
-            if is_noted(&key) && (is_pod || !has_field(container, "appArmorProfile")) {
+            let is_due = if has_field(container, "appArmorProfile") {
+                is_pod
+            } else {
+                !repeats_pod_profile(pod, &key)
+            };
+            if is_noted(&key) && is_due {
                 let what = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
                 found.warn(&annotations.key(&key), what);
             }
@@ -91,6 +97,13 @@ pub(super) fn warnings(pod: &Value, path: &Path<'_>, found: &mut Warnings) {
             ));
         }
     }
+}
+
+/// Whether the AppArmor annotation with this `key` names the profile that the whole pod has.
+fn repeats_pod_profile(pod: &Value, key: &str) -> bool {
+    let annotation = pod.at("metadata").at("annotations").text(key);
+    let of_pod = pod.at("spec").at("securityContext").at("appArmorProfile");
+    app_armor_field(annotation).as_ref() == Some(of_pod)
 }
 
 /// Warns about an environment variable of a container that hides an earlier variable of the same name. A second
