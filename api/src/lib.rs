@@ -59,4 +59,4 @@ pub mod validation;
 pub mod validation_rules;
 
 pub use corten_codec as codec;
-pub use corten_syntax::{names, quantity, quote};
+pub use corten_syntax::{duration, names, quantity, quote};

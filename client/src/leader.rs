@@ -7,6 +7,7 @@
 
 mod leadership;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corten_base::shutdown::Shutdown;
@@ -43,6 +44,8 @@ pub struct LeaderConfig {
     pub renew_deadline: Duration,
     /// How often the leader renews and candidates poll.
     pub retry_period: Duration,
+    /// The annotations that the leader sets on the Lease, to tell others about itself.
+    pub annotations: BTreeMap<String, String>,
 }
 
 impl LeaderConfig {
@@ -56,6 +59,7 @@ impl LeaderConfig {
             lease_duration: Duration::from_secs(15),
             renew_deadline: Duration::from_secs(10),
             retry_period: Duration::from_secs(2),
+            annotations: BTreeMap::new(),
         }
     }
 
@@ -331,6 +335,10 @@ pub fn is_free(config: &LeaderConfig, lease: &Lease, unchanged: Duration) -> boo
 pub fn claim(config: &LeaderConfig, mut lease: Lease, now: Timestamp) -> Lease {
     lease.metadata.namespace = Some(config.namespace.clone());
     lease.metadata.name = Some(config.name.clone());
+    for (key, value) in &config.annotations {
+        let annotations = lease.metadata.annotations.get_or_insert_default();
+        annotations.insert(key.clone(), value.clone());
+    }
     let before = lease.spec.take().unwrap_or_default();
     let ours = before.holder_identity.as_deref() == Some(&config.identity);
     let exists = lease.metadata.resource_version.is_some();

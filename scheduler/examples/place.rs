@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use corten_scheduler::core::cluster::Cluster;
 use corten_scheduler::core::node::NodeSpec;
-use corten_scheduler::core::place::{Options, place};
+use corten_scheduler::core::place::place;
 use corten_scheduler::core::pod::PodInfo;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use rand::SeedableRng;
@@ -100,7 +100,7 @@ fn main() {
         let begin = Instant::now();
         let mut placed = 0;
         for pod in &pods {
-            if let Ok(slot) = place(&mut cluster, pod, &Options::default(), &mut rng) {
+            if let Ok(slot) = place(&mut cluster, pod, &mut rng) {
                 let node = cluster.node(slot).name.clone();
                 cluster.add_pod(pod, &node);
                 placed += 1;

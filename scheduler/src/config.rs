@@ -1,13 +1,16 @@
-//! The scheduler's configuration. Flags override the configuration file, which overrides the defaults. No file or
-//! socket is opened here.
+//! The scheduler's configuration. Flags override the configuration file, which overrides the defaults. No socket
+//! is opened here, and no other file than upstream's `KubeSchedulerConfiguration`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use corten_api::rules::keys::DEFAULT_SCHEDULER;
 use corten_base::config::ConfigError;
 use corten_base::tls::TlsFiles;
 use corten_client::ClientConfig;
 use serde::{Deserialize, Serialize};
+
+use crate::upstream_config::Configuration;
 
 /// All settings of the scheduler.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,6 +18,10 @@ use serde::{Deserialize, Serialize};
 pub struct Config {
     /// How to reach the API servers.
     pub client: ClientConfig,
+    /// A file with upstream's `KubeSchedulerConfiguration` (`kubescheduler.config.k8s.io/v1`), which kube-scheduler
+    /// takes as `--config`. It sets the profiles with their plugins, weights and scoring strategies, the back-offs and
+    /// the leader election. It is read at the start, and replaces `scheduler_name` and `percentage_of_nodes_to_score`.
+    pub kube_scheduler_config_file: Option<PathBuf>,
     /// The name of this scheduler. It schedules the pods that have this name in `spec.schedulerName`.
     pub scheduler_name: String,
     /// The address of the admin port, which serves `/livez`, `/readyz` and `/metrics`.
@@ -38,7 +45,8 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             client: ClientConfig::default(),
-            scheduler_name: corten_api::rules::keys::DEFAULT_SCHEDULER.to_owned(),
+            kube_scheduler_config_file: None,
+            scheduler_name: DEFAULT_SCHEDULER.to_owned(),
             admin_listen: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 10_259))),
             admin_cert: None,
             admin_key: None,
@@ -54,6 +62,9 @@ impl Default for Config {
 pub struct Flags {
     #[command(flatten)]
     pub client: ClientConfig,
+    /// File with upstream's KubeSchedulerConfiguration: profiles, plugins and scoring strategies.
+    #[arg(long)]
+    pub kube_scheduler_config_file: Option<PathBuf>,
     /// Schedule the pods that have this name in `spec.schedulerName`.
     #[arg(long)]
     pub scheduler_name: Option<String>,
@@ -85,6 +96,14 @@ impl Config {
         if self.percentage_of_nodes_to_score > 100 {
             errors.push("percentage_of_nodes_to_score is above 100".to_owned());
         }
+        if self.kube_scheduler_config_file.is_some()
+            && (self.scheduler_name != DEFAULT_SCHEDULER || self.percentage_of_nodes_to_score != 0)
+        {
+            errors.push(
+                "with kube_scheduler_config_file, set scheduler_name and percentage_of_nodes_to_score in that file"
+                    .to_owned(),
+            );
+        }
         if self.binds_at_once == 0 {
             errors.push("binds_at_once is 0".to_owned());
         }
@@ -96,6 +115,30 @@ impl Config {
         } else {
             Err(ConfigError::Invalid(errors))
         }
+    }
+
+    /// Reads and validates the file `kube_scheduler_config_file`, if there is one, without starting anything.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, is invalid, or asks for something that Corten's scheduler does not have.
+    pub fn check_files(&self) -> Result<(), ConfigError> {
+        self.load_files().map(drop)
+    }
+
+    /// The profiles and the other settings of scheduling: from `kube_scheduler_config_file`, or else the defaults.
+    pub(crate) fn load_files(&self) -> Result<Configuration, ConfigError> {
+        let Some(path) = &self.kube_scheduler_config_file else {
+            return Ok(Configuration::single(
+                &self.scheduler_name,
+                self.percentage_of_nodes_to_score,
+            ));
+        };
+        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+            path: path.clone(),
+            source,
+        })?;
+        Configuration::parse(&text)
+            .map_err(|error| ConfigError::Invalid(vec![format!("{}: {error}", path.display())]))
     }
 
     /// The admin port's TLS files, if configured. Client certificates are verified against the cluster CA.
@@ -124,5 +167,27 @@ mod tests {
             "{text}"
         );
         assert!(Config::default().check().is_ok());
+    }
+
+    #[test]
+    fn upstreams_file_is_checked_without_starting() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("profiles.yaml");
+        let mut config = Config {
+            kube_scheduler_config_file: Some(path.clone()),
+            ..Config::default()
+        };
+        assert!(matches!(
+            config.check_files(),
+            Err(ConfigError::Read { .. })
+        ));
+        let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
+        std::fs::write(&path, format!("{head}parallelism: 0")).expect("written");
+        let text = config.check_files().expect_err("invalid").to_string();
+        assert!(text.contains("profiles.yaml: parallelism"), "{text}");
+        std::fs::write(&path, head).expect("written");
+        assert!(config.check_files().is_ok() && config.check().is_ok());
+        config.scheduler_name = "other".to_owned();
+        assert!(config.check().is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Scheduling decisions: which node a pod gets, and which pods to preempt for it. There is no IO, clock or ambient
 //! randomness here; `crate::shell` supplies watch events and executes the decisions. Invariant: a pod is placed only
-//! where the requests of bound and assumed pods stay within allocatable.
+//! where the requests of bound and assumed pods stay within allocatable, unless its profile turns that filter off.
 //!
 //! ```text
 //! Pod ─▶ PodInfo ─┐                     ┌─ statics: labels, taints (cached per kind of pod)
@@ -9,6 +9,7 @@
 //!                        ├─▶ score ─▶ node
 //!                        └─▶ explain, preempt
 //!
+//! profile: which filters and scores apply to a pod, and with which arguments
 //! gang: place and assume each pod of a PodGroup in turn, and take all back unless enough fit
 //! ```
 
@@ -29,6 +30,7 @@ pub mod place;
 pub mod pod;
 pub mod pod_groups;
 pub mod preempt;
+pub mod profile;
 pub mod resources;
 pub mod score;
 pub mod services;

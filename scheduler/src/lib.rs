@@ -5,11 +5,12 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! shell    the event loop: watches in, bindings out
-//! metrics  upstream's metrics
-//! queue    the order of pending pods
-//! core     filter, score, preempt
-//! config   flags and configuration file
+//! shell            the event loop: watches in, bindings out
+//! metrics          upstream's metrics
+//! config           flags and configuration file
+//! upstream_config  upstream's KubeSchedulerConfiguration
+//! queue            the order of pending pods
+//! core             filter, score, preempt
 //! ```
 
 pub mod config;
@@ -17,14 +18,17 @@ pub mod core;
 pub mod metrics;
 pub mod queue;
 pub mod shell;
+pub mod upstream_config;
 
+use corten_api::rules::keys::SCHEDULER_PROFILES;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::Client;
-use corten_client::events::Recorder;
 use corten_client::leader::{LeaderConfig, LeaderElector, Leadership};
 use futures::future::BoxFuture;
+
+use crate::upstream_config::Configuration;
 
 pub use config::Config;
 
@@ -53,6 +57,7 @@ pub enum Error {
 /// A scheduler, ready to run.
 pub struct Scheduler {
     config: Config,
+    scheduling: Configuration,
     client: Client,
     admin: AdminServer,
     metrics: metrics::Metrics,
@@ -63,6 +68,10 @@ impl Scheduler {
     /// for running in process. No connection is opened and no port is bound yet.
     pub fn build(config: Config, client: Option<Client>) -> Result<Self, Error> {
         config.check()?;
+        let scheduling = config.load_files()?;
+        for warning in &scheduling.warnings {
+            tracing::warn!("KubeSchedulerConfiguration: {warning}");
+        }
         let client = match client {
             Some(client) => client,
             None => Client::connect(&config.client)?,
@@ -72,6 +81,7 @@ impl Scheduler {
         admin.with_registry(|registry| client.register_metrics(registry));
         Ok(Self {
             config,
+            scheduling,
             client: client.with_field_manager("kube-scheduler"),
             admin,
             metrics,
@@ -83,12 +93,10 @@ impl Scheduler {
         Box::pin(async move {
             self.serve_admin(&shutdown).await?;
             let leadership = self.campaign(&shutdown);
-            let recorder =
-                Recorder::start(&self.client, &self.config.scheduler_name, "", &shutdown);
             let shell = shell::Shell::start(
                 &self.config,
+                &self.scheduling,
                 self.client,
-                recorder,
                 self.metrics,
                 leadership,
                 &self.admin,
@@ -117,11 +125,16 @@ impl Scheduler {
     }
 
     fn campaign(&self, shutdown: &Shutdown) -> Leadership {
-        if !self.config.leader_elect {
+        let election = self.scheduling.election.clone();
+        let Some(mut config) = election.filter(|_| self.config.leader_elect) else {
             return Leadership::always();
-        }
-        let identity = LeaderConfig::process_identity();
-        let config = LeaderConfig::new("kube-scheduler", &identity);
+        };
+        config.identity = LeaderConfig::process_identity();
+        // `corten why` reads the names, to tell a pod of a stopped scheduler from a pod of an unknown one.
+        let names = Vec::from_iter(self.scheduling.profiles.keys().map(String::as_str));
+        config
+            .annotations
+            .insert(SCHEDULER_PROFILES.to_owned(), names.join(","));
         let (elector, leadership) = LeaderElector::new(self.client.clone(), config);
         spawn("leader", TaskKind::Critical, elector.run(shutdown.clone()));
         leadership

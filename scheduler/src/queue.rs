@@ -11,10 +11,6 @@ use corten_client::ObjectName;
 
 use crate::core::pod::PodInfo;
 
-/// The back-off after a pod's first failed scheduling attempt. It doubles with each further failure, up to
-/// `BACKOFF_MAX`. Both are upstream's defaults (`pkg/scheduler/backend/queue/scheduling_queue.go`).
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// An unschedulable pod is retried after this long, in case an event was missed.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 /// The number of combinations of `explain::waits` flags.
@@ -22,6 +18,24 @@ const WAIT_SETS: usize = 32;
 
 /// The order of ready pods: highest priority first, then FIFO.
 type Rank = (Reverse<i32>, u64);
+
+/// How long a pod waits after a failed scheduling attempt. The `Default` is upstream's
+/// (`pkg/scheduler/backend/queue/scheduling_queue.go`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    /// The back-off after the first failure. It doubles with each further one, up to `max`.
+    pub initial: Duration,
+    pub max: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self {
+            initial: Duration::from_secs(1),
+            max: Duration::from_secs(10),
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -42,12 +56,9 @@ struct Entry {
 }
 
 impl Entry {
-    fn backoff_end(&self) -> Option<Instant> {
-        let factor = 1_u32 << self.attempts.saturating_sub(1).min(10);
-        let backoff = BACKOFF_MIN
-            .checked_mul(factor)
-            .unwrap_or(BACKOFF_MAX)
-            .min(BACKOFF_MAX);
+    fn backoff_end(&self, limits: Backoff) -> Option<Instant> {
+        let factor = 2_u32.saturating_pow(self.attempts.saturating_sub(1));
+        let backoff = limits.initial.saturating_mul(factor).min(limits.max);
         self.failed_at.map(|at| at + backoff)
     }
 }
@@ -81,6 +92,7 @@ impl Depths {
 /// The scheduling queue of pending pods. It has no size limit of its own, because the store bounds the number of pods.
 #[derive(Clone, Debug, Default)]
 pub struct Queue {
+    backoff_limits: Backoff,
     entries: HashMap<String, Entry>,
     ready: BTreeMap<Rank, String>,
     backoff: BTreeMap<(Instant, u64), String>,
@@ -93,6 +105,14 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// An empty queue whose pods back off within `backoff_limits`.
+    pub fn new(backoff_limits: Backoff) -> Self {
+        Self {
+            backoff_limits,
+            ..Self::default()
+        }
+    }
+
     /// Adds or updates a pending pod. `asks_changed` says that its scheduling constraints changed, which makes an
     /// unschedulable pod be retried.
     pub fn add(&mut self, pod: Arc<PodInfo>, asks_changed: bool, now: Instant) {
@@ -282,6 +302,11 @@ impl Queue {
         Some(*at)
     }
 
+    /// All queued pods, in whichever stage they are and in no particular order.
+    pub fn pods(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
+        self.entries.values().map(|entry| &entry.pod)
+    }
+
     /// The queued pod with this UID, in whichever stage it is.
     pub fn get(&self, uid: &str) -> Option<&Arc<PodInfo>> {
         self.entries.get(uid).map(|entry| &entry.pod)
@@ -318,7 +343,10 @@ impl Queue {
         let Some(entry) = self.entries.get_mut(uid) else {
             return;
         };
-        match entry.backoff_end().filter(|end| *end > now) {
+        match entry
+            .backoff_end(self.backoff_limits)
+            .filter(|end| *end > now)
+        {
             Some(end) => {
                 self.turn += 1;
                 entry.stage = Stage::Backoff(end, self.turn);

@@ -10,10 +10,12 @@ mod cached_pod;
 mod devices;
 mod gang;
 mod intake;
+mod recorders;
 mod report;
 mod volumes;
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_base::admin::{AdminServer, LoopLog};
@@ -21,7 +23,6 @@ use corten_base::limit::ClientLimit;
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
 use corten_client::cache::{Cache, CacheOptions, Change, Changes};
-use corten_client::events::Recorder;
 use corten_client::leader::Leadership;
 use futures::{FutureExt, StreamExt};
 use jiff::Timestamp;
@@ -36,13 +37,15 @@ use crate::config::Config;
 use crate::core::cluster::Cluster;
 use crate::core::disruption::Budget;
 use crate::core::explain::waits;
-use crate::core::place::Options;
+use crate::core::profile::Profile;
 use crate::core::services::Services;
 use crate::metrics::Metrics;
 use crate::queue::Queue;
+use crate::upstream_config::Configuration;
 use bind::{BindResult, Binder};
 use cached_pod::CachedPod;
 use gang::Gangs;
+use recorders::Recorders;
 use report::Reporter;
 
 /// The most watch events that one pass of the scheduler's event loop handles. Scheduling attempts are batched as well,
@@ -83,7 +86,8 @@ struct Sources {
 
 /// The state that watch events update.
 struct State {
-    scheduler_name: String,
+    /// The profiles by scheduler name. Pods with other names are left to other schedulers.
+    profiles: BTreeMap<String, Arc<Profile>>,
     cluster: Cluster,
     queue: Queue,
     budgets: BTreeMap<(String, String), Budget>,
@@ -91,7 +95,6 @@ struct State {
     /// The uids of pods whose binding is in flight or not yet observed.
     assumed: HashSet<String>,
     gangs: Gangs,
-    options: Options,
     rng: StdRng,
 }
 
@@ -125,18 +128,15 @@ struct Caches {
 }
 
 impl State {
-    fn new(config: &Config) -> Self {
+    fn new(scheduling: &Configuration) -> Self {
         Self {
-            scheduler_name: config.scheduler_name.clone(),
+            profiles: scheduling.profiles.clone(),
             cluster: Cluster::new(),
-            queue: Queue::default(),
+            queue: Queue::new(scheduling.backoff),
             budgets: BTreeMap::new(),
             services: Services::default(),
             assumed: HashSet::new(),
             gangs: Gangs::default(),
-            options: Options {
-                percentage_of_nodes_to_score: config.percentage_of_nodes_to_score,
-            },
             rng: StdRng::from_os_rng(),
         }
     }
@@ -177,13 +177,14 @@ impl Shell {
     /// Starts the scheduler's watches. No pod is scheduled before [`Shell::run`].
     pub fn start(
         config: &Config,
+        scheduling: &Configuration,
         client: Client,
-        recorder: Recorder,
         metrics: Metrics,
         leadership: Leadership,
         admin: &AdminServer,
         shutdown: &Shutdown,
     ) -> Self {
+        let recorders = Recorders::start(&client, scheduling, shutdown);
         let caches = Caches::start(&client, shutdown);
         let synced = caches.clone();
         let log = LoopLog::default();
@@ -208,13 +209,13 @@ impl Shell {
         };
         let binder = Binder::new(
             client.clone(),
-            recorder.clone(),
+            recorders.clone(),
             results,
             config.binds_at_once,
         );
-        let reporter = Reporter::start(client, &caches, recorder, &config.scheduler_name, shutdown);
+        let reporter = Reporter::start(client, &caches, recorders, shutdown);
         Self {
-            state: State::new(config),
+            state: State::new(scheduling),
             sources,
             caches,
             leadership,

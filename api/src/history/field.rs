@@ -7,14 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::json::{Get, NULL};
 use crate::kinds::apps::daemon_set::TEMPLATE_GENERATION;
-use crate::rules::keys::{CONFIG_DIGESTS, DEPLOYMENT_REVISION, HOST_REPORT};
+use crate::rules::keys::{CONFIG_DIGESTS, CONFIG_REPORT, DEPLOYMENT_REVISION, HOST_REPORT};
 
 /// Annotations in which controllers record status rather than configuration. They are ignored when the change history
 /// compares two versions of an object.
-const BOOKKEEPING: [&str; 4] = [
+const BOOKKEEPING: [&str; 5] = [
     DEPLOYMENT_REVISION,
     TEMPLATE_GENERATION,
     CONFIG_DIGESTS,
+    CONFIG_REPORT,
     HOST_REPORT,
 ];
 /// The maximum length in characters of a value that the description of a changed field shows.

@@ -59,12 +59,21 @@ pub const CONFIG_DIGESTS: &str = "corten.dev/config-digests";
 /// An annotation that the host daemon sets on its Node. It holds, as JSON, the host's report on its release and on the
 /// progress of an upgrade.
 pub const HOST_REPORT: &str = "corten.dev/host-report";
+/// An annotation that the host daemon sets on its Node. It holds, as JSON, the host's report on how its settings differ
+/// from the cluster's configuration, and on the progress of a change.
+pub const CONFIG_REPORT: &str = "corten.dev/config-report";
+/// The ConfigMap in `kube-system` that says which revision of the cluster's configuration is in force, and how far a
+/// change is. Each revision is a Secret whose name begins with this name.
+pub const CONFIGURATION_CONFIG_MAP: &str = "corten-config";
 /// The ConfigMap in `kube-system` that holds the state of a cluster upgrade.
 pub const UPGRADE_CONFIG_MAP: &str = "corten-upgrade";
 /// The ConfigMap in `kube-system` that has a key for each pool of load balancer addresses.
 pub const POOLS_CONFIG_MAP: &str = "load-balancer-pools";
 /// The scheduler of pods without a `schedulerName`.
 pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
+/// An annotation that the scheduler sets on the Lease of its leader election. It holds the names of the scheduler's
+/// profiles, separated by commas. A pod chooses one of them with `spec.schedulerName`.
+pub const SCHEDULER_PROFILES: &str = "corten.dev/scheduler-profiles";
 /// The ConfigMap in each namespace that holds the cluster's CA certificate.
 pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 /// The annotation that turns on zone hints for a Service.

@@ -6,12 +6,12 @@ mod constraints;
 mod gang;
 mod resources;
 
-use corten_api::rules::keys::DEFAULT_SCHEDULER;
-use corten_api::rules::keys::TAINT_UNSCHEDULABLE;
+use corten_api::rules::keys::{DEFAULT_SCHEDULER, SCHEDULER_PROFILES, TAINT_UNSCHEDULABLE};
 use corten_api::rules::{ConditionStatus, node_features, pod};
 use corten_scheduler::core::explain::{Reason as SchedulerReason, parse_details};
 use corten_scheduler::core::resources::Shortage;
 use corten_scheduler::core::volumes::filter::Conflict;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
@@ -74,10 +74,11 @@ pub(crate) fn findings(case: &Case<'_>) -> Vec<Finding> {
         }
         // The scheduler has not reported on this pod. A missing ResourceClaim is checked first, because the scheduler
         // writes no `PodScheduled` condition while it waits for one.
+        let is_just_created = snapshot.is_within(pod.metadata.creation_timestamp.as_ref(), 10);
         return vec![
             device_claim(case)
-                .unwrap_or_else(|| unseen(case))
-                .expected_if(snapshot.is_within(pod.metadata.creation_timestamp.as_ref(), 10))
+                .unwrap_or_else(|| unseen(case, is_just_created))
+                .expected_if(is_just_created)
                 .into(),
         ];
     };
@@ -130,34 +131,80 @@ fn no_fit(case: &Case<'_>, message: &str) -> Vec<Finding> {
 }
 
 /// Builds the cause for a pod that no scheduler has tried to schedule yet.
-fn unseen(Case { spec, owner, .. }: &Case<'_>) -> Cause {
-    match spec
+fn unseen(case: &Case<'_>, is_just_created: bool) -> Cause {
+    let owner = &case.owner;
+    let name = case
+        .spec
         .scheduler_name
         .as_deref()
-        .filter(|it| *it != DEFAULT_SCHEDULER)
-    {
-        Some(name) => Cause::new(
-            Reason::UnknownScheduler,
-            &owner.object,
-            format!("the scheduler {name} has not looked at it"),
-        )
-        .fix(
-            "Start that scheduler, or use the built-in one.",
-            owner.patch(json!({"schedulerName": DEFAULT_SCHEDULER})),
-        ),
-        None => Cause::new(
-            Reason::SchedulerSilent,
-            &owner.object,
-            "the scheduler has not looked at it yet",
-        )
-        .inspect(
+        .unwrap_or(DEFAULT_SCHEDULER);
+    // Few users may read the scheduler's Lease, so it is not asked for in the usual case of a new pod.
+    let profiles = if is_just_created && name == DEFAULT_SCHEDULER {
+        None
+    } else {
+        profiles(case)
+    };
+    let is_built_in = match &profiles {
+        Some(profiles) => profiles.iter().any(|profile| profile == name),
+        None => name == DEFAULT_SCHEDULER,
+    };
+    if is_built_in {
+        let summary = "the scheduler has not looked at it yet";
+        return Cause::new(Reason::SchedulerSilent, &owner.object, summary).inspect(
             "See whether a scheduler renews its Lease.",
             format!(
                 "{} get lease kube-scheduler -o yaml",
                 kubectl("kube-system")
             ),
-        ),
+        );
     }
+    let summary = format!("the scheduler {name} has not looked at it");
+    let cause = Cause::new(Reason::UnknownScheduler, &owner.object, summary);
+    let Some(profiles) = profiles else {
+        return cause.fix(
+            "Check that this scheduler or scheduler profile runs, or use the default one.",
+            owner.patch(json!({"schedulerName": DEFAULT_SCHEDULER})),
+        );
+    };
+    let default = profiles
+        .iter()
+        .find(|profile| *profile == DEFAULT_SCHEDULER);
+    cause
+        .evidence(format!(
+            "The profiles of the built-in scheduler: {}.",
+            list(&profiles)
+        ))
+        .fix(
+            "Start that scheduler, add a profile of that name, or use one that exists.",
+            owner.patch(json!({"schedulerName": default.or(profiles.first())})),
+        )
+}
+
+/// The names of the built-in scheduler's profiles. `None` if its Lease cannot be read or does not have them.
+fn profiles(case: &Case<'_>) -> Option<Vec<String>> {
+    let lease = case
+        .snapshot
+        .get::<Lease>("kube-system", "kube-scheduler")?;
+    let names = lease
+        .metadata
+        .annotations
+        .as_ref()?
+        .get(SCHEDULER_PROFILES)?;
+    Some(names.split(',').map(str::to_owned).collect())
+}
+
+/// Builds the cause for a pod whose scheduler profile adds a node affinity that `node`, the closest to fitting, lacks.
+fn outside_profile(case: &Case<'_>, node: &str) -> Cause {
+    let name = case
+        .spec
+        .scheduler_name
+        .as_deref()
+        .unwrap_or(DEFAULT_SCHEDULER);
+    let summary = format!("its scheduler profile {name} does not allow {node}");
+    Cause::new(Reason::NoNodeMatches, &case.owner.object, summary).inspect(
+        "Compare the nodes' labels with addedAffinity in the scheduler's configuration.",
+        format!("{KUBECTL} get nodes --show-labels"),
+    )
 }
 
 fn unschedulable(case: &Case<'_>, message: &str) -> Cause {
@@ -202,6 +249,7 @@ fn explain(
         SchedulerReason::Ports => host_ports(case),
         SchedulerReason::Features => missing_features(case, node),
         SchedulerReason::NodeAffinity => no_node_matches(case.snapshot, owner, spec),
+        SchedulerReason::AddedAffinity => outside_profile(case, node),
         SchedulerReason::Unschedulable => {
             return unavailable(case, node, TAINT_UNSCHEDULABLE, details);
         }

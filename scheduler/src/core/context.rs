@@ -12,6 +12,7 @@ use super::groups::{Kind, Namespaces, PerNode};
 use super::hashed::Hashed;
 use super::node::{NodeInfo, Site};
 use super::pod::{PodInfo, PodSelector, Spread, Term};
+use super::profile::Plugin;
 use super::topology::{NONE, Topologies};
 use super::volumes::Storage;
 use super::volumes::filter::{Conflict, Verdicts};
@@ -183,9 +184,12 @@ impl Context {
         let (avoided_terms, avoided) = avoided(cluster, pod);
         let volumes = Verdicts::of(cluster, pod);
         let devices = devices::filter::Verdicts::of(cluster, pod);
+        let spread = pod.filtering_spread();
         Self {
             constrains: pod.has_too_many_terms
-                || pod.has_terms()
+                || !pod.affinity.is_empty()
+                || !pod.anti_affinity.is_empty()
+                || !spread.is_empty()
                 || !avoided.is_empty()
                 || volumes.is_some()
                 || devices.is_some(),
@@ -203,10 +207,9 @@ impl Context {
             avoided,
             volumes,
             devices,
-            spread: pod
-                .spread_hard
+            spread: spread
                 .iter()
-                .map(|spread| hard_spread(cluster, pod, spread))
+                .map(|constraint| hard_spread(cluster, pod, constraint, &spread))
                 .collect(),
         }
     }
@@ -246,7 +249,9 @@ impl Context {
                 return Some(reason);
             }
         }
-        if let Some(reason) = self.check_affinities(pod, site, namespaces) {
+        if let Some(reason) = self.check_affinities(pod, site, namespaces)
+            && pod.profile.filters.has(Plugin::InterPodAffinity)
+        {
             return Some(reason);
         }
         self.devices.as_ref()?.check(site.slot).map(Reason::Devices)
@@ -480,8 +485,14 @@ fn avoided(cluster: &mut Cluster, pod: &PodInfo) -> (HashSet<Term>, Sums) {
     (terms, sums)
 }
 
-fn hard_spread(cluster: &mut Cluster, pod: &PodInfo, spread: &Spread) -> HardSpread {
-    let eligible = eligible(cluster, pod, spread, &pod.spread_hard);
+/// The pre-filter state for `spread`, which is one of `all` constraints that filter nodes for the pod.
+fn hard_spread(
+    cluster: &mut Cluster,
+    pod: &PodInfo,
+    spread: &Spread,
+    all: &[Spread],
+) -> HardSpread {
+    let eligible = eligible(cluster, pod, spread, all);
     let Cluster {
         nodes,
         groups,

@@ -1,6 +1,7 @@
 //! The scheduler's copy of the objects of Dynamic Resource Allocation, with the allocations that it has assumed.
 //! Invariant: no device, capacity or counter in a stored or assumed allocation is allocated again, except for admin access.
 
+pub(super) mod census;
 mod extended;
 pub mod filter;
 mod inventory;

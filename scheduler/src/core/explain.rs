@@ -35,6 +35,8 @@ pub enum Reason {
     TooManyPods,
     Ports,
     NodeAffinity,
+    /// The node does not match the node affinity that the pod's scheduler profile adds.
+    AddedAffinity,
     Features,
     Unschedulable,
     Taint {
@@ -75,6 +77,9 @@ impl Reason {
             Self::TooManyPods => "Too many pods".to_owned(),
             Self::Ports => "node(s) didn't have free ports for the requested pod ports".to_owned(),
             Self::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
+            Self::AddedAffinity => {
+                "node(s) didn't match scheduler-enforced node affinity".to_owned()
+            }
             Self::Features => "node(s) didn't match Pod's required features".to_owned(),
             Self::Unschedulable => "node(s) were unschedulable".to_owned(),
             Self::Taint { .. } => "node(s) had untolerated taint(s)".to_owned(),
@@ -125,6 +130,7 @@ impl Reason {
             Self::TooManyPods => "too many pods".to_owned(),
             Self::Ports => "host port taken".to_owned(),
             Self::NodeAffinity => "node affinity/selector".to_owned(),
+            Self::AddedAffinity => "node affinity of the scheduler profile".to_owned(),
             Self::Features => "required features".to_owned(),
             Self::Unschedulable => "cordoned".to_owned(),
             Self::Taint { key, value } if value.is_empty() => format!("taint {key}"),
@@ -160,7 +166,7 @@ impl Reason {
             // reserve a node.
             Self::Unschedulable => 100_002,
             Self::Taint { key, .. } if key.starts_with("node.kubernetes.io/") => 100_002,
-            Self::Taint { .. } => 100_003,
+            Self::Taint { .. } | Self::AddedAffinity => 100_003,
         }
     }
 
@@ -178,6 +184,7 @@ impl Reason {
             | Self::ExistingAntiAffinity
             | Self::Spread => true,
             Self::NodeAffinity
+            | Self::AddedAffinity
             | Self::Features
             | Self::Unschedulable
             | Self::Taint { .. }
@@ -197,9 +204,11 @@ impl Reason {
             }
             Self::Volumes(_) => waits::STORAGE,
             Self::Devices(_) => waits::DEVICES,
-            Self::NodeAffinity | Self::Unschedulable | Self::Features | Self::Taint { .. } => {
-                waits::NODE
-            }
+            Self::NodeAffinity
+            | Self::AddedAffinity
+            | Self::Unschedulable
+            | Self::Features
+            | Self::Taint { .. } => waits::NODE,
             Self::Affinity
             | Self::AntiAffinity
             | Self::ExistingAntiAffinity

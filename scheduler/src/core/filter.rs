@@ -110,6 +110,7 @@ impl Filter<'_> {
                 .exceeding(&spec.allocatable, &used, self.context.claimable());
         reasons.extend(
             shortages
+                .filter(|short| !self.pod.profile.fit.ignores(short.name))
                 .take(SHORTAGES_MAX)
                 .map(|short| Reason::Insufficient {
                     resource: match short.name {

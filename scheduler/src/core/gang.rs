@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::disruption::Budget;
 use super::explain::NoFit;
 use super::explain::shortfall::Shortfall;
-use super::place::{Options, place};
+use super::place::place;
 use super::pod::PodInfo;
 use super::preempt::{has_leaving_victims, preempt};
 
@@ -80,14 +80,13 @@ impl Gang {
     pub fn place(
         &self,
         cluster: &mut Cluster,
-        options: &Options,
         rng: &mut impl Rng,
         complete: Complete,
     ) -> Result<Vec<Assumed>, Failure> {
         let mut trial = Trial::begin(cluster, &self.pods);
         let mut waits_for = 0;
         for (done, pod) in self.pods.iter().enumerate() {
-            let no_fit = match place(trial.cluster, pod, options, rng) {
+            let no_fit = match place(trial.cluster, pod, rng) {
                 Ok(slot) => {
                     trial
                         .assumed
@@ -130,10 +129,16 @@ impl Gang {
     pub fn preempt(
         &self,
         cluster: &mut Cluster,
-        options: &Options,
         rng: &mut impl Rng,
         budgets: &[&Budget],
     ) -> Result<Vec<Nomination>, String> {
+        if self
+            .pods
+            .iter()
+            .any(|pod| !pod.profile.preemption.for_gangs)
+        {
+            return Err("turned off in the scheduler profile.".to_owned());
+        }
         if self.pods.iter().any(|pod| !pod.may_preempt) {
             return Err("not eligible due to preemptionPolicy=Never.".to_owned());
         }
@@ -144,7 +149,7 @@ impl Gang {
         {
             return Err("No preemption victims found for incoming preemptor.".to_owned());
         }
-        let found = self.find_victims(cluster, options, rng, budgets, &[]);
+        let found = self.find_victims(cluster, rng, budgets, &[]);
         let found = found.ok_or("Preemption does not make room for minCount pods.")?;
         // Some victims belong to PodGroups that are preempted as a whole. Evicting such a group can also free room for
         // gang members for which other victims were already chosen. So search again with those groups removed from the
@@ -156,7 +161,7 @@ impl Gang {
         let whole = Vec::from_iter(whole.copied().cloned());
         let again = (1..victims.len())
             .contains(&whole.len())
-            .then(|| self.find_victims(cluster, options, rng, budgets, &whole));
+            .then(|| self.find_victims(cluster, rng, budgets, &whole));
         let is_better = |nominations: &Vec<Nomination>| {
             nominations
                 .iter()
@@ -172,7 +177,6 @@ impl Gang {
     fn find_victims(
         &self,
         cluster: &mut Cluster,
-        options: &Options,
         rng: &mut impl Rng,
         budgets: &[&Budget],
         chosen: &[Arc<PodInfo>],
@@ -184,7 +188,7 @@ impl Gang {
         let mut without_room = Vec::new();
         // Free room is used first, so that victims are needed for as few pods as possible.
         for pod in &self.pods {
-            match place(trial.cluster, pod, options, rng) {
+            match place(trial.cluster, pod, rng) {
                 Ok(slot) => found.push(trial.nominate(pod, slot, Vec::new())),
                 Err(_) => without_room.push(pod),
             }
@@ -195,7 +199,7 @@ impl Gang {
             {
                 break;
             }
-            found.extend(trial.make_room(pod, options, rng, &mut budgets));
+            found.extend(trial.make_room(pod, rng, &mut budgets));
         }
         trial.roll_back();
         found.first_mut()?.victims.extend_from_slice(chosen);
@@ -232,11 +236,10 @@ impl<'a> Trial<'a> {
     fn make_room(
         &mut self,
         pod: &Arc<PodInfo>,
-        options: &Options,
         rng: &mut impl Rng,
         budgets: &mut [Budget],
     ) -> Option<Nomination> {
-        let no_fit = match place(self.cluster, pod, options, rng) {
+        let no_fit = match place(self.cluster, pod, rng) {
             Ok(slot) => return Some(self.nominate(pod, slot, Vec::new())),
             Err(no_fit) => no_fit,
         };

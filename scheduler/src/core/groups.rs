@@ -35,12 +35,11 @@ pub enum Kind {
     Siblings(Siblings),
     /// Pods that have this required anti-affinity term.
     Avoiding(Term),
-    /// Pods that have this weighted affinity or anti-affinity term. Required affinity has weight `HARD_WEIGHT`.
+    /// Pods that have this required affinity term. Its weight in the score depends on the profile of the pending pod.
+    Requiring(Term),
+    /// Pods that have this weighted affinity or anti-affinity term.
     Preferring(i32, Term),
 }
-
-/// The scoring weight of a placed pod's required affinity term (upstream's `hardPodAffinityWeight`).
-pub const HARD_WEIGHT: i32 = 1;
 
 impl PodSelector {
     /// Whether the selector matches the namespace and the labels of `pod`.
@@ -77,7 +76,9 @@ impl Kind {
             Self::Selected(all) => all.iter().map(Hashed::bytes).sum(),
             Self::Siblings(Siblings::Selected { selector, .. }) => selector.bytes(),
             Self::Siblings(Siblings::Owned { .. }) => 0,
-            Self::Avoiding(term) | Self::Preferring(_, term) => term.pods.bytes(),
+            Self::Avoiding(term) | Self::Requiring(term) | Self::Preferring(_, term) => {
+                term.pods.bytes()
+            }
         }
     }
 
@@ -92,7 +93,9 @@ impl Kind {
                 namespace,
                 selector,
             }) => Anchor::of_labels(Some(namespace), selector),
-            Self::Avoiding(term) | Self::Preferring(_, term) => Anchor::of_selector(&term.pods),
+            Self::Avoiding(term) | Self::Requiring(term) | Self::Preferring(_, term) => {
+                Anchor::of_selector(&term.pods)
+            }
             Self::Selected(_) | Self::Siblings(Siblings::Owned { .. }) => vec![Anchor::of_all()],
         }
     }
@@ -312,7 +315,7 @@ pub(super) fn counts(kind: &Kind, pod: &PodInfo, namespaces: &Namespaces) -> boo
             .iter()
             .all(|selector| selector.selects(pod, namespaces)),
         Kind::Siblings(siblings) => !pod.terminating && siblings.include(pod),
-        Kind::Avoiding(_) | Kind::Preferring(..) => false,
+        Kind::Avoiding(_) | Kind::Requiring(_) | Kind::Preferring(..) => false,
     }
 }
 
@@ -325,7 +328,7 @@ pub fn declared_kinds(pod: &PodInfo) -> impl Iterator<Item = Kind> {
     let needing = pod
         .affinity
         .iter()
-        .map(|term| Kind::Preferring(HARD_WEIGHT, term.clone()));
+        .map(|term| Kind::Requiring(term.clone()));
     let preferring = pod
         .preferred
         .iter()

@@ -11,6 +11,7 @@ use corten_api::rules::selector::LabelMap;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::pod::PodInfo;
+use super::profile::Plugin;
 use super::resources::Resources;
 
 /// The fields of a Node that affect scheduling.
@@ -143,10 +144,10 @@ impl<'a> Site<'a> {
         requested
     }
 
-    /// Whether a host port that the pod wants is taken.
+    /// Whether a host port that the pod wants is taken, if the pod's profile checks that.
     #[inline]
     pub(super) fn port_taken(self, pod: &PodInfo) -> bool {
-        if pod.ports.is_empty() {
+        if pod.ports.is_empty() || !pod.profile.filters.has(Plugin::NodePorts) {
             return false;
         }
         let mut reserved = UsedPorts::default();
@@ -157,31 +158,30 @@ impl<'a> Site<'a> {
     }
 
     /// Whether the node has room for one more pod with the requests of `pod`. `claimable` lists the extended resources
-    /// that a ResourceClaim can provide instead of the node.
+    /// that a ResourceClaim can provide instead of the node. There is always room if the pod's profile does not check it.
     #[inline]
     pub(super) fn has_room(self, pod: &PodInfo, claimable: &[String]) -> bool {
         let Some(spec) = &self.node.spec else {
             return false;
         };
-        let fits =
-            |used: &Resources| fits_beside(&pod.requests, &spec.allocatable, used, claimable);
-        self.pod_count() < spec.pods_limit
+        let fits = |used: &Resources| fits_beside(pod, &spec.allocatable, used, claimable);
+        let has_room = self.pod_count() < spec.pods_limit
             && fits(&self.node.requested)
-            && (self.nominees.is_empty() || fits(&self.requested()))
+            && (self.nominees.is_empty() || fits(&self.requested()));
+        has_room || !pod.profile.filters.has(Plugin::NodeResourcesFit)
     }
 }
 
-fn fits_beside(
-    wanted: &Resources,
-    total: &Resources,
-    used: &Resources,
-    claimable: &[String],
-) -> bool {
+fn fits_beside(pod: &PodInfo, total: &Resources, used: &Resources, claimable: &[String]) -> bool {
+    let wanted = &pod.requests;
     let room = |wanted: i64, total: i64, used: i64| wanted <= 0 || wanted <= total - used;
     room(wanted.cpu_milli, total.cpu_milli, used.cpu_milli)
         && room(wanted.memory, total.memory, used.memory)
         && room(wanted.ephemeral, total.ephemeral, used.ephemeral)
-        && (wanted.extended.is_empty() || wanted.exceeding(total, used, claimable).next().is_none())
+        && (wanted.extended.is_empty()
+            || wanted
+                .exceeding(total, used, claimable)
+                .all(|short| pod.profile.fit.ignores(short.name)))
 }
 
 #[cfg(test)]

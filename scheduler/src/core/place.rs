@@ -12,8 +12,9 @@ use super::explain::{NoFit, NodeReasons, Reason};
 use super::filter::Filter;
 use super::node::{NodeInfo, NodeSpec};
 use super::pod::PodInfo;
+use super::profile::{Plugin, Profile};
 use super::score;
-use super::statics::{Verdict, Verdicts};
+use super::statics::{Refusal, Verdict, Verdicts};
 
 /// The scheduler searches all nodes in clusters up to this size, and looks for at least this many feasible nodes in
 /// larger ones. Upstream uses the same number (`pkg/scheduler/schedule_one.go`).
@@ -22,36 +23,29 @@ const SEARCH_WHOLE: usize = 100;
 /// cluster.
 const SHARE_MIN: usize = 5;
 
-/// The settings for finding a pod's node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Options {
-    /// The search for feasible nodes ends once it has found this percentage of all nodes. 0 adapts to the size of the
-    /// cluster.
-    pub percentage_of_nodes_to_score: u8,
-}
-
-impl Options {
-    /// How many feasible nodes end the search, in a cluster with this many `nodes`.
-    fn enough(&self, nodes: usize) -> usize {
-        if nodes <= SEARCH_WHOLE {
-            return nodes;
-        }
-        let share = match usize::from(self.percentage_of_nodes_to_score) {
-            0 => (50_usize.saturating_sub(nodes / 125)).max(SHARE_MIN),
-            share => share.min(100),
-        };
-        (nodes * share / 100).max(SEARCH_WHOLE)
+/// How many feasible nodes end the search for a pod of `profile`, in a cluster with this many `nodes`.
+fn enough(nodes: usize, profile: &Profile) -> usize {
+    if profile.weights.is_empty() {
+        // Without scores, the first feasible node is as good as any.
+        return 1;
     }
+    if nodes <= SEARCH_WHOLE {
+        return nodes;
+    }
+    let share = match usize::from(profile.percentage_of_nodes_to_score) {
+        0 => (50_usize.saturating_sub(nodes / 125)).max(SHARE_MIN),
+        share => share.min(100),
+    };
+    (nodes * share / 100).max(SEARCH_WHOLE)
 }
 
 /// Returns the best node's slot (its index in the cluster's node list), or each node's reason for not fitting.
 pub fn place(
     cluster: &mut Cluster,
     pod: &Arc<PodInfo>,
-    options: &Options,
     rng: &mut impl Rng,
 ) -> Result<usize, NoFit> {
-    let Ranking { slots, scores } = rank(cluster, pod, options)?;
+    let Ranking { slots, scores } = rank(cluster, pod)?;
     if let [only] = slots[..] {
         return Ok(only);
     }
@@ -75,15 +69,12 @@ pub struct Ranking {
 }
 
 /// Filters and scores the nodes. The error has each node's reason for not fitting.
-pub fn rank(
-    cluster: &mut Cluster,
-    pod: &Arc<PodInfo>,
-    options: &Options,
-) -> Result<Ranking, NoFit> {
+pub fn rank(cluster: &mut Cluster, pod: &Arc<PodInfo>) -> Result<Ranking, NoFit> {
     let context = Context::build(cluster, pod);
+    let enough = enough(cluster.len(), &pod.profile);
     let slots = match nominated(cluster, pod, &context) {
         Some(slot) => vec![slot],
-        None => candidates(cluster, pod, &context, options.enough(cluster.len())),
+        None => candidates(cluster, pod, &context, enough),
     };
     let scores = match slots.len() {
         0 => return Err(explain(cluster, pod, &context)),
@@ -91,7 +82,11 @@ pub fn rank(
         _ => {
             let mut totals = score::totals(cluster, pod, &slots);
             if let Some(devices) = &context.devices {
-                devices.add_scores(&slots, &mut totals);
+                devices.add_scores(
+                    pod.profile.weight(Plugin::DynamicResources),
+                    &slots,
+                    &mut totals,
+                );
             }
             totals
         }
@@ -168,6 +163,7 @@ fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFi
             spec.allocatable.extended.contains_key(name) || context.claimable().contains(name)
         };
         let is_wanted = verdict.selected
+            && verdict.refusal != Some(Refusal::AddedAffinity)
             && pod.requests.extended.keys().all(is_offered)
             && !context.points_elsewhere(slot);
         let (first, more) = match context
@@ -195,17 +191,16 @@ fn explain(cluster: &mut Cluster, pod: &Arc<PodInfo>, context: &Context) -> NoFi
 
 /// Why the node's cordon, taints or labels keep `pod` off it, or `None` if they do not.
 fn by_statics(pod: &PodInfo, node: &NodeSpec, verdict: Verdict) -> Option<Reason> {
-    if verdict.admits() {
-        return None;
-    }
-    if !verdict.open {
-        return Some(Reason::Unschedulable);
-    }
-    if let Some(taint) = pod.statics.untolerated(node) {
-        return Some(Reason::Taint {
-            key: taint.key.clone(),
-            value: taint.value.clone().unwrap_or_default(),
-        });
-    }
-    Some(Reason::NodeAffinity)
+    Some(match verdict.refusal? {
+        Refusal::Cordon => Reason::Unschedulable,
+        Refusal::Taint => {
+            let taint = pod.statics.untolerated(node)?;
+            Reason::Taint {
+                key: taint.key.clone(),
+                value: taint.value.clone().unwrap_or_default(),
+            }
+        }
+        Refusal::AddedAffinity => Reason::AddedAffinity,
+        Refusal::NodeAffinity => Reason::NodeAffinity,
+    })
 }

@@ -1,7 +1,9 @@
 //! The parts of a pod that the scheduler needs, extracted once. Parts that many pods share (`StaticSpec`, affinity
 //! terms) compare and hash by value, so that results computed for one pod serve the others.
 
+use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use corten_api::rules::devices;
 use corten_api::rules::devices::extended::ContainerRequest;
@@ -19,6 +21,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::hashed::Hashed;
+use super::profile::{AddedAffinity, DefaultConstraint, Plugin, Plugins, Profile};
 use super::resources::{Resources, ScoreRequests, pod_requests};
 use super::volumes::PodClaim;
 use super::volumes::disk::Disk;
@@ -33,6 +36,10 @@ pub const TERMS_MAX: usize = 128;
 /// The constraints of a pod that depend only on a node's labels, taints and declared features.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StaticSpec {
+    /// The filters of the pod's profile.
+    pub filters: Plugins,
+    /// The node affinity that the pod's profile adds.
+    pub added_affinity: Option<Hashed<AddedAffinity>>,
     pub required: RequiredNodeAffinity,
     /// Preferred node affinity terms, with their weights.
     pub preferred: Vec<(i32, NodeTerm)>,
@@ -172,6 +179,8 @@ pub struct PodInfo {
     /// default. The namespace is included because a pod can name any UID as its owner.
     pub owner: Option<String>,
     pub scheduler_name: String,
+    /// The profile by which the pod is scheduled while it is pending. [`Profile::assign`] sets it.
+    pub profile: Arc<Profile>,
     /// The PodGroup that the pod belongs to, if any.
     pub group: Option<ObjectName>,
     pub priority: i32,
@@ -240,6 +249,7 @@ impl PodInfo {
         let status = pod.status.as_ref();
         let (affinity, anti_affinity, preferred) = terms(spec, &namespace);
         let requests = pod_requests(pod);
+        let profile = Profile::shared_default();
         Self {
             uid: meta.uid().to_owned(),
             generation: meta.generation.unwrap_or(0),
@@ -274,7 +284,8 @@ impl PodInfo {
             claims: PodClaim::all_of(pod),
             device_claims: devices::PodClaim::all_of(pod),
             images: images(spec),
-            statics: Hashed::new(static_spec(spec)),
+            statics: Hashed::new(static_spec(spec, &profile)),
+            profile,
             affinity,
             anti_affinity,
             preferred,
@@ -315,9 +326,49 @@ impl PodInfo {
         !self.device_claims.is_empty() || !self.device_requests.is_empty()
     }
 
-    /// Whether the pod has required pod affinity, required anti-affinity or hard spread constraints.
-    pub fn has_terms(&self) -> bool {
-        !self.affinity.is_empty() || !self.anti_affinity.is_empty() || !self.spread_hard.is_empty()
+    /// Whether the pod has topology spread constraints of its own. The defaults of its profile then do not apply.
+    pub fn has_own_spread(&self) -> bool {
+        !self.spread_hard.is_empty() || !self.spread_soft.is_empty()
+    }
+
+    /// The topology spread constraints that filter nodes for the pod: its own, or else those of its profile.
+    pub fn filtering_spread(&self) -> Cow<'_, [Spread]> {
+        if !self.profile.filters.has(Plugin::PodTopologySpread) {
+            return Cow::Borrowed(&[]);
+        }
+        self.own_or_default(&self.spread_hard, &self.profile.default_spread.hard)
+    }
+
+    /// The topology spread constraints that score nodes for the pod: its own, or else those of its profile.
+    pub fn scoring_spread(&self) -> Cow<'_, [Spread]> {
+        self.own_or_default(&self.spread_soft, &self.profile.default_spread.soft)
+    }
+
+    /// Default constraints spread the pods of a controller or of a Service, so a pod that has neither gets none.
+    fn own_or_default<'a>(
+        &self,
+        own: &'a [Spread],
+        defaults: &[DefaultConstraint],
+    ) -> Cow<'a, [Spread]> {
+        if self.has_own_spread() || defaults.is_empty() {
+            return Cow::Borrowed(own);
+        }
+        let constraint = |default: &DefaultConstraint| {
+            let owned = || {
+                Some(Siblings::Owned {
+                    uid: self.owner.clone()?,
+                })
+            };
+            Some(Spread {
+                siblings: self.default_siblings.clone().or_else(owned)?,
+                topology_key: default.topology_key.clone(),
+                max_skew: default.max_skew,
+                min_domains: default.min_domains,
+                honor_affinity: default.honor_affinity,
+                honor_taints: default.honor_taints,
+            })
+        };
+        Cow::Owned(defaults.iter().filter_map(constraint).collect())
     }
 }
 
@@ -384,7 +435,7 @@ fn images(spec: &PodSpec) -> Vec<String> {
         .collect()
 }
 
-fn static_spec(spec: &PodSpec) -> StaticSpec {
+fn static_spec(spec: &PodSpec, profile: &Profile) -> StaticSpec {
     let affinity = spec
         .affinity
         .as_ref()
@@ -395,6 +446,8 @@ fn static_spec(spec: &PodSpec) -> StaticSpec {
             .as_ref()
     });
     StaticSpec {
+        filters: profile.filters,
+        added_affinity: profile.added_affinity.clone(),
         required: RequiredNodeAffinity::compile(spec),
         features: node_features::to_schedule(spec),
         preferred: preferred

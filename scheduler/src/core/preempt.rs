@@ -16,11 +16,6 @@ use super::filter::Filter;
 use super::node::NodeInfo;
 use super::pod::PodInfo;
 
-/// Preemption looks for at least this many candidate nodes, and for at least `TRY_SHARE` percent of the nodes where it
-/// could help. These are upstream's defaults (`pkg/scheduler/apis/config/v1/defaults.go`).
-const TRY_MIN: usize = 100;
-const TRY_SHARE: usize = 10;
-
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 
@@ -82,7 +77,8 @@ pub fn describe(result: &Result<Preemption, String>) -> String {
 }
 
 /// Finds the cheapest preemption that makes room for `pod`, or returns a message that explains why there is none.
-/// `offset` is the position in the list of candidate nodes at which the search starts.
+/// `offset` is the position in the list of candidate nodes at which the search starts. The caller checks that the pod's
+/// profile has preemption.
 pub fn preempt(
     cluster: &mut Cluster,
     pod: &Arc<PodInfo>,
@@ -100,7 +96,8 @@ pub fn preempt(
         refusals.insert(NO_VICTIMS.to_owned(), nodes.len());
         return Err(summary(total, refusals));
     }
-    let enough = (nodes.len() * TRY_SHARE / 100).max(TRY_MIN);
+    let limits = pod.profile.preemption;
+    let enough = (nodes.len() * limits.candidates_percentage / 100).max(limits.candidates_min);
     let mut without_victims = 0;
     let mut context = Context::build(cluster, pod);
     let mut best: Option<Preemption> = None;
@@ -136,9 +133,10 @@ pub fn preempt(
 
 /// Whether an unschedulable pod keeps its nominated node although this scheduling attempt chose no preemption victims
 /// for it. That is so while its earlier victims are still terminating and the node could still fit it, or if the pod
-/// may not preempt at all.
+/// or its profile may not preempt at all.
 pub fn still_waits(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> bool {
-    !cluster.is_empty() && ineligible(cluster, pod, no_fit).is_some()
+    !cluster.is_empty()
+        && (!pod.profile.preemption.for_pods || ineligible(cluster, pod, no_fit).is_some())
 }
 
 fn ineligible(cluster: &Cluster, pod: &PodInfo, no_fit: &NoFit) -> Option<String> {

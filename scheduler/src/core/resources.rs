@@ -8,6 +8,8 @@ use corten_api::rules::quantity::{ResourceList, base_units, entries};
 use corten_api::rules::resources::{Field, in_use, in_use_with_defaults};
 use k8s_openapi::api::core::v1::Pod;
 
+use super::profile::ResourceName;
+
 /// The CPU request in millicores that scoring assumes for a container without one, so that such pods are spread too.
 /// `DEFAULT_MEMORY` does the same for memory, in bytes.
 const DEFAULT_CPU_MILLI: i64 = 100;
@@ -54,6 +56,17 @@ impl Resources {
             }
         }
         resources
+    }
+
+    /// The amount of one resource, which is 0 if it is not listed.
+    #[inline(always)]
+    pub fn of(&self, name: &ResourceName) -> i64 {
+        match name {
+            ResourceName::Cpu => self.cpu_milli,
+            ResourceName::Memory => self.memory,
+            ResourceName::EphemeralStorage => self.ephemeral,
+            ResourceName::Other(name) => self.extended.get(name).copied().unwrap_or(0),
+        }
     }
 
     /// Adds the amounts in `other`, multiplied by `sign`. A `sign` of -1 subtracts them.

@@ -1,5 +1,5 @@
-//! Scores feasible nodes: 0 to 100 per criterion, times its weight. Criteria, formulas and weights match upstream's
-//! score plugins. Floating point is used where upstream uses it, since rounding decides between close nodes.
+//! Scores feasible nodes: 0 to 100 per criterion, times its weight in the pod's profile. Criteria and formulas match
+//! upstream's score plugins. Floating point is used where upstream uses it, since rounding decides between close nodes.
 
 #![expect(
     clippy::cast_precision_loss,
@@ -7,26 +7,20 @@
     reason = "amounts are far below 2^53, and scores are truncated as upstream's are"
 )]
 
+mod resources;
+
 use std::sync::Arc;
 
-use corten_api::rules::keys::{LABEL_HOSTNAME, LABEL_ZONE};
+use corten_api::rules::keys::LABEL_HOSTNAME;
 
 use super::cluster::Cluster;
 use super::context::{Sums, eligible};
 use super::groups::Kind;
-use super::node::NodeInfo;
-use super::pod::{PodInfo, Siblings, Spread};
+use super::pod::{PodInfo, Spread};
+use super::profile::Plugin;
 use super::topology::NONE;
 
 const SCORE_MAX: i64 = 100;
-const WEIGHT_TAINTS: i64 = 3;
-const WEIGHT_NODE_AFFINITY: i64 = 2;
-const WEIGHT_POD_AFFINITY: i64 = 2;
-const WEIGHT_SPREAD: i64 = 2;
-const WEIGHT_LEAST_ALLOCATED: i64 = 1;
-const WEIGHT_BALANCED: i64 = 1;
-const WEIGHT_STORAGE: i64 = 1;
-const WEIGHT_IMAGES: i64 = 1;
 
 /// The thresholds of the image locality score, in bytes. A node with less than `IMAGE_MIN` of the pod's images scores
 /// 0, and the score saturates at `IMAGE_MAX` per container.
@@ -35,80 +29,31 @@ const IMAGE_MAX: i64 = 1_000 << 20;
 
 /// The total score for `pod` of each candidate node, in the order of `candidates`.
 pub(super) fn totals(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Vec<i64> {
-    let mut totals: Vec<i64> = candidates
-        .iter()
-        .map(|slot| {
-            let node = &cluster.nodes[*slot];
-            WEIGHT_LEAST_ALLOCATED * least_allocated(node, pod)
-                + WEIGHT_BALANCED * balanced(node, pod)
-        })
-        .collect();
-    let mut add = |weight: i64, scores: Option<Vec<i64>>| {
+    let mut totals = resources::totals(cluster, pod, candidates);
+    // A score is computed only if the profile has it.
+    let mut add = |plugin: Plugin, scores: &mut dyn FnMut() -> Option<Vec<i64>>| {
+        let weight = pod.profile.weight(plugin);
+        let scores = if weight == 0 { None } else { scores() };
         for (total, score) in totals.iter_mut().zip(scores.into_iter().flatten()) {
             *total += weight * score;
         }
     };
-    let (taints, preferences) = by_statics(cluster, pod, candidates);
-    add(WEIGHT_TAINTS, taints);
-    add(WEIGHT_NODE_AFFINITY, preferences);
-    add(WEIGHT_POD_AFFINITY, pod_affinity(cluster, pod, candidates));
-    add(WEIGHT_SPREAD, spread(cluster, pod, candidates));
-    add(
-        WEIGHT_STORAGE,
-        super::volumes::score::by_capacity(cluster, pod, candidates),
-    );
-    add(WEIGHT_IMAGES, images(cluster, pod, candidates));
+    let (mut taints, mut preferences) = by_statics(cluster, pod, candidates);
+    add(Plugin::TaintToleration, &mut || taints.take());
+    add(Plugin::NodeAffinity, &mut || preferences.take());
+    add(Plugin::InterPodAffinity, &mut || {
+        pod_affinity(cluster, pod, candidates)
+    });
+    add(Plugin::PodTopologySpread, &mut || {
+        spread(cluster, pod, candidates)
+    });
+    add(Plugin::VolumeBinding, &mut || {
+        super::volumes::score::by_capacity(cluster, pod, candidates)
+    });
+    add(Plugin::ImageLocality, &mut || {
+        images(cluster, pod, candidates)
+    });
     totals
-}
-
-/// The least-allocated score: the percentage of the node's CPU and of its memory that stays free after placing the pod,
-/// averaged.
-fn least_allocated(node: &NodeInfo, pod: &PodInfo) -> i64 {
-    let Some(spec) = &node.spec else { return 0 };
-    let free = |total: i64, used: i64| {
-        if total <= 0 || used > total {
-            0
-        } else {
-            (total - used) * SCORE_MAX / total
-        }
-    };
-    let cpu = free(
-        spec.allocatable.cpu_milli,
-        node.score_requested.0 + pod.score_requests.pending.0,
-    );
-    let memory = free(
-        spec.allocatable.memory,
-        node.score_requested.1 + pod.score_requests.pending.1,
-    );
-    // A resource that the node does not offer is left out of the mean.
-    if spec.allocatable.cpu_milli > 0 && spec.allocatable.memory > 0 {
-        (cpu + memory) / 2
-    } else {
-        cpu + memory
-    }
-}
-
-/// The balanced-allocation score: how much closer the pod brings the node's used shares of CPU and memory. It is from
-/// 50 to 100, and 75 for no change. A pod without requests scores 0.
-fn balanced(node: &NodeInfo, pod: &PodInfo) -> i64 {
-    let Some(spec) = &node.spec else { return 0 };
-    if pod.requests.cpu_milli == 0 && pod.requests.memory == 0 {
-        return 0;
-    }
-    let offered = &spec.allocatable;
-    let share = |total: i64, used: i64| (used as f64 / total as f64).min(1.0);
-    let balance = |cpu: i64, memory: i64| {
-        let cpu = share(offered.cpu_milli, node.requested.cpu_milli + cpu);
-        let memory = share(offered.memory, node.requested.memory + memory);
-        // The standard deviation of two values is half their difference.
-        percent(1.0 - (cpu - memory).abs() / 2.0)
-    };
-    let gain = if offered.cpu_milli > 0 && offered.memory > 0 {
-        balance(pod.requests.cpu_milli, pod.requests.memory) - balance(0, 0)
-    } else {
-        0
-    };
-    SCORE_MAX / 2 + (SCORE_MAX / 2 + gain) / 2
 }
 
 fn percent(share: f64) -> i64 {
@@ -156,6 +101,9 @@ fn by_statics(
 /// Scores candidate nodes by the pod's preferred affinity to placed pods, and by the affinity of placed pods to this
 /// pod. `None` if all candidates score alike.
 fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<Vec<i64>> {
+    if pod.profile.ignores_terms_of_placed_pods && pod.preferred.is_empty() {
+        return None;
+    }
     let Cluster {
         nodes,
         groups,
@@ -170,10 +118,13 @@ fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> O
         sums.add(&term.topology_key, *weight, per_node, topologies, nodes);
     }
     for (kind, per_node) in groups.declared(pod) {
-        if let Kind::Preferring(weight, term) = kind
-            && term.pods.selects(pod, namespaces)
-        {
-            sums.add(&term.topology_key, *weight, per_node, topologies, nodes);
+        let (weight, term) = match kind {
+            Kind::Preferring(weight, term) => (*weight, term),
+            Kind::Requiring(term) => (pod.profile.hard_pod_affinity_weight, term),
+            _ => continue,
+        };
+        if term.pods.selects(pod, namespaces) {
+            sums.add(&term.topology_key, weight, per_node, topologies, nodes);
         }
     }
     if sums.is_empty() {
@@ -189,21 +140,16 @@ fn pod_affinity(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> O
     })
 }
 
-/// Scores candidate nodes by soft topology spread constraints: the pod's own, or else the defaults (hosts, then zones).
+/// Scores candidate nodes by soft topology spread constraints: the pod's own, or else those of its profile.
 /// `None` if none apply or all candidates score alike.
 fn spread(cluster: &mut Cluster, pod: &PodInfo, candidates: &[usize]) -> Option<Vec<i64>> {
-    let own = !pod.spread_soft.is_empty();
-    let defaults;
-    let constraints: &[Spread] = if own {
-        &pod.spread_soft
-    } else if pod.spread_hard.is_empty() {
-        defaults = default_spread(pod)?;
-        &defaults
-    } else {
+    let constraints = &*pod.scoring_spread();
+    if constraints.is_empty() {
         return None;
-    };
-    // A node that lacks a topology label scores worst, except under the default constraints.
-    let required = if own { constraints } else { &[] };
+    }
+    // A node that lacks a topology label scores worst, except under the built-in default constraints.
+    let requires_labels = pod.has_own_spread() || pod.profile.default_spread.requires_labels;
+    let required = if requires_labels { constraints } else { &[] };
     let raw = crowding(cluster, pod, candidates, constraints, required);
     let low = raw.iter().flatten().copied().min()?;
     let high = raw.iter().flatten().copied().max()?;
@@ -332,28 +278,6 @@ fn sibling_counts(
     topologies
         .of(&constraint.topology_key, nodes)
         .sum(per_node.iter().filter(|(slot, _)| takes_part(**slot)))
-}
-
-/// The default spread constraints, which spread the pods of a controller or of a Service over hosts and zones. `None`
-/// for a pod that has neither.
-fn default_spread(pod: &PodInfo) -> Option<Vec<Spread>> {
-    let siblings = pod.default_siblings.clone().or_else(|| {
-        pod.owner
-            .as_ref()
-            .map(|uid| Siblings::Owned { uid: uid.clone() })
-    })?;
-    let constraint = |key: &str, max_skew: i64| Spread {
-        topology_key: key.to_owned(),
-        siblings: siblings.clone(),
-        max_skew,
-        min_domains: 1,
-        honor_affinity: true,
-        honor_taints: false,
-    };
-    Some(vec![
-        constraint(LABEL_HOSTNAME, 3),
-        constraint(LABEL_ZONE, 5),
-    ])
 }
 
 /// The image locality score of each candidate node. An image's size is scaled by the share of nodes that have it, so

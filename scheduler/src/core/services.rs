@@ -18,26 +18,28 @@ use super::pod::{PodInfo, Siblings};
 pub struct Services(HashMap<String, BTreeMap<String, LabelSelector>>);
 
 impl Services {
-    /// Applies a watch event.
-    pub fn apply(&mut self, change: &Change<Service>) {
+    /// Applies a watch event. Returns whether a selector was added, changed or removed.
+    pub fn apply(&mut self, change: &Change<Service>) -> bool {
         let Service { metadata, spec, .. } = &**change.object();
         let labels = spec.as_ref().and_then(|spec| spec.selector.as_ref());
         let services = self.0.entry(metadata.namespace().to_owned()).or_default();
-        match labels.filter(|labels| !labels.is_empty() && !change.is_removed()) {
-            Some(labels) => {
-                services.insert(metadata.name().to_owned(), selector::requiring(labels))
-            }
+        let labels = labels.filter(|labels| !labels.is_empty() && !change.is_removed());
+        let after = labels.map(selector::requiring);
+        let before = match after.clone() {
+            Some(selector) => services.insert(metadata.name().to_owned(), selector),
             None => services.remove(metadata.name()),
         };
         if services.is_empty() {
             self.0.remove(metadata.namespace());
         }
+        before != after
     }
 
-    /// Sets [`PodInfo::default_siblings`] of a pending pod that has no [`PodInfo::owner`].
-    pub fn set_default_siblings(&self, pod: &mut Arc<PodInfo>) {
+    /// Sets [`PodInfo::default_siblings`] of a pending pod that has no [`PodInfo::owner`]. Returns whether that changed
+    /// the pod.
+    pub fn set_default_siblings(&self, pod: &mut Arc<PodInfo>) -> bool {
         if pod.owner.is_some() {
-            return;
+            return false;
         }
         let selectors = self
             .0
@@ -46,12 +48,14 @@ impl Services {
             .flat_map(BTreeMap::values);
         let selecting = selectors.filter(|selector| selector.matches(&pod.labels));
         let labels = BTreeMap::from_iter(selecting.flat_map(LabelSelector::required_labels));
-        if !labels.is_empty() {
-            let selector = LabelSelector::exactly(labels);
-            Arc::make_mut(pod).default_siblings = Some(Siblings::Selected {
-                namespace: pod.namespace.clone(),
-                selector: Hashed::new(selector),
-            });
+        let siblings = (!labels.is_empty()).then(|| Siblings::Selected {
+            namespace: pod.namespace.clone(),
+            selector: Hashed::new(LabelSelector::exactly(labels)),
+        });
+        let is_changed = pod.default_siblings != siblings;
+        if is_changed {
+            Arc::make_mut(pod).default_siblings = siblings;
         }
+        is_changed
     }
 }

@@ -12,9 +12,10 @@ use super::eviction;
 use super::hashed::Hashed;
 use super::node::{NodeInfo, NodeSpec};
 use super::pod::StaticSpec;
+use super::profile::Plugin;
 
-/// The most distinct `StaticSpec`s (a pod's node affinity, tolerations and required features) whose results are cached.
-/// Each costs 16 bytes per node.
+/// The most distinct `StaticSpec`s (a pod's node affinity, tolerations, required features and profile) whose results
+/// are cached. Each costs 16 bytes per node.
 const CLASSES_LIMIT: usize = 512;
 
 /// The result of the label and taint checks for one node.
@@ -24,25 +25,30 @@ pub struct Verdict {
     pub selected: bool,
     /// No untolerated taint forbids scheduling.
     pub tolerated: bool,
-    /// The node is not cordoned, or the pod tolerates that.
-    pub open: bool,
+    /// The first filter on the cordon, taints or labels that the pod's profile has and that refuses the node.
+    pub refusal: Option<Refusal>,
     /// The node declares the features that the pod needs.
     pub capable: bool,
     /// The number of the node's `PreferNoSchedule` taints that the pod does not tolerate.
     pub soft_taints: u16,
-    /// The sum of the weights of the pod's preferred node affinity terms that the node matches.
+    /// The sum of the weights of the preferred node affinity terms that the node matches: the pod's and its profile's.
     pub preference: i32,
 }
 
-impl Verdict {
-    /// Whether the node's labels, taints and cordon let the pod run on it.
-    pub fn admits(&self) -> bool {
-        self.selected && self.tolerated && self.open
-    }
+/// Why a node's cordon, taints or labels keep a pod off it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    Cordon,
+    Taint,
+    /// The node does not match the node affinity that the pod's profile adds.
+    AddedAffinity,
+    NodeAffinity,
+}
 
-    /// Whether the node admits the pod, and declares the features that the pod needs.
+impl Verdict {
+    /// Whether the node's labels, taints, cordon and declared features let the pod run on it.
     pub fn allows(&self) -> bool {
-        self.admits() && self.capable
+        self.refusal.is_none() && self.capable
     }
 }
 
@@ -54,25 +60,47 @@ impl StaticSpec {
             effect: TaintEffect::NoSchedule.to_string(),
             ..Taint::default()
         };
+        let added = self.added_affinity.as_deref();
+        let is_open = !node.unschedulable || self.tolerates(&cordon());
+        let tolerated = self.untolerated(node).is_none();
+        let is_selected_by_profile = added
+            .and_then(|added| added.required.as_ref())
+            .is_none_or(|terms| terms.iter().any(|term| term.matches(name, &node.labels)));
+        let selected = self.required.matches(name, &node.labels);
+        let checks = [
+            (is_open, Plugin::NodeUnschedulable, Refusal::Cordon),
+            (tolerated, Plugin::TaintToleration, Refusal::Taint),
+            (
+                is_selected_by_profile,
+                Plugin::NodeAffinity,
+                Refusal::AddedAffinity,
+            ),
+            (selected, Plugin::NodeAffinity, Refusal::NodeAffinity),
+        ];
+        let failed = checks
+            .into_iter()
+            .find(|(passes, plugin, _)| !passes && self.filters.has(*plugin));
         let preferences = self
             .preferred
             .iter()
+            .chain(added.into_iter().flat_map(|added| &added.preferred))
             .filter(|(_, term)| term.matches(name, &node.labels));
         Verdict {
-            selected: self.required.matches(name, &node.labels),
-            tolerated: self.untolerated(node).is_none(),
-            open: !node.unschedulable || self.tolerates(&cordon()),
+            selected,
+            tolerated,
+            refusal: failed.map(|(.., refusal)| refusal),
             capable: self.has_features(node),
             soft_taints: self.soft_taints(node),
-            preference: preferences.map(|(weight, _)| weight).sum(),
+            preference: preferences
+                .map(|(weight, _)| *weight)
+                .fold(0, i32::saturating_add),
         }
     }
 
-    /// Whether a node declares the features that the pod needs.
+    /// Whether a node declares the features that the pod needs, or the pod's profile does not check that.
     pub fn has_features(&self, node: &NodeSpec) -> bool {
-        self.features
-            .iter()
-            .all(|wanted| node.features.iter().any(|declared| declared == wanted))
+        let is_declared = |wanted: &&str| node.features.iter().any(|declared| declared == wanted);
+        self.features.iter().all(is_declared) || !self.filters.has(Plugin::NodeDeclaredFeatures)
     }
 
     /// The first `NoSchedule` or `NoExecute` taint of the node that the pod does not tolerate.
@@ -130,7 +158,7 @@ impl Verdicts<'_> {
             None => Verdict {
                 selected: false,
                 tolerated: false,
-                open: false,
+                refusal: Some(Refusal::NodeAffinity),
                 capable: false,
                 soft_taints: 0,
                 preference: 0,

@@ -6,6 +6,7 @@
 //! `pod NAME cpu=1 memory=1Gi priority=5 label=k=v owner=uid host-port=80 on=NODE spec={json}`
 //! `namespace NAME label=k=v`, `budget NAME allowed=0 label=k=v`, `delete POD`, `remove NODE`
 //! `place POD -> NODE|NODE`, `place POD -> none: TEXT...`, `preempt POD -> NODE: VICTIM VICTIM`, `preempt POD -> none: TEXT...`
+//! `profile NAME YAML_FIELDS` as in a `KubeSchedulerConfiguration`, and `scheduler=NAME` on a pod
 //! `group NAME min=3 priority=5 whole`, and `group=NAME` on a pod
 //! `gang GROUP -> POD@NODE POD@*`, `gang GROUP -> preempts VICTIM VICTIM`, `gang GROUP -> none: TEXT...`
 
@@ -25,9 +26,11 @@ use serde_json::{Value, json};
 use super::cluster::Cluster;
 use super::disruption::Budget;
 use super::node::NodeSpec;
-use super::place::{Options, place};
+use super::place::place;
 use super::pod::PodInfo;
 use super::preempt::preempt;
+use super::profile::Profile;
+use crate::upstream_config::Configuration;
 
 /// Parses the words of a scenario line after the verb and the name into `key=value` pairs. A `spec={...}` value is JSON
 /// that may hold spaces, and ends the line.
@@ -98,6 +101,7 @@ pub(super) fn pod(name: &str, fields: &[(&str, &str)]) -> (Arc<PodInfo>, Option<
             }
             "namespace" => pod["metadata"]["namespace"] = json!(value),
             "priority" => pod["spec"]["priority"] = json!(value.parse::<i32>().expect("number")),
+            "scheduler" => pod["spec"]["schedulerName"] = json!(value),
             "group" => pod["spec"]["schedulingGroup"] = json!({"podGroupName": value}),
             "image" => pod["spec"]["containers"][0]["image"] = json!(value),
             "owner" => {
@@ -131,6 +135,14 @@ pub(super) fn pod(name: &str, fields: &[(&str, &str)]) -> (Arc<PodInfo>, Option<
     )
 }
 
+/// Reads a profile from the `fields` of a YAML flow mapping.
+pub(super) fn profile(fields: &str) -> Arc<Profile> {
+    let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration";
+    let file =
+        Configuration::parse(&format!("{head}\nprofiles: [{{{fields}}}]")).expect("a valid file");
+    file.profiles.into_values().next().expect("a profile")
+}
+
 fn budget(name: &str, fields: &[(&str, &str)]) -> Budget {
     let mut budget = json!({"metadata": {"namespace": "default", "name": name},
         "spec": {"selector": {"matchLabels": {}}}, "status": {"disruptionsAllowed": 0}});
@@ -157,6 +169,7 @@ struct Scenario {
     cluster: Cluster,
     pods: HashMap<String, Arc<PodInfo>>,
     budgets: Vec<Budget>,
+    profiles: HashMap<String, Arc<Profile>>,
     rng: StdRng,
 }
 
@@ -166,6 +179,7 @@ impl Scenario {
             cluster: Cluster::new(),
             pods: HashMap::new(),
             budgets: Vec::new(),
+            profiles: HashMap::new(),
             rng: StdRng::seed_from_u64(7),
         }
     }
@@ -180,7 +194,10 @@ impl Scenario {
                 self.cluster.set_node(name, node(name, &fields(rest)));
             }
             "pod" => {
-                let (pod, on) = pod(name, &fields(rest));
+                let (mut pod, on) = pod(name, &fields(rest));
+                if let Some(profile) = self.profiles.get(&pod.scheduler_name) {
+                    profile.assign(&mut pod);
+                }
                 if let Some(on) = on {
                     self.cluster.add_pod(&pod, &on);
                 } else if let Some(node) = &pod.nominated {
@@ -195,6 +212,7 @@ impl Scenario {
                 });
                 self.cluster.set_namespace(name, Some(labels.collect()));
             }
+            "profile" => drop(self.profiles.insert(name.to_owned(), profile(rest))),
             "budget" => self.budgets.push(budget(name, &fields(rest))),
             "group" => self.group(name, &fields(rest)),
             "gang" => self.gang(name, rest.trim_start_matches("-> ")),
@@ -208,7 +226,7 @@ impl Scenario {
 
     fn place(&mut self, name: &str, expected: &str) {
         let pod = Arc::clone(&self.pods[name]);
-        match place(&mut self.cluster, &pod, &Options::default(), &mut self.rng) {
+        match place(&mut self.cluster, &pod, &mut self.rng) {
             Ok(slot) => {
                 let node = self.cluster.node(slot).name.clone();
                 assert!(
@@ -229,8 +247,7 @@ impl Scenario {
 
     fn preempt(&mut self, name: &str, expected: &str) {
         let pod = Arc::clone(&self.pods[name]);
-        let no_fit = place(&mut self.cluster, &pod, &Options::default(), &mut self.rng)
-            .expect_err("it fits");
+        let no_fit = place(&mut self.cluster, &pod, &mut self.rng).expect_err("it fits");
         let budgets: Vec<&Budget> = self.budgets.iter().collect();
         let outcome = match preempt(&mut self.cluster, &pod, &no_fit, &budgets, 0) {
             Ok(preemption) => {
@@ -276,6 +293,7 @@ scenarios!(
     spread,
     scores,
     preemption,
+    profiles,
     nominated,
     a_nominated_pod_counts_as_placed,
     empty_and_absent_values,

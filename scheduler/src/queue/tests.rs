@@ -6,6 +6,9 @@ use serde_json::json;
 use super::*;
 use crate::core::explain::waits;
 
+/// Upstream's default back-off after the first failure.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+
 fn pod(name: &str, priority: i32) -> Arc<PodInfo> {
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {"namespace": "a", "name": name, "uid": name},
@@ -147,4 +150,21 @@ fn a_removed_pod_is_nowhere() {
     queue.remove("a");
     queue.wake(waits::ROOM, now);
     assert_eq!(queue.depths(), Depths::default());
+}
+
+#[test]
+fn the_back_off_doubles_from_the_configured_start_up_to_the_configured_limit() {
+    let mut queue = Queue::new(Backoff {
+        initial: Duration::from_secs(3),
+        max: Duration::from_secs(10_000),
+    });
+    let mut now = Instant::now();
+    queue.add(pod("a", 0), false, now);
+    for doublings in 0..40 {
+        queue.take(now).expect("its back-off is over");
+        queue.retry("a", now);
+        let due = queue.next_due(now).expect("it backs off");
+        assert_eq!((due - now).as_secs(), (3_u64 << doublings).min(10_000));
+        now = due;
+    }
 }

@@ -33,12 +33,7 @@ impl Shell {
     pub(super) fn attempt_pod(&mut self, turn: &QueuedPod) -> bool {
         let begin = Instant::now();
         let state = &mut self.state;
-        let placement = place(
-            &mut state.cluster,
-            &turn.pod,
-            &state.options,
-            &mut state.rng,
-        );
+        let placement = place(&mut state.cluster, &turn.pod, &mut state.rng);
         self.metrics.algorithm(begin.elapsed());
         match &placement {
             Ok(slot) => {
@@ -97,16 +92,18 @@ impl Shell {
         let state = &mut self.state;
         let budgets: Vec<&Budget> = state.budgets.values().collect();
         let offset = state.cluster.next_search_offset();
-        let preemption = preempt(&mut state.cluster, pod, no_fit, &budgets, offset);
-        let message = no_fit.message(&state.cluster, Some(&describe(&preemption)));
+        let may_preempt = pod.profile.preemption.for_pods;
+        let preemption =
+            may_preempt.then(|| preempt(&mut state.cluster, pod, no_fit, &budgets, offset));
+        let message = no_fit.message(&state.cluster, preemption.as_ref().map(describe).as_deref());
         let mut report = self.report(pod, UNSCHEDULABLE, message);
         match preemption {
-            Ok(preemption) => {
+            Some(Ok(preemption)) => {
                 self.metrics.preempted(preemption.victims.len());
                 self.reserve(&mut report, preemption.node, preemption.victims);
             }
-            Err(_) if still_waits(&self.state.cluster, pod, no_fit) => {}
-            Err(_) => report.gives_up = self.give_up_nomination(pod),
+            _ if still_waits(&self.state.cluster, pod, no_fit) => {}
+            _ => report.gives_up = self.give_up_nomination(pod),
         }
         let why = format!("{}: {}", pod.full_name(), report.message);
         self.log.failed(Timestamp::now(), why);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::trace;
 use corten_client::creates::Creates;
-use corten_client::events::{EventKind, Recorder};
+use corten_client::events::EventKind;
 use corten_client::{Client, Error, Target};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
@@ -18,6 +18,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::mpsc;
 use tracing::Instrument;
 
+use super::recorders::Recorders;
 use crate::core::pod::PodInfo;
 
 /// A step that must succeed before an assumed pod is bound. Its error is shown in an event.
@@ -55,7 +56,7 @@ pub(super) struct BindResult {
 /// Binds pods to their nodes through the API server, concurrently, and counts the bindings in flight.
 pub(super) struct Binder {
     creates: Creates,
-    pub(super) recorder: Recorder,
+    pub(super) recorders: Recorders,
     results: mpsc::Sender<BindResult>,
     limit: usize,
     in_flight: usize,
@@ -64,13 +65,13 @@ pub(super) struct Binder {
 impl Binder {
     pub(super) fn new(
         client: Client,
-        recorder: Recorder,
+        recorders: Recorders,
         results: mpsc::Sender<BindResult>,
         limit: usize,
     ) -> Self {
         Self {
             creates: Creates::start(client),
-            recorder,
+            recorders,
             results,
             limit,
             in_flight: 0,
@@ -102,7 +103,7 @@ impl Binder {
         let counted = pre_binds.is_empty();
         self.in_flight += usize::from(counted);
         let creates = self.creates.clone();
-        let recorder = self.recorder.clone();
+        let recorder = self.recorders.of(pod).clone();
         let results = self.results.clone();
         let pod = Arc::clone(pod);
         let node = node.to_owned();

@@ -87,7 +87,7 @@ impl Shell {
     fn writer(&self, pod: &Arc<PodInfo>) -> Writer {
         Writer {
             client: self.caches.storage.client.clone(),
-            recorder: self.binder.recorder.clone(),
+            recorder: self.binder.recorders.of(pod).clone(),
             claims: self.resource_claims(),
             writes: self.claim_writes.clone(),
             pods: self.caches.pods.clone(),

@@ -120,12 +120,7 @@ impl Shell {
         let Some(gang) = Gang::new(&state.cluster, name, pods) else {
             return self.wait_for_group(name, turns);
         };
-        let result = match gang.place(
-            &mut state.cluster,
-            &state.options,
-            &mut state.rng,
-            devices::complete,
-        ) {
+        let result = match gang.place(&mut state.cluster, &mut state.rng, devices::complete) {
             Ok(assumed) => {
                 self.bind_gang(name, turns, assumed, needed);
                 "scheduled"
@@ -197,7 +192,7 @@ impl Shell {
         let preemption = if awaits_victims {
             Err("ongoing preemption on nominated nodes.".to_owned())
         } else {
-            gang.preempt(&mut state.cluster, &state.options, &mut state.rng, &budgets)
+            gang.preempt(&mut state.cluster, &mut state.rng, &budgets)
         };
         let lead = format!("{}: ", failure.shortfall);
         let summary = failure.shortfall.for_other_pods(&name.name);

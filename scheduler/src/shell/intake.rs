@@ -6,7 +6,7 @@ use std::time::Instant;
 use corten_api::rules::MetaExt;
 use corten_client::ObjectName;
 use corten_client::cache::Change;
-use k8s_openapi::api::core::v1::{Namespace, Node};
+use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,6 +18,7 @@ use crate::core::explain::waits;
 use crate::core::node::NodeSpec;
 use crate::core::pod::PodInfo;
 use crate::core::pod_groups::GroupSpec;
+use crate::core::profile::Profile;
 
 impl State {
     pub(super) fn handle_event(&mut self, event: Event) {
@@ -26,7 +27,7 @@ impl State {
             Event::Node(change) => self.node(&change),
             Event::Namespace(change) => self.namespace(&change),
             Event::Budget(change) => self.budget(&change),
-            Event::Service(change) => self.services.apply(&change),
+            Event::Service(change) => self.service(&change),
             Event::PodGroup(change) => self.pod_group(&change),
             Event::Storage(update) => {
                 self.cluster.storage.apply(update);
@@ -71,10 +72,7 @@ impl State {
             Some(_) if unchanged => {}
             Some(node) => self.pod_placed(&pod.info, node),
             None if pod.info.terminating => self.pod_gone(&pod.metadata),
-            None if pod.info.scheduler_name == self.scheduler_name => {
-                self.pod_pending(Arc::clone(&pod.info), !unchanged)
-            }
-            None => {}
+            None => self.pod_pending(Arc::clone(&pod.info), !unchanged),
         }
     }
 
@@ -97,10 +95,14 @@ impl State {
     }
 
     fn pod_pending(&mut self, mut info: Arc<PodInfo>, asks_changed: bool) {
+        let Some(profile) = self.profiles.get(&info.scheduler_name) else {
+            return;
+        };
         if self.assumed.contains(&info.uid) {
             // The pod is already assumed, so this update is from before its binding and is ignored.
             return;
         }
+        profile.assign(&mut info);
         self.services.set_default_siblings(&mut info);
         if let Some(node) = &info.nominated {
             self.cluster.nominate(&info, node);
@@ -158,6 +160,22 @@ impl State {
         }
         if bits != 0 {
             self.queue.wake(bits, Instant::now());
+        }
+    }
+
+    fn service(&mut self, change: &Change<Service>) {
+        // A pending pod keeps the selector that its Services had when it was queued, as long as that only affects
+        // scores. With a default constraint that filters, an outdated selector could keep the pod pending.
+        let filters_by_services = |profile: &Arc<Profile>| !profile.default_spread.hard.is_empty();
+        if !self.services.apply(change) || !self.profiles.values().any(filters_by_services) {
+            return;
+        }
+        let namespace = change.object().metadata.namespace();
+        let pods = self.queue.pods().filter(|pod| pod.namespace == namespace);
+        for mut pod in Vec::from_iter(pods.cloned()) {
+            if self.services.set_default_siblings(&mut pod) {
+                self.queue.add(pod, true, Instant::now());
+            }
         }
     }
 

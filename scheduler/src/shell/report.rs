@@ -8,7 +8,7 @@ use corten_api::rules::{ConditionStatus, MetaExt, conditions, pod_group};
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_client::cache::Cache;
-use corten_client::events::{EventKind, Recorder};
+use corten_client::events::EventKind;
 use corten_client::options::{DeleteOptions, Patch};
 use corten_client::{Client, Error, ObjectName};
 use futures::StreamExt;
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::bind::reference;
+use super::recorders::Recorders;
 use super::{CachedPod, Caches};
 use crate::core::pod::PodInfo;
 
@@ -83,16 +84,14 @@ struct Worker {
     /// The pod cache, for detecting reports whose pod has been bound or recreated since.
     pods: Cache<CachedPod>,
     groups: Cache<PodGroup>,
-    recorder: Recorder,
-    scheduler_name: String,
+    recorders: Recorders,
 }
 
 impl Reporter {
     pub(super) fn start(
         client: Client,
         caches: &Caches,
-        recorder: Recorder,
-        scheduler_name: &str,
+        recorders: Recorders,
         shutdown: &Shutdown,
     ) -> Self {
         let (jobs, receiver) = mpsc::channel(BACKLOG);
@@ -100,8 +99,7 @@ impl Reporter {
             client,
             pods: caches.pods.clone(),
             groups: caches.storage.caches.of(),
-            recorder,
-            scheduler_name: scheduler_name.to_owned(),
+            recorders,
         });
         let shutdown = shutdown.clone();
         spawn("report", TaskKind::Background, async move {
@@ -157,7 +155,7 @@ impl Worker {
                     self.patch(&report.pod, unschedulable(&report, &old)).await;
                 }
                 let regarding = reference(&report.pod);
-                self.recorder.record(
+                self.recorders.of(&report.pod).record(
                     regarding,
                     EventKind::Warning,
                     "FailedScheduling",
@@ -238,7 +236,7 @@ impl Worker {
             reason: Some(crate::core::pod::PREEMPTED.to_owned()),
             message: Some(format!(
                 "{}: preempting to accommodate a higher priority {kind}",
-                self.scheduler_name
+                report.pod.scheduler_name
             )),
             last_transition_time: Some(Time(now())),
             observed_generation: Some(victim.generation),
@@ -261,8 +259,12 @@ impl Worker {
         match deleted {
             Ok(_) => {
                 let message = format!("Preempted by {kind} {uid} on node {node}");
-                self.recorder
-                    .record(reference(victim), EventKind::Normal, "Preempted", message);
+                self.recorders.of(&report.pod).record(
+                    reference(victim),
+                    EventKind::Normal,
+                    "Preempted",
+                    message,
+                );
             }
             Err(Error::NotFound(_) | Error::Conflict(_)) => {}
             Err(error) => {

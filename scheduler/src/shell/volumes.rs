@@ -21,12 +21,6 @@ use crate::core::devices;
 use crate::core::pod::PodInfo;
 use crate::core::volumes::{Binding, Update};
 
-/// The time for provisioning and binding the volumes of one pod, after the scheduler has chosen its node.
-///
-/// Beyond this limit, the pod loses its place on the node, gets an event, and is scheduled again.
-///
-/// This is upstream's default (`pkg/scheduler/apis/config/v1/defaults.go`).
-const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often a pod that waits for its volumes is checked for deletion.
 const RECHECK: Duration = Duration::from_secs(1);
 const SYNC_POLL: Duration = Duration::from_millis(10);
@@ -139,7 +133,7 @@ impl Waiter {
                 _ => {}
             }
         }
-        let deadline = Instant::now() + BIND_TIMEOUT;
+        let deadline = Instant::now() + self.pod.profile.volume_binding_timeout;
         for binding in bindings {
             let decided = || self.is_bound(binding) != Ok(false);
             while !self.is_bound(binding)? {

@@ -4,6 +4,7 @@
 mod claim_status;
 mod devices;
 mod gangs;
+mod profiles;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -134,11 +135,14 @@ impl Cluster {
     }
 
     fn start_scheduler(&self, leader_elect: bool) {
-        let config = Config {
-            admin_listen: None,
+        self.start_scheduler_with(Config {
             leader_elect,
             ..Config::default()
-        };
+        });
+    }
+
+    fn start_scheduler_with(&self, mut config: Config) {
+        config.admin_listen = None;
         let scheduler =
             Scheduler::build(config, Some(self.scheduler.clone())).expect("a scheduler");
         let stop = self.shutdown.clone();

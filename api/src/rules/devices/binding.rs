@@ -1,20 +1,18 @@
 //! Device binding conditions: if an allocated device must first be attached, its pod is not bound to the node until the
 //! driver reports the device ready.
 
-use jiff::{SignedDuration, Timestamp};
+use std::time::Duration;
+
+use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use super::{allocated_devices, allocation, id_of};
 use crate::rules::conditions::find_true;
 
-/// How long after a ResourceClaim's allocation its devices may take to meet their binding conditions. This is
-/// upstream's default.
-const TIMEOUT: SignedDuration = SignedDuration::from_secs(600);
-
 /// Whether the binding conditions of all devices allocated to the claim are true. An error means that they never will
-/// be, because a failure condition is true or the timeout has passed.
-pub fn is_ready(claim: &ResourceClaim, now: Timestamp) -> Result<bool, String> {
+/// be, because a failure condition is true or `timeout` has passed since the allocation.
+pub fn is_ready(claim: &ResourceClaim, now: Timestamp, timeout: Duration) -> Result<bool, String> {
     if let Some(failed) = failure(claim) {
         return Err(format!(
             "device binding failed: {}: {}",
@@ -26,7 +24,11 @@ pub fn is_ready(claim: &ResourceClaim, now: Timestamp) -> Result<bool, String> {
         wanted.all(|type_| reported(claim, device, type_).is_some())
     });
     match allocation(claim).and_then(|it| it.allocation_timestamp.as_ref()) {
-        Some(since) if !ready && now.duration_since(since.0) > TIMEOUT => {
+        Some(since)
+            if !ready
+                && Duration::try_from(now.duration_since(since.0))
+                    .is_ok_and(|age| age > timeout) =>
+        {
             Err("device binding timeout".to_owned())
         }
         _ => Ok(ready),
@@ -69,6 +71,7 @@ mod tests {
             is_ready(
                 &typed(&json!({"status": {"allocation": allocation}})),
                 Timestamp::from_second(seconds).unwrap(),
+                Duration::from_secs(600),
             )
         };
         assert_eq!(after(600, &["Attached"]), Ok(false));

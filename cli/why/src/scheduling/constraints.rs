@@ -6,7 +6,7 @@ use corten_api::rules::selector::compile;
 use k8s_openapi::api::core::v1::{Node, PodSpec, Toleration};
 use serde_json::{Map, Value, json};
 
-use crate::finding::Cause;
+use crate::finding::{Cause, KUBECTL};
 use crate::owner::{Case, Owner};
 use crate::reason::Reason;
 use crate::snapshot::Snapshot;
@@ -120,7 +120,13 @@ pub(super) fn spread(Case { spec, owner, .. }: &Case<'_>, lacks_label: bool) -> 
             .flatten()
             .filter(|it| it.when_unsatisfiable == "DoNotSchedule")
     };
-    let keys = list(hard().map(|it| &it.topology_key));
+    // Without a constraint of its own, the pod must have got one from its scheduler profile.
+    let is_default = hard().next().is_none();
+    let keys = if is_default {
+        "the topology of its scheduler profile".to_owned()
+    } else {
+        list(hard().map(|it| &it.topology_key))
+    };
     let cause = if lacks_label {
         Cause::new(
             Reason::MissingTopologyLabel,
@@ -134,6 +140,12 @@ pub(super) fn spread(Case { spec, owner, .. }: &Case<'_>, lacks_label: bool) -> 
             format!("any further pod would spread too unevenly over {keys}"),
         )
     };
+    if is_default {
+        return cause.inspect(
+            "Compare the nodes' labels with defaultConstraints in the scheduler's configuration.",
+            format!("{KUBECTL} get nodes --show-labels"),
+        );
+    }
     let soft = hard().map(|constraint| {
         json!({"topologyKey": constraint.topology_key,
             "whenUnsatisfiable": "ScheduleAnyway", "minDomains": null})

@@ -22,9 +22,6 @@ use crate::core::cluster::Cluster;
 use crate::core::node::NodeInfo;
 use crate::core::pod::PodInfo;
 
-/// The weight in a node's total score of the points for preferred `firstAvailable` alternatives. Upstream uses the same
-/// weight (`pkg/scheduler/apis/config/v1/default_plugins.go`).
-const WEIGHT: usize = 2;
 /// The score points for satisfying a device request with its first `firstAvailable` alternative. Each later alternative
 /// gets one point less. A request has at most this many alternatives.
 const FIRST_CHOICE: usize = 8;
@@ -137,14 +134,14 @@ impl Verdicts {
     /// Adds a score to each candidate node's entry in `totals` for how well the node satisfies the pod's
     /// `firstAvailable` device requests. Earlier alternatives earn more points. The points are scaled to a percentage
     /// of the best candidate's points, and multiplied by `WEIGHT`.
-    pub fn add_scores(&self, candidates: &[usize], totals: &mut [i64]) {
+    pub fn add_scores(&self, weight: i64, candidates: &[usize], totals: &mut [i64]) {
         let ranks = candidates
             .iter()
             .map(|slot| self.by_slot[*slot].clone().unwrap_or_default());
         let points = ranks.map(|rank| (self.choices * FIRST_CHOICE).saturating_sub(rank));
         let best = points.clone().max().unwrap_or(0).max(1);
         for (total, points) in totals.iter_mut().zip(points) {
-            *total += (WEIGHT * (100 * points / best)) as i64;
+            *total += weight * (100 * points / best) as i64;
         }
     }
 }
@@ -256,7 +253,7 @@ impl<'d> Demand<'d> {
         let eligible = node
             .spec
             .as_ref()
-            .filter(|spec| pod.statics.evaluate(&node.name, spec).admits());
+            .filter(|spec| pod.statics.evaluate(&node.name, spec).refusal.is_none());
         let labels = &eligible.ok_or(Conflict::NoDevices)?.labels;
         if !self
             .allocated

@@ -8,7 +8,7 @@ use serde_json::{Value, from_value, json};
 
 use super::*;
 use crate::core::cluster::Cluster;
-use crate::core::place::{Options, place};
+use crate::core::place::place;
 use crate::core::pod::PodInfo;
 
 const FULL: &str = "2 cannot allocate all claims";
@@ -63,12 +63,7 @@ fn schedule(cluster: &mut Cluster, name: &str, devices: &Value) -> String {
     let spec =
         json!({"containers": [], "resourceClaims": [{"name": "x", "resourceClaimName": name}]});
     let pod = Arc::new(PodInfo::read(added(name, spec).object()));
-    match place(
-        cluster,
-        &pod,
-        &Options::default(),
-        &mut StdRng::seed_from_u64(0),
-    ) {
+    match place(cluster, &pod, &mut StdRng::seed_from_u64(0)) {
         Ok(slot) => {
             let reservations = filter::reservations(cluster, &pod, slot).unwrap();
             cluster.devices.assume(&pod, &reservations);
@@ -277,4 +272,24 @@ fn the_devices_of_a_claim_are_reached_by_one_node_and_ready_ones_come_first() {
         ["p", "q"].map(|it| schedule(cluster, it, &two)),
         ["a2 a3", FULL]
     );
+}
+
+#[test]
+fn the_devices_of_a_class_count_in_the_score_for_its_extended_resource() {
+    let mut cluster = cluster(&[slice("a", &[1, 0, 0, 0, 0]), slice("b", &[0, 0])]);
+    let class = added("c", json!({"extendedResourceName": "x.io/gpu"}));
+    cluster.devices.apply(Update::Class(class));
+    assert_eq!(
+        schedule(&mut cluster, "first", &claim(&[(1, "numa == 1")])),
+        "a0"
+    );
+    let strategy = "{type: MostAllocated, resources: [{name: x.io/gpu}]}";
+    let fields = format!(
+        "pluginConfig: [{{name: NodeResourcesFit, args: {{scoringStrategy: {strategy}}}}}]"
+    );
+    let (mut pod, _) = crate::core::tests::pod("p", &[("x.io/gpu", "1")]);
+    crate::core::tests::profile(&fields).assign(&mut pod);
+    // With the pod, two of five devices would be in use on the first node, and one of two on the second.
+    let ranking = crate::core::place::rank(&mut cluster, &pod).expect("it fits");
+    assert_eq!(ranking.scores, [40, 50]);
 }

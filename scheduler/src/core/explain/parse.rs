@@ -7,10 +7,11 @@ use corten_api::rules::quantity::base_units;
 use super::{Conflict, DETAILS_LEAD, DeviceConflict, Reason};
 
 /// The scheduling failure reasons whose per-node text has no variable part.
-const PLAIN: [Reason; 21] = [
+const PLAIN: [Reason; 22] = [
     Reason::TooManyPods,
     Reason::Ports,
     Reason::NodeAffinity,
+    Reason::AddedAffinity,
     Reason::Features,
     Reason::Unschedulable,
     Reason::Affinity,

@@ -59,7 +59,6 @@ impl Scenario {
 
     fn attempt(&mut self, name: &str) -> String {
         let name = ObjectName::new("default", name);
-        let options = Options::default();
         let pods = self.pending(&name);
         if let Some(message) = self.cluster.pod_groups.contradiction(&name, &pods) {
             return message;
@@ -67,7 +66,7 @@ impl Scenario {
         let Some(gang) = Gang::new(&self.cluster, &name, pods) else {
             return "incomplete".to_owned();
         };
-        let failure = match gang.place(&mut self.cluster, &options, &mut self.rng, |_| {}) {
+        let failure = match gang.place(&mut self.cluster, &mut self.rng, |_| {}) {
             Ok(assumed) => {
                 return sorted(
                     assumed
@@ -87,7 +86,6 @@ impl Scenario {
         }
         match gang.preempt(
             &mut self.cluster,
-            &options,
             &mut self.rng,
             &Vec::from_iter(&self.budgets),
         ) {
@@ -153,7 +151,7 @@ proptest! {
             if !scenario.attempt(&name).contains('@') {
                 prop_assert_eq!(scenario.placements(), before);
                 let gang = Gang::new(&scenario.cluster, &group, scenario.pending(&group)).expect("it is complete");
-                let Ok(found) = gang.preempt(&mut scenario.cluster, &Options::default(), &mut scenario.rng, &[]) else { continue };
+                let Ok(found) = gang.preempt(&mut scenario.cluster, &mut scenario.rng, &[]) else { continue };
                 for nomination in found {
                     for victim in &nomination.victims {
                         prop_assert!(victim.priority < *priority && scenario.cluster.remove_pod(&victim.uid).is_some());

@@ -17,7 +17,7 @@ fn a_nomination_is_dropped_when_waiting_cannot_help() {
     cluster.nominate(&big, "n1");
     let waits = |cluster: &mut Cluster| {
         let mut rng = StdRng::seed_from_u64(7);
-        let no_fit = place(cluster, &big, &Options::default(), &mut rng).expect_err("no room");
+        let no_fit = place(cluster, &big, &mut rng).expect_err("no room");
         let evicts = preempt(cluster, &big, &no_fit, &[], 0).is_ok();
         (evicts, still_waits(cluster, &big, &no_fit))
     };

@@ -151,7 +151,7 @@ fn check_groups(cluster: &mut Cluster, kinds: &[Kind]) {
     }
     let pods = || nodes.iter().flat_map(|node| node.pods.values());
     for pod in pods() {
-        let selects = |kind: &Kind| matches!(kind, Kind::Avoiding(term) | Kind::Preferring(_, term) if term.pods.selects(pod, namespaces));
+        let selects = |kind: &Kind| matches!(kind, Kind::Avoiding(term) | Kind::Requiring(term) | Kind::Preferring(_, term) if term.pods.selects(pod, namespaces));
         let having = |kind: &Kind| {
             scan(&|other| {
                 declared_kinds(other)
@@ -276,7 +276,7 @@ fn play(steps: Vec<Step>, seed: u64) {
 }
 
 fn attempt(cluster: &mut Cluster, pod: &Arc<PodInfo>, rng: &mut StdRng, placed: &mut Vec<String>) {
-    match place(cluster, pod, &Options::default(), rng) {
+    match place(cluster, pod, rng) {
         Ok(slot) => {
             let node = cluster.node(slot).name.clone();
             cluster.add_pod(pod, &node);

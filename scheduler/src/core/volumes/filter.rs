@@ -18,6 +18,7 @@ use super::{Binding, PodClaim, Storage};
 use crate::core::cluster::Cluster;
 use crate::core::node::{NodeInfo, Site};
 use crate::core::pod::PodInfo;
+use crate::core::profile::{Plugin, Plugins};
 
 /// Why a node cannot serve a pod's claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,16 +115,18 @@ impl Conflict {
 }
 
 impl Verdicts {
-    /// Checks the pod's volumes against all nodes. `None` for a pod without claims and disks.
+    /// Checks the pod's volumes against all nodes. `None` for a pod without claims and disks, and for a profile without
+    /// VolumeBinding, which has no other filter for volumes either.
     pub fn of(cluster: &Cluster, pod: &PodInfo) -> Option<Self> {
-        if pod.claims.is_empty() && pod.disks.is_empty() {
+        let filters = pod.profile.filters;
+        if (pod.claims.is_empty() && pod.disks.is_empty()) || !filters.has(Plugin::VolumeBinding) {
             return None;
         }
         let by_slot = match Demand::of(&cluster.storage, pod) {
             Ok(demand) => cluster
                 .nodes
                 .iter()
-                .map(|node| demand.conflicts(node))
+                .map(|node| demand.conflicts(node, filters))
                 .collect(),
             Err(text) => vec![[Some(Conflict::Claim(text.into())), None]; cluster.nodes.len()],
         };
@@ -171,6 +174,18 @@ impl Verdicts {
         site: Site<'_>,
         storage: &Storage,
     ) -> Option<Conflict> {
+        let applies = |plugin| pod.profile.filters.has(plugin);
+        let restriction = || self.restriction(pod, site);
+        let limit = || self.limit(pod, site, storage);
+        applies(Plugin::VolumeRestrictions)
+            .then(restriction)
+            .flatten()
+            .or_else(|| applies(Plugin::NodeVolumeLimits).then(limit).flatten())
+            .or_else(|| self.lasting(site.slot).next().cloned())
+    }
+
+    /// The conflict with other pods that use the same disk or ReadWriteOncePod claim, if any.
+    fn restriction(&self, pod: &PodInfo, site: Site<'_>) -> Option<Conflict> {
         if !pod.disks.is_empty()
             && site
                 .pods()
@@ -179,9 +194,12 @@ impl Verdicts {
         {
             return Some(Conflict::Disk);
         }
-        if self.rivals > 0 || site.nominees.iter().any(|nominee| self.is_rival(nominee)) {
-            return Some(Conflict::InUse);
-        }
+        (self.rivals > 0 || site.nominees.iter().any(|nominee| self.is_rival(nominee)))
+            .then_some(Conflict::InUse)
+    }
+
+    /// The conflict with the node's CSI drivers, if one is missing or has reached its attach limit.
+    fn limit(&self, pod: &PodInfo, site: Site<'_>, storage: &Storage) -> Option<Conflict> {
         let installed = storage
             .nodes
             .get(&site.node.name)
@@ -195,12 +213,10 @@ impl Verdicts {
                 format!("{name} CSI driver is not installed on the node").into(),
             ));
         }
-        if installed.iter().any(|driver| {
+        let is_full = |driver: &CSINodeDriver| {
             self.used_drivers.contains(&driver.name) && exceeds_limit(storage, pod, site, driver)
-        }) {
-            return Some(Conflict::Limit);
-        }
-        self.lasting(site.slot).next().cloned()
+        };
+        installed.iter().any(is_full).then_some(Conflict::Limit)
     }
 
     /// The volume conflicts on the node in `slot` that remain whichever pods leave that node.
@@ -230,6 +246,7 @@ pub fn bindings(cluster: &Cluster, pod: &PodInfo, slot: usize) -> Vec<Binding> {
     let demand = pod
         .claims
         .first()
+        .filter(|_| pod.profile.filters.has(Plugin::VolumeBinding))
         .and_then(|_| Demand::of(&cluster.storage, pod).ok());
     demand
         .and_then(|it| it.on(cluster.node(slot)).ok())
@@ -299,7 +316,7 @@ impl<'a> Demand<'a> {
 
     /// Two conflicts of the node, each `None` if there is none: why it cannot serve the pod's bound claims, and why it
     /// cannot serve the unbound claims.
-    fn conflicts(&self, node: &NodeInfo) -> [Option<Conflict>; 2] {
+    fn conflicts(&self, node: &NodeInfo, filters: Plugins) -> [Option<Conflict>; 2] {
         let Some(spec) = &node.spec else {
             return [Some(Conflict::Affinity), None];
         };
@@ -311,6 +328,7 @@ impl<'a> Demand<'a> {
         {
             Some(Conflict::Affinity)
         } else if of_unbound.is_none()
+            && filters.has(Plugin::VolumeZone)
             && !self
                 .bound
                 .iter()

@@ -12,9 +12,10 @@ use super::filter::Demand;
 use crate::core::cluster::Cluster;
 use crate::core::node::NodeInfo;
 use crate::core::pod::PodInfo;
+use crate::core::profile::Shape;
 
-/// The storage score of each candidate node, from 0 to 100. More free storage scores higher. `None` for a pod without
-/// unbound claims.
+/// The storage score of each candidate node, from 0 to 100. In the default profile, more free storage scores higher.
+/// `None` for a pod without unbound claims.
 pub(in crate::core) fn by_capacity(
     cluster: &Cluster,
     pod: &PodInfo,
@@ -27,14 +28,14 @@ pub(in crate::core) fn by_capacity(
     Some(
         candidates
             .iter()
-            .map(|slot| free_percent(&demand, cluster.node(*slot)))
+            .map(|slot| on_node(&demand, cluster.node(*slot), &pod.profile.storage_shape))
             .collect(),
     )
 }
 
-/// The percentage of storage that stays free on `node` after serving the pod's unbound claims, as the rounded mean over
+/// What `shape` gives for the share of storage on `node` that the pod's unbound claims use, as the rounded mean over
 /// their storage classes. If existing volumes serve some claims, only those claims count.
-fn free_percent(demand: &Demand<'_>, node: &NodeInfo) -> i64 {
+fn on_node(demand: &Demand<'_>, node: &NodeInfo, shape: &Shape) -> i64 {
     let bindings = demand.on(node).unwrap_or_default();
     let any_existing = bindings.iter().any(|it| it.volume.is_some());
     let mut classes: BTreeMap<Option<&str>, (i128, i128)> = BTreeMap::new();
@@ -52,11 +53,12 @@ fn free_percent(demand: &Demand<'_>, node: &NodeInfo) -> i64 {
         // space counts once.
         *offered = i128::from(bytes) + if any_existing { *offered } else { 0 };
     }
-    let free =
-        |(requested, offered): &(i128, i128)| 100 - (requested * 100 / offered.max(&1)).min(100);
-    let count = classes.len().max(1) as i128;
-    let mean = (classes.values().map(free).sum::<i128>() + count / 2) / count;
-    i64::try_from(mean).unwrap_or(0)
+    let score = |(requested, offered): &(i128, i128)| {
+        let utilization = i64::try_from(requested * 100 / offered.max(&1));
+        shape.at(utilization.unwrap_or(100))
+    };
+    let count = classes.len().max(1) as i64;
+    (classes.values().map(score).sum::<i64>() + count / 2) / count
 }
 
 fn capacity(

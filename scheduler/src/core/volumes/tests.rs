@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::core::cluster::Cluster;
-use crate::core::place::{Options, place, rank};
+use crate::core::place::{place, rank};
 use crate::core::pod::PodInfo;
 use crate::core::preempt::preempt;
 
@@ -63,12 +63,7 @@ fn pod(name: &str) -> Arc<PodInfo> {
 /// Schedules and assumes the [`pod`] of this name. Returns its node, or why it is unschedulable.
 fn schedule(cluster: &mut Cluster, name: &str) -> String {
     let pod = pod(name);
-    match place(
-        cluster,
-        &pod,
-        &Options::default(),
-        &mut StdRng::seed_from_u64(1),
-    ) {
+    match place(cluster, &pod, &mut StdRng::seed_from_u64(1)) {
         Ok(slot) => {
             let node = cluster.node(slot).name.clone();
             let bindings = filter::bindings(cluster, &pod, slot);
@@ -364,7 +359,7 @@ fn a_nominated_pod_holds_its_volumes_and_a_victim_frees_them() {
     assert_eq!(schedule(cluster, "0"), "a");
     let mut high = pod("1");
     Arc::make_mut(&mut high).priority = 1;
-    let no_fit = rank(cluster, &high, &Options::default()).unwrap_err();
+    let no_fit = rank(cluster, &high).unwrap_err();
     assert_eq!(
         preempt(cluster, &high, &no_fit, &[], 0).unwrap().victims,
         [pod("0")]

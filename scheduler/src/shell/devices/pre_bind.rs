@@ -182,7 +182,8 @@ impl Writer {
             let claim = self
                 .reserved(wanted)
                 .ok_or_else(|| "its reservation was removed".to_owned());
-            match claim.and_then(|claim| binding::is_ready(&claim, Timestamp::now())) {
+            let timeout = self.pod.profile.device_binding_timeout;
+            match claim.and_then(|claim| binding::is_ready(&claim, Timestamp::now(), timeout)) {
                 Ok(ready) => Ok(others && ready),
                 Err(cause) => Err(format!(
                     "resourceclaim {}: {cause}",
