@@ -6,11 +6,12 @@
 //!                        └─────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! `live` compares what the two running programs write. Invariant: a difference fails the test, unless
-//! `known/scheduler.tsv` lists its cause.
+//! `live` compares what the two running programs write, and `files` which configuration files they refuse. Invariant: a
+//! difference fails the test, unless `known/scheduler.tsv` lists its cause.
 
 mod cluster;
 mod decision;
+mod files;
 mod generate;
 mod known;
 mod live;
@@ -18,7 +19,9 @@ mod shrink;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::cluster::Question;
+use serde_json::Value;
+
+use self::cluster::{Cluster, Question};
 use self::decision::{Comparison, Decision};
 use self::known::{Verdict, judge};
 use crate::oracle::process::Upstream;
@@ -33,6 +36,17 @@ const SHRUNK_MAX: usize = 8;
 #[test]
 #[ignore = "needs upstream's Go packages: make e2e SUITE=scheduler"]
 fn decisions_match_kube_scheduler() {
+    compare(|seed| (generate::cluster(seed), Value::Null));
+}
+
+#[test]
+#[ignore = "needs upstream's Go packages: make e2e SUITE=scheduler"]
+fn decisions_match_kube_scheduler_with_the_same_configuration_file() {
+    compare(generate::configured_cluster);
+}
+
+/// Compares the schedulers on many cases. `case` makes the cluster and the configuration file for a seed.
+fn compare(case: fn(u64) -> (Cluster, Value)) {
     let first = setting("CORTEN_ORACLE_SEED", 1);
     let count = setting("CORTEN_ORACLE_COUNT", 2000);
     let mut run = Run {
@@ -41,7 +55,7 @@ fn decisions_match_kube_scheduler() {
         new: BTreeMap::new(),
     };
     let same = (first..first + count)
-        .filter(|seed| run.play(*seed))
+        .filter(|seed| run.play(*seed, case(*seed)))
         .count();
     for (what, times) in &run.tally {
         eprintln!("{times:6} {what}");
@@ -63,8 +77,7 @@ struct Run {
 
 impl Run {
     /// Schedules the pods of one case. Returns whether there was no unlisted difference.
-    fn play(&mut self, seed: u64) -> bool {
-        let mut cluster = generate::cluster(seed);
+    fn play(&mut self, seed: u64, (mut cluster, configuration): (Cluster, Value)) -> bool {
         let mut preemptions: BTreeMap<String, usize> = BTreeMap::new();
         let mut last_difference = None;
         for round in 1..=ROUNDS_MAX {
@@ -73,6 +86,8 @@ impl Run {
                 let question = Question {
                     objects: cluster.clone(),
                     pod: pod.clone(),
+                    configuration: configuration.clone(),
+                    in_default_order: false,
                 };
                 let comparison = Comparison::of(&question, &mut self.upstream);
                 if !self.record(seed, question, &comparison) {

@@ -22,6 +22,11 @@ pub(super) struct Question {
     pub(super) objects: Cluster,
     /// The name of the pod to schedule, which is a pending pod in the cluster's objects.
     pub(super) pod: String,
+    /// The `KubeSchedulerConfiguration` of both schedulers, or `null` for the default profile.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub(super) configuration: Value,
+    /// Whether upstream runs its filters in the order of the default profile, whichever order `configuration` has.
+    pub(super) in_default_order: bool,
 }
 
 impl fmt::Display for Question {
@@ -29,6 +34,7 @@ impl fmt::Display for Question {
         for object in &self.objects.0 {
             writeln!(f, "{object}")?;
         }
+        writeln!(f, "configuration: {}", self.configuration)?;
         write!(f, "to schedule: {}", self.pod)
     }
 }

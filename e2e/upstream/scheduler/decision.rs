@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corten_api::codec::Decode;
+use corten_api::rules::keys::DEFAULT_SCHEDULER;
 use corten_client::cache::Change;
 use corten_scheduler::core::cluster::Cluster;
 use corten_scheduler::core::disruption::Budget;
 use corten_scheduler::core::explain::Reason;
 use corten_scheduler::core::node::NodeSpec;
-use corten_scheduler::core::place::{Options, rank};
+use corten_scheduler::core::place::rank;
 use corten_scheduler::core::pod::PodInfo;
 use corten_scheduler::core::preempt::{describe, preempt, still_waits};
 use corten_scheduler::core::services::Services;
 use corten_scheduler::core::{devices, volumes};
+use corten_scheduler::upstream_config::Configuration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,6 +29,8 @@ pub(super) const SCORES: &str = "scores";
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Decision {
+    /// Why upstream refuses the configuration file. Cases have only files that Corten accepts.
+    refusal: Option<String>,
     scores: BTreeMap<String, i64>,
     /// The scores by plugin and node. Only upstream's decision has them.
     plugins: BTreeMap<String, BTreeMap<String, i64>>,
@@ -97,9 +101,12 @@ impl Comparison {
         to_corten: &Question,
         upstream: &mut Upstream,
     ) -> Self {
+        let mut answer = upstream.call(&json!(to_upstream));
+        // Go writes the maps of an answer that has only a refusal as `null`.
+        let fields = answer.as_object_mut().expect("an object");
+        fields.retain(|_, field| !field.is_null());
         Self {
-            upstream: serde_json::from_value(upstream.call(&json!(to_upstream)))
-                .expect("a decision"),
+            upstream: serde_json::from_value(answer).expect("a decision"),
             corten: decide(to_corten),
         }
     }
@@ -108,6 +115,9 @@ impl Comparison {
     /// the schedulers agree.
     pub(super) fn signature(&self) -> Option<String> {
         let Self { upstream, corten } = self;
+        if upstream.refusal.is_some() {
+            return Some("only upstream refuses the configuration".to_owned());
+        }
         for (side, refusing, other) in
             [("upstream", upstream, corten), ("Corten", corten, upstream)]
         {
@@ -170,7 +180,8 @@ fn without_details(message: &str) -> &str {
     message.split(" Node by node:").next().unwrap_or_default()
 }
 
-fn decide(question: &Question) -> Decision {
+/// Corten's scheduler cache with the objects of `question`, and the pod to schedule with its profile.
+fn prepare(question: &Question) -> (Cluster, Arc<PodInfo>) {
     let objects = &question.objects;
     let mut cluster = Cluster::new();
     for object in &objects.0 {
@@ -186,9 +197,32 @@ fn decide(question: &Question) -> Decision {
         .expect("the pod exists");
     let mut pod = Arc::new(PodInfo::read(&typed(pod)));
     services.set_default_siblings(&mut pod);
+    let profiles = match &question.configuration {
+        Value::Null => Configuration::single(DEFAULT_SCHEDULER, 0).profiles,
+        file => {
+            Configuration::parse(&file.to_string())
+                .expect("a valid file")
+                .profiles
+        }
+    };
+    // The same pod is first ranked by the other profiles. A cache that mixed profiles would then change the decision.
+    for (_, other) in profiles
+        .iter()
+        .filter(|(name, _)| **name != pod.scheduler_name)
+    {
+        let mut twin = Arc::clone(&pod);
+        other.assign(&mut twin);
+        let _ = rank(&mut cluster, &twin);
+    }
+    profiles[&pod.scheduler_name].assign(&mut pod);
+    (cluster, pod)
+}
 
+fn decide(question: &Question) -> Decision {
+    let objects = &question.objects;
+    let (mut cluster, pod) = prepare(question);
     let mut decision = Decision::default();
-    let no_fit = match rank(&mut cluster, &pod, &Options::default()) {
+    let no_fit = match rank(&mut cluster, &pod) {
         Ok(ranking) => {
             let nodes = ranking
                 .slots
@@ -210,9 +244,11 @@ fn decide(question: &Question) -> Decision {
             .all("PodDisruptionBudget")
             .map(|budget| Budget::read(&typed(budget))),
     );
-    let preemption = preempt(&mut cluster, &pod, &no_fit, &Vec::from_iter(&budgets), 0);
-    decision.message = no_fit.message(&cluster, Some(&describe(&preemption)));
-    if let Ok(preemption) = preemption {
+    let may_preempt = pod.profile.preemption.for_pods;
+    let preemption =
+        may_preempt.then(|| preempt(&mut cluster, &pod, &no_fit, &Vec::from_iter(&budgets), 0));
+    decision.message = no_fit.message(&cluster, preemption.as_ref().map(describe).as_deref());
+    if let Some(Ok(preemption)) = preemption {
         decision.nominated = preemption.node;
         decision.victims = preemption
             .victims

@@ -4,6 +4,7 @@
 //! would refuse every node, and the later filters and the scores would never decide. Values come from small sets, so
 //! that pods interact. `null` means absent.
 
+mod configuration;
 mod devices;
 mod pods;
 mod storage;
@@ -12,7 +13,11 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use corten_api::rules::keys::{LABEL_HOSTNAME, LABEL_REGION, LABEL_ZONE, LABEL_ZONE_BETA};
+use corten_api::rules::keys::{
+    DEFAULT_SCHEDULER, LABEL_HOSTNAME, LABEL_REGION, LABEL_ZONE, LABEL_ZONE_BETA,
+};
+use corten_scheduler::core::profile::Plugins;
+use corten_scheduler::upstream_config::Configuration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
@@ -94,31 +99,90 @@ struct Generator {
     nodes: Vec<String>,
 }
 
+/// The topics that the arguments in a configuration file act on. A case with a file uses them more often.
+const CONFIGURED_TOPICS: [Topic; 6] = [
+    Topic::Requests,
+    Topic::RareResources,
+    Topic::Plenty,
+    Topic::DefaultSpread,
+    Topic::Affinity,
+    Topic::Preferences,
+];
+
 pub(super) fn cluster(seed: u64) -> Cluster {
-    let mut random = StdRng::seed_from_u64(seed);
-    let topics = TOPICS
-        .into_iter()
-        .filter(|(_, percent)| random.random_ratio(*percent, 100));
-    let generator = Generator {
-        topics: topics.map(|(topic, _)| topic).collect(),
-        nodes: (0..random.random_range(1..=5))
-            .map(|number| format!("n{number}"))
-            .collect(),
-        random: RefCell::new(random),
+    Generator::new(seed).cluster()
+}
+
+/// A cluster, and a `KubeSchedulerConfiguration` that Corten supports. Each pod names one of the file's profiles.
+pub(super) fn configured_cluster(seed: u64) -> (Cluster, Value) {
+    let mut generator = Generator::new(seed);
+    let further = Vec::from_iter(
+        CONFIGURED_TOPICS
+            .into_iter()
+            .filter(|_| generator.chance(30)),
+    );
+    generator.topics.extend(further);
+    let mut cluster = generator.cluster();
+    // The Go program learns the feasible nodes from the calls of upstream's filters, so each profile needs a filter.
+    let has_filters = |parsed: Configuration| {
+        let mut profiles = parsed.profiles.values();
+        profiles.all(|profile| profile.filters != Plugins::default())
     };
-    let mut cluster = Cluster(generator.surroundings());
-    generator.add_pods(&mut cluster);
-    if generator.has(Topic::Claims) {
-        generator.add_storage(&mut cluster);
+    let file = std::iter::repeat_with(|| generator.configuration())
+        .take(1000)
+        .find(|file| Configuration::parse(&file.to_string()).is_ok_and(has_filters))
+        .expect("many generated files are valid");
+    for pod in cluster.all_mut("Pod") {
+        let profile = generator.pick(items(&file["profiles"]));
+        pod["spec"]["schedulerName"] = json!(
+            profile["schedulerName"]
+                .as_str()
+                .unwrap_or(DEFAULT_SCHEDULER)
+        );
     }
-    if generator.has(Topic::Devices) {
-        generator.add_devices(&mut cluster);
+    (cluster, file)
+}
+
+/// A `KubeSchedulerConfiguration` that may be invalid. Most are made from a valid file by one change, so that no other
+/// problem hides the one that the change makes.
+pub(super) fn doubtful_file(seed: u64) -> Value {
+    let generator = Generator::new(seed);
+    if generator.chance(20) {
+        return generator.configuration();
     }
-    cluster.0.iter_mut().for_each(drop_nulls);
-    cluster
+    let (_, mut file) = configured_cluster(seed);
+    generator.spoil(&mut file);
+    file
 }
 
 impl Generator {
+    fn new(seed: u64) -> Self {
+        let mut random = StdRng::seed_from_u64(seed);
+        let topics = TOPICS
+            .into_iter()
+            .filter(|(_, percent)| random.random_ratio(*percent, 100));
+        Self {
+            topics: topics.map(|(topic, _)| topic).collect(),
+            nodes: (0..random.random_range(1..=5))
+                .map(|number| format!("n{number}"))
+                .collect(),
+            random: RefCell::new(random),
+        }
+    }
+
+    fn cluster(&self) -> Cluster {
+        let mut cluster = Cluster(self.surroundings());
+        self.add_pods(&mut cluster);
+        if self.has(Topic::Claims) {
+            self.add_storage(&mut cluster);
+        }
+        if self.has(Topic::Devices) {
+            self.add_devices(&mut cluster);
+        }
+        cluster.0.iter_mut().for_each(drop_nulls);
+        cluster
+    }
+
     fn has(&self, topic: Topic) -> bool {
         self.topics.contains(&topic)
     }

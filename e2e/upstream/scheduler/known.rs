@@ -4,6 +4,7 @@
 //! a difference counts as known only if the schedulers agree in full after such edits, so a known cause does not hide
 //! another one in the same case.
 
+use corten_scheduler::upstream_config::Configuration;
 use serde_json::{Value, json};
 
 use super::cluster::{Question, is_terminating, items, name, push, text};
@@ -65,6 +66,9 @@ pub(super) fn judge(question: &Question, answers: &Comparison, upstream: &mut Up
 
 fn edit_for(cause: &str) -> Edit {
     match cause {
+        "no scores" => Edit::ForBoth(add_a_score),
+        "filter order" => Edit::ForUpstream(use_default_order),
+        "uncounted replicas" => Edit::ForBoth(keep_pods_under_default_constraints),
         "node names" => Edit::ForUpstream(filter_all_nodes),
         "skipped filters" => Edit::ForUpstream(run_skipped_filters),
         "uncounted pods" => Edit::ForUpstream(deselect_uncounted_pods),
@@ -79,10 +83,48 @@ fn edit_for(cause: &str) -> Edit {
     }
 }
 
+/// Gives the pod's profile a score if it has none, so that both schedulers look for all feasible nodes.
+fn add_a_score(question: &mut Question) {
+    let Ok(parsed) = Configuration::parse(&question.configuration.to_string()) else {
+        return;
+    };
+    let name = question.objects.pod(&question.pod)["spec"]["schedulerName"].clone();
+    if !parsed.profiles[text(&name)].weights.is_empty() {
+        return;
+    }
+    let profiles = question.configuration["profiles"].as_array_mut();
+    for profile in profiles.into_iter().flatten() {
+        if profile["schedulerName"].is_null() || profile["schedulerName"] == name {
+            push(
+                &mut profile["plugins"]["score"]["enabled"],
+                json!({"name": "ImageLocality"}),
+            );
+        }
+    }
+}
+
+fn use_default_order(question: &mut Question) {
+    question.in_default_order = !question.configuration.is_null();
+}
+
+/// Makes terminating pods run on, if a profile has a default spread constraint that filters. Such a constraint has no
+/// selector that could be rewritten to leave them out.
+fn keep_pods_under_default_constraints(question: &mut Question) {
+    if question.configuration.to_string().contains("DoNotSchedule") {
+        for pod in question
+            .objects
+            .all_mut("Pod")
+            .filter(|pod| is_terminating(pod))
+        {
+            pod["metadata"]["deletionTimestamp"].take();
+        }
+    }
+}
+
 /// If another pod has a nominated node, gives the pod being scheduled an anti-affinity term and a disk that conflict
 /// with nothing. This makes upstream's scheduler run its filters for inter-pod affinity and for disk conflicts, which
 /// it skips for a pod that has neither.
-fn run_skipped_filters(Question { objects, pod }: &mut Question) {
+fn run_skipped_filters(Question { objects, pod, .. }: &mut Question) {
     if objects
         .all("Pod")
         .any(|other| name(other) != pod && !text(&other["status"]["nominatedNodeName"]).is_empty())
@@ -103,7 +145,7 @@ fn run_skipped_filters(Question { objects, pod }: &mut Question) {
 
 /// Rewrites the selectors of the pod's `DoNotSchedule` topology spread constraints so that they match only the pods
 /// that are counted for spreading. Terminating pods are excluded, and an empty selector is changed to match nothing.
-fn deselect_uncounted_pods(Question { objects, pod }: &mut Question) {
+fn deselect_uncounted_pods(Question { objects, pod, .. }: &mut Question) {
     let mut constraints = items(&objects.pod(pod)["spec"]["topologySpreadConstraints"]).to_vec();
     if constraints.is_empty() {
         return;
@@ -134,7 +176,7 @@ fn deselect_uncounted_pods(Question { objects, pod }: &mut Question) {
 
 /// If the pod's required node affinity selects nodes only by name, adds a term that matches no node. Upstream then runs
 /// its filters on all nodes.
-fn filter_all_nodes(Question { objects, pod }: &mut Question) {
+fn filter_all_nodes(Question { objects, pod, .. }: &mut Question) {
     let path = format!("/spec/affinity/nodeAffinity/{REQUIRED}/nodeSelectorTerms");
     if let Some(terms) = objects.pod(pod).pointer_mut(&path)
         && items(terms)
@@ -145,7 +187,7 @@ fn filter_all_nodes(Question { objects, pod }: &mut Question) {
     }
 }
 
-fn drop_services_of_replicas(Question { objects, pod }: &mut Question) {
+fn drop_services_of_replicas(Question { objects, pod, .. }: &mut Question) {
     let owner = text(&objects.pod(pod)["metadata"]["ownerReferences"][0]["kind"]);
     if ["ReplicaSet", "ReplicationController", "StatefulSet"].contains(&owner) {
         objects.0.retain(|object| object["kind"] != "Service");
@@ -154,7 +196,7 @@ fn drop_services_of_replicas(Question { objects, pod }: &mut Question) {
 
 /// Removes the VolumeAttachments of the volumes of the pod to schedule. It relies on the generator giving a claim, its
 /// volume and its attachment the same name.
-fn detach_own_volumes(Question { objects, pod }: &mut Question) {
+fn detach_own_volumes(Question { objects, pod, .. }: &mut Question) {
     let volumes = items(&objects.pod(pod)["spec"]["volumes"]).to_vec();
     let is_own = |object: &Value| {
         volumes.iter().any(|volume| {
@@ -176,7 +218,7 @@ fn free_reserved_volumes(question: &mut Question) {
 }
 
 /// Makes the pod refer to the bound claims of its ephemeral volumes by name.
-fn name_ephemeral_claims(Question { objects, pod }: &mut Question) {
+fn name_ephemeral_claims(Question { objects, pod, .. }: &mut Question) {
     let volumes = items(&objects.pod(pod)["spec"]["volumes"]).to_vec();
     for (index, volume) in volumes.iter().enumerate() {
         let wanted = format!("{pod}-{}", text(&volume["name"]));

@@ -1,15 +1,17 @@
 //! Shrinks a scheduling test case while kube-scheduler and corten-scheduler still differ on it. Invariant: only
 //! optional parts are removed.
 
+use corten_scheduler::upstream_config::Configuration;
 use serde_json::Value;
 
 use super::cluster::{Question, name};
 
 /// The names of the fields that shrinking may remove from an object. Each entry within such a field may be removed too.
-const OPTIONAL: &str = "affinity allowedTopologies deletionTimestamp declaredFeatures images initContainers labels \
-    matchLabelKeys minDomains namespaces nodeAffinityPolicy nodeSelector nodeTaintsPolicy nominatedNodeName overhead \
-    ownerReferences podAffinity podAntiAffinity ports preemptionPolicy preferredDuringSchedulingIgnoredDuringExecution \
-    priority resourceClaims taints tolerations topologySpreadConstraints unschedulable volumes";
+const OPTIONAL: &str = "affinity allowedTopologies declaredFeatures deletionTimestamp disabled enabled images \
+    initContainers labels matchLabelKeys minDomains namespaces nodeAffinityPolicy nodeSelector nodeTaintsPolicy \
+    nominatedNodeName overhead ownerReferences pluginConfig plugins podAffinity podAntiAffinity ports preemptionPolicy \
+    preferredDuringSchedulingIgnoredDuringExecution priority resourceClaims taints tolerations \
+    topologySpreadConstraints unschedulable volumes";
 
 pub(super) fn shrink(
     mut question: Question,
@@ -36,6 +38,15 @@ pub(super) fn shrink(
                 {
                     question = smaller;
                 }
+            }
+        }
+        for path in optional_parts(&question.configuration, "", false) {
+            let mut smaller = question.clone();
+            if remove(&mut smaller.configuration, &path).is_some()
+                && Configuration::parse(&smaller.configuration.to_string()).is_ok()
+                && differs(&smaller)
+            {
+                question = smaller;
             }
         }
         if question == before {

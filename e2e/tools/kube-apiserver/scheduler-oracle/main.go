@@ -1,7 +1,7 @@
 // Command scheduler-oracle tells what kube-scheduler decides for one pod, for the comparison in e2e/upstream.
 //
 // Each line of standard input is a question in JSON, and each line of standard output is its answer.
-// Every question gets a new, unmodified scheduler with the default profile, so no answer depends on an earlier one.
+// Every question gets a new, unmodified scheduler, so no answer depends on an earlier one.
 package main
 
 import (
@@ -17,10 +17,12 @@ import (
 
 	v1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/client-go/informers"
 	"k8s.io/client-go/tools/events"
 	"k8s.io/klog/v2"
 	fwk "k8s.io/kube-scheduler/framework"
 	"k8s.io/kubernetes/pkg/scheduler"
+	"k8s.io/kubernetes/pkg/scheduler/apis/config"
 	"k8s.io/kubernetes/pkg/scheduler/backend/cache"
 	"k8s.io/kubernetes/pkg/scheduler/framework"
 	"k8s.io/kubernetes/pkg/scheduler/framework/plugins/defaultpreemption"
@@ -30,10 +32,17 @@ type question struct {
 	// Objects is the whole cluster, as an API server would store it.
 	Objects []json.RawMessage `json:"objects"`
 	// Pod is the name of the pending pod to decide on. Names are unique across namespaces.
+	// Without a name, the question is only whether a scheduler can be made from Configuration.
 	Pod string `json:"pod"`
+	// Configuration is the file for the flag --config. Without it, the scheduler has the default profile.
+	Configuration json.RawMessage `json:"configuration"`
+	// InDefaultOrder makes the filters run in the order of the default profile, whichever order Configuration has.
+	InDefaultOrder bool `json:"in_default_order"`
 }
 
 type answer struct {
+	// Refusal is the error with which kube-scheduler would refuse the configuration.
+	Refusal string `json:"refusal,omitempty"`
 	// Scores has the total score of each feasible node. A single feasible node is not scored, and has 0.
 	Scores map[string]int64 `json:"scores"`
 	// Plugins has the weighted scores by plugin and node.
@@ -94,14 +103,20 @@ func main() {
 	}
 }
 
-// start returns a scheduler that has seen all objects. Its scheduling loop does not run.
-func start(ctx context.Context, objects []json.RawMessage) *scheduler.Scheduler {
+// build returns a scheduler for these objects, and a function that fills its caches. Its scheduling loop does not run.
+func build(ctx context.Context, objects []json.RawMessage, file *config.KubeSchedulerConfiguration) (*scheduler.Scheduler, func(), error) {
 	client := newClient(objects)
 	informers := scheduler.NewInformerFactory(client, 0, nil)
 	snapshot := cache.NewEmptySnapshot()
 	recorder := func(string) events.EventRecorderLogger { return &events.FakeRecorder{} }
 	// With a parallelism of 1, the observer needs no lock.
-	sched := must(scheduler.New(ctx, client, informers, nil, recorder, scheduler.WithNodeInfoSnapshot(snapshot), scheduler.WithParallelism(1)))
+	sched, err := scheduler.New(ctx, client, informers, nil, recorder, scheduler.WithNodeInfoSnapshot(snapshot), scheduler.WithParallelism(1),
+		scheduler.WithProfiles(file.Profiles...), scheduler.WithPercentageOfNodesToScore(file.PercentageOfNodesToScore))
+	return sched, func() { fill(ctx, sched, informers, snapshot) }, err
+}
+
+// fill waits until the scheduler has seen all objects.
+func fill(ctx context.Context, sched *scheduler.Scheduler, informers informers.SharedInformerFactory, snapshot *cache.Snapshot) {
 	informers.Start(ctx.Done())
 	check(informers.WaitForCacheSyncWithContext(ctx).Err)
 	// The scheduler looks at its handlers at once, and then only every 100 ms.
@@ -111,16 +126,35 @@ func start(ctx context.Context, objects []json.RawMessage) *scheduler.Scheduler 
 		cancel()
 	}
 	check(sched.Cache.UpdateSnapshot(klog.Background(), snapshot))
-	return sched
 }
 
 func decide(asked question) answer {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	sched := start(ctx, asked.Objects)
-	profile := sched.Profiles[v1.DefaultSchedulerName]
-	pods := must(profile.SharedInformerFactory().Core().V1().Pods().Lister().List(labels.Everything()))
-	pod := pods[slices.IndexFunc(pods, func(pod *v1.Pod) bool { return pod.Name == asked.Pod })]
+	file, err := load(asked.Configuration)
+	if err != nil {
+		return answer{Refusal: err.Error()}
+	}
+	sched, fillCaches, err := build(ctx, asked.Objects, file)
+	if err == nil && asked.InDefaultOrder {
+		useDefaultOrder(file, sched)
+		sched, fillCaches, err = build(ctx, asked.Objects, file)
+	}
+	if err != nil {
+		return answer{Refusal: err.Error()}
+	}
+	if asked.Pod == "" {
+		return answer{}
+	}
+	fillCaches()
+	return attempt(ctx, sched, sched.Profiles[file.Profiles[0].SchedulerName].SharedInformerFactory(), asked.Pod)
+}
+
+// attempt makes one scheduling attempt for the pod of this name, with the pod's profile.
+func attempt(ctx context.Context, sched *scheduler.Scheduler, informers informers.SharedInformerFactory, name string) answer {
+	pods := must(informers.Core().V1().Pods().Lister().List(labels.Everything()))
+	pod := pods[slices.IndexFunc(pods, func(pod *v1.Pod) bool { return pod.Name == name })]
+	profile := sched.Profiles[pod.Spec.SchedulerName]
 
 	result := answer{Scores: map[string]int64{}, Plugins: map[string]map[string]int64{}, Reasons: map[string][]string{}}
 	state := framework.NewCycleState()
@@ -146,7 +180,7 @@ func decide(asked question) answer {
 
 // victims repeats the search on the node that preemption has chosen, since the plugin returns only that node.
 func victims(ctx context.Context, profile framework.Framework, state fwk.CycleState, pod *v1.Pod, node string) (names []string) {
-	for _, plugin := range profile.PreEnqueuePlugins() {
+	for _, plugin := range profile.EnqueueExtensions() {
 		if preemption, ok := plugin.(*defaultpreemption.DefaultPreemption); ok {
 			nodes := []fwk.NodeInfo{must(profile.SnapshotSharedLister().NodeInfos().Get(node))}
 			budgets := must(preemption.Evaluator.PdbLister.List(labels.Everything()))

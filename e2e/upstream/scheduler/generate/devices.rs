@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Generator, namespaced, object};
+use super::{Generator, Topic, namespaced, object};
 use crate::scheduler::cluster::{Cluster, name};
 
 const VERSION: &str = "resource.k8s.io/v1";
@@ -10,7 +10,11 @@ const DRIVER: &str = "gpu.example.com";
 
 impl Generator {
     pub(super) fn add_devices(&self, cluster: &mut Cluster) {
-        let mut objects = vec![object(VERSION, "DeviceClass", "gpu", json!({"spec": {}}))];
+        let serves = self
+            .has(Topic::RareResources)
+            .then_some("example.com/dongle");
+        let class = json!({"spec": {"extendedResourceName": serves}});
+        let mut objects = vec![object(VERSION, "DeviceClass", "gpu", class)];
         for node in &self.nodes {
             let devices = ["d0", "d1", "d2"].map(|name| {
                 json!({

@@ -170,7 +170,7 @@ impl Generator {
         })
     }
 
-    fn node_term(&self) -> Value {
+    pub(super) fn node_term(&self) -> Value {
         let expressions = self.few(|| {
             self.one_of(json!([
                 {"key": LABEL_ZONE, "operator": self.pick(&["In", "NotIn"]), "values": ["a", "c"]},
@@ -216,7 +216,7 @@ impl Generator {
         })
     }
 
-    fn spread_constraints(&self) -> Value {
+    pub(super) fn spread_constraints(&self) -> Value {
         let constraints = [LABEL_HOSTNAME, LABEL_ZONE, "rack"].map(|key| {
             let is_hard = self.chance(50);
             let selector = self.pod_selector();
