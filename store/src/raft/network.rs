@@ -375,3 +375,51 @@ fn failed(status: &tonic::Status) -> RPCError<TypeConfig> {
 fn network(error: &codec::CodecError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error.to_string()))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Waits until all other tasks are idle, which is when a paused clock advances.
+    async fn idle() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+
+    /// A follower with a stalled disk stopped HTTP/2 from polling in the middle of a read of the log, which blocked the
+    /// leader's purge.
+    #[tokio::test(start_paused = true)]
+    async fn a_begun_read_of_the_log_completes_although_the_follower_takes_nothing() {
+        let begun = Arc::new(AtomicUsize::new(0));
+        let completed = Arc::new(AtomicUsize::new(0));
+        let counters = (Arc::clone(&begun), Arc::clone(&completed));
+        let reads = futures::stream::unfold(counters, |(begun, completed)| async move {
+            begun.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            completed.fetch_add(1, Ordering::Relaxed);
+            Some((pb::AppendRequest::default(), (begun, completed)))
+        });
+        let counts = || [&begun, &completed].map(|count| count.load(Ordering::Relaxed));
+        let mut requests = poll_in_task(Box::pin(reads));
+
+        assert!(requests.next().now_or_never().is_none());
+        idle().await;
+        assert_eq!(counts(), [1, 1], "one request is read ahead");
+
+        assert!(requests.next().await.is_some());
+        idle().await;
+        assert_eq!(counts(), [2, 2], "still only one request is read ahead");
+
+        drop(requests);
+        idle().await;
+        assert_eq!(Arc::strong_count(&begun), 1, "the task has ended");
+    }
+
+    #[tokio::test]
+    async fn the_requests_to_a_follower_end_when_openraft_ends_them() {
+        let requests = futures::stream::iter(vec![pb::AppendRequest::default(); 3]);
+        assert_eq!(poll_in_task(Box::pin(requests)).count().await, 3);
+    }
+}
