@@ -16,6 +16,7 @@ mod create;
 mod custom;
 mod delete;
 mod errors;
+mod exemption;
 mod history;
 mod identity;
 mod managed_fields;

@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 pub use corten_api::meta::Revision;
 use corten_proto::etcd::{etcdserverpb as pb, mvccpb};
+pub use corten_proto::exemption::Exemption;
 
 pub use compact::compact_regularly;
 pub use endpoints::{ConnectError, Endpoints};
@@ -63,8 +64,9 @@ pub enum Error {
     FutureRevision { revision: Revision },
     #[error("the store refuses the request as too large")]
     TooLarge,
+    /// `cause` is the store's own account of whose disk is full, if it gave one.
     #[error("the store has no space left")]
-    NoSpace,
+    NoSpace { cause: Option<String> },
     #[error("the value of {key} cannot be decrypted")]
     Undecryptable { key: String, source: CryptError },
     #[error(transparent)]
@@ -89,8 +91,9 @@ impl Error {
         if message.contains("request is too large") {
             return Self::TooLarge;
         }
-        if message.contains("database space exceeded") {
-            return Self::NoSpace;
+        if let Some((_, rest)) = message.split_once("database space exceeded") {
+            let cause = rest.strip_prefix(": ").map(str::to_owned);
+            return Self::NoSpace { cause };
         }
         if endpoints::is_transient(&status) {
             return Self::Unavailable { source: status };
@@ -320,21 +323,26 @@ impl Store {
 
     /// Applies a transaction at most once. After [`Error::UnknownOutcome`] it may have been applied, or may still be.
     pub async fn commit(&self, txn: &Txn) -> Result<Committed, Error> {
-        let result = txn::commit(self, txn, txn.record.as_ref()).await;
+        let result = txn::commit(self, txn, txn.record.as_ref(), None).await;
         match (&result, &txn.record) {
+            // The exemption is claimed only after a refusal, so that the store's quota is checked first and the usual
+            // write keeps its history record.
+            (Err(Error::NoSpace { .. }), _) if txn.exemption.is_some() => {
+                Box::pin(txn::commit(self, txn, None, txn.exemption)).await
+            }
             // If the store refuses a write that has a history record, the write is tried again without the record,
             // because the history must not fail a write. A full store still accepts a deletion, but not one with a
             // record. The store may also have a quota or permissions by key prefix.
             (
                 Err(
                     Error::TooLarge
-                    | Error::NoSpace
+                    | Error::NoSpace { .. }
                     | Error::Refused { .. }
                     | Error::Unencryptable { .. },
                 ),
                 Some(record),
             ) => {
-                let result = Box::pin(txn::commit(self, txn, None)).await;
+                let result = Box::pin(txn::commit(self, txn, None, None)).await;
                 if let Ok(Committed::Applied(_)) = result {
                     tracing::warn!(
                         key = record.key,

@@ -1,6 +1,15 @@
-//! Messages, clients and servers generated from `proto/**/*.proto` by `cargo run -p xtask -- proto`. This crate has no
-//! logic, and conversions live in the crate that needs them. Invariant: etcd's packages keep etcd's names and field
-//! numbers, so that the wire format is that of etcd v3.6.
+//! Messages, clients and servers generated from `proto/**/*.proto` by `cargo run -p xtask -- proto`. Conversions live
+//! in the crate that needs them. The only written code is `exemption`, on which the store and its clients must agree.
+//! Invariant: etcd's packages keep etcd's names and field numbers, so that the wire format is that of etcd v3.6.
+//!
+//! Layers: a module imports only modules that are listed below it.
+//!
+//! ```text
+//! exemption  the mark of a transaction that may pass the store's NOSPACE alarm
+//! etcd       the generated etcd v3 API
+//! ```
+
+pub mod exemption;
 
 /// The etcd v3 API.
 pub mod etcd {

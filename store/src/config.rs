@@ -131,8 +131,8 @@ pub struct Config {
     /// Limit on the store's size in bytes. Above the limit, only reads, deletes and compaction work. 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub quota_backend_bytes: u64,
-    /// Free disk space in bytes that is reserved for the Raft log, deletes and compaction. With less free space, puts
-    /// are rejected as with `quota-backend-bytes`. 0 means no reserve.
+    /// Free disk space in bytes that the store leaves for compaction. With less free space, the disk counts as full,
+    /// and puts are rejected as with `quota-backend-bytes`. 0 means no reserve.
     #[arg(long, default_value_t = 256 << 20)]
     pub disk_reserve_bytes: u64,
     /// Size quotas for key prefixes, such as /registry/events/=512MiB. A quota counts the bytes of keys and values at

@@ -3,6 +3,8 @@
 //! Invariant: file content is durable only up to the last `sync_data`, and a name only after `sync_dir` of its
 //! directory.
 
+pub(crate) mod space;
+
 use std::fmt::Debug;
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -112,6 +114,18 @@ impl Disk for HostDisk {
 /// The implementation of `DiskFile` for a file on the host's real file system.
 struct HostFile(File);
 
+impl HostFile {
+    fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
+        let zeros = vec![0; 1 << 20];
+        for offset in (from..to).step_by(zeros.len()) {
+            let left = usize::try_from(to - offset).unwrap_or(usize::MAX);
+            self.0
+                .write_all_at(&zeros[..left.min(zeros.len())], offset)?;
+        }
+        Ok(())
+    }
+}
+
 impl DiskFile for HostFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
@@ -148,6 +162,12 @@ impl DiskFile for HostFile {
     fn wipe(&self, from: u64, to: u64) -> io::Result<()> {
         if from >= to {
             return Ok(());
+        }
+        // The fast ways below release the blocks for a moment on some file systems. On a disk that is nearly full,
+        // another program could take them, so there the zeros are written.
+        let disk = rustix::fs::fstatvfs(&self.0);
+        if disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < 2 * (to - from)) {
+            return self.write_zeros(from, to);
         }
         match rustix::fs::fallocate(&self.0, FallocateFlags::ZERO_RANGE, from, to - from) {
             // Without ZERO_RANGE support, truncate and preallocate again.

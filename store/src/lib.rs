@@ -14,7 +14,7 @@
 //! raft                     consensus, with our own log and network
 //! http                     plain HTTP on the client port
 //! config                   settings
-//! disk                     files behind traits
+//! disk                     files behind traits; free space
 //! level                    when the cluster level rises
 //! metrics, priority        etcd's metrics; priorities of threads
 //! gradual_delete           freeing large files in steps
@@ -41,6 +41,7 @@ pub mod simulated;
 
 pub use config::{ClusterState, Config, Repair};
 pub use corten_store_core::Refounding;
+pub use disk::space::DiskFault;
 pub use level::{FINALIZED_LEVEL_KEY, RaiseLevel, known_level};
 pub use raft::identity::stored_identity;
 pub use recovery::repair::Refusal as RepairRefusal;

@@ -9,6 +9,7 @@
 
 mod current;
 mod deferred_unlink;
+mod held;
 mod live;
 mod options;
 #[cfg(test)]
@@ -17,13 +18,15 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use corten_store_core::backend::{
-    Backend, BackendError, Batch, Cursor, Keyspace, Read, Result, Seeker, Size,
+    Backend, BackendError, Batch, Cursor, Keyspace, Read, Result, Seeker, Size, merged,
 };
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
+use crate::disk::space::is_full;
 use crate::disk::sync_dir;
 use crate::raft::mark;
 use crate::raft::snapshot::SnapshotDir;
@@ -31,7 +34,8 @@ use crate::raft::tables::{Backlog, Tables};
 #[cfg(test)]
 pub(crate) use current::settle as settle_for_tests;
 use current::{current, set_current, state_path};
-use live::{Live, View};
+use held::HeldView;
+use live::{Access, Live, View};
 pub(crate) use options::RocksOptions;
 
 // Fails a release build if RocksDB was compiled without optimization. RocksDB is linked from a build cache whatever the
@@ -48,8 +52,33 @@ const _: () = if let Some(level) = option_env!("CORTEN_ROCKSDB_OPT_LEVEL") {
 pub(crate) struct Rocks {
     dir: PathBuf,
     options: RocksOptions,
-    /// The current database. `None` once the tables are closed.
-    live: RwLock<Option<Arc<Live>>>,
+    on_full_disk: OnFullDisk,
+    /// What readers see. `None` once the tables are closed.
+    state: RwLock<Option<State>>,
+    /// The lock that is held while rows are written or `state` is changed.
+    writing: Mutex<()>,
+    /// Whether the database has refused the held writes for another reason than a full disk. The next write then tries
+    /// again and reports that error.
+    cannot_resume: AtomicBool,
+}
+
+/// The current database, and the writes that it could not take.
+#[derive(Clone)]
+struct State {
+    live: Arc<Live>,
+    /// The writes that wait for disk space. `None` while the database accepts writes.
+    held: Option<Arc<Batch>>,
+}
+
+/// What the tables do when RocksDB has no disk space.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnFullDisk {
+    Fail,
+    HoldWrites,
+}
+
+fn closed() -> BackendError {
+    BackendError::corrupt("the store is closed")
 }
 
 fn failed(what: impl Into<String>) -> impl FnOnce(rocksdb::Error) -> BackendError {
@@ -65,13 +94,38 @@ fn io_failed(what: impl Into<String>) -> impl FnOnce(io::Error) -> BackendError 
 impl Rocks {
     /// Opens or creates the current database under `dir`, and deletes the other database directories there.
     pub(crate) fn open(dir: &Path, options: RocksOptions) -> Result<Self> {
+        Self::open_with(dir, options, OnFullDisk::Fail)
+    }
+
+    /// Opens the tables like `open`, for a running member. These tables open on a full disk too, and hold writes in
+    /// memory until `resume` finds space. The caller must limit those writes.
+    pub(crate) fn open_to_serve(dir: &Path, options: RocksOptions) -> Result<Self> {
+        Self::open_with(dir, options, OnFullDisk::HoldWrites)
+    }
+
+    fn open_with(dir: &Path, options: RocksOptions, on_full_disk: OnFullDisk) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(io_failed("create the state directory"))?;
         let number = current::settle(dir)?;
-        let live = Live::open(&state_path(dir, number), number, &options)?;
+        let open = |access| Live::open(&state_path(dir, number), number, &options, access);
+        let live = match open(Access::Write) {
+            Err(full) if on_full_disk == OnFullDisk::HoldWrites && is_full(&full) => {
+                tracing::error!(error = %full, "the disk is full: keeping changes of the tables in memory");
+                // A database that was never created cannot be read either, which must not look like damage.
+                open(Access::ReadOnly).map_err(|_| full)?
+            }
+            opened => opened?,
+        };
+        let state = State {
+            held: live.is_read_only.then(Arc::default),
+            live: Arc::new(live),
+        };
         Ok(Self {
             dir: dir.to_owned(),
             options,
-            live: RwLock::new(Some(Arc::new(live))),
+            on_full_disk,
+            state: RwLock::new(Some(state)),
+            writing: Mutex::new(()),
+            cannot_resume: AtomicBool::new(false),
         })
     }
 
@@ -109,6 +163,7 @@ impl Rocks {
     }
 
     fn put(&self, snapshot: &SnapshotDir, aside: Option<PathBuf>) -> Result<()> {
+        let _turn = self.writing.lock();
         let number = self.live()?.number + 1;
         let path = state_path(&self.dir, number);
         let what = "install a snapshot";
@@ -123,31 +178,45 @@ impl Rocks {
         sync_dir(&self.dir).map_err(io_failed(what))?;
         // The new database is opened before `CURRENT` names it, so a snapshot that does not open leaves the old state
         // in place.
-        let live = Live::open(&path, number, &self.options)?;
+        let live = Live::open(&path, number, &self.options, Access::Write)?;
         set_current(&self.dir, number).map_err(io_failed(what))?;
-        if let Some(old) = self.live.write().replace(Arc::new(live)) {
-            old.retire(aside);
+        let state = State {
+            live: Arc::new(live),
+            held: None,
+        };
+        if let Some(old) = self.state.write().replace(state) {
+            old.live.retire(aside);
         }
         Ok(())
     }
 
+    fn state(&self) -> Result<State> {
+        self.state.read().clone().ok_or_else(closed)
+    }
+
     fn live(&self) -> Result<Arc<Live>> {
-        let live = self.live.read().clone();
-        live.ok_or_else(|| BackendError::corrupt("the store is closed"))
+        Ok(self.state()?.live)
+    }
+
+    /// The database, once it has all writes so far. Fails while writes are held for lack of disk space.
+    fn complete(&self) -> Result<Arc<Live>> {
+        self.release_held()?;
+        self.live()
     }
 }
 
 impl Tables for Rocks {
     fn close(&self) {
-        self.live.write().take();
+        let _turn = self.writing.lock();
+        self.state.write().take();
     }
 
     fn flush(&self) -> Result<()> {
-        self.live()?.flush()
+        self.complete()?.flush()
     }
 
     fn checkpoint(&self, target: &SnapshotDir) -> Result<()> {
-        let live = self.live()?;
+        let live = self.complete()?;
         live.flush()?;
         rocksdb::checkpoint::Checkpoint::new(&live.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(target.path()))
@@ -169,11 +238,23 @@ impl Tables for Rocks {
     fn damage(&self) -> Option<String> {
         self.live().ok()?.damage()
     }
+
+    fn lacks_space(&self) -> bool {
+        self.state().is_ok_and(|state| state.held.is_some())
+    }
+
+    fn resume(&self) -> Result<()> {
+        self.release_held()
+    }
 }
 
 impl Read for Rocks {
     fn get(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
-        self.live()?.get(space, key)
+        let State { live, held } = self.state()?;
+        match held.as_ref().and_then(|held| held.get(space, key)) {
+            Some(written) => Ok(written.cloned()),
+            None => live.get(space, key),
+        }
     }
 
     fn scan(
@@ -182,8 +263,12 @@ impl Read for Rocks {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> Result<Box<dyn Cursor + '_>> {
-        let cursor = View::newest(self.live()?).into_cursor(space, from, to)?;
-        Ok(Box::new(cursor))
+        let State { live, held } = self.state()?;
+        let cursor = Box::new(View::newest(live).into_cursor(space, from, to)?);
+        match held {
+            Some(held) => merged(held, cursor, space, from, to),
+            None => Ok(cursor),
+        }
     }
 
     fn first(
@@ -192,24 +277,39 @@ impl Read for Rocks {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> Result<Option<(Bytes, Bytes)>> {
-        View::newest(self.live()?).first(space, from, to)
+        let State { live, held } = self.state()?;
+        let view = View::newest(live);
+        match held {
+            Some(held) => HeldView { view, held }.first(space, from, to),
+            None => view.first(space, from, to),
+        }
     }
 }
 
 impl Backend for Rocks {
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
-        match self.live() {
-            Ok(live) => Box::new(View::frozen(live)),
-            Err(_) => Box::new(Closed),
+        // The lock is kept until the database's snapshot is taken. Otherwise the held writes could be released in
+        // between, and would then hide later writes of the same rows.
+        let state = self.state.read();
+        let Some(State { live, held }) = state.clone() else {
+            return Box::new(Closed);
+        };
+        let view = View::frozen(live);
+        match held {
+            Some(held) => Box::new(HeldView { view, held }),
+            None => Box::new(view),
         }
     }
 
     fn seeker(&self) -> Result<Option<Box<dyn Seeker>>> {
-        Ok(Some(Box::new(View::newest(self.live()?).into_seeker())))
+        match self.state()? {
+            State { live, held: None } => Ok(Some(Box::new(View::newest(live).into_seeker()))),
+            State { held: Some(_), .. } => Ok(None),
+        }
     }
 
     fn write(&self, batch: Batch) -> Result<()> {
-        self.live()?.write(&batch)
+        self.write_or_hold(batch)
     }
 
     fn size(&self) -> Size {
@@ -217,7 +317,7 @@ impl Backend for Rocks {
     }
 
     fn reclaim(&self) -> Result<()> {
-        self.live()?.reclaim()
+        self.complete()?.reclaim()
     }
 }
 
@@ -226,10 +326,10 @@ struct Closed;
 
 impl Read for Closed {
     fn get(&self, _: Keyspace, _: &[u8]) -> Result<Option<Bytes>> {
-        Err(BackendError::corrupt("the store is closed"))
+        Err(closed())
     }
 
     fn scan(&self, _: Keyspace, _: &[u8], _: Option<&[u8]>) -> Result<Box<dyn Cursor + '_>> {
-        Err(BackendError::corrupt("the store is closed"))
+        Err(closed())
     }
 }

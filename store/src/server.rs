@@ -11,6 +11,7 @@ pub(crate) mod peers;
 pub(crate) mod start;
 mod threads;
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::config::{Config, ConfigError, Settings};
+use crate::disk::space::DiskFault;
 use crate::metrics::Metrics;
 use crate::raft::member::Member;
 use crate::raft::replica::RaftReplica;
@@ -71,6 +73,34 @@ pub enum StoreError {
     /// Raft did not start, or stopped by itself because the storage failed.
     #[error("consensus stopped: {0}")]
     Consensus(String),
+    /// The disk of the data directory is full, read-only or failing.
+    #[error("the disk of {} is {fault}", dir.display())]
+    Disk {
+        /// The member's data directory.
+        dir: PathBuf,
+        /// What is wrong with the disk.
+        fault: DiskFault,
+        /// The error that the disk has caused.
+        source: Box<StoreError>,
+    },
+}
+
+impl StoreError {
+    /// Wraps the error in `Disk` if the disk of the data directory `dir` has caused it, so that the process's last line
+    /// begins with the cause.
+    fn blaming_disk(self, dir: &Path) -> Self {
+        let first: &(dyn std::error::Error + 'static) = &self;
+        let mut causes = std::iter::successors(Some(first), |error| (*error).source());
+        let fault = causes.find_map(|cause| DiskFault::named_in(&cause));
+        match fault {
+            Some(fault) if !matches!(self, Self::Tls(_)) => Self::Disk {
+                dir: dir.to_owned(),
+                fault,
+                source: Box::new(self),
+            },
+            _ => self,
+        }
+    }
 }
 
 /// How long calls may take to finish during shutdown before their connections are closed. Watches never end by
@@ -143,6 +173,12 @@ impl Store {
 
     /// Runs the store member until `shutdown`, or until the storage fails.
     pub fn run(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), StoreError>> {
+        let dir = self.settings.config.data_dir.clone();
+        let served = self.serve(shutdown);
+        Box::pin(async move { served.await.map_err(|error| error.blaming_disk(&dir)) })
+    }
+
+    fn serve(self, shutdown: Shutdown) -> BoxFuture<'static, Result<(), StoreError>> {
         Box::pin(async move {
             let Store {
                 settings,
@@ -178,7 +214,7 @@ impl Store {
             threads.raise_priority().await;
             metrics::register(&admin, &started.member);
             ready_when_led(&admin, &started.member);
-            ready_when_the_disk_answers(&admin, &started.member, settings.election);
+            ready_when_the_disk_works(&admin, &started.member, settings.election);
             recover(&started.member).await;
             let clients_stop = Shutdown::new();
             let replica = Arc::new(RaftReplica::new(Arc::clone(&started.member)));
@@ -245,15 +281,23 @@ fn ready_when_led(admin: &AdminServer, member: &Arc<Member>) {
         });
 }
 
-fn ready_when_the_disk_answers(admin: &AdminServer, member: &Arc<Member>, election: Duration) {
+/// Adds the readiness check that fails while the disk is stalled, full, read-only or slow.
+fn ready_when_the_disk_works(admin: &AdminServer, member: &Arc<Member>, election: Duration) {
     let member = Arc::downgrade(member);
     admin.readiness().check("disk", move || {
-        let lasts = member
-            .upgrade()
-            .and_then(|member| member.disk_hangs(election));
-        lasts.map_or(Ok(()), |lasts| {
-            Err(format!("the WAL disk is stalled for {lasts:.1?}"))
-        })
+        let Some(member) = member.upgrade() else {
+            return Ok(());
+        };
+        if let Some(lasts) = member.disk_hangs(election) {
+            return Err(format!("the WAL disk is stalled for {lasts:.1?}"));
+        }
+        if let Some(problem) = member.disk_problem() {
+            return Err(problem);
+        }
+        match member.disk_is_slow() {
+            Some(took) => Err(format!("the WAL disk is slow: a write takes {took:.1?}")),
+            None => Ok(()),
+        }
     });
 }
 

@@ -24,7 +24,7 @@ use crate::http::verb::Verb;
 use crate::registry::admission::dynamic::Attributes;
 use crate::registry::admission::{Operation, Review, protection};
 use crate::storage::cache::Item;
-use crate::storage::{Committed, Txn};
+use crate::storage::{Committed, Exemption, Txn};
 
 /// How many objects a `deletecollection` request deletes concurrently.
 const CONCURRENT_MAX: usize = 64;
@@ -195,6 +195,7 @@ impl Registry {
             };
             let marked_bytes = marked.as_ref().map(|_| current.json_length());
             let txn = txn.recording(self.recorder(context, target).delete(&old, marked_bytes));
+            let txn = txn.exempt(Some(Exemption::Deletion));
             match (self.store.commit(&txn).await?, marked) {
                 (Committed::Applied(_), None) => {
                     self.delete_endpoints_of(context, target).await;
@@ -349,12 +350,10 @@ impl Registry {
                 )
             }
         };
-        Some(
-            txn.recording(
-                self.recorder(context, collection)
-                    .delete(&old, marked_bytes),
-            ),
-        )
+        let record = self
+            .recorder(context, collection)
+            .delete(&old, marked_bytes);
+        Some(txn.recording(record).exempt(Some(Exemption::Deletion)))
     }
 }
 

@@ -40,8 +40,11 @@ impl From<storage::Error> for Status {
             )),
             E::FutureRevision { revision } => too_large(revision, revision),
             E::TooLarge => Self::request_too_large("the object is larger than the store allows"),
-            E::NoSpace => Self::service_unavailable(
-                "the store has no space left: delete objects, or raise its quota",
+            E::NoSpace { cause: Some(cause) } => Self::service_unavailable(format!(
+                "the store has no space left: {cause}; until there is space, objects can only be read and deleted"
+            )),
+            E::NoSpace { cause: None } => Self::service_unavailable(
+                "the store has no space left: delete objects, raise its quota, or free space on its disk",
             ),
             E::Undecodable(error) => error.into(),
             E::Undecryptable { .. }

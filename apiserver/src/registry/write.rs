@@ -24,6 +24,7 @@ use super::admission::namespace::commit_while_active;
 use super::admission::{Operation, Review};
 use super::allocators::{AddressPool, Plan};
 use super::custom::is_definition;
+use super::exemption::exemption_of;
 use super::{Context, Registry, Reply, Target, identity, managed_fields, names};
 use crate::http::verb::Verb;
 use crate::storage::cache::{Item, document_of, read_built_in};
@@ -236,6 +237,7 @@ impl Write<'_> {
                 time_to_live(target),
             );
             let txn = txn.and(allocating).recording(record);
+            let txn = txn.exempt(stored.and_then(|stored| exemption_of(target, stored)));
             match old {
                 Some(_) => registry.store.commit(&txn).await?,
                 None => commit_while_active(registry, target, txn).await?,

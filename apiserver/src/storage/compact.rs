@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corten_base::shutdown::Shutdown;
 
-use super::{Committed, Error, ROOT, Revision, Store, Txn};
+use super::{Committed, Error, Exemption, ROOT, Revision, Store, Txn};
 
 /// The interval between rounds of compaction. A revision is kept for three to four rounds. That is at least upstream's
 /// five minutes, and well under the ten minutes after which clients expect a continue token to have expired. With one
@@ -60,6 +60,8 @@ async fn round(
         // The coordination key has changed since the last round, so another server did this round's compaction.
         Some(stored) => return Ok(Some(stored.mod_revision)),
     };
+    // A full store must accept the write of the coordination key, because only compaction frees deleted objects' space.
+    let txn = txn.exempt(Some(Exemption::Deletion));
     let Committed::Applied(revision) = store.commit(&txn).await? else {
         return Ok(None);
     };

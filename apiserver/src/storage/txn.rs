@@ -16,7 +16,7 @@ use corten_proto::etcd::etcdserverpb::{self as pb, compare, request_op, response
 
 use super::endpoints::{is_not_proposed, is_transient};
 use super::history::Record;
-use super::{Error, Revision, Store, Stored, number_of, prefix_end, revision_of};
+use super::{Error, Exemption, Revision, Store, Stored, number_of, prefix_end, revision_of};
 
 /// The timeout for reading a key to learn whether a create without a response took effect. It is long enough to get
 /// past one store member that hangs.
@@ -77,6 +77,8 @@ pub struct Txn {
     /// The history record of this change. It is stored together with the operations, unless the store refuses the
     /// record.
     pub record: Option<Record>,
+    /// Why a full store should accept this transaction although it has puts. `None` if it should not.
+    pub exemption: Option<Exemption>,
 }
 
 impl Txn {
@@ -89,7 +91,7 @@ impl Txn {
                 value,
                 ttl,
             }],
-            record: None,
+            ..Self::default()
         }
     }
 
@@ -102,7 +104,7 @@ impl Txn {
                 value,
                 ttl,
             }],
-            record: None,
+            ..Self::default()
         }
     }
 
@@ -121,7 +123,7 @@ impl Txn {
             ops: vec![Op::Delete {
                 key: key.to_owned(),
             }],
-            record: None,
+            ..Self::default()
         }
     }
 
@@ -141,6 +143,11 @@ impl Txn {
     /// Adds the history's record of this change.
     pub fn recording(self, record: Option<Record>) -> Self {
         Self { record, ..self }
+    }
+
+    /// Sets the reason why a full store should accept this transaction.
+    pub fn exempt(self, exemption: Option<Exemption>) -> Self {
+        Self { exemption, ..self }
     }
 }
 
@@ -173,15 +180,16 @@ pub(super) async fn commit(
     store: &Store,
     txn: &Txn,
     record: Option<&Record>,
+    exemption: Option<Exemption>,
 ) -> Result<Committed, Error> {
-    let mut request = encode(store, txn, record).await?;
+    let mut request = encode(store, txn, record, exemption).await?;
     // The error of the latest attempt whose outcome is unknown. Such an attempt may have been applied, or may still be.
     let mut doubt = None;
     let mut outcome = send(store, txn, &request, &mut doubt).await;
     let expired = |status: &tonic::Status| status.message().contains("requested lease not found");
     if doubt.is_none() && outcome.as_ref().is_err_and(expired) {
         forget_leases(store, &request);
-        request = encode(store, txn, record).await?;
+        request = encode(store, txn, record, exemption).await?;
         outcome = send(store, txn, &request, &mut doubt).await;
     }
     let response = match (outcome, doubt) {
@@ -247,6 +255,7 @@ async fn encode(
     store: &Store,
     txn: &Txn,
     record: Option<&Record>,
+    exemption: Option<Exemption>,
 ) -> Result<pb::TxnRequest, Error> {
     let mut success = Vec::with_capacity(txn.ops.len() + 1);
     // With `lease` set to `None`, the key keeps the lease that it has. `Some(0)` writes the key without a lease.
@@ -289,8 +298,10 @@ async fn encode(
     while success.len() > LIST_MAX {
         success = success.chunks(NESTED_LIST_MAX).map(nested).collect();
     }
+    let mark = exemption.zip(txn.guards.first());
+    let mark = mark.map(|(exemption, guard)| exemption.mark(guard.key()));
     Ok(pb::TxnRequest {
-        compare: txn.guards.iter().map(compare_of).collect(),
+        compare: txn.guards.iter().map(compare_of).chain(mark).collect(),
         success,
         failure: txn
             .guards

@@ -3,10 +3,12 @@
 //! A backend sees only bytes. Invariant: a batch becomes visible atomically, and a snapshot never changes.
 
 mod batch;
+mod merged;
 
 use bytes::Bytes;
 
 pub use batch::Batch;
+pub use merged::merged;
 
 /// The length in bytes of the revision at the end of every row key in `Keyspace::Key`. The rest of the row key is the
 /// same for all versions of one key, and differs between keys, so a storage engine may group rows by that prefix.

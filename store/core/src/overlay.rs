@@ -5,14 +5,13 @@
 
 use std::{
     cell::{OnceCell, RefCell},
-    cmp::Ordering,
     ops::Bound,
     sync::Arc,
 };
 
 use bytes::Bytes;
 
-use crate::backend::{Backend, Batch, Cursor, Keyspace, Read, Result, Seeker};
+use crate::backend::{Backend, Batch, Cursor, Keyspace, Read, Result, Seeker, merged};
 
 /// A read view that shows an uncommitted write batch on top of the backend.
 pub(crate) struct Overlay {
@@ -69,20 +68,7 @@ impl Read for Overlay {
         to: Option<&[u8]>,
     ) -> Result<Box<dyn Cursor + '_>> {
         let base = self.base.scan(space, from, to)?;
-        let to = to.map(Bytes::copy_from_slice);
-        let mut rows = rows(&self.batch, space, from, to.as_deref());
-        let pending = rows.next();
-        let mut cursor = Merged {
-            batch: &self.batch,
-            space,
-            rows,
-            pending,
-            base,
-            to,
-            side: Side::End,
-        };
-        cursor.settle()?;
-        Ok(Box::new(cursor))
+        merged(&self.batch, base, space, from, to)
     }
 
     fn first(
@@ -108,107 +94,4 @@ impl Read for Overlay {
             .is_some()
             .then(|| (cursor.key_bytes(), cursor.value_bytes())))
     }
-}
-
-type BatchRow<'a> = (&'a Bytes, Option<&'a Bytes>);
-
-/// Whether the merged cursor's current row comes from the backend or from the uncommitted batch.
-#[derive(Clone, Copy)]
-enum Side {
-    Base,
-    Batch,
-    End,
-}
-
-struct Merged<'a> {
-    batch: &'a Batch,
-    space: Keyspace,
-    rows: Box<dyn Iterator<Item = BatchRow<'a>> + 'a>,
-    pending: Option<BatchRow<'a>>,
-    base: Box<dyn Cursor + 'a>,
-    to: Option<Bytes>,
-    side: Side,
-}
-
-impl<'a> Merged<'a> {
-    fn restart(&mut self, from: &[u8]) {
-        self.rows = rows(self.batch, self.space, from, self.to.as_deref());
-        self.pending = self.rows.next();
-    }
-
-    /// Positions the merged cursor on the smaller of the backend's and the batch's next row. The batch wins ties, and
-    /// hides the rows that it deletes.
-    fn settle(&mut self) -> Result<()> {
-        loop {
-            let Some((key, value)) = self.pending else {
-                self.side = if self.base.key().is_some() {
-                    Side::Base
-                } else {
-                    Side::End
-                };
-                return Ok(());
-            };
-            let order = self
-                .base
-                .key()
-                .map_or(Ordering::Less, |base| key.as_ref().cmp(base));
-            match (order, value) {
-                (Ordering::Greater, _) => {
-                    self.side = Side::Base;
-                    return Ok(());
-                }
-                (Ordering::Equal, _) => self.base.advance()?,
-                (Ordering::Less, Some(_)) => {
-                    self.side = Side::Batch;
-                    return Ok(());
-                }
-                (Ordering::Less, None) => self.pending = self.rows.next(),
-            }
-        }
-    }
-}
-
-impl Cursor for Merged<'_> {
-    fn key(&self) -> Option<&[u8]> {
-        match self.side {
-            Side::Base => self.base.key(),
-            Side::Batch => self.pending.map(|(key, _)| key.as_ref()),
-            Side::End => None,
-        }
-    }
-
-    fn value(&self) -> &[u8] {
-        match self.side {
-            Side::Base => self.base.value(),
-            Side::Batch => self
-                .pending
-                .and_then(|(_, value)| value)
-                .map_or(&[], AsRef::as_ref),
-            Side::End => &[],
-        }
-    }
-
-    fn advance(&mut self) -> Result<()> {
-        match self.side {
-            Side::Base => self.base.advance()?,
-            Side::Batch => self.pending = self.rows.next(),
-            Side::End => return Ok(()),
-        }
-        self.settle()
-    }
-
-    fn seek(&mut self, key: &[u8]) -> Result<()> {
-        self.base.seek(key)?;
-        self.restart(key);
-        self.settle()
-    }
-}
-
-fn rows<'a>(
-    batch: &'a Batch,
-    space: Keyspace,
-    from: &[u8],
-    to: Option<&[u8]>,
-) -> Box<dyn Iterator<Item = BatchRow<'a>> + 'a> {
-    Box::new(batch.range(space, Bound::Included(from), to))
 }

@@ -12,6 +12,7 @@ use corten_proto::etcd::etcdserverpb::{
     request_op::Request,
     response_op::Response,
 };
+use corten_proto::exemption::Exemption;
 
 use crate::{
     apply::Pending,
@@ -19,7 +20,7 @@ use crate::{
     check,
     error::Error,
     ids::{LeaseId, Revision},
-    range,
+    level, range,
     read::{self, Live},
     span::Span,
 };
@@ -47,7 +48,8 @@ pub(crate) fn read(
 /// Runs a transaction that came through the Raft log, and that may write.
 pub(crate) fn write(work: &mut Pending, request: &TxnRequest) -> Result<TxnResponse, Error> {
     check::txn(request)?;
-    if work.alarms.no_space() && check::may_put(request) {
+    let is_exempt = || work.state.level >= level::EXEMPTIONS && Exemption::of(request).is_some();
+    if work.alarms.no_space() && check::may_put(request) && !is_exempt() {
         return Err(Error::NoSpace);
     }
     let path = choose(

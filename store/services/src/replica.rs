@@ -209,6 +209,16 @@ pub trait Replica: Send + Sync + 'static {
         u64::MAX
     }
 
+    /// Bytes that this member can still append to its Raft log: the log's preallocated space and the free disk space.
+    fn log_room(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// A clause for error messages that says which member's disk is full. `None` if no disk is known to be full.
+    fn full_disk(&self) -> Option<String> {
+        None
+    }
+
     /// The current Raft term, which goes into every response header.
     fn term(&self) -> u64 {
         self.status().term

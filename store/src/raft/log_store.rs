@@ -31,6 +31,11 @@ impl LogStore {
         Self { wal }
     }
 
+    /// The write-ahead log behind this interface.
+    pub(crate) fn wal(&self) -> &Arc<Wal> {
+        &self.wal
+    }
+
     /// Whether the entry at `index` has been purged.
     pub(super) fn is_purged(&self, index: u64) -> bool {
         let (purged, _) = self.wal.bounds();

@@ -25,6 +25,7 @@ use super::codec;
 use super::snapshot::SnapshotDir;
 use super::tables::Tables;
 use super::types::{Applied, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::disk::space::is_full;
 use crate::metrics::Metrics;
 use crate::raft::mark;
 use corten_store_services::replica::Engine;
@@ -42,6 +43,8 @@ pub(crate) struct Machine {
     metrics: Metrics,
     /// The last log entry that was skipped because the tables are damaged. `None` while entries are applied normally.
     halted: Option<LogId>,
+    /// The position and membership with which the tables were opened. At least this state is on the disk.
+    opened_at: SnapshotMeta,
 }
 
 /// Entries from openraft, each with its responder.
@@ -68,7 +71,7 @@ impl Machine {
         if let Some(position) = writer.applied() {
             applied.advance(position.index);
         }
-        Ok(Self {
+        let mut machine = Self {
             tables,
             writer,
             engine,
@@ -77,7 +80,10 @@ impl Machine {
             outgoing,
             metrics,
             halted: None,
-        })
+            opened_at: SnapshotMeta::default(),
+        };
+        machine.opened_at = machine.meta();
+        Ok(machine)
     }
 
     /// The last applied log id and the membership at that point, as openraft's snapshot metadata.
@@ -214,6 +220,12 @@ impl Machine {
             // snapshot fails later. Returning the error here would stop a member that can still be repaired.
             Err(error) if mark::of(&error).is_some() => {
                 tracing::error!(%error, "cannot create a snapshot")
+            }
+            // openraft asks for a snapshot when it starts, and may purge the log up to that snapshot's position. So on a
+            // full disk it gets a position that is known to be durable.
+            Err(error) if is_full(&error) => {
+                tracing::warn!(%error, "cannot create a snapshot on a full disk");
+                return Ok(Some((self.opened_at.clone(), SnapshotDir::placeholder())));
             }
             made => made.map_err(backend)?,
         }

@@ -11,6 +11,7 @@ mod membership;
 mod publish;
 mod quota;
 mod renewals;
+mod space;
 mod stalls;
 mod status;
 
@@ -38,6 +39,8 @@ use super::quorum_pause::QuorumPause;
 use super::read::{ReadError, ReadGate};
 use super::state_machine::{Jobs, StateMachine};
 use super::types::{Callback, Command, MemberId, Node, TypeConfig};
+use super::wal::Wal;
+use crate::disk::space::DiskFault;
 use crate::metrics::Metrics;
 use crate::raft::transport::connect::Peers;
 use corten_store_services::replica::{Engine, ProposeError};
@@ -51,6 +54,7 @@ pub(crate) use membership::{LEARNERS_MAX, promote_learners};
 pub(crate) use publish::publish_self;
 pub(crate) use quota::run_quota;
 pub(crate) use renewals::RENEWAL_BATCH_MAX;
+pub(crate) use space::watch_space;
 pub(crate) use status::watch_leader;
 
 /// The handle of an openraft node, with the store's type configuration and state machine.
@@ -72,6 +76,8 @@ pub(crate) struct Parts {
     pub(crate) applied: AppliedIndex,
     pub(crate) engine: Engine,
     pub(crate) jobs: Jobs,
+    pub(crate) wal: Arc<Wal>,
+    pub(crate) data_dir: PathBuf,
     pub(crate) incoming: PathBuf,
     pub(crate) quota_bytes: u64,
     pub(crate) disk_reserve: u64,
@@ -102,6 +108,8 @@ pub(crate) struct Member {
     pub(crate) repairing: Mutex<Option<(MemberId, Instant)>>,
     /// Why this member is damaged and has not been repaired. `None` if there is no such problem.
     pub(crate) unrepaired: Mutex<Option<String>>,
+    /// What was wrong with the disk when `watch_space` last checked it.
+    disk_fault: Mutex<Option<DiskFault>>,
 }
 
 /// Where a proposal is sent: to the local Raft node, over the forwarding stream to the leader, or nowhere if no leader
@@ -129,6 +137,7 @@ impl Member {
             renewals: renewals::start(this.clone()),
             repairing: Mutex::new(None),
             unrepaired: Mutex::new(None),
+            disk_fault: Mutex::new(None),
             parts,
         })
     }

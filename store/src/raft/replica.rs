@@ -66,6 +66,14 @@ impl Replica for RaftReplica {
         self.member.disk_room()
     }
 
+    fn log_room(&self) -> u64 {
+        self.member.log_room()
+    }
+
+    fn full_disk(&self) -> Option<String> {
+        self.member.full_disk()
+    }
+
     fn is_corrupt(&self) -> bool {
         self.member.is_corrupt()
     }

@@ -32,6 +32,13 @@ impl SnapshotDir {
         }
     }
 
+    /// Returns a snapshot without a directory, for callers that need only a snapshot's metadata. Sending it fails.
+    pub(crate) fn placeholder() -> Self {
+        let snapshot = Self::new(PathBuf::new());
+        snapshot.keep();
+        snapshot
+    }
+
     /// Returns a handle on an unused directory name under `parent`. No other process may use `parent`.
     pub(crate) fn fresh(parent: &Path) -> io::Result<Self> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -82,12 +89,19 @@ impl Drop for Inner {
     }
 }
 
-/// Empties a directory of snapshots that an earlier process left behind.
+/// Creates a directory for snapshots, or empties it of those that an earlier process left behind. An existing directory
+/// is kept, because a full disk would have no room for a new one.
 pub(crate) fn clear(parent: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(parent) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => std::fs::create_dir_all(parent),
+    std::fs::create_dir_all(parent)?;
+    for item in std::fs::read_dir(parent)? {
+        let item = item?;
+        if item.file_type()?.is_dir() {
+            std::fs::remove_dir_all(item.path())?;
+        } else {
+            std::fs::remove_file(item.path())?;
+        }
     }
+    Ok(())
 }
 
 #[cfg(test)]

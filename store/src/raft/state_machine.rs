@@ -16,6 +16,7 @@ use super::machine::Machine;
 use super::snapshot::SnapshotDir;
 use super::tables::Tables;
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::disk::space::is_full;
 use crate::priority;
 use crate::raft::mark;
 use corten_store_services::offload::offload;
@@ -221,14 +222,13 @@ impl RaftSnapshotBuilder<TypeConfig> for Flusher {
         let flushed = offload(move || tables.flush()).await;
         let meta = match flushed.map_err(io::Error::other)? {
             Ok(()) => meta,
-            // If the flush failed because the tables are damaged, report an empty snapshot, so that no log entry is
-            // purged. Returning the error would stop a member that can be repaired while it runs.
-            Err(error) if mark::of(&error).is_some() => SnapshotMeta::default(),
+            // If the tables are damaged or the disk is full, report an empty snapshot, so that no log entry is purged.
+            // Returning the error would stop a member that can recover while it runs.
+            Err(error) if mark::of(&error).is_some() || is_full(&error) => SnapshotMeta::default(),
             Err(error) => return Err(io::Error::other(error)),
         };
         // openraft keeps only the metadata of a built snapshot, so the directory is a placeholder.
-        let snapshot = SnapshotDir::new(std::path::PathBuf::new());
-        snapshot.keep();
+        let snapshot = SnapshotDir::placeholder();
         Ok(Snapshot { meta, snapshot })
     }
 }

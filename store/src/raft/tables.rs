@@ -42,6 +42,17 @@ pub(crate) trait Tables: Backend {
     /// A description of the damage that a read or write has found in the tables. `None` if none was found.
     fn damage(&self) -> Option<String>;
 
+    /// Whether writes are kept in memory, because the disk was full when the storage engine needed space. Flushes and
+    /// checkpoints fail meanwhile.
+    fn lacks_space(&self) -> bool {
+        false
+    }
+
+    /// Hands the writes that were kept in memory to the storage engine. Fails if the disk is still full.
+    fn resume(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Closes the files once the last active reader has finished. Later reads and writes fail.
     fn close(&self);
 }

@@ -16,6 +16,7 @@
 mod flusher;
 mod record;
 mod recover;
+mod spare;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -34,12 +35,13 @@ use prost::Message;
 
 use super::codec;
 use super::types::{Entry, LogId, Vote};
-use crate::disk::{Disk, DiskFile, HostDisk};
+use crate::disk::{Disk, DiskFile, HostDisk, space};
 use crate::metrics::Metrics;
 use crate::metrics::in_flight::InFlightIo;
 use crate::metrics::write_latency::WriteLatency;
 use crate::priority;
 pub(crate) use flusher::Flusher;
+pub(crate) use spare::Spare;
 use state::{Fetched, Location, State};
 
 /// Completion callback of a write. It runs on the flusher thread and must not block.
@@ -53,6 +55,8 @@ pub(crate) struct WalOptions {
     pub(crate) disk: Arc<dyn Disk>,
     /// Segment size in bytes, which is also the unit in which space is freed.
     pub(crate) segment_bytes: u64,
+    /// The preallocated file that becomes the next segment. `None` if each segment is allocated when it is needed.
+    pub(crate) spare: Option<Arc<Spare>>,
     /// How many bytes of recent entries are kept in memory for replication and apply. Older entries are read back from
     /// the files.
     pub(crate) cache_bytes: usize,
@@ -70,10 +74,17 @@ impl WalOptions {
             dir: dir.into(),
             disk: Arc::new(HostDisk),
             segment_bytes: 64 << 20,
+            spare: None,
             cache_bytes: 16 << 20,
             sync_seconds: Metrics::default().wal_fsync,
             in_flight: InFlightIo::default(),
             write_latency: WriteLatency::default(),
+        }
+    }
+
+    fn refill_spare(&self) {
+        if let Some(Err(error)) = self.spare.as_ref().map(|spare| spare.refill()) {
+            tracing::warn!(%error, "cannot allocate the spare WAL segment");
         }
     }
 }
@@ -112,6 +123,9 @@ pub enum WalError {
 /// Appends wait for the disk while this many bytes are queued for the WAL, so that a slow disk shows as latency and not
 /// as memory use.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
+
+/// The name of the file in the log's directory that is locked while a process has the log open.
+const LOCK: &str = "LOCK";
 
 /// An open write-ahead log, with its flusher thread. It is shared behind an `Arc`.
 pub(crate) struct Wal {
@@ -154,8 +168,11 @@ impl Wal {
         };
         let disk = &options.disk;
         disk.create_dir_all(&options.dir).map_err(io_error)?;
-        let lock = disk.lock(&options.dir.join("LOCK")).map_err(io_error)?;
+        let lock = disk.lock(&options.dir.join(LOCK)).map_err(io_error)?;
+        // Recovery may have to begin a new segment, for which it needs the spare on a full disk.
+        options.refill_spare();
         let (state, file) = recover::recover(&options)?;
+        options.refill_spare();
         let shared = Arc::new(Shared {
             options,
             state: Mutex::new(state),
@@ -188,6 +205,22 @@ impl Wal {
     /// Bytes in log files, for deciding when a snapshot is due.
     pub(crate) fn disk_bytes(&self) -> u64 {
         self.shared.state.lock().disk_bytes()
+    }
+
+    /// The bytes that the log can take without new disk space: the rest of the current segment, and the spare segment.
+    pub(crate) fn preallocated_bytes(&self) -> u64 {
+        let spare = self.shared.options.spare.as_ref();
+        self.shared.state.lock().segment_room() + spare.map_or(0, |spare| spare.bytes())
+    }
+
+    /// Allocates the spare segment again after the log has used it, if the disk has room. Blocks on the disk.
+    pub(crate) fn refill_spare(&self) {
+        self.shared.options.refill_spare();
+    }
+
+    /// Whether the log's file system has become read-only. Blocks on the disk.
+    pub(crate) fn is_read_only(&self) -> bool {
+        space::is_read_only(&self.shared.options.dir.join(LOCK))
     }
 
     /// Waits until fewer than `QUEUED_BYTES_MAX` bytes are queued for the flusher.

@@ -26,9 +26,9 @@ pub(super) struct DeferredUnlink {
 }
 
 impl DeferredUnlink {
-    /// Starts a thread that tracks the SST files in `dir`. If the thread cannot start, deleted files are simply freed
-    /// at once.
-    pub(super) fn begin(dir: &Path) -> Self {
+    /// Starts a thread that tracks the SST files in `dir`, from when `may_track` returns true. Until then, or if the
+    /// thread cannot start, a deleted file is freed at once when its last user closes it.
+    pub(super) fn begin(dir: &Path, may_track: impl Fn() -> bool + Send + 'static) -> Self {
         let (until, ended) = channel();
         let tables = Tables {
             dir: dir.to_owned(),
@@ -38,7 +38,7 @@ impl DeferredUnlink {
             elsewhere: Vec::new(),
         };
         let thread = std::thread::Builder::new().name("corten-held".to_owned());
-        match thread.spawn(move || run(tables, &ended)) {
+        match thread.spawn(move || run(tables, &ended, &may_track)) {
             Ok(_) => Self {
                 _until: Some(until),
             },
@@ -50,9 +50,11 @@ impl DeferredUnlink {
     }
 }
 
-fn run(mut tables: Tables, ended: &Receiver<()>) {
+fn run(mut tables: Tables, ended: &Receiver<()>, may_track: &dyn Fn() -> bool) {
     loop {
-        tables.look();
+        if may_track() {
+            tables.look();
+        }
         if ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
             tables.end();
             return;

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use corten_store_core::backend::{
@@ -20,10 +20,20 @@ use super::options::{RocksOptions, key_part};
 use crate::raft::mark;
 use crate::raft::tables::Backlog;
 
+/// How a RocksDB database is opened.
+pub(super) enum Access {
+    /// For reading only, which needs no disk space.
+    ReadOnly,
+    Write,
+    /// For writing, while this read-only instance of the same database may still have readers.
+    WriteAfter(Weak<Live>),
+}
+
 /// An open RocksDB database in one numbered state directory.
 pub(super) struct Live {
     pub(super) db: DB,
     pub(super) number: u64,
+    pub(super) is_read_only: bool,
     path: PathBuf,
     retired: AtomicBool,
     /// The path to which the database's directory is moved after it was retired. If unset, the directory is deleted.
@@ -31,17 +41,27 @@ pub(super) struct Live {
     /// A description of the first damage that was found in the database's files. Unset if none was found.
     damage: OnceLock<String>,
     /// Holds the SST files open so that their space is freed gradually. It is dropped after the directory was deleted.
-    _tables: DeferredUnlink,
+    _tables: Option<DeferredUnlink>,
 }
 
 impl Live {
-    pub(super) fn open(path: &Path, number: u64, options: &RocksOptions) -> Result<Self> {
+    pub(super) fn open(
+        path: &Path,
+        number: u64,
+        options: &RocksOptions,
+        access: Access,
+    ) -> Result<Self> {
         let settings = options.database();
         // If an earlier process marked the database as damaged, background compaction stays off. A compaction would hit
         // the damage again and make the database read-only.
         let marked = mark::get(path);
         let families = options.families(marked.is_none());
-        let opened = DB::open_cf_descriptors(&settings, path, families);
+        let is_read_only = matches!(access, Access::ReadOnly);
+        let opened = if is_read_only {
+            DB::open_cf_descriptors_read_only(&settings, path, families, false)
+        } else {
+            DB::open_cf_descriptors(&settings, path, families)
+        };
         let db = opened.map_err(|error| {
             let what = format!("open {}", path.display());
             if mark::is_damage(&error) {
@@ -55,14 +75,24 @@ impl Live {
             // The cell was just created, so setting it cannot fail.
             let _ = damage.set(what);
         }
+        let tables = match access {
+            Access::ReadOnly => None,
+            Access::Write => Some(DeferredUnlink::begin(path, || true)),
+            // Readers of the earlier instance may still use files that a compaction has unlinked, so those files must
+            // not be truncated.
+            Access::WriteAfter(earlier) => Some(DeferredUnlink::begin(path, move || {
+                earlier.strong_count() == 0
+            })),
+        };
         Ok(Self {
             db,
             number,
+            is_read_only,
             path: path.to_owned(),
             retired: AtomicBool::new(false),
             aside: OnceLock::new(),
             damage,
-            _tables: DeferredUnlink::begin(path),
+            _tables: tables,
         })
     }
 

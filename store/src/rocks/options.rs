@@ -90,8 +90,11 @@ impl RocksOptions {
             options.set_block_based_table_factory(&blocks);
             ColumnFamilyDescriptor::new(space.name(), options)
         };
-        let default =
-            ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, Options::default());
+        // The default column family stays empty. But after a full disk, RocksDB accepts writes again only when the
+        // largest memtable of any column family would fit.
+        let mut unused = Options::default();
+        unused.set_write_buffer_size(self.memtable_bytes);
+        let default = ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, unused);
         Keyspace::ALL
             .into_iter()
             .map(family)

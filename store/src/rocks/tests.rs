@@ -158,6 +158,25 @@ fn a_damaged_current_file_does_not_delete_the_tables() {
     assert!(!dir.path().join("db-2").exists(), "cleared away");
 }
 
+/// Puts the tables into the state in which they are after RocksDB has refused a write for lack of space.
+fn hold_writes(rocks: &Rocks) {
+    rocks.state.write().as_mut().expect("open").held = Some(Arc::default());
+}
+
+/// The Raft log is purged after a flush, so a flush that left out held writes would lose them.
+#[test]
+fn a_flush_includes_the_writes_that_were_held_in_memory() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let rocks = Rocks::open(dir.path(), small()).expect("open");
+    hold_writes(&rocks);
+    put(&rocks, Keyspace::Key, b"held", b"1");
+    rocks.flush().expect("flush");
+    let copy = tempfile::tempdir().expect("temp dir");
+    copy_dir(dir.path(), copy.path());
+    let after = Rocks::open(copy.path(), small()).expect("open the copy");
+    assert_eq!(rows(&after, Keyspace::Key, b"", None).len(), 1);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
     #[test]
@@ -165,11 +184,15 @@ proptest! {
         writes in prop::collection::vec((0u8..4, prop::collection::vec(0u8..4, 0..3), prop::option::of(0u8..9)), 1..60),
         from in prop::collection::vec(0u8..4, 0..3),
         to in prop::option::of(prop::collection::vec(0u8..4, 0..3)),
+        full_from in 0usize..60,
     ) {
         let dir = tempfile::tempdir().expect("temp dir");
         let rocks = Rocks::open(dir.path(), small()).expect("open");
         let mut model: BTreeMap<(Keyspace, Vec<u8>), Vec<u8>> = BTreeMap::new();
-        for (space, key, value) in writes {
+        for (number, (space, key, value)) in writes.into_iter().enumerate() {
+            if number == full_from {
+                hold_writes(&rocks);
+            }
             let space = Keyspace::ALL[space as usize];
             let mut batch = Batch::default();
             match value {
@@ -184,13 +207,20 @@ proptest! {
             }
             rocks.write(batch).expect("write");
         }
-        for space in Keyspace::ALL {
+        let before_resuming = rocks.snapshot();
+        let scan = |read: &dyn Read, space| rows(read, space, &from, to.as_deref());
+        let while_held = Keyspace::ALL.map(|space| scan(&rocks, space));
+        rocks.resume().expect("the disk has space");
+        prop_assert!(!rocks.lacks_space());
+        for (space, while_held) in Keyspace::ALL.into_iter().zip(while_held) {
             let expected: Vec<_> = model
                 .iter()
                 .filter(|((at, key), _)| *at == space && *key >= from && to.as_ref().is_none_or(|to| key < to))
                 .map(|((_, key), value)| (key.clone(), value.clone()))
                 .collect();
-            prop_assert_eq!(rows(&rocks, space, &from, to.as_deref()), expected);
+            prop_assert_eq!(&while_held, &expected);
+            prop_assert_eq!(&scan(&*before_resuming, space), &expected);
+            prop_assert_eq!(&scan(&rocks, space), &expected);
         }
     }
 }

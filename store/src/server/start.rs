@@ -92,6 +92,8 @@ pub(super) async fn start(
     let dir = settings.config.data_dir.clone();
     let peers_noted = persist_peers(Arc::clone(&member), dir, background.clone());
     spawn("note-peers", TaskKind::Background, peers_noted);
+    let space = member::watch_space(Arc::clone(&member), background.clone());
+    spawn("watch-space", TaskKind::Critical, space);
     Ok(Started {
         member,
         apply,
@@ -240,6 +242,7 @@ pub(crate) async fn agree(
         acks.clone(),
         log.clone(),
     );
+    let wal = Arc::clone(log.wal());
     let raft = Raft::new(identity.member, config, network, log, handles.machine)
         .await
         .map_err(|error| StoreError::Consensus(error.to_string()))?;
@@ -251,6 +254,8 @@ pub(crate) async fn agree(
         applied: handles.applied,
         engine: handles.engine,
         jobs: handles.jobs,
+        wal,
+        data_dir: settings.config.data_dir.clone(),
         incoming: handles.incoming,
         quota_bytes: settings.config.quota_backend_bytes,
         disk_reserve: settings.config.disk_reserve_bytes,

@@ -2,6 +2,9 @@
 //!
 //! Invariant: acknowledged writes survive, and freeing space is the only operator action needed.
 
+mod ext4;
+mod other_program;
+
 use std::ffi::CString;
 use std::path::{Path, PathBuf};
 

@@ -13,6 +13,7 @@ use corten_json::Value;
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
+use crate::registry::exemption::exemption_of;
 use crate::registry::write::encode;
 use crate::registry::{Registry, Target};
 use crate::storage::history::Record;
@@ -54,6 +55,7 @@ impl Registry {
         } else {
             status::accept_names(definition, &[], now);
             let txn = Txn::put(&target.store_key(), encode(definition), old, None);
+            let txn = txn.exempt(exemption_of(target, definition));
             self.store.commit(&txn.recording(record)).await?
         };
         if let Committed::Applied(revision) = committed {
@@ -90,6 +92,7 @@ impl Registry {
                 guard_revision,
                 None,
             ));
+            let txn = txn.exempt(exemption_of(target, definition));
             match self.store.commit(&txn.recording(record.clone())).await? {
                 Committed::Refused(mut states)
                     if states[0].as_ref().map(|stored| stored.mod_revision) == old =>

@@ -188,6 +188,33 @@ async fn a_full_store_still_takes_a_deletion() {
     );
 }
 
+#[tokio::test]
+async fn a_full_store_takes_an_update_only_if_it_is_exempt() {
+    let channel = corten_store_services::memory::channel();
+    let store = direct(&channel);
+    let created = store.commit(&Txn::create("old", bytes("0"), None)).await;
+    assert!(matches!(created, Ok(Committed::Applied(FIRST))));
+    let alarm = pb::AlarmRequest {
+        action: pb::alarm_request::AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel);
+    maintenance.alarm(alarm).await.unwrap();
+
+    let update = Txn::update("old", bytes("1"), FIRST, None);
+    let ordinary = store.commit(&update).await;
+    assert!(
+        matches!(ordinary, Err(Error::NoSpace { .. })),
+        "{ordinary:?}"
+    );
+    let update = update.exempt(Some(Exemption::Deletion));
+    let exempt = store.commit(&update).await;
+    assert!(matches!(exempt, Ok(Committed::Applied(_))), "{exempt:?}");
+    let stale = store.commit(&update).await;
+    assert!(matches!(stale, Ok(Committed::Refused(_))), "{stale:?}");
+}
+
 #[test]
 fn a_batch_ends_by_number_and_by_size() {
     let lengths =
@@ -204,7 +231,7 @@ async fn a_guard_on_a_prefix_covers_all_operations_however_many() {
         ops: (0..2_100)
             .flat_map(|it| Txn::create(&format!("a/{it}"), bytes("0"), None).ops)
             .collect(),
-        record: None,
+        ..Txn::default()
     };
     let first = store.commit(&puts(Revision::ZERO)).await;
     assert!(matches!(first, Ok(Committed::Applied(FIRST))), "{first:?}");

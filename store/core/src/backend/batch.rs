@@ -27,6 +27,13 @@ impl Batch {
         self.rows[space.slot()].insert(key.into(), None);
     }
 
+    /// Adds the writes and deletions of `later`, which replace those of the same rows.
+    pub fn append(&mut self, later: Self) {
+        for (rows, later) in self.rows.iter_mut().zip(later.rows) {
+            rows.extend(later);
+        }
+    }
+
     /// The value that the batch writes to a row. Returns `None` if the batch does not touch the row, and `Some(None)`
     /// if it deletes the row.
     pub fn get(&self, space: Keyspace, key: &[u8]) -> Option<Option<&Bytes>> {

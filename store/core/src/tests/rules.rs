@@ -482,3 +482,31 @@ fn without_space_reads_deletions_and_compaction_still_work() {
     store.put("b", "2");
     assert_eq!(store.list(), "b=2");
 }
+
+#[test]
+fn an_exemption_from_the_alarm_counts_only_once_all_members_know_it() {
+    let mut store = Harness::new();
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate as i32,
+        member_id: 1,
+        alarm: AlarmType::Nospace as i32,
+    };
+    store.run(Command::Alarm(alarm)).unwrap();
+    let ordinary = always(vec![op_put("a", "1")]);
+    let marked = TxnRequest {
+        compare: vec![corten_proto::exemption::Exemption::Deletion.mark("a")],
+        ..ordinary.clone()
+    };
+    let full = Err("etcdserver: mvcc: database space exceeded".to_owned());
+    for (level, expected) in [
+        (level::EXEMPTIONS - 1, full.clone()),
+        (level::EXEMPTIONS, Ok(true)),
+    ] {
+        let raise = Command::ClusterLevel(ClusterLevel { level });
+        store.run(raise).unwrap();
+        let mut run = |request| txn(&mut store, request).map(|response| response.succeeded);
+        assert_eq!(run(marked.clone()), expected);
+        assert_eq!(run(ordinary.clone()), full);
+    }
+    assert_eq!(store.list(), "a=1");
+}

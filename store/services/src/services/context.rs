@@ -10,6 +10,7 @@ use corten_proto::corten::store::v1::{RaftReply, RaftRequest, raft_reply, raft_r
 use corten_proto::etcd::etcdserverpb::{
     AlarmRequest, AlarmType, PutRequest, ResponseHeader, TxnRequest, alarm_request::AlarmAction,
 };
+use corten_proto::exemption::Exemption;
 use corten_store_core::{Error, Revision, Store, level};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -18,7 +19,7 @@ use tonic::{Code, Status};
 
 use super::access::Options;
 use super::passwords::Passwords;
-use super::quota::Quota;
+use super::quota::{self, Quota};
 use crate::calls::Calls;
 use crate::offload::offload;
 use crate::replica::usage::{OverQuota, Reservation};
@@ -127,8 +128,21 @@ impl Context {
         if request.encoded_len() > self.options().request_bytes_max {
             return Err(refused(Error::RequestTooLarge));
         }
+        let is_alarm = matches!(request.command, Some(Command::Alarm(_)));
+        if self.store().no_space()
+            && !is_alarm
+            && !quota::fits_into_log(self.replica().log_room(), request.encoded_len() as u64)
+        {
+            return Err(self.no_space());
+        }
         let RaftReply { revision, result } = self.replica().propose(request).await?;
         match result {
+            Some(raft_reply::Result::Refusal(refusal))
+                if refusal.code == Error::NoSpace.code()
+                    && refusal.message == Error::NoSpace.to_string() =>
+            {
+                Err(self.no_space())
+            }
             Some(raft_reply::Result::Refusal(refusal)) => {
                 Err(Status::new(Code::from_i32(refusal.code), refusal.message))
             }
@@ -145,6 +159,11 @@ impl Context {
     /// Refuses a request of `cost` bytes that does not fit into the store's quota or onto the disk. It then raises the
     /// NOSPACE alarm, which makes all members refuse such requests.
     pub(super) async fn check_quota(&self, cost: usize) -> Result<(), Status> {
+        // During the alarm, the request is refused before it is proposed. It would be refused when it is applied too,
+        // but would by then have taken space in the log of the member whose disk is full.
+        if self.store().no_space() {
+            return Err(self.no_space());
+        }
         let limit = self.replica().quota_bytes();
         let room = || self.replica().disk_room();
         if self
@@ -154,19 +173,40 @@ impl Context {
         {
             return Ok(());
         }
-        if !self.store().no_space() {
-            tracing::error!(
-                limit,
-                "the store is at its quota, or the disk is nearly full: raising the NOSPACE alarm"
-            );
-            self.propose(Command::Alarm(AlarmRequest {
-                action: AlarmAction::Activate as i32,
-                member_id: self.replica().identity().member_id,
-                alarm: AlarmType::Nospace as i32,
-            }))
-            .await?;
+        tracing::error!(
+            limit,
+            "the store is at its quota, or the disk is nearly full: raising the NOSPACE alarm"
+        );
+        self.propose(Command::Alarm(AlarmRequest {
+            action: AlarmAction::Activate as i32,
+            member_id: self.replica().identity().member_id,
+            alarm: AlarmType::Nospace as i32,
+        }))
+        .await?;
+        Err(self.no_space())
+    }
+
+    /// Whether `txn` asks for an exemption from the quota and the NOSPACE alarm, and there is still room for it.
+    pub(super) fn is_exempt(&self, txn: &TxnRequest) -> bool {
+        let Some(exemption) = Exemption::of(txn) else {
+            return false;
+        };
+        let beyond_quota = match self.replica().quota_bytes() {
+            0 => 0,
+            limit => self.store().size().allocated.saturating_sub(limit),
+        };
+        let log_room = self.replica().log_room();
+        self.store().level() >= level::EXEMPTIONS
+            && quota::admits_exempt(exemption, beyond_quota, log_room, txn.encoded_len() as u64)
+    }
+
+    /// The error for a request that a full store refuses. It has etcd's text, followed by the cause if a disk is full.
+    fn no_space(&self) -> Status {
+        let status = refused(Error::NoSpace);
+        match self.replica().full_disk() {
+            Some(cause) => Status::new(status.code(), format!("{}: {cause}", status.message())),
+            None => status,
         }
-        Err(refused(Error::NoSpace))
     }
 
     /// Rejects a put that exceeds a prefix quota. Hold the reservation until the put is applied.

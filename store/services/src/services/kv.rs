@@ -104,7 +104,7 @@ impl Kv {
         if check::is_read_only(&request) {
             return self.read_txn(&origin, request).await;
         }
-        if check::may_put(&request) {
+        if check::may_put(&request) && !self.0.is_exempt(&request) {
             self.0.check_quota(request.encoded_len()).await?;
         }
         let _held = self.0.admit_txn(&request)?;

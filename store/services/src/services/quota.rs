@@ -5,6 +5,7 @@
 
 use parking_lot::Mutex;
 
+use corten_proto::exemption::Exemption;
 use corten_store_core::Store;
 
 /// Checks requests against the size quota and the free disk space. It caches the last sample of the store's size, with
@@ -26,6 +27,34 @@ struct Sample {
 
 /// How many bytes of disk each written byte takes before compaction: one in the log and one in a table file.
 const DISK_PER_BYTE: u64 = 2;
+/// After this many written bytes, the store and its disk are measured again, because another program may have filled
+/// the disk. It is a small part of the space that the Raft log has preallocated.
+const SAMPLE_EVERY_BYTES: u64 = 4 << 20;
+/// The last bytes of room in the Raft log, which no client's request gets. They are for votes, alarms and the expiry of
+/// leases, without which the member could not even serve reads.
+const LOG_BYTES_KEPT: u64 = 1 << 20;
+
+/// Whether a client's request of `cost` bytes may go into a Raft log that has `log_room` bytes left.
+pub(super) fn fits_into_log(log_room: u64, cost: u64) -> bool {
+    log_room >= LOG_BYTES_KEPT + cost
+}
+
+/// Whether a full store accepts a transaction of `cost` bytes with this exemption. The store's size is `beyond_quota`
+/// bytes above its quota, and its Raft log has `log_room` bytes left.
+///
+/// Renewals come all the time, so they stop first and leave room for deletions. Those leave room for plain deletes.
+pub(super) fn admits_exempt(
+    exemption: Exemption,
+    beyond_quota: u64,
+    log_room: u64,
+    cost: u64,
+) -> bool {
+    let (beyond_quota_max, log_room_min): (u64, u64) = match exemption {
+        Exemption::Renewal => (64 << 20, 32 << 20),
+        Exemption::Deletion => (128 << 20, 8 << 20),
+    };
+    beyond_quota + cost <= beyond_quota_max && log_room >= log_room_min + cost
+}
 
 impl Quota {
     /// Whether a request of `cost` bytes fits below the quota `limit` and into the `room` that the disk has left. A
@@ -46,7 +75,9 @@ impl Quota {
         };
         // The cached sample plus the bytes written since is an upper estimate of the store's size. If the request fits
         // by that estimate, the store need not be measured again.
-        if sample.is_some_and(fits) {
+        let is_recent =
+            |sample: &Sample| store.written().saturating_sub(sample.written) < SAMPLE_EVERY_BYTES;
+        if sample.filter(is_recent).is_some_and(fits) {
             return true;
         }
         let now = Sample {
@@ -68,6 +99,27 @@ mod tests {
     use corten_store_core::memory::MemoryBackend;
 
     use super::*;
+
+    #[test]
+    fn as_room_runs_out_renewals_stop_before_deletions_and_plain_deletes_last() {
+        for (beyond_quota_mib, log_room_mib, expected) in [
+            (0, 64, [true, true, true]),
+            (0, 32, [false, true, true]),
+            (0, 8, [false, false, true]),
+            (0, 1, [false, false, false]),
+            (64, 64, [false, true, true]),
+            (128, 64, [false, false, true]),
+        ] {
+            let log_room = log_room_mib << 20;
+            let admits = |exemption| admits_exempt(exemption, beyond_quota_mib << 20, log_room, 1);
+            let admitted = [
+                admits(Exemption::Renewal),
+                admits(Exemption::Deletion),
+                fits_into_log(log_room, 1),
+            ];
+            assert_eq!(admitted, expected, "{beyond_quota_mib}, {log_room_mib}");
+        }
+    }
 
     #[test]
     fn the_quota_counts_bytes_written_since_the_last_sample() {

@@ -95,6 +95,11 @@ impl Member {
         (lasts >= stall_threshold(election, usual) / 2).then_some(lasts)
     }
 
+    /// How long the latest WAL write took, if the last few writes were all slow.
+    pub(crate) fn disk_is_slow(&self) -> Option<Duration> {
+        self.parts.metrics.wal_in_flight.slow()
+    }
+
     /// On the leader: the voter whose log goes furthest, if it goes further than what this member's disk has.
     fn voter_ahead(&self) -> Option<MemberId> {
         if !self.parts.raft.is_leader() {

@@ -36,20 +36,19 @@ pub(crate) async fn run_quota(member: Arc<Member>, shutdown: Shutdown) {
             _ = tick.tick() => {}
         }
         let store = member.engine().store();
-        if !store.no_space() {
+        let ours = |alarm: &corten_proto::etcd::etcdserverpb::AlarmMember| {
+            alarm.member_id == member.id().0 && alarm.alarm() == AlarmType::Nospace
+        };
+        let is_raised =
+            store.no_space() && store.alarms().is_ok_and(|alarms| alarms.iter().any(ours));
+        if !is_raised {
             if member.disk_room() == 0 {
                 tracing::error!("the disk is nearly full: raising the NOSPACE alarm");
                 set_alarm(&member, AlarmAction::Activate).await;
             }
             continue;
         }
-        let ours = |alarm: &corten_proto::etcd::etcdserverpb::AlarmMember| {
-            alarm.member_id == member.id().0 && alarm.alarm() == AlarmType::Nospace
-        };
-        if !store.alarms().is_ok_and(|alarms| alarms.iter().any(ours)) {
-            continue;
-        }
-        if !has_space(&member) {
+        if !member.is_below_quota() || !member.has_disk_room() {
             reclaim(&member, &mut reclaimed_at).await;
             continue;
         }
@@ -78,28 +77,6 @@ async fn set_alarm(member: &Member, action: AlarmAction) -> bool {
     done.is_ok()
 }
 
-impl Member {
-    /// The free bytes on the data disk beyond the configured reserve. Unlimited (`u64::MAX`) if the reserve is zero.
-    pub(crate) fn disk_room(&self) -> u64 {
-        let reserve = self.parts.disk_reserve;
-        if reserve == 0 {
-            return u64::MAX;
-        }
-        self.disk_free().saturating_sub(reserve)
-    }
-
-    /// Free disk space in bytes. Unlimited if it cannot be read; then the WAL detects a full disk.
-    fn disk_free(&self) -> u64 {
-        match rustix::fs::statvfs(&self.parts.incoming) {
-            Ok(disk) => disk.f_bavail.saturating_mul(disk.f_frsize),
-            Err(error) => {
-                tracing::debug!(%error, "cannot read the free disk space");
-                u64::MAX
-            }
-        }
-    }
-}
-
 /// Makes RocksDB reclaim the space of deleted rows, at most once per `RECLAIM_EVERY`. RocksDB normally does so during
 /// later writes, which a full store rejects.
 async fn reclaim(member: &Member, last: &mut Option<Instant>) {
@@ -114,11 +91,16 @@ async fn reclaim(member: &Member, last: &mut Option<Instant>) {
     *last = Some(Instant::now());
 }
 
-fn has_space(member: &Member) -> bool {
-    let limit = member.quota_bytes();
-    let free_below = limit / 100 * FREE_BELOW;
-    let below_quota = limit == 0 || member.engine().store().size().allocated < free_below;
-    // Require a little more free disk space than the reserve, so that the NOSPACE alarm does not flap.
-    let reserve = member.parts.disk_reserve;
-    below_quota && member.disk_room() >= reserve / 100 * (100 - FREE_BELOW)
+impl Member {
+    /// Whether the store is far enough below its quota for the NOSPACE alarm to be cleared.
+    pub(super) fn is_below_quota(&self) -> bool {
+        let limit = self.quota_bytes();
+        limit == 0 || self.engine().store().size().allocated < limit / 100 * FREE_BELOW
+    }
+
+    /// Whether the disk has enough room for the NOSPACE alarm to be cleared. That takes a little more than the reserve,
+    /// so that the alarm does not flap.
+    pub(super) fn has_disk_room(&self) -> bool {
+        self.disk_room() > self.parts.disk_reserve / 100 * (100 - FREE_BELOW)
+    }
 }

@@ -4,16 +4,15 @@
 //! their records, and after the first error every later callback gets an error.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corten_base::clock::{Clock as _, SystemClock};
-use prometheus_client::metrics::histogram::Histogram;
 
 use super::state::{Batch, Op};
-use super::{Done, Shared, in_file, segment_path};
-use crate::disk::{Disk, DiskFile};
+use super::{Done, Shared, WalOptions, in_file, segment_path};
+use crate::disk::DiskFile;
 use crate::metrics::log_limiter::LogLimiter;
 
 /// Writes and syncs the queued records of the write-ahead log. A single thread owns it.
@@ -30,10 +29,7 @@ impl Flusher {
         let writer = Writer {
             path: segment_path(&options.dir, segment),
             slow: LogLimiter::default(),
-            dir: options.dir.clone(),
-            disk: Arc::clone(&options.disk),
-            segment_bytes: options.segment_bytes,
-            sync_seconds: options.sync_seconds.clone(),
+            options: options.clone(),
             file,
         };
         Self {
@@ -117,10 +113,7 @@ struct Writer {
     /// Path of the active segment.
     path: PathBuf,
     slow: LogLimiter,
-    dir: PathBuf,
-    disk: Arc<dyn Disk>,
-    segment_bytes: u64,
-    sync_seconds: Histogram,
+    options: WalOptions,
     file: Box<dyn DiskFile>,
 }
 
@@ -181,8 +174,8 @@ impl Writer {
             return Err(Failed { error, waiting });
         }
         for segment in dead {
-            let path = segment_path(&self.dir, segment);
-            if let Err(error) = self.disk.remove(&path) {
+            let path = segment_path(&self.options.dir, segment);
+            if let Err(error) = self.options.disk.remove(&path) {
                 tracing::warn!(%error, path = %path.display(), "cannot delete a purged WAL segment");
             }
         }
@@ -194,7 +187,7 @@ impl Writer {
         self.file.sync_data()?;
         let now = SystemClock.now();
         let took = now.saturating_duration_since(began);
-        self.sync_seconds.observe(took.as_secs_f64());
+        self.options.sync_seconds.observe(took.as_secs_f64());
         if took >= SLOW
             && let Some(others) = self.slow.due(now)
         {
@@ -206,23 +199,28 @@ impl Writer {
 
     fn rotate(&mut self, segment: u64) -> io::Result<()> {
         self.sync()?;
-        self.path = segment_path(&self.dir, segment);
-        self.file = create_segment(self.disk.as_ref(), &self.dir, segment, self.segment_bytes)?;
+        self.path = segment_path(&self.options.dir, segment);
+        self.file = create_segment(&self.options, segment)?;
         Ok(())
     }
 }
 
-/// Creates a segment file with its space reserved, and makes its name durable.
-pub(super) fn create_segment(
-    disk: &dyn Disk,
-    dir: &Path,
-    segment: u64,
-    segment_bytes: u64,
-) -> io::Result<Box<dyn DiskFile>> {
-    let file = disk.create(&segment_path(dir, segment))?;
-    file.reserve(segment_bytes)?;
+/// Creates a segment file with its space reserved, from the spare segment if there is one, and makes its name durable.
+pub(super) fn create_segment(options: &WalOptions, segment: u64) -> io::Result<Box<dyn DiskFile>> {
+    let path = segment_path(&options.dir, segment);
+    let file = if options
+        .spare
+        .as_ref()
+        .is_some_and(|spare| spare.take(&path))
+    {
+        options.disk.open(&path)?
+    } else {
+        let file = options.disk.create(&path)?;
+        file.reserve(options.segment_bytes)?;
+        file
+    };
     file.sync_all()?;
-    disk.sync_dir(dir)?;
+    options.disk.sync_dir(&options.dir)?;
     Ok(file)
 }
 

@@ -89,7 +89,7 @@ pub(super) fn recover(options: &WalOptions) -> Result<(State, Box<dyn DiskFile>)
         None => 1,
     };
     state.begin_segment(next);
-    let file = create_segment(disk, &options.dir, next, options.segment_bytes)
+    let file = create_segment(options, next)
         .map_err(|error| io_error(in_file(&segment_path(&options.dir, next), &error)))?;
     Ok((state, file))
 }

@@ -184,6 +184,11 @@ impl State {
         (self.segments.len() as u64).saturating_sub(1) * self.segment_bytes + self.offset
     }
 
+    /// The bytes that are left in the current segment.
+    pub(super) fn segment_room(&self) -> u64 {
+        self.segment_bytes.saturating_sub(self.offset)
+    }
+
     pub(super) fn append(&mut self, entry: Entry, options: &WalOptions) -> io::Result<()> {
         if entry.log_id.index != self.next_index() {
             let got = entry.log_id.index;

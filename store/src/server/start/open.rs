@@ -14,7 +14,7 @@ use crate::metrics::Metrics;
 use crate::raft::identity::{Identity, IdentityError, inquiry};
 use crate::raft::mark::{self, Damaged};
 use crate::raft::tables::Tables;
-use crate::raft::wal::{Wal, WalError, WalOptions};
+use crate::raft::wal::{Spare, Wal, WalError, WalOptions};
 use crate::recovery::repair::{self, Refusal};
 use crate::rocks::{Rocks, RocksOptions};
 use crate::server::StoreError;
@@ -29,6 +29,7 @@ pub(super) async fn log(
 ) -> Result<(Identity, Arc<Wal>), StoreError> {
     let dir = settings.config.data_dir.join(repair::log::WAL);
     let mut options = WalOptions::new(&dir);
+    options.spare = Some(Arc::new(Spare::new(&dir, options.segment_bytes)));
     options.sync_seconds = metrics.wal_fsync.clone();
     options.in_flight = metrics.wal_in_flight.clone();
     options.write_latency = metrics.write_latency.clone();
@@ -142,7 +143,7 @@ fn tables(settings: &Settings, wal: &Wal, metrics: &Metrics) -> Result<State, St
         memtable_bytes: settings.config.memtable_bytes,
     };
     let dir = settings.config.data_dir.join(repair::tables::STATE);
-    let rocks = Arc::new(Rocks::open(&dir, options)?);
+    let rocks = Arc::new(Rocks::open_to_serve(&dir, options)?);
     // The tables' directory may be new. Its name must be durable, because purging the log relies on the tables.
     sync_dir(&settings.config.data_dir)?;
     let state = State::open(settings, Arc::clone(&rocks) as Arc<dyn Tables>, metrics);
