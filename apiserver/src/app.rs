@@ -3,6 +3,7 @@
 //! Invariant: the server is ready only when the caches and authorization rules are loaded and the system objects exist.
 
 mod extensions;
+mod files;
 mod security;
 mod startup;
 mod tasks;
@@ -23,9 +24,9 @@ use corten_base::tls::TlsError;
 use futures::future::BoxFuture;
 use tonic::transport::Channel;
 
-use crate::access::authn::Authenticator;
 use crate::access::authn::bearer::StaticTokens;
 use crate::access::authn::bootstrap::BootstrapTokens;
+use crate::access::authn::{Authenticator, External};
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::tokens::Tokens;
 use crate::access::user::User;
@@ -39,7 +40,6 @@ use crate::handlers::streaming::{Agents, Streaming};
 use crate::handlers::zpages::ZPages;
 use crate::objects::Objects;
 use crate::registry::Registry;
-use crate::registry::admission::Admission;
 use crate::registry::allocators::Allocators;
 use crate::server;
 use crate::server::chain::{FilterChain, FlowControl, Handler, Parts, grpc_handler};
@@ -117,32 +117,32 @@ impl Server {
         checked: Checked,
         endpoints: Endpoints,
     ) -> Result<Self, BuildError> {
+        let files = files::Files::read(config)?;
         let inner = Shutdown::new();
         let store = Store::new(endpoints, Some(security::encryption(config)?));
         let caches = Caches::with_limits(store.clone(), checked.cache, config.raise());
-        let allocators = Allocators {
-            service_cidr: checked.service_cidr,
-            node_ports: checked.node_ports,
-        };
-        let authorizer = security::authorizer(config)?;
+        let authorizer = security::authorizer(files.authorization, &inner);
         let registry = Registry::new(
             store,
             Arc::clone(&caches),
             Arc::clone(&authorizer),
-            Admission::default(),
-            allocators,
+            files.admission,
+            allocators(&checked),
             checked.history,
         );
         let registry = Arc::new(registry);
         let objects: Arc<dyn Objects> = Arc::clone(&registry) as Arc<dyn Objects>;
 
-        let authenticator = authenticator(config, &checked, &objects, &inner)?;
+        let external =
+            security::identity_providers(config, files.authentication, files.token_webhook, &inner);
+        let authenticator = authenticator(config, &checked, &objects, external)?;
         virtual_resources::register(&registry, &authorizer, &authenticator);
         let admin = AdminServer::new("apiserver");
         caches.register(&admin);
         let agents = checked.agents.as_ref().map(Agents::new).transpose()?;
         let routes = crate::handlers::grpc::routes(Arc::clone(&registry));
-        let (audit, audit_backends) = security::audit_log(config, &inner)?;
+        let (audit, audit_backends) =
+            security::audit_log(config, files.audit_policy, files.audit_webhook, &inner);
         let chain = FilterChain::new(Parts {
             authenticator,
             authorizer: Arc::clone(&authorizer),
@@ -247,6 +247,13 @@ fn rest_handler(registry: &Arc<Registry>, agents: Option<Agents>) -> Handler {
     })
 }
 
+fn allocators(checked: &Checked) -> Allocators {
+    Allocators {
+        service_cidr: checked.service_cidr,
+        node_ports: checked.node_ports,
+    }
+}
+
 fn load(checked: &Checked, caches: &Arc<Caches>) -> FlowControl {
     let Some(seats) = checked.seats else {
         return FlowControl::Fixed(checked.inflight);
@@ -285,13 +292,13 @@ fn authenticator(
     config: &Config,
     checked: &Checked,
     objects: &Arc<dyn Objects>,
-    shutdown: &Shutdown,
+    external: External,
 ) -> Result<Arc<Authenticator>, BuildError> {
     Ok(Arc::new(Authenticator {
         tokens: tokens(config, checked, objects)?,
         static_tokens: StaticTokens::default(),
         bootstrap_tokens: BootstrapTokens::new(Arc::clone(objects)),
-        external: security::identity_providers(config, &checked.issuer, shutdown)?,
+        external,
     }))
 }
 

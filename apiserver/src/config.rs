@@ -156,7 +156,7 @@ pub struct Config {
     /// changes are removed first. Default: `128`.
     #[arg(long)]
     pub history_budget: Option<u32>,
-    /// Identity providers, the authorization webhook, audit and KMS.
+    /// Identity providers, authorization, admission, audit and KMS.
     #[command(flatten)]
     pub security: Security,
     /// Path of the audit log file, or `-` for standard output. If unset, no audit log file is written.
@@ -254,10 +254,7 @@ impl Config {
                 agents: self.agents(),
                 service_cidr,
                 node_ports,
-                issuer: self
-                    .service_account_issuer
-                    .clone()
-                    .unwrap_or_else(|| ISSUER.to_owned()),
+                issuer: self.issuer().to_owned(),
                 jwks_uri,
                 inflight: self.inflight(),
                 seats,
@@ -266,6 +263,11 @@ impl Config {
             }),
             _ => Err(ConfigError::Invalid(errors)),
         }
+    }
+
+    /// The issuer of the cluster's service account tokens.
+    pub(crate) fn issuer(&self) -> &str {
+        self.service_account_issuer.as_deref().unwrap_or(ISSUER)
     }
 
     /// Whether, and how far, the API server raises the cluster's API level and storage formats when it starts.

@@ -17,6 +17,7 @@
 //! access     authentication, authorization, tokens, audit
 //! outbound   the HTTPS client for webhooks and aggregated API servers
 //! objects    the traits through which lower layers read API objects
+//! section    reads upstream's configuration files field by field
 //! http       request parsing, responses, compression, request metrics
 //! ```
 
@@ -30,6 +31,7 @@ pub mod http;
 pub mod objects;
 pub mod outbound;
 pub mod registry;
+mod section;
 pub mod server;
 pub mod storage;
 

@@ -5,6 +5,7 @@
 //! Invariant: a request is retried only if none of its bytes were sent, and a bearer token never follows a redirect to
 //! another server.
 
+mod credentials;
 mod destination;
 mod pool;
 
@@ -26,6 +27,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 pub use corten_base::tls::external::{Identity, Trust};
+pub use credentials::Credentials;
 pub use destination::{Address, Destination, Resolver, ServiceReference, Unresolved};
 
 use crate::http::request::{Body, full};
@@ -111,6 +113,15 @@ impl Client {
 
     /// A client for a `WebhookClientConfig`: `url` or `service`, and `caBundle`.
     pub fn for_webhook(config: &Value, resolver: Arc<dyn Resolver>) -> Result<Self, Error> {
+        Self::for_webhook_with(config, resolver, &Credentials::default())
+    }
+
+    /// Like [`Client::for_webhook`], but the client presents those of `credentials` that are meant for its server.
+    pub fn for_webhook_with(
+        config: &Value,
+        resolver: Arc<dyn Resolver>,
+        credentials: &Credentials,
+    ) -> Result<Self, Error> {
         let destination = match config["url"].as_str() {
             Some(url) => Destination::url(url)?,
             None => Destination::of_reference(&config["service"]),
@@ -118,7 +129,7 @@ impl Client {
         let options = Options {
             trust: trust_of_ca_bundle(&config["caBundle"])?,
             resolver: Some(resolver),
-            ..Options::default()
+            ..credentials.of(&destination.address).clone()
         };
         Self::new(destination, options)
     }

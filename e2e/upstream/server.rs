@@ -7,6 +7,7 @@ mod apply;
 mod custom;
 pub(crate) mod diff;
 mod differences;
+mod files;
 mod identity;
 mod objects;
 mod openapi;
@@ -104,25 +105,32 @@ async fn with_flags(
     flags: [&[&str]; 2],
     compare: impl AsyncFn(&ControlPlane, &ControlPlane) -> Result<()>,
 ) -> Result<()> {
+    let ([ours, theirs], logs) = binaries(logs)?;
+    eprintln!("server logs: {}", logs.display());
+
+    let data = tempfile::tempdir()?;
+    let pki = Pki::make(data.path())?;
+    let start = async |binaries: &Binaries, flags: &[&str]| {
+        let flags = Vec::from_iter(flags.iter().map(ToString::to_string));
+        ControlPlane::start_with(binaries, &pki, data.path(), &logs, &flags).await
+    };
+    let ours = start(&ours, flags[0]).await?;
+    let theirs = start(&theirs, flags[1]).await?;
+    let compared = compare(&ours, &theirs).await;
+    compared.with_context(|| format!("the servers' logs are in {}", logs.display()))
+}
+
+/// Finds Corten's programs and upstream's, and creates the directory `logs` in the build directory. Returns the
+/// programs in that order, and the directory's path.
+fn binaries(logs: &str) -> Result<([Binaries; 2], PathBuf)> {
     corten_base::tls::install_provider();
     let exe = env::current_exe()?;
     let build = exe.ancestors().nth(2).context("no build directory")?;
     let logs = build.join(logs);
     fs::create_dir_all(&logs)?;
-    eprintln!("server logs: {}", logs.display());
-
-    let data = tempfile::tempdir()?;
-    let pki = Pki::make(data.path())?;
-    let start = async |side, dir, flags: &[&str]| {
-        let binaries = Binaries { side, dir };
-        let flags = Vec::from_iter(flags.iter().map(ToString::to_string));
-        ControlPlane::start_with(&binaries, &pki, data.path(), &logs, &flags).await
-    };
-    let dir = env::var_os("CORTEN_UPSTREAM_OURS").map_or_else(|| build.to_owned(), PathBuf::from);
-    let ours = start(Side::Ours, dir, flags[0]).await?;
-    let theirs = start(Side::Theirs, PathBuf::new(), flags[1]).await?;
-    let compared = compare(&ours, &theirs).await;
-    compared.with_context(|| format!("the servers' logs are in {}", logs.display()))
+    let ours = env::var_os("CORTEN_UPSTREAM_OURS").map_or_else(|| build.to_owned(), PathBuf::from);
+    let sides = [(Side::Ours, ours), (Side::Theirs, PathBuf::new())];
+    Ok((sides.map(|(side, dir)| Binaries { side, dir }), logs))
 }
 
 /// Connects to both servers, and gives them the same objects to start with.

@@ -1,8 +1,12 @@
 //! Authorization: decides whether a user may perform a request.
 //!
-//! Apart from the optional webhook, authorizers are synchronous and read only caches, so a slow store cannot delay or fail a decision. Checks that need
-//! the object (NodeRestriction, privilege escalation) run during admission. Invariant: requests are denied by default.
+//! Apart from the optional webhooks, authorizers are synchronous and read only caches, so a slow store cannot delay or
+//! fail a decision. Checks that need the object (NodeRestriction, privilege escalation) run during admission.
+//!
+//! Invariant: requests are denied by default. A webhook can deny in one namespace what RBAC allows in all, so no caller
+//! may infer one decision from another.
 
+pub mod chain;
 pub mod escalation;
 mod ingress;
 pub mod live;
@@ -125,6 +129,14 @@ pub enum Decision {
     /// The authorizer has no rule for the request. If no authorizer has an opinion, the request is forbidden. The
     /// string is the reason, and may be empty.
     NoOpinion(String),
+    /// An authorization webhook or one of its match conditions has failed. Unless a later authorizer decides, the
+    /// request fails with status 500.
+    Failed {
+        /// Whether the failure denies the request, so that no later authorizer is asked.
+        is_denial: bool,
+        /// What has failed, as a message for the client.
+        error: String,
+    },
 }
 
 impl Decision {
@@ -137,13 +149,35 @@ impl Decision {
     pub fn reason(&self) -> &str {
         match self {
             Self::Allow(reason) | Self::Deny(reason) | Self::NoOpinion(reason) => reason,
+            Self::Failed { .. } => "",
+        }
+    }
+
+    /// Whether an authorizer has denied the request, as opposed to having no opinion on it.
+    pub fn is_denied(&self) -> bool {
+        matches!(
+            self,
+            Self::Deny(_)
+                | Self::Failed {
+                    is_denial: true,
+                    ..
+                }
+        )
+    }
+
+    /// Why no decision could be made. `None` unless a webhook or one of its match conditions has failed.
+    pub fn error(&self) -> Option<&str> {
+        match self {
+            Self::Failed { error, .. } => Some(error),
+            _ => None,
         }
     }
 }
 
 /// A source of authorization decisions.
 pub trait Authorizer: Send + Sync {
-    /// Decides whether a request is allowed, using only data in memory and without blocking.
+    /// Decides whether a request is allowed, using only data in memory and without blocking. A request that
+    /// needs the answer of a webhook gets [`Decision::Failed`].
     fn authorize(&self, attributes: &Attributes<'_>) -> Decision;
 
     /// Whether all rules are loaded. Until then a denial is not final.
@@ -168,13 +202,14 @@ fn enforce(
 ) -> Result<(), Status> {
     match decision {
         Decision::Allow(_) => Ok(()),
-        Decision::Deny(_) | Decision::NoOpinion(_) if !authorizer.is_loaded() => {
+        _ if !authorizer.is_loaded() => {
             // While the authorization rules are still loading, a denial is returned as 503 instead of 403, because
             // clients treat 403 as final but retry after 503.
             let message = "the server is still loading its authorization rules";
             Err(Status::service_unavailable(message).retry_after(LOADING_RETRY))
         }
         Decision::Deny(reason) | Decision::NoOpinion(reason) => Err(forbidden(attributes, reason)),
+        Decision::Failed { error, .. } => Err(Status::internal(error)),
     }
 }
 

@@ -19,9 +19,9 @@ use serde::Deserialize;
 
 use self::selectors::Selectors;
 use crate::access::authn::Authenticator;
+use crate::access::authz::Attributes;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::authz::policy::Rule;
-use crate::access::authz::{Attributes, Decision};
 use crate::access::user::User;
 use crate::http::verb::Verb;
 
@@ -156,11 +156,13 @@ impl Reviewer<'_> {
             label_selector: selectors.labels.as_deref(),
         };
         let decision = self.authorizer.decide(&attributes).await;
+        let mut errors = Vec::from_iter(decision.error());
+        errors.extend(selectors.ignored.iter().map(String::as_str));
         SubjectAccessReviewStatus {
             allowed: decision.is_allowed(),
-            denied: matches!(decision, Decision::Deny(_)).then_some(true),
+            denied: decision.is_denied().then_some(true),
             reason: present(decision.reason()),
-            evaluation_error: present(&selectors.ignored.join("; ")),
+            evaluation_error: present(&errors.join("; ")),
         }
     }
 
@@ -169,18 +171,23 @@ impl Reviewer<'_> {
         if namespace.is_empty() {
             return Err(Status::bad_request("no namespace on request"));
         }
-        let rules = self.authorizer.rules_for(user, namespace);
-        let (urls, resources): (Vec<Rule>, Vec<Rule>) = rules
+        let permissions = self.authorizer.permissions(user, namespace);
+        let (urls, resources): (Vec<Rule>, Vec<Rule>) = permissions
+            .rules
             .into_iter()
             .partition(|rule| !rule.non_resource_urls.is_empty());
         let values = |rules: Vec<Rule>| rules.iter().map(Rule::to_value).collect::<Vec<_>>();
-        Ok(json!({
+        let mut status = json!({
             "resourceRules": values(resources),
             "nonResourceRules": values(urls),
-            // The list of rules is marked as incomplete for a node agent, because the node authorizer grants it
-            // permissions that cannot be listed as rules.
-            "incomplete": user.node_name().is_some(),
-        }))
+            "incomplete": !permissions.unlisted.is_empty(),
+        });
+        match permissions.unlisted.as_slice() {
+            [] => {}
+            [one] => status["evaluationError"] = (*one).into(),
+            several => status["evaluationError"] = format!("[{}]", several.join(", ")).into(),
+        }
+        Ok(status)
     }
 }
 

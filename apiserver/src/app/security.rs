@@ -1,9 +1,8 @@
-//! Builds identity providers, the authorizer, the audit log and encryption from their files.
+//! Builds identity providers, the authorizer, the audit log and encryption from the API server's settings and files.
 //!
-//! Invariant: an invalid configuration file keeps the API server from starting. If a file becomes invalid later, the
-//! error is logged and the last valid content stays in force.
+//! Invariant: a reloaded file replaces the previous configuration as a whole, or not at all.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,95 +13,78 @@ use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use tokio::task::JoinHandle;
 
+use super::files::Reloadable;
 use super::{BuildError, read};
+use crate::access::audit;
 use crate::access::authn::{External, oidc};
+use crate::access::authz::chain::Chain;
 use crate::access::authz::live::ClusterAuthorizer;
 use crate::access::webhook::ReviewWebhook;
-use crate::access::{audit, webhook};
 use crate::config::Config;
 use crate::outbound::Client;
 use crate::storage::Store;
 use crate::storage::crypt::{Crypt, Kms, Resources, RootKeys};
 
-const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the KMS plugin is asked for its current key ID. Upstream uses the same interval
 /// (`k8s.io/apiserver/pkg/server/options/encryptionconfig/config.go`). After a failure, the shorter `KMS_RETRY`
 /// applies.
 const KMS_INTERVAL: Duration = Duration::from_secs(60);
 const KMS_RETRY: Duration = Duration::from_secs(2);
 
+/// Builds the identity providers, and follows the authentication file if there is one.
 pub(super) fn identity_providers(
     config: &Config,
-    own_issuer: &str,
+    configuration: Reloadable<oidc::Configuration>,
+    webhook: Option<Client>,
     shutdown: &Shutdown,
-) -> Result<External, BuildError> {
-    let client = webhook_client(&config.security.authentication_token_webhook_config_file)?;
+) -> External {
     let external = External {
-        webhook: client.map(ReviewWebhook::new),
-        ..External::default()
+        configuration: Arc::new(ArcSwap::from_pointee(configuration.initial)),
+        webhook: webhook.map(ReviewWebhook::new),
     };
-    if let Some(path) = &config.security.authentication_config {
-        let mut file = AuthenticationFile {
-            path: path.clone(),
-            own_issuer: own_issuer.to_owned(),
-            text: None,
-            current: Arc::clone(&external.configuration),
-        };
-        file.load()?;
-        let shutdown = shutdown.clone();
-        spawn("authentication-config", TaskKind::Background, async move {
-            while tokio::time::timeout(RELOAD_INTERVAL, shutdown.wait())
-                .await
-                .is_err()
-            {
-                if let Err(error) = file.load() {
-                    tracing::error!(%error, "keeping the previous authentication configuration");
-                }
-            }
+    if let Some(source) = configuration.source {
+        let current = Arc::clone(&external.configuration);
+        let own_issuer = config.issuer().to_owned();
+        source.follow("authentication-config", shutdown, move |text| {
+            current.store(Arc::new(oidc::Configuration::parse(text, &own_issuer)?));
+            Ok(())
         });
     }
-    Ok(external)
+    external
 }
 
-struct AuthenticationFile {
-    path: PathBuf,
-    own_issuer: String,
-    /// The content of the authentication configuration file when it was last read, whether or not it was valid.
-    text: Option<String>,
-    current: Arc<ArcSwap<oidc::Configuration>>,
-}
-
-impl AuthenticationFile {
-    fn load(&mut self) -> Result<(), BuildError> {
-        let text = read(&self.path)?;
-        if self.text.as_ref() != Some(&text) {
-            let text = self.text.insert(text);
-            let parsed = oidc::Configuration::parse(text, &self.own_issuer);
-            self.current.store(Arc::new(
-                parsed.map_err(|reason| invalid(&self.path, &reason))?,
-            ));
-        }
-        Ok(())
+/// Builds the authorizer, and follows the authorization file if there is one.
+pub(super) fn authorizer(chain: Reloadable<Chain>, shutdown: &Shutdown) -> Arc<ClusterAuthorizer> {
+    if !chain.initial.authorizes_components() {
+        tracing::warn!(
+            "authorization_config lacks Node or RBAC; the cluster's own components will be refused unless a webhook \
+             allows them"
+        );
     }
+    let check = chain.initial.reload_check();
+    let authorizer = ClusterAuthorizer::new();
+    authorizer.set_chain(chain.initial);
+    if let Some(source) = chain.source {
+        let authorizer = Arc::clone(&authorizer);
+        source.follow("authorization-config", shutdown, move |text| {
+            let reloaded = Chain::parse(text)?;
+            check(&reloaded)?;
+            authorizer.set_chain(reloaded);
+            Ok(())
+        });
+    }
+    authorizer
 }
 
-pub(super) fn authorizer(config: &Config) -> Result<Arc<ClusterAuthorizer>, BuildError> {
-    let client = webhook_client(&config.security.authorization_webhook_config_file)?;
-    Ok(ClusterAuthorizer::with_webhook(
-        client.map(ReviewWebhook::new),
-    ))
-}
-
-/// Builds the audit log from the configuration, and returns it with the handles of the tasks that write to its
-/// backends.
+/// Builds the audit log, and returns it with the handles of the tasks that write to its backends.
 pub(super) fn audit_log(
     config: &Config,
+    policy: Option<audit::Policy>,
+    webhook: Option<Client>,
     shutdown: &Shutdown,
-) -> Result<(audit::Log, Vec<JoinHandle<()>>), BuildError> {
+) -> (audit::Log, Vec<JoinHandle<()>>) {
     let security = &config.security;
-    let mut log = audit::Log::new(parse(&security.audit_policy_file, |text, _| {
-        audit::Policy::parse(text)
-    })?);
+    let mut log = audit::Log::new(policy);
     let mut backends = Vec::new();
     if let Some(path) = &config.audit_log_path {
         let mut settings = audit::Settings::at(path.clone());
@@ -117,16 +99,15 @@ pub(super) fn audit_log(
         }
         backends.push(log.add_file(settings, shutdown));
     }
-    if let Some(client) = webhook_client(&security.audit_webhook_config_file)? {
+    if let Some(client) = webhook {
         backends.push(log.add_webhook(client, shutdown));
     }
-    Ok((log, backends))
+    (log, backends)
 }
 
 pub(super) fn encryption(config: &Config) -> Result<Crypt, BuildError> {
-    let root_keys = parse(&config.encryption_key_file, |text, path| {
-        RootKeys::parse(text, Some(path.to_owned())).map_err(|error| error.to_string())
-    })?;
+    let root_keys = config.encryption_key_file.as_deref().map(root_keys);
+    let root_keys = root_keys.transpose()?;
     let kms = config
         .security
         .encryption_kms_endpoint
@@ -193,22 +174,7 @@ async fn follow_kms(store: Store, admin: AdminServer, shutdown: Shutdown) {
     }
 }
 
-fn webhook_client(kubeconfig: &Option<PathBuf>) -> Result<Option<Client>, BuildError> {
-    parse(kubeconfig, |text, path| {
-        webhook::client(text, path.parent().unwrap_or(path))
-    })
-}
-
-fn parse<T>(
-    path: &Option<PathBuf>,
-    parser: impl Fn(&str, &Path) -> Result<T, String>,
-) -> Result<Option<T>, BuildError> {
-    let Some(path) = path else { return Ok(None) };
-    parser(&read(path)?, path)
-        .map(Some)
-        .map_err(|reason| invalid(path, &reason))
-}
-
-fn invalid(path: &Path, reason: &str) -> BuildError {
-    ConfigError::Invalid(vec![format!("{}: {reason}", path.display())]).into()
+fn root_keys(path: &Path) -> Result<RootKeys, BuildError> {
+    RootKeys::parse(&read(path)?, Some(path.to_owned()))
+        .map_err(|error| ConfigError::Invalid(vec![format!("{}: {error}", path.display())]).into())
 }

@@ -9,7 +9,7 @@ use http::Uri;
 
 use super::Error;
 
-const HTTPS_PORT: u16 = 443;
+pub(super) const HTTPS_PORT: u16 = 443;
 
 /// A host name or IP address (IPv6 without brackets), and a TCP port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,6 +23,7 @@ mod resize;
 mod runtime_class;
 mod secrets;
 mod service_account;
+mod settings;
 mod storage;
 
 use corten_api::kinds::scheduling::priority_class::SYSTEM_CLASSES;
@@ -35,7 +36,8 @@ pub use progress::Progress;
 
 use crate::access::authz::{escalation, restriction};
 use crate::access::user::GROUP_MASTERS;
-use crate::http::compute::isolate_for_object;
+use crate::http::compute::{isolate_for_object, isolate_if};
+use crate::outbound::Credentials;
 use crate::registry::{Context, Registry, Target};
 
 /// The type of write.
@@ -88,12 +90,17 @@ impl Review<'_> {
 }
 
 /// Settings of the built-in admission steps.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Admission {
     /// Default `tolerationSeconds` for the not-ready taint.
     pub not_ready_toleration_seconds: i64,
     /// Default `tolerationSeconds` for the unreachable taint.
     pub unreachable_toleration_seconds: i64,
+    pod_security: pod_security::Settings,
+    /// The credentials that the API server presents to validating webhooks.
+    validating_credentials: Credentials,
+    /// The credentials that the API server presents to mutating webhooks.
+    mutating_credentials: Credentials,
 }
 
 impl Default for Admission {
@@ -101,6 +108,9 @@ impl Default for Admission {
         Self {
             not_ready_toleration_seconds: 300,
             unreachable_toleration_seconds: 300,
+            pod_security: pod_security::Settings::default(),
+            validating_credentials: Credentials::default(),
+            mutating_credentials: Credentials::default(),
         }
     }
 }
@@ -178,7 +188,6 @@ impl Admission {
             protect_system_objects(review)?;
         }
         node_restriction(review, object, old)?;
-        certificates::validate(registry, review, object, old)?;
         pod_security::validate(registry, review, object, old)?;
         limits::validate(registry, review, object, old)?;
         priority::validate_class(registry, review, object, old)?;
@@ -186,7 +195,7 @@ impl Admission {
         storage::validate_expansion(registry, review, object, old)
     }
 
-    /// Runs the validating plugins that need a consistent read.
+    /// Runs the validating plugins that need a consistent read, or that may ask an authorization webhook.
     pub async fn validate_consistently(
         &self,
         registry: &Registry,
@@ -194,6 +203,14 @@ impl Admission {
         new: &Value,
         old: Option<&Value>,
     ) -> Result<(), Status> {
+        isolate_if(pod_security::checks_existing_pods(
+            &self.pod_security,
+            review,
+            new,
+            old,
+        ))
+        .await;
+        certificates::validate(registry, review, new, old).await?;
         no_escalation(registry, review, new, old).await?;
         claim_status::authorize(registry, review, new, old).await?;
         mirror_pod_owner(registry, review, new).await?;
@@ -329,12 +346,12 @@ async fn no_escalation(
         Some((resource, namespace, name)) if !write.user.in_group(GROUP_MASTERS) => {
             let role = Target::of(escalation::GROUP, resource, namespace, name)?;
             match Box::pin(registry.item(&role, None)).await {
-                Ok(role) => authorizer.check_binding(&write, Some(&role.value())),
-                Err(status) if status.code() == 404 => authorizer.check_binding(&write, None),
+                Ok(role) => authorizer.check_binding(&write, Some(&role.value())).await,
+                Err(status) if status.code() == 404 => authorizer.check_binding(&write, None).await,
                 Err(status) => return Err(status),
             }
         }
-        _ => authorizer.check_escalation(&write),
+        _ => authorizer.check_escalation(&write).await,
     };
     checked.map_err(|why| target.forbidden(&why))
 }

@@ -1,7 +1,10 @@
-//! Identity providers, the authorization webhook, audit and encryption, against peers on real sockets.
+//! Identity providers, authorizers, the admission file, audit and encryption, against peers on real sockets.
 
+mod admission_file;
 mod audit;
+mod authorization;
 mod encryption;
+mod files;
 mod identity;
 
 use std::convert::Infallible;
@@ -93,6 +96,13 @@ impl Remote {
         let path = self.dir.path().join(name);
         corten_base::pki::write_private(&path, &content.to_string()).expect("written");
         Some(path)
+    }
+
+    /// Parses a sample file from `tests/data`, with the path of this server's kubeconfig in place of `$KUBECONFIG`.
+    fn sample(&self, text: &str) -> Value {
+        let kubeconfig = self.kubeconfig().expect("a path");
+        let text = text.replace("$KUBECONFIG", &kubeconfig.to_string_lossy());
+        serde_json::from_str(&text).expect("JSON")
     }
 
     fn kubeconfig(&self) -> Option<PathBuf> {

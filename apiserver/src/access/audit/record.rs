@@ -309,7 +309,8 @@ impl Record {
         if let Some(decision) = &state.decision {
             let verdict = if is_allowed { "allow" } else { "forbid" };
             annotations.insert("authorization.k8s.io/decision", verdict.into());
-            annotations.insert("authorization.k8s.io/reason", decision.reason().into());
+            let reason = decision.error().unwrap_or(decision.reason());
+            annotations.insert("authorization.k8s.io/reason", reason.into());
         }
         for (field, value) in [
             (

@@ -3,6 +3,7 @@
 //! Invariant: before a token's signature is verified, only its `iss` is read, to choose among the configured issuers.
 
 mod claims;
+pub(crate) mod flags;
 mod keys;
 
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub struct Configuration {
 struct Issuer {
     url: String,
     audiences: Vec<String>,
+    /// The JOSE algorithms with which this issuer's tokens may be signed.
+    algorithms: Vec<&'static str>,
     keys: Arc<keys::KeySet>,
     mapper: claims::Mapper,
 }
@@ -142,6 +145,12 @@ impl Configuration {
             .issuers
             .iter()
             .find(|issuer| *claims.at("iss") == issuer.url)?;
+        if !issuer.algorithms.contains(&header.text("alg")) {
+            let allowed = issuer.algorithms.join(", ");
+            return Some(Err(format!(
+                "the token must be signed with one of {allowed}"
+            )));
+        }
         let verified = Box::pin(issuer.keys.verify(&header, signed.as_bytes(), &signature)).await;
         Some(verified.and_then(|()| issuer.user(&claims, Timestamp::now())))
     }
@@ -186,6 +195,7 @@ impl Issuer {
         Ok(Self {
             url,
             audiences,
+            algorithms: keys::ALGORITHMS.to_vec(),
             keys,
             mapper,
         })

@@ -9,7 +9,7 @@ use corten_api::json::Get;
 use corten_json::Value;
 
 use crate::access::authz::policy::{Policy, Rule, rules_of};
-use crate::access::authz::{Attributes, Authorizer, rbac};
+use crate::access::authz::{Attributes, rbac};
 use crate::access::user::User;
 use crate::http::verb::Verb;
 
@@ -55,18 +55,29 @@ impl Write<'_> {
             _ => ("clusterroles", "", name),
         })
     }
+
+    /// The permission that exempts the author from the privilege escalation check: `escalate` on the role that is
+    /// written, or `bind` on the role that a binding refers to.
+    pub(super) fn exemption(&self) -> Attributes<'_> {
+        let (verb, resource, name) = match self.resource {
+            "roles" | "clusterroles" => ("escalate", self.resource, self.name),
+            _ => {
+                let (resource, _, name) = self.role().unwrap_or(("clusterroles", "", ""));
+                ("bind", resource, name)
+            }
+        };
+        Attributes::resource(self.user, Verb::Other(verb), GROUP, resource)
+            .in_namespace(self.namespace)
+            .named(name)
+    }
 }
 
 /// Checks that a write of an RBAC role or binding grants no permission that its author lacks. The error is the text
 /// that follows `... is forbidden: ` in the response.
-pub fn check(
-    policy: &Policy,
-    authorizer: &dyn Authorizer,
-    write: &Write<'_>,
-) -> Result<(), String> {
+pub(super) fn check(policy: &Policy, write: &Write<'_>) -> Result<(), String> {
     let wanted = match write.resource {
-        "roles" | "clusterroles" => role_rules_to_prove(authorizer, write),
-        "rolebindings" | "clusterrolebindings" => binding_rules_to_prove(policy, authorizer, write),
+        "roles" | "clusterroles" => role_rules_to_prove(write),
+        "rolebindings" | "clusterrolebindings" => binding_rules_to_prove(policy, write),
         _ => None,
     };
     let Some(wanted) = wanted else { return Ok(()) };
@@ -96,7 +107,7 @@ pub fn check(
 
 /// The RBAC rules that the user who writes a role must already hold, for the write not to be a privilege escalation.
 /// `None` if no check is needed.
-fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option<Vec<Rule>> {
+fn role_rules_to_prove(write: &Write<'_>) -> Option<Vec<Rule>> {
     let rules = rules_of(write.new);
     // An update of a role skips the escalation check only if it changes nothing but the metadata that the garbage
     // collector writes. A change of labels is still checked, because labels can aggregate a ClusterRole into other
@@ -104,11 +115,7 @@ fn role_rules_to_prove(authorizer: &dyn Authorizer, write: &Write<'_>) -> Option
     let unchanged = write
         .old
         .is_some_and(|old| changes_only_gc_fields(old, write.new));
-    let attributes =
-        Attributes::resource(write.user, Verb::Other("escalate"), GROUP, write.resource)
-            .in_namespace(write.namespace)
-            .named(write.name);
-    if unchanged || authorizer.authorize(&attributes).is_allowed() {
+    if unchanged {
         return None;
     }
     let mut wanted = rules;
@@ -152,19 +159,12 @@ pub(crate) fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
     rest(old) == rest(new)
 }
 
-fn binding_rules_to_prove(
-    policy: &Policy,
-    authorizer: &dyn Authorizer,
-    write: &Write<'_>,
-) -> Option<Vec<Rule>> {
+fn binding_rules_to_prove(policy: &Policy, write: &Write<'_>) -> Option<Vec<Rule>> {
     let unchanged = write
         .old
         .is_some_and(|old| changes_only_gc_fields(old, write.new));
-    let (resource, role_namespace, name) = write.role().unwrap_or(("clusterroles", "", ""));
-    let attributes = Attributes::resource(write.user, Verb::Other("bind"), GROUP, resource)
-        .in_namespace(write.namespace)
-        .named(name);
-    if unchanged || authorizer.authorize(&attributes).is_allowed() {
+    let (_, role_namespace, name) = write.role().unwrap_or(("clusterroles", "", ""));
+    if unchanged {
         return None;
     }
     // If the role that the binding refers to does not exist, it could later be created with any rules. So a user

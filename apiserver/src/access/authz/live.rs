@@ -1,4 +1,4 @@
-//! The server's authorizer: `system:masters`, then the node authorizer, then RBAC.
+//! The server's authorizer: `system:masters`, then the [`Chain`], which by default is the node authorizer and RBAC.
 //!
 //! The API server's authorizer decides from in-memory indexes that are fed from the watch cache.
 //!
@@ -18,11 +18,11 @@ use corten_json::Value;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, watch};
 
+use crate::access::authz::chain::{Abstentions, BuiltIn, Chain, Link};
 use crate::access::authz::node::{self, Graph};
 use crate::access::authz::policy::{Policy, Rule};
 use crate::access::authz::{Attributes, Authorizer, Decision, escalation, ingress, rbac, storage};
 use crate::access::user::{GROUP_MASTERS, User};
-use crate::access::webhook::ReviewWebhook;
 use crate::objects::{BoundPods, Change, FOLLOW_QUEUE, Objects, Resource};
 
 /// The resources that the authorizer watches: the RBAC objects, and the PersistentVolumes and VolumeAttachments that
@@ -52,7 +52,15 @@ pub struct ClusterAuthorizer {
     synced: watch::Sender<usize>,
     /// True during startup, while the default RBAC roles and bindings may not have been loaded yet.
     loading: AtomicBool,
-    webhook: Option<ReviewWebhook>,
+    chain: ArcSwap<Chain>,
+}
+
+/// The permissions of a user, as far as the authorizers can list them.
+#[derive(Debug, Default)]
+pub struct Permissions {
+    pub rules: Vec<Rule>,
+    /// One message for each kind of authorizer that cannot list what it allows. Empty if `rules` is complete.
+    pub unlisted: Vec<&'static str>,
 }
 
 type KeysByResource = std::collections::HashMap<&'static str, HashSet<(String, String)>>;
@@ -68,7 +76,7 @@ impl Default for ClusterAuthorizer {
             certificates: Arc::default(),
             synced: watch::Sender::new(0),
             loading: AtomicBool::new(false),
-            webhook: None,
+            chain: ArcSwap::default(),
         }
     }
 }
@@ -79,13 +87,9 @@ impl ClusterAuthorizer {
         Arc::new(Self::default())
     }
 
-    /// Creates an authorizer without rules. If `webhook` is set, the webhook decides the requests on which the built-in
-    /// authorizers have no opinion.
-    pub fn with_webhook(webhook: Option<ReviewWebhook>) -> Arc<Self> {
-        Arc::new(Self {
-            webhook,
-            ..Self::default()
-        })
+    /// Replaces the chain of authorizers. A request that is being decided keeps the chain that it began with.
+    pub fn set_chain(&self, chain: Chain) {
+        self.chain.store(Arc::new(chain));
     }
 
     /// Sets where the node authorizer looks up the pods that are bound to a node. Only the first call has an effect.
@@ -100,19 +104,79 @@ impl ClusterAuthorizer {
         self.certificate_requests.get_or_init(|| requests);
     }
 
-    /// Decides whether a request is allowed. Asks the node authorizer, then RBAC, then the webhook, until one of them
-    /// has an opinion.
+    /// Decides whether a request is allowed. Asks the authorizers of the chain in turn, until one of them has an
+    /// opinion.
     pub async fn decide(&self, attributes: &Attributes<'_>) -> Decision {
-        match (self.authorize(attributes), &self.webhook) {
-            (Decision::NoOpinion(_), Some(webhook)) => {
-                Box::pin(super::webhook::authorize(webhook, attributes)).await
+        let chain = {
+            let chain = self.chain.load();
+            if !chain.has_webhook() || attributes.user.in_group(GROUP_MASTERS) {
+                return self.decide_in_memory(&chain, attributes);
             }
-            (decision, _) => decision,
+            Arc::clone(&chain)
+        };
+        Box::pin(self.decide_with_webhooks(&chain, attributes)).await
+    }
+
+    async fn decide_with_webhooks(&self, chain: &Chain, attributes: &Attributes<'_>) -> Decision {
+        let mut abstentions = Abstentions::default();
+        for link in &chain.links {
+            let decision = match link {
+                Link::BuiltIn(built_in) => self.ask(*built_in, attributes),
+                Link::Webhook(webhook) => webhook.authorize(attributes).await,
+            };
+            if let Some(decision) = abstentions.record(link, decision) {
+                return decision;
+            }
+        }
+        abstentions.finish()
+    }
+
+    fn decide_in_memory(&self, chain: &Chain, attributes: &Attributes<'_>) -> Decision {
+        if attributes.user.in_group(GROUP_MASTERS) {
+            return Decision::Allow(String::new());
+        }
+        let mut abstentions = Abstentions::default();
+        let decided = chain.links.iter().find_map(|link| {
+            let decision = match link {
+                Link::BuiltIn(built_in) => self.ask(*built_in, attributes),
+                Link::Webhook(webhook) => webhook.authorize_in_memory(attributes),
+            };
+            abstentions.record(link, decision)
+        });
+        decided.unwrap_or_else(|| abstentions.finish())
+    }
+
+    fn ask(&self, authorizer: BuiltIn, attributes: &Attributes<'_>) -> Decision {
+        match authorizer {
+            BuiltIn::Node => self.ask_node_authorizer(attributes),
+            BuiltIn::Rbac => rbac::authorize(&self.policy.load(), attributes),
+            BuiltIn::AlwaysAllow => Decision::Allow(String::new()),
+            BuiltIn::AlwaysDeny => Decision::NoOpinion("Everything is forbidden.".to_owned()),
         }
     }
 
+    /// Asks the node authorizer, which in Corten also lets a node read the objects that its ingress uses.
+    fn ask_node_authorizer(&self, attributes: &Attributes<'_>) -> Decision {
+        let requests = self.certificate_requests.get();
+        let decision = node::authorize(
+            &Graph {
+                pods: self.pods.get().map(|pods| &**pods),
+                certificate_requests: requests.map(|requests| &**requests),
+                storage: &self.storage.read(),
+            },
+            attributes,
+        );
+        if matches!(decision, Decision::NoOpinion(_))
+            && matches!(attributes.resource, "secrets" | "configmaps")
+            && self.certificates.read().allows(attributes)
+        {
+            return Decision::Allow("an object of the node's ingress".to_owned());
+        }
+        decision
+    }
+
     /// Authorizes a request and records the decision for the audit log. A denial is returned as status 403, or as 503
-    /// while the authorization rules are still loading.
+    /// while the authorization rules are still loading. The failure of a webhook is returned as 500.
     pub async fn require(&self, attributes: &Attributes<'_>) -> Result<(), Status> {
         let decision = self.decide(attributes).await;
         let outcome = super::enforce(self, attributes, &decision);
@@ -226,68 +290,68 @@ impl ClusterAuthorizer {
         drop(progress.wait_for(|count| *count >= FOLLOWED.len()).await);
     }
 
-    /// The rules that a user has, for access reviews.
-    pub fn rules_for(&self, user: &User, namespace: &str) -> Vec<Rule> {
-        if user.in_group(GROUP_MASTERS) {
-            return everything();
+    /// The permissions that the chain's authorizers give `user` in `namespace`, for a SelfSubjectRulesReview.
+    pub fn permissions(&self, user: &User, namespace: &str) -> Permissions {
+        let mut permissions = Permissions::default();
+        for link in &self.chain.load().links {
+            let unlisted = match link {
+                Link::BuiltIn(BuiltIn::Rbac) => {
+                    let rules = rbac::rules_for(&self.policy.load(), user, namespace);
+                    permissions.rules.extend(rules);
+                    continue;
+                }
+                Link::BuiltIn(BuiltIn::AlwaysAllow) => {
+                    permissions.rules.extend(everything());
+                    continue;
+                }
+                Link::BuiltIn(BuiltIn::Node) if user.node_name().is_some() => {
+                    "node authorizer does not support user rule resolution"
+                }
+                Link::BuiltIn(BuiltIn::Node | BuiltIn::AlwaysDeny) => continue,
+                Link::Webhook(_) => "webhook authorizer does not support user rule resolution",
+            };
+            if !permissions.unlisted.contains(&unlisted) {
+                permissions.unlisted.push(unlisted);
+            }
         }
-        rbac::rules_for(&self.policy.load(), user, namespace)
+        if user.in_group(GROUP_MASTERS) {
+            permissions.rules = everything();
+        }
+        permissions
     }
 
-    /// Checks during admission that a write of an RBAC object grants only permissions that its author has.
-    pub fn check_escalation(&self, write: &escalation::Write<'_>) -> Result<(), String> {
-        escalation::check(&self.policy.load(), self, write)
+    /// Checks during admission that a write of an RBAC object grants only permissions that its author has, unless the
+    /// chain of authorizers gives the author the verb `escalate` or `bind`.
+    pub async fn check_escalation(&self, write: &escalation::Write<'_>) -> Result<(), String> {
+        if self.decide(&write.exemption()).await.is_allowed() {
+            return Ok(());
+        }
+        escalation::check(&self.policy.load(), write)
     }
 
     /// Checks a binding for privilege escalation like [`Self::check_escalation`], but against `role`, the referenced
     /// role as just read from the store, or `None` if it does not exist. The authorizer's own index may be out of date.
-    pub fn check_binding(
+    pub async fn check_binding(
         &self,
         write: &escalation::Write<'_>,
         role: Option<&Value>,
     ) -> Result<(), String> {
+        if self.decide(&write.exemption()).await.is_allowed() {
+            return Ok(());
+        }
         let mut policy = Policy::clone(&self.policy.load());
         match (write.role(), role) {
             (Some((resource, ..)), Some(role)) => policy.set(resource, role),
             (Some((resource, namespace, name)), None) => policy.remove(resource, namespace, name),
             (None, _) => {}
         }
-        escalation::check(&policy, self, write)
+        escalation::check(&policy, write)
     }
 }
 
 impl Authorizer for ClusterAuthorizer {
     fn authorize(&self, attributes: &Attributes<'_>) -> Decision {
-        if attributes.user.in_group(GROUP_MASTERS) {
-            return Decision::Allow(String::new());
-        }
-        let by_node = node::authorize(
-            &Graph {
-                pods: self.pods.get().map(|pods| &**pods),
-                certificate_requests: self.certificate_requests.get().map(|it| &**it),
-                storage: &self.storage.read(),
-            },
-            attributes,
-        );
-        if let Decision::Allow(_) | Decision::Deny(_) = by_node {
-            return by_node;
-        }
-        if matches!(attributes.resource, "secrets" | "configmaps")
-            && self.certificates.read().allows(attributes)
-        {
-            return Decision::Allow("an object of the node's ingress".to_owned());
-        }
-        match rbac::authorize(&self.policy.load(), attributes) {
-            Decision::NoOpinion(reason) => {
-                let reasons = [by_node.reason(), &reason];
-                let said: Vec<&str> = reasons
-                    .into_iter()
-                    .filter(|reason| !reason.is_empty())
-                    .collect();
-                Decision::NoOpinion(said.join(", "))
-            }
-            decided => decided,
-        }
+        self.decide_in_memory(&self.chain.load(), attributes)
     }
 
     fn is_loaded(&self) -> bool {
@@ -295,7 +359,7 @@ impl Authorizer for ClusterAuthorizer {
     }
 }
 
-/// The permissions of `system:masters` as RBAC rules.
+/// The permissions of `system:masters`, and those that AlwaysAllow gives, as RBAC rules.
 fn everything() -> Vec<Rule> {
     let all = || vec!["*".to_owned()];
     vec![

@@ -88,11 +88,13 @@ impl<'a> Access<'a> {
 
     pub(super) async fn allows(&mut self, entry: &Entry) -> Result<bool, Status> {
         let (namespace, resource, name) = entry.object();
+        // The object's own namespace is asked about first, because an authorization webhook may deny there what the
+        // user may do cluster-wide.
+        if !self.decide(namespace, resource, name).await {
+            return Ok(false);
+        }
         if self.decide("", resource, name).await {
             return Ok(true);
-        }
-        if namespace.is_empty() || !self.decide(namespace, resource, name).await {
-            return Ok(false);
         }
         if !self.created.contains_key(namespace) {
             let key = Target::of("", "namespaces", "", namespace)?.store_key();

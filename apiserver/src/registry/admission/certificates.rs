@@ -9,7 +9,7 @@ use corten_api::status::Status;
 use corten_json::Value;
 
 use super::{Operation, Review};
-use crate::access::authz::{Attributes, Authorizer as _, Decision};
+use crate::access::authz::Attributes;
 use crate::http::verb::Verb;
 use crate::registry::Registry;
 
@@ -19,21 +19,23 @@ const RESOURCE: &str = "certificatesigningrequests";
 const MASTERS: &str = "system:masters";
 
 /// Checks the creation, approval or signing of a CertificateSigningRequest.
-pub(super) fn validate(
+pub(super) async fn validate(
     registry: &Registry,
     review: &Review<'_>,
-    new: Option<&Value>,
+    new: &Value,
     old: Option<&Value>,
 ) -> Result<(), Status> {
     let descriptor = &review.target.descriptor;
-    let (Some(new), GROUP, RESOURCE) = (new, descriptor.group(), descriptor.resource()) else {
+    if (descriptor.group(), descriptor.resource()) != (GROUP, RESOURCE) {
         return Ok(());
-    };
+    }
     match (review.operation, review.target.subresource.as_str(), old) {
         (Operation::Create, "", _) => restrict_subject(review, new),
-        (Operation::Update, "approval", Some(old)) => require(registry, review, "approve", old),
+        (Operation::Update, "approval", Some(old)) => {
+            require(registry, review, "approve", old).await
+        }
         (Operation::Update, "status", Some(old)) if new.at("status") != old.at("status") => {
-            require(registry, review, "sign", old)
+            require(registry, review, "sign", old).await
         }
         _ => Ok(()),
     }
@@ -71,7 +73,7 @@ pub(super) fn names_of(signer: &str) -> [String; 2] {
 
 /// Fails with 403 unless the user has `verb`, which is `approve` or `sign`, on the signer of the stored
 /// CertificateSigningRequest `old`.
-fn require(
+async fn require(
     registry: &Registry,
     review: &Review<'_>,
     verb: &'static str,
@@ -80,8 +82,9 @@ fn require(
     let signer = signer(old);
     for name in &names_of(signer) {
         let attributes =
-            Attributes::resource(&review.context.user, Verb::parse(verb), GROUP, "signers");
-        if let Decision::Allow(_) = registry.authorizer().authorize(&attributes.named(name)) {
+            Attributes::resource(&review.context.user, Verb::parse(verb), GROUP, "signers")
+                .named(name);
+        if registry.authorizer().decide(&attributes).await.is_allowed() {
             return Ok(());
         }
     }
@@ -176,7 +179,7 @@ mod tests {
         failed["status"]["conditions"] =
             json!([{"type": "Failed", "status": ConditionStatus::True}]);
         for (new, allowed) in [(&old, true), (&failed, false)] {
-            let checked = validate(&api.registry, &review, Some(new), Some(&old));
+            let checked = validate(&api.registry, &review, new, Some(&old)).await;
             assert_eq!(checked.is_ok(), allowed);
         }
     }

@@ -10,6 +10,7 @@
 //! Invariant: no webhook or policy is applied to admission policies and their bindings, and no webhook is applied to
 //! webhook configurations. A broken webhook or policy can therefore always be deleted.
 
+mod authorizer;
 mod configuration;
 mod evaluation;
 mod matching;

@@ -81,6 +81,46 @@ async fn an_oidc_token_needs_the_current_key_of_its_issuer_and_valid_claims() {
     assert_eq!(anonymous_get(&api, "/livez").await, 200);
 }
 
+/// The expected names follow upstream's `pkg/kubeapiserver/options/authentication.go`.
+#[tokio::test]
+async fn the_oidc_flags_choose_prefixes_claims_and_algorithms_as_upstream_does() {
+    let keys = new_keys();
+    let published = keys.jwks()["keys"].take();
+    let documents =
+        move |url: &str, _: &Value| json!({"issuer": url, "jwks_uri": url, "keys": published});
+    let issuer = Remote::start(ClientAuth::None, documents).await;
+    let token = keys.sign(&json!({"iss": issuer.url, "aud": "corten", "exp": jiff::Timestamp::now().as_second() + 3600,
+        "sub": "7", "email": "ada@example.org", "hd": "example.org", "roles": "dev"}));
+    let by_subject = format!("{}#7", issuer.url);
+    for (setting, value, expected) in [
+        (
+            "oidc_required_claim",
+            json!(["hd = example.org"]),
+            Some(by_subject.as_str()),
+        ),
+        ("oidc_required_claim", json!(["hd=example.com"]), None),
+        (
+            "oidc_username_claim",
+            json!("email"),
+            Some("ada@example.org"),
+        ),
+        ("oidc_username_prefix", json!("-"), Some("7")),
+        ("oidc_username_prefix", json!("id:"), Some("id:7")),
+        // The token is signed with ES256, and the default is RS256 alone.
+        ("oidc_signing_algs", json!([]), None),
+    ] {
+        let mut security = json!({"oidc_issuer_url": issuer.url, "oidc_client_id": "corten",
+            "oidc_ca_file": issuer.dir.path().join("ca.crt"), "oidc_signing_algs": ["ES256"],
+            "oidc_groups_claim": "roles", "oidc_groups_prefix": "id:"});
+        security[setting] = value;
+        let api =
+            Api::start(|config| config.security = serde_json::from_value(security).unwrap()).await;
+        let expected = expected
+            .map(|name| json!({"username": name, "groups": ["id:dev", "system:authenticated"]}));
+        assert_eq!(whoami(&api, &token).await, expected, "{setting}");
+    }
+}
+
 #[test]
 fn an_invalid_authentication_configuration_is_refused_with_its_field() {
     for (pointer, value, reason) in [
@@ -164,12 +204,13 @@ async fn only_a_clear_yes_of_the_authorization_webhook_allows() {
     let api =
         Api::start(|config| config.security.authorization_webhook_config_file = hook.kubeconfig())
             .await;
+    // Upstream answers 500 if the webhook fails or contradicts itself (`k8s.io/apiserver/pkg/endpoints/filters`).
     for (user, resource, code, text) in [
         ("dev", "pods", 200, "PodList"),
         ("nobody", "pods", 403, "cannot list"),
-        ("dev", "services", 403, "not today"),
-        ("dev", "secrets", 403, "webhook failed"),
-        ("dev", "nodes", 403, "webhook failed"),
+        ("dev", "services", 500, "not today"),
+        ("dev", "secrets", 500, "webhook default failed"),
+        ("dev", "nodes", 500, "webhook default failed"),
         ("jane", "services", 200, "ServiceList"),
     ] {
         let reply = api

@@ -84,6 +84,11 @@ impl ControlPlane {
         listening(&mut store.members[0], &store.endpoints[0]).await?;
         let api_port = free_port();
         let mut flags = api_flags(side, pki, dir, &store.endpoints[0], api_port);
+        // kube-apiserver refuses an authorization file together with a list of authorization modes.
+        let names_file = |flag: &String| flag.starts_with("--authorization-config=");
+        if extra_flags.iter().any(names_file) {
+            flags.retain(|flag| !flag.starts_with("--authorization-mode="));
+        }
         flags.extend_from_slice(extra_flags);
         let log = logs.join(format!("{}-apiserver.log", side.name()));
         let mut api = Process::start(&binaries.apiserver(), &flags, log)?;

@@ -27,6 +27,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+/// The JOSE algorithms whose signatures can be verified.
+pub(super) const ALGORITHMS: [&str; 9] = [
+    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512",
+];
 
 /// The part of a token's JOSE header (RFC 7515) that selects its key.
 #[derive(Deserialize)]

@@ -35,7 +35,7 @@ fn aggregation_labels_are_checked_for_escalation() {
             old: Some(old),
             new,
         };
-        live.check_escalation(&write).is_ok()
+        at_once(live.check_escalation(&write)).is_ok()
     };
     let old = role(json!({"name": "wide", "finalizers": ["a"], "resourceVersion": "1"}));
     let released = role(json!({"name": "wide", "ownerReferences": []}));
@@ -149,7 +149,11 @@ fn a_star_among_resource_names_grants_no_other_name() {
             old: None,
             new: &role(name),
         };
-        assert_eq!(live.check_escalation(&write).is_ok(), allowed, "{name}");
+        assert_eq!(
+            at_once(live.check_escalation(&write)).is_ok(),
+            allowed,
+            "{name}"
+        );
     }
 }
 
@@ -165,7 +169,7 @@ fn a_role_with_too_many_single_permissions_is_not_expanded() {
         old: None,
         new: &json!({"rules": [rule]}),
     };
-    let refusal = sample().check_escalation(&write).unwrap_err();
+    let refusal = at_once(sample().check_escalation(&write)).unwrap_err();
     assert!(refusal.contains("more than 100000"), "{refusal}");
 }
 
@@ -182,9 +186,12 @@ fn a_binding_is_judged_by_the_stored_role_while_the_index_lags() {
     };
     for (resource, allowed) in [("pods", true), ("secrets", false)] {
         let role = json!({"metadata": {"name": "new"}, "rules": [{"apiGroups": [""], "resources": [resource], "verbs": ["get"]}]});
-        assert_eq!(live.check_binding(&write, Some(&role)).is_ok(), allowed);
+        assert_eq!(
+            at_once(live.check_binding(&write, Some(&role))).is_ok(),
+            allowed
+        );
     }
-    assert!(live.check_binding(&write, None).is_err());
+    assert!(at_once(live.check_binding(&write, None)).is_err());
 }
 
 #[test]

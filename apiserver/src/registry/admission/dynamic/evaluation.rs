@@ -3,19 +3,12 @@
 //! Invariant: every CEL evaluation is charged to a cost budget. A stored expression that no longer compiles is an
 //! error, which the failure policy of its webhook or policy handles.
 
-use corten_api::account_token::USER_PREFIX;
 use corten_api::json::Get;
 use corten_api::kinds::admissionregistration::expressions::{Compiler, Purpose};
-use corten_cel::{
-    AccessCheck, Bindings, Budget, Decision, EvalError, MATCH_CONDITIONS_BUDGET, Program,
-};
+use corten_cel::{AccessCheck, Bindings, Budget, EvalError, MATCH_CONDITIONS_BUDGET, Program};
 use corten_json::Value;
 
 use super::request::{Request, View};
-use crate::access::authz::{Attributes, Authorizer};
-use crate::access::tokens::GROUP_ALL;
-use crate::access::user::User;
-use crate::http::verb::Verb;
 
 /// A compiled expression, or the compiler's error.
 pub(super) struct Expression(Result<Program, String>);
@@ -112,38 +105,4 @@ pub(super) fn bindings<'a>(
         .json("params", params)
         .json("namespaceObject", namespace)
         .authorizer(request, request_resource)
-}
-
-impl corten_cel::Authorizer for Request<'_> {
-    fn check(&self, check: &AccessCheck) -> Decision {
-        let account = check
-            .service_account
-            .as_ref()
-            .map(|(namespace, name)| User {
-                name: format!("{USER_PREFIX}{namespace}:{name}"),
-                groups: vec![GROUP_ALL.to_owned(), format!("{GROUP_ALL}:{namespace}")],
-                ..User::default()
-            });
-        let user = account.as_ref().unwrap_or(&self.review.context.user);
-        let decision = self.registry.authorizer().authorize(&Attributes {
-            subresource: &check.subresource,
-            namespace: &check.namespace,
-            name: &check.name,
-            path: check.path.as_deref().unwrap_or_default(),
-            is_resource_request: check.path.is_none(),
-            field_selector: Some(check.field_selector.as_str()).filter(|it| !it.is_empty()),
-            label_selector: Some(check.label_selector.as_str()).filter(|it| !it.is_empty()),
-            ..Attributes::resource(
-                user,
-                Verb::parse(check.verb.as_str()),
-                &check.group,
-                &check.resource,
-            )
-        });
-        Decision {
-            allowed: decision.is_allowed(),
-            reason: decision.reason().to_owned(),
-            error: None,
-        }
-    }
 }

@@ -195,7 +195,9 @@ impl Rounds<'_> {
         params: &Value,
     ) -> Result<Option<Vec<String>>, Status> {
         let view = self.request.view(version).await?;
-        match compiled.conditions.hold(&self.request, &view, params) {
+        let request = &self.request;
+        let hold = || compiled.conditions.hold(request, &view, params);
+        match request.evaluate(hold).await? {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(error) => return Ok(Some(vec![error])),
@@ -203,13 +205,14 @@ impl Rounds<'_> {
         let mut errors = Vec::new();
         for (purpose, expression) in &compiled.mutations {
             let view = self.request.view(version).await?;
-            let mutated = expression
-                .eval(
-                    &compiled.bindings(&self.request, &view, params),
-                    &mut Budget::new(RUNTIME_BUDGET),
-                )
-                .and_then(|value| value.to_json().map_err(|error| error.to_string()))
-                .and_then(|mutation| apply(&view, *purpose, &mutation));
+            let request = &self.request;
+            let mutation = || {
+                let bindings = compiled.bindings(request, &view, params);
+                let value = expression.eval(&bindings, &mut Budget::new(RUNTIME_BUDGET))?;
+                value.to_json().map_err(|error| error.to_string())
+            };
+            let mutation = request.evaluate(mutation).await?;
+            let mutated = mutation.and_then(|mutation| apply(&view, *purpose, &mutation));
             if let Ok(object) = &mutated {
                 isolate_for_object(object).await;
             }

@@ -12,7 +12,9 @@ use corten_api::meta::{self, GroupVersionKind};
 use corten_api::schema;
 use corten_api::status::Status;
 use corten_json::{Value, json};
+use parking_lot::Mutex;
 
+use super::authorizer::WebhookChecks;
 use super::matching::Matcher;
 use super::{Attributes, Operation, Review};
 use crate::objects::{Objects, Resource};
@@ -34,6 +36,7 @@ pub(super) struct Request<'a> {
     /// The Namespace object of the request. Null until [`Request::load_namespace`] is called, and for cluster-scoped
     /// kinds.
     pub(super) namespace: Value,
+    pub(super) webhook_checks: Mutex<WebhookChecks>,
 }
 
 /// An admission request as a webhook or policy sees it, with its objects converted to one API version.
@@ -72,6 +75,7 @@ impl<'a> Request<'a> {
             changes: 0,
             views: vec![None; versions.len()],
             namespace: Value::Null,
+            webhook_checks: Mutex::default(),
         }
     }
 

@@ -31,15 +31,21 @@ pub(super) async fn run(
         for invocation in bound.invocations(&mut request).await? {
             request.review.context.admission.checkpoint().await?;
             let view = request.view(invocation.version).await;
+            let findings = match (view.map_err(|status| status.message), invocation.params) {
+                (Ok(view), Ok(params)) => {
+                    let find = || findings(&request, &bound.policy, &view, &params);
+                    request.evaluate(find).await?
+                }
+                (Err(error), _) | (_, Err(error)) => vec![Finding::Misconfigured(error)],
+            };
             let mut evaluation = Evaluation {
                 request: &request,
                 policy: &bound.policy,
                 binding: invocation.binding,
                 verdict: &mut verdict,
             };
-            match (view.map_err(|status| status.message), invocation.params) {
-                (Ok(view), Ok(params)) => evaluation.run(&view, &params),
-                (Err(error), _) | (_, Err(error)) => evaluation.misconfigured(&error),
+            for finding in findings {
+                evaluation.record(finding);
             }
         }
     }
@@ -87,6 +93,61 @@ impl Verdict {
     }
 }
 
+/// One result of a ValidatingAdmissionPolicy's expressions.
+enum Finding {
+    /// The validation at `index` has failed.
+    Violated {
+        index: usize,
+        message: String,
+        reason: Reason,
+    },
+    /// An audit annotation has a value.
+    Annotation { key: String, value: String },
+    /// The policy or its binding cannot be evaluated. The string is the error.
+    Misconfigured(String),
+}
+
+/// Evaluates the expressions of `policy` against a request, with the parameter object `params`.
+fn findings(request: &Request<'_>, policy: &Policy, view: &View, params: &Value) -> Vec<Finding> {
+    let errored = |index, message| Finding::Violated {
+        index,
+        message,
+        reason: Reason::Invalid,
+    };
+    let compiled = policy.compiled();
+    match compiled.conditions.hold(request, view, params) {
+        Ok(true) => {}
+        Err(error) if !policy.fails_open => return vec![errored(0, error)],
+        _ => return Vec::new(),
+    }
+    let mut findings = Vec::new();
+    let bindings = compiled.bindings(request, view, params);
+    let mut budget = Budget::new(RUNTIME_BUDGET);
+    for (index, validation) in compiled.validations.iter().enumerate() {
+        match validation.expression.eval(&bindings, &mut budget) {
+            Ok(value) if value.as_bool() == Some(true) => {}
+            Ok(_) => findings.push(Finding::Violated {
+                index,
+                message: message(validation, &bindings, &mut budget),
+                reason: validation.reason.clone(),
+            }),
+            Err(_) if policy.fails_open => {}
+            Err(error) => findings.push(errored(index, error)),
+        }
+    }
+    let mut budget = Budget::new(RUNTIME_BUDGET);
+    for (key, expression) in &compiled.audit_annotations {
+        findings.push(match expression.eval(&bindings, &mut budget) {
+            Ok(value) => Finding::Annotation {
+                key: key.clone(),
+                value: value.as_str().unwrap_or_default().trim().to_owned(),
+            },
+            Err(error) => Finding::Misconfigured(error),
+        });
+    }
+    findings
+}
+
 /// The evaluation of one ValidatingAdmissionPolicy with one of its bindings for a request.
 struct Evaluation<'a> {
     request: &'a Request<'a>,
@@ -96,35 +157,15 @@ struct Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
-    fn run(&mut self, view: &View, params: &Value) {
-        let request = self.request;
-        let policy = self.policy;
-        let compiled = policy.compiled();
-        match compiled.conditions.hold(request, view, params) {
-            Ok(true) => {}
-            Err(error) if !policy.fails_open => return self.violated(0, &error, &Reason::Invalid),
-            _ => return,
-        }
-        let bindings = compiled.bindings(request, view, params);
-        let mut budget = Budget::new(RUNTIME_BUDGET);
-        for (index, validation) in compiled.validations.iter().enumerate() {
-            match validation.expression.eval(&bindings, &mut budget) {
-                Ok(value) if value.as_bool() == Some(true) => {}
-                Ok(_) => self.violated(
-                    index,
-                    &message(validation, &bindings, &mut budget),
-                    &validation.reason,
-                ),
-                Err(_) if policy.fails_open => {}
-                Err(error) => self.violated(index, &error, &Reason::Invalid),
-            }
-        }
-        let mut budget = Budget::new(RUNTIME_BUDGET);
-        for (key, expression) in &compiled.audit_annotations {
-            match expression.eval(&bindings, &mut budget) {
-                Ok(value) => self.annotate(key, value.as_str().unwrap_or_default().trim()),
-                Err(error) => self.misconfigured(&error),
-            }
+    fn record(&mut self, finding: Finding) {
+        match finding {
+            Finding::Violated {
+                index,
+                message,
+                reason,
+            } => self.violated(index, &message, &reason),
+            Finding::Annotation { key, value } => self.annotate(&key, &value),
+            Finding::Misconfigured(error) => self.misconfigured(&error),
         }
     }
 

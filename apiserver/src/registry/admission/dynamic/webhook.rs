@@ -95,7 +95,10 @@ impl Webhook {
             return Ok(None);
         };
         let view = request.view(version).await?;
-        match self.conditions.hold(request, &view, &Value::Null) {
+        let request = &*request;
+        let hold = || self.conditions.hold(request, &view, &Value::Null);
+        let outcome = request.evaluate(hold).await?;
+        match outcome {
             Ok(hold) => Ok(hold.then_some(view)),
             Err(_) if self.fails_open() => Ok(None),
             Err(error) => Err(request.forbidden(&error)),
@@ -153,9 +156,16 @@ impl Webhook {
     async fn call(&self, request: &Request<'_>, view: &View) -> Result<Response, String> {
         let timeout = Duration::from_secs(self.spec.at("timeoutSeconds").as_u64().unwrap_or(10));
         let client = self.client.get_or_init(|| {
-            let client = Client::for_webhook(
+            let admission = &request.registry.admission;
+            let credentials = if self.mutating {
+                &admission.mutating_credentials
+            } else {
+                &admission.validating_credentials
+            };
+            let client = Client::for_webhook_with(
                 self.spec.at("clientConfig"),
                 request.registry.caches.clone(),
+                credentials,
             );
             client.map(|client| client.with_timeout_parameter(timeout))
         });

@@ -7,6 +7,8 @@ use corten_api::codec::Decode;
 use corten_json::Value;
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodTemplateSpec, SecurityContext};
 
+use super::policy::Version;
+
 /// A pod or a pod template, decoded for the Pod Security checks. It is typed and not JSON, because a misspelt JSON key
 /// would read as "not set", which most checks allow.
 pub(super) struct Pod {
@@ -60,6 +62,12 @@ impl Pod {
             },
             containers: all.into_iter().map(with_context).collect(),
         })
+    }
+
+    /// Whether `version` of the Pod Security Standards relaxes some checks for this pod. Since v1.35 it does for a pod
+    /// in a user namespace, whose root is unprivileged on the host.
+    pub(super) fn is_relaxed(&self, version: Version) -> bool {
+        self.spec.host_users == Some(false) && version.includes(35)
     }
 
     /// The security context of the pod, followed by those of its containers.

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::Violation;
 use super::baseline::proc_mount;
 use super::containers::{Pod, distinct, plural, quoted, seccomp_type, words};
+use super::policy::Version;
 
 /// The volume types that the Pod Security level `restricted` allows. None of them exposes the host.
 const VOLUMES: [&str; 9] = [
@@ -22,26 +23,36 @@ const VOLUMES: [&str; 9] = [
     "secret",
 ];
 
-/// Returns a pod's violations of the Pod Security level `restricted`, in the order of the checks' names. `may_be_root`
-/// is true for a pod in a user namespace, and skips the checks against running as root.
-pub(super) fn all_of(pod: &Pod, may_be_root: bool) -> Vec<Violation> {
-    // Linux-only checks are skipped for Windows pods.
-    let linux = pod.spec.os.as_ref().is_none_or(|os| os.name != "windows");
-    let mut found = Vec::new();
-    if linux {
-        found.extend(privilege_escalation(pod));
-        found.extend(capabilities(pod));
+/// Returns a pod's violations of the checks that the Pod Security level `restricted` adds in `version`, in the order of
+/// the checks' names.
+pub(super) fn all_of(pod: &Pod, version: Version) -> Vec<Violation> {
+    type Check = fn(&Pod) -> Option<Violation>;
+    // Since v1.25, the Linux-only checks are skipped for Windows pods.
+    let is_windows = pod.spec.os.as_ref().is_some_and(|os| os.name == "windows");
+    let is_linux = !(is_windows && version.includes(25));
+    let needs_user = !pod.is_relaxed(version);
+    let checks: [(Check, bool); 7] = [
+        (privilege_escalation, is_linux && version.includes(8)),
+        (capabilities, is_linux && version.includes(22)),
+        (proc_mount, version.includes(35)),
+        (volumes, true),
+        (non_root, needs_user),
+        (user, needs_user && version.includes(23)),
+        (seccomp, is_linux && version.includes(19)),
+    ];
+    let applicable = checks.into_iter().filter(|(_, applies)| *applies);
+    applicable.filter_map(|(check, _)| check(pod)).collect()
+}
+
+/// Whether the level `restricted` in `version` has a stricter check in place of the level `baseline`'s `check`.
+pub(super) fn replaces(check: &str, version: Version) -> bool {
+    match check {
+        "hostPathVolumes" => true,
+        "seccompProfile_baseline" => version.includes(19),
+        "capabilities_baseline" => version.includes(22),
+        "procMount" => version.includes(35),
+        _ => false,
     }
-    found.extend(proc_mount(pod));
-    found.extend(volumes(pod));
-    if !may_be_root {
-        found.extend(non_root(pod));
-        found.extend(user(pod));
-    }
-    if linux {
-        found.extend(seccomp(pod));
-    }
-    found
 }
 
 fn privilege_escalation(pod: &Pod) -> Option<Violation> {

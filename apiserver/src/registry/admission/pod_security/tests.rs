@@ -3,6 +3,7 @@
 use corten_api::meta;
 use corten_json::{Value, json};
 
+use super::policy::{Policy, Version};
 use super::*;
 use crate::registry::{Context, Target};
 use crate::testing::TestApi;
@@ -16,8 +17,24 @@ fn hardened() -> Value {
     }})
 }
 
-/// The violations of `level` in a hardened pod in which `value` has been set at the JSON pointer `pointer`.
+fn standard(level: Level, version: &str) -> Standard {
+    let version = Version::parse(version).expect("a version");
+    Standard { level, version }
+}
+
+/// The policy of a namespace with `labels` in a cluster without defaults.
+fn policy_of(labels: &Value) -> Policy {
+    Policy::default().with_labels(labels).0
+}
+
+/// The violations of the latest `level` in the pod that [`changed`] returns.
 fn says(level: Level, pointer: &str, value: Value) -> String {
+    let pod = changed(pointer, value);
+    describe(&evaluate(standard(level, "latest"), &pod, ApiLevel::LATEST))
+}
+
+/// A hardened pod in which `value` has been set at the JSON pointer `pointer`.
+fn changed(pointer: &str, value: Value) -> Pod {
     let mut pod = hardened();
     let (parent, last) = pointer.rsplit_once('/').expect("a slash");
     let mut at = &mut pod;
@@ -28,12 +45,7 @@ fn says(level: Level, pointer: &str, value: Value) -> String {
         };
     }
     at[last] = value;
-    describe(&evaluate(
-        level,
-        "latest",
-        &Pod::read(&pod).expect("a pod"),
-        ApiLevel::LATEST,
-    ))
+    Pod::read(&pod).expect("a pod")
 }
 
 #[test]
@@ -94,7 +106,8 @@ fn baseline_keeps_pods_off_the_host() {
         (
             "/metadata/annotations",
             json!({"container.apparmor.security.beta.kubernetes.io/c": "unconfined"}),
-            "forbidden AppArmor profile (annotation \"container.apparmor.security.beta.kubernetes.io/c=unconfined\")",
+            "forbidden AppArmor profile (annotation must not set AppArmor profile type to \
+             \"container.apparmor.security.beta.kubernetes.io/c=\"unconfined\"\")",
         ),
         // An empty security context passes, because the level `baseline` requires no hardening settings.
         ("/spec/securityContext", json!({}), ""),
@@ -162,15 +175,10 @@ fn restricted_adds_hardening_checks() {
 fn an_enforce_label_that_cannot_be_read_counts_as_the_strictest() {
     let labels = json!({"pod-security.kubernetes.io/enforce": "nonsense", "pod-security.kubernetes.io/warn": "baseline",
         "pod-security.kubernetes.io/warn-version": "v1.30"});
-    assert_eq!(
-        policy(&labels, "enforce"),
-        (Level::Restricted, "latest".to_owned())
-    );
-    assert_eq!(
-        policy(&labels, "warn"),
-        (Level::Baseline, "v1.30".to_owned())
-    );
-    assert_eq!(policy(&json!({}), "warn").0, Level::Privileged);
+    let policy = policy_of(&labels);
+    assert_eq!(policy.enforce, standard(Level::Restricted, "latest"));
+    assert_eq!(policy.warn, standard(Level::Baseline, "v1.30"));
+    assert_eq!(policy_of(&json!({})).warn.level, Level::Privileged);
 }
 
 #[tokio::test]
@@ -239,9 +247,9 @@ fn baseline_allows_only_the_listed_profile_types() {
 fn warn_defaults_to_a_valid_enforce_level() {
     let mut labels = json!({"pod-security.kubernetes.io/enforce": "baseline",
         "pod-security.kubernetes.io/enforce-version": "v1.30"});
-    assert_eq!(policy(&labels, "audit").0, Level::Privileged);
+    assert_eq!(policy_of(&labels).audit.level, Level::Privileged);
     for (name, text, level, version) in [
-        ("enforce", "nonsense", Level::Privileged, "v1.30"),
+        ("enforce", "nonsense", Level::Privileged, "latest"),
         ("enforce", "baseline", Level::Baseline, "v1.30"),
         ("warn-version", "v1.31", Level::Baseline, "v1.31"),
         ("warn-version", "nonsense", Level::Baseline, "latest"),
@@ -250,8 +258,8 @@ fn warn_defaults_to_a_valid_enforce_level() {
     ] {
         labels[format!("{PREFIX}{name}").as_str()] = json!(text);
         assert_eq!(
-            policy(&labels, "warn"),
-            (level, version.to_owned()),
+            policy_of(&labels).warn,
+            standard(level, version),
             "{name}={text}"
         );
     }
@@ -276,9 +284,66 @@ fn a_user_namespace_relaxes_the_checks_since_v1_35() {
             (Level::Baseline, at_baseline),
             (Level::Restricted, at_restricted),
         ] {
-            let found = evaluate(level, version, &typed, ApiLevel::LATEST);
+            let found = evaluate(standard(level, version), &typed, ApiLevel::LATEST);
             let reasons: Vec<String> = found.into_iter().map(|it| it.reason).collect();
             assert_eq!(reasons.join(", "), expected, "{host_users} {version}");
+        }
+    }
+}
+
+/// The versions are the `MinimumVersion`s in `k8s.io/pod-security-admission/policy/check_*.go`.
+#[test]
+fn a_pinned_version_has_the_rules_of_its_time() {
+    use Level::{Baseline, Restricted};
+    let of_pod = |field: &str, value| changed(&format!("/spec/securityContext/{field}"), value);
+    let of_container = |field: &str, value| changed(&format!("/spec/containers/0/{field}"), value);
+    let sysctl = |name: &str| of_pod("sysctls", json!([{"name": name, "value": "1"}]));
+    let seccomp = json!({"seccomp.security.alpha.kubernetes.io/pod": "unconfined"});
+    let probe = json!({"tcpSocket": {"port": 1, "host": "a"}});
+    let engine = json!({"type": "container_engine_t"});
+    let forbidden_since = [
+        (
+            Restricted,
+            8,
+            of_container("securityContext/allowPrivilegeEscalation", json!(true)),
+        ),
+        (Restricted, 19, of_pod("seccompProfile", Value::Null)),
+        (
+            Baseline,
+            19,
+            of_pod("seccompProfile/type", json!("Unconfined")),
+        ),
+        (
+            Restricted,
+            22,
+            of_container("securityContext/capabilities", json!({})),
+        ),
+        (Restricted, 23, of_pod("runAsUser", json!(0))),
+        (Baseline, 34, of_container("livenessProbe", probe)),
+    ];
+    let allowed_since = [
+        (Baseline, 19, changed("/metadata/annotations", seccomp)),
+        (Baseline, 27, sysctl("net.ipv4.ip_local_reserved_ports")),
+        (Baseline, 29, sysctl("net.ipv4.tcp_fin_timeout")),
+        (Baseline, 31, of_pod("seLinuxOptions", engine)),
+        (Baseline, 32, sysctl("net.ipv4.tcp_rmem")),
+        (Baseline, 37, sysctl("net.ipv4.tcp_notsent_lowat")),
+    ];
+    for (rows, passes_now) in [(forbidden_since, false), (allowed_since, true)] {
+        for (level, minor, pod) in rows {
+            let passes =
+                |version| evaluate(Standard { level, version }, &pod, ApiLevel::LATEST).is_empty();
+            let found = [
+                Version::Minor(minor - 1),
+                Version::Minor(minor),
+                Version::Latest,
+            ]
+            .map(passes);
+            assert_eq!(
+                found,
+                [!passes_now, passes_now, passes_now],
+                "{level:?} v1.{minor}"
+            );
         }
     }
 }
