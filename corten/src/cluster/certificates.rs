@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use corten_api::kinds::certificates::pem::encode_certificate;
-use corten_base::pki::{BACKDATE, CertRequest};
+use corten_base::pki::{Authority, BACKDATE, CertRequest};
 use corten_base::tls::peer_identity;
 use jiff::Timestamp;
 use rustls::pki_types::CertificateDer;
@@ -82,9 +82,59 @@ pub fn renewal_reason_without_ca(
 
 /// When the first certificate in the PEM text expires.
 pub fn expiry(cert_pem: &str) -> Option<Timestamp> {
-    let der = der(cert_pem)?;
-    let (_, certificate) = parse_x509_certificate(&der).ok()?;
-    Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
+    Some(Period::of(cert_pem)?.not_after)
+}
+
+/// The period in which a certificate is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Period {
+    /// The first moment at which the certificate is valid.
+    pub not_before: Timestamp,
+    /// When the certificate expires.
+    pub not_after: Timestamp,
+}
+
+impl Period {
+    /// Reads the period of the first certificate in the PEM text. `None` if the text has no readable certificate.
+    pub fn of(cert_pem: &str) -> Option<Self> {
+        let der = der(cert_pem)?;
+        let (_, certificate) = parse_x509_certificate(&der).ok()?;
+        let validity = certificate.validity();
+        Some(Self {
+            not_before: Timestamp::from_second(validity.not_before.timestamp()).ok()?,
+            not_after: Timestamp::from_second(validity.not_after.timestamp()).ok()?,
+        })
+    }
+
+    /// Why the certificate is not valid at `now`, as words that follow its name. `None` if it is valid.
+    pub fn problem(&self, now: Timestamp) -> Option<String> {
+        if now < self.not_before {
+            let begins = self.not_before;
+            Some(format!(
+                "is not valid until {begins}, so a clock is or was wrong"
+            ))
+        } else {
+            (self.not_after <= now).then(|| format!("expired at {}", self.not_after))
+        }
+    }
+}
+
+/// Returns the PEM `bundle` of the CA with the file name `ca`, with a new certificate for the key `key_pem` if a wrong
+/// clock has set the dates of the present one. `None` if there is nothing to repair.
+pub(crate) fn with_repaired_ca(
+    ca: &str,
+    bundle: &str,
+    key_pem: &str,
+    now: Timestamp,
+) -> Option<String> {
+    let authority =
+        Authority::from_pem(ca.to_owned(), bundle.to_owned(), key_pem.to_owned()).ok()?;
+    let repaired = authority.with_repaired_dates(&format!("corten-{ca}"), now.into())?;
+    tracing::warn!(
+        ca,
+        "a wrong clock has set the dates of this CA; its certificate is issued again, so copy kubeconfigs again"
+    );
+    Some(bundle.replace(authority.cert_pem().trim(), repaired.trim()))
 }
 
 fn der(pem: &str) -> Option<CertificateDer<'static>> {
@@ -94,8 +144,6 @@ fn der(pem: &str) -> Option<CertificateDer<'static>> {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
-
-    use corten_base::pki::Authority;
 
     use super::*;
 

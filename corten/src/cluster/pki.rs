@@ -14,7 +14,7 @@ use corten_base::tls::{TlsFiles, check_pair};
 use jiff::Timestamp;
 use rand::RngCore;
 
-use super::certificates::renewal_reason;
+use super::certificates::{renewal_reason, with_repaired_ca};
 use super::identities::{self, APISERVER, CA, FRONT_PROXY_CA, Identity, NODE_CA, STORE_CA};
 
 /// The file of the key that signs service account tokens.
@@ -157,9 +157,27 @@ impl Pki {
             Authority::create(&format!("corten-{FRONT_PROXY_CA}"))?
                 .write(&self.dir, FRONT_PROXY_CA)?;
         }
+        self.repair_authorities()?;
         wanted
             .into_iter()
             .try_for_each(|identity| self.renew(identity))
+    }
+
+    /// Issues the certificate of each CA again whose dates a wrong clock has set. Release 0.2 created such CAs.
+    fn repair_authorities(&self) -> Result<()> {
+        // A rotation writes the same files, and replaces the CAs anyway.
+        if self.path(SERVICE_ACCOUNT_KEYS).exists() {
+            return Ok(());
+        }
+        let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+        for ca in [CA, STORE_CA, NODE_CA, FRONT_PROXY_CA] {
+            let (cert, key) = self.authority(ca);
+            if let Some(bundle) = with_repaired_ca(ca, &read(&cert), &read(&key), Timestamp::now())
+            {
+                write_public(&cert, &bundle)?;
+            }
+        }
+        Ok(())
     }
 
     fn renew(&self, identity: Identity) -> Result<()> {

@@ -194,6 +194,8 @@ impl Keeper {
             // Add the front-proxy CA, which a cluster that was created by an older release lacks.
             pki::add_ca(&mut secret.data, crate::cluster::identities::FRONT_PROXY_CA)?;
             self.management.save(&secret, None).await?;
+        } else if pki::repair_roots(&mut secret.data, Timestamp::now())? {
+            self.management.save(&secret, None).await?;
         }
         Ok(secret.data)
     }

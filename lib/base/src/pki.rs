@@ -1,6 +1,7 @@
 //! The cluster's certificate authority: creating it, loading it, and issuing certificates to files. Keys are ECDSA
 //! P-256 and are written with mode 0600. Every file is written atomically, to a temporary file that is then renamed.
 
+mod authority_dates;
 mod requests;
 mod subject;
 
@@ -8,7 +9,7 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::encoding::{AsDer, EcPrivateKeyRfc5915Der};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
@@ -22,9 +23,6 @@ pub use requests::{SigningRequest, Subject};
 /// How long before its creation a certificate becomes valid, to allow for clock skew between hosts.
 pub const BACKDATE: Duration = Duration::from_secs(5 * 60);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-/// How long a CA certificate is valid. The CA is meant to outlive the hosts, while leaf certificates are renewed by
-/// whoever holds the CA.
-const CA_VALIDITY: Duration = Duration::from_secs(10 * YEAR.as_secs());
 
 /// Why a certificate or key could not be created, read or written.
 #[derive(Debug, thiserror::Error)]
@@ -119,7 +117,7 @@ impl Authority {
             source,
         };
         let key = KeyPair::generate().map_err(fail)?;
-        let params = ca_params(common_name);
+        let params = ca_params(common_name, SystemTime::now());
         let cert = params.self_signed(&key).map_err(fail)?;
         let cert_pem = cert.pem();
         let key_pem = key.serialize_pem();
@@ -135,7 +133,7 @@ impl Authority {
     /// certificates.
     pub fn create_successor(&self, common_name: &str) -> Result<(Self, String), PkiError> {
         let successor = Self::create(common_name)?;
-        let mut params = ca_params(common_name);
+        let mut params = ca_params(common_name, SystemTime::now());
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(successor.issuer.key(), &self.issuer);
         let cross = cross.map_err(|source| PkiError::Make {
@@ -275,7 +273,7 @@ fn pem(label: &str, der: &[u8]) -> String {
     format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n")
 }
 
-fn ca_params(common_name: &str) -> CertificateParams {
+fn ca_params(common_name: &str, now: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name_only(common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -284,7 +282,7 @@ fn ca_params(common_name: &str) -> CertificateParams {
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::CrlSign,
     ];
-    set_validity(&mut params, CA_VALIDITY);
+    authority_dates::set(&mut params, now);
     params
 }
 
@@ -302,7 +300,7 @@ fn common_name_only(common_name: &str) -> DistinguishedName {
 }
 
 fn set_validity(params: &mut CertificateParams, valid_for: Duration) {
-    let now = std::time::SystemTime::now();
+    let now = SystemTime::now();
     params.not_before = (now - BACKDATE).into();
     params.not_after = (now + valid_for).into();
 }

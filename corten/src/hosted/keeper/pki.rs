@@ -12,7 +12,7 @@ use super::CERTIFICATE_LIFETIME;
 use super::address::Address;
 use super::management::Data;
 use crate::cluster::MEMBERS_MAX;
-use crate::cluster::certificates::renewal_reason;
+use crate::cluster::certificates::{renewal_reason, with_repaired_ca};
 use crate::cluster::identities::{self, CA, FRONT_PROXY_CA, Identity, MASTERS, NODE_CA, STORE_CA};
 use crate::cluster::pki::{ENCRYPTION_KEY, SERVICE_ACCOUNT_KEY};
 use crate::hosted::ControlPlane;
@@ -45,6 +45,20 @@ pub(super) fn create_roots() -> Result<Data> {
         STANDARD.encode(rand::random::<[u8; 32]>()),
     );
     Ok(roots)
+}
+
+/// Issues the certificate of each CA in `roots` again whose dates a wrong clock has set. Returns whether any changed.
+pub(super) fn repair_roots(roots: &mut Data, now: Timestamp) -> Result<bool> {
+    let mut has_changed = false;
+    for ca in [CA, STORE_CA, NODE_CA, FRONT_PROXY_CA] {
+        let file = format!("{ca}.crt");
+        let key_pem = get(roots, &format!("{ca}.key"))?;
+        if let Some(bundle) = with_repaired_ca(ca, get(roots, &file)?, key_pem, now) {
+            roots.insert(file, bundle);
+            has_changed = true;
+        }
+    }
+    Ok(has_changed)
 }
 
 pub(super) fn add_ca(roots: &mut Data, name: &str) -> Result<()> {
@@ -208,5 +222,26 @@ mod tests {
         assert_eq!(holders("ca.key"), ["controllers"]);
         assert_eq!(holders("encryption.key"), ["apiserver"]);
         assert!(holders("store-ca.key").is_empty());
+    }
+
+    #[test]
+    fn a_ca_that_begins_in_the_future_is_repaired_once_and_keeps_its_certificates() {
+        let mut roots = create_roots().unwrap();
+        let key = rcgen::KeyPair::from_pem(&roots["ca.key"]).unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "corten-ca");
+        params.not_before = rcgen::date_time_ymd(2200, 1, 1);
+        roots.insert("ca.crt".to_owned(), params.self_signed(&key).unwrap().pem());
+        let now = Timestamp::now();
+        let mut data = Data::new();
+        Consumer::keeper().renew(&roots, &mut data, now).unwrap();
+        let before = data.clone();
+        assert!(repair_roots(&mut roots, now).unwrap());
+        assert!(!repair_roots(&mut roots, now).unwrap());
+        Consumer::keeper().renew(&roots, &mut data, now).unwrap();
+        let changed = data.keys().filter(|key| before.get(*key) != data.get(*key));
+        assert_eq!(Vec::from_iter(changed), ["ca.crt"]);
     }
 }
