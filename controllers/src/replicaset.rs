@@ -22,6 +22,7 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 pub use self::replicated::Replicated;
 use crate::ownership;
 use crate::pods;
+use crate::rejections::{Delayed, Rejections};
 use crate::starter::{Starter, WORKLOAD_PERIOD};
 
 /// The most pods that one reconcile of a ReplicaSet creates or deletes. The limit is upstream's
@@ -34,6 +35,8 @@ pub struct ReplicaSets<K: Replicated> {
     pub sets: Cache<K>,
     /// All pods.
     pub pods: Cache<Pod>,
+    /// The back-offs for replacing rejected pods.
+    pub rejections: Rejections,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -45,6 +48,7 @@ fn start_for<K: Replicated>(caches: &Caches, starter: &mut Starter) {
     let controller = ReplicaSets {
         sets: caches.of::<K>(),
         pods: caches.of(),
+        rejections: Rejections::default(),
     };
     let runner = starter
         .runner(controller)
@@ -65,11 +69,16 @@ pub struct View<K> {
     /// The pods of the other ReplicaSets of the same Deployment, which affect the choice of pods to delete. Empty
     /// unless this ReplicaSet has too many pods.
     pub related: Vec<Arc<Pod>>,
+    /// The rejected pods that must not be replaced yet.
+    pub delayed: Delayed,
 }
 
 impl<K: Replicated> ReplicaSets<K> {
     /// Keys to enqueue for a changed ReplicaSet.
     pub fn of_set(&self, change: &Change<K>) -> Vec<ObjectName> {
+        if change.is_removed() {
+            self.rejections.forget(change.object().metadata());
+        }
         vec![ObjectName::of(&**change.object())]
     }
 
@@ -108,6 +117,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
                 owned: Vec::new(),
                 orphans: Vec::new(),
                 related: Vec::new(),
+                delayed: Delayed::default(),
             };
         };
         let owned = ownership::controlled_by(&self.pods, set.metadata());
@@ -121,6 +131,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
             } else {
                 Vec::new()
             },
+            delayed: self.rejections.observe(set.metadata(), &owned),
             set: Some(set),
             owned,
             orphans,
@@ -158,7 +169,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
                 ));
                 mine.push(pod);
             }
-            scale(&**set, &mine, &view.related, now, &mut plan);
+            scale(&**set, &mine, view, now, &mut plan);
         }
         // The status counts the pods that exist now, and ignores the creations and deletions in this plan.
         if let Some(action) = status::update(&**set, &mine, &[], now, &mut plan) {
@@ -206,7 +217,7 @@ impl<K: Replicated> Controller for ReplicaSets<K> {
 fn scale<K: Replicated>(
     set: &K,
     mine: &[&Arc<Pod>],
-    related: &[Arc<Pod>],
+    view: &View<K>,
     now: Timestamp,
     plan: &mut Plan,
 ) {
@@ -217,10 +228,12 @@ fn scale<K: Replicated>(
         .collect();
     let wanted = usize::try_from(set.replicas()).unwrap_or_default();
     if active.len() < wanted {
-        create(set, (wanted - active.len()).min(BURST), plan);
+        let due = (wanted - active.len()).saturating_sub(view.delayed.pods.len());
+        create(set, due.min(BURST), plan);
+        view.delayed.report(set, plan);
     } else if active.len() > wanted {
         let excess = (active.len() - wanted).min(BURST);
-        let victims = rank::victims(&active, related, excess, now);
+        let victims = rank::victims(&active, &view.related, excess, now);
         plan.extend(victims.iter().map(|pod| Action::delete(&***pod)));
         for pod in victims {
             let message = format!("Deleted pod: {}", pod.metadata.name());

@@ -34,6 +34,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use self::rollout::{PodRevision, Rollout};
 use crate::history::{self, History, Revisions, Versioned};
 use crate::ownership;
+use crate::rejections::{Delayed, Rejections};
 use crate::starter::Starter;
 
 /// The index of StatefulSets by the namespace and name of their PersistentVolumeClaims, without the ordinal at the end
@@ -53,6 +54,8 @@ pub struct StatefulSets {
     pub claims: Cache<PersistentVolumeClaim>,
     /// All ControllerRevisions.
     pub revisions: Cache<ControllerRevision>,
+    /// The back-offs for replacing rejected pods.
+    pub rejections: Rejections,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -61,6 +64,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
         pods: caches.of(),
         claims: caches.of(),
         revisions: caches.of(),
+        rejections: Rejections::default(),
     };
     let runner = starter
         .runner(controller)
@@ -90,6 +94,8 @@ pub struct View {
     pub revisions: Revisions,
     /// The existing PersistentVolumeClaims of the StatefulSet's pods, by name.
     pub claims: Claims,
+    /// The rejected pods that must not be replaced yet.
+    pub delayed: Delayed,
 }
 
 impl Versioned for StatefulSet {
@@ -143,6 +149,9 @@ fn matches(set: &StatefulSet, pod: &Pod) -> bool {
 impl StatefulSets {
     /// Keys to enqueue for a changed StatefulSet.
     pub fn of_set(&self, change: &Change<StatefulSet>) -> Vec<ObjectName> {
+        if change.is_removed() {
+            self.rejections.forget(&change.object().metadata);
+        }
         vec![ObjectName::of(&**change.object())]
     }
 
@@ -204,6 +213,7 @@ impl Controller for StatefulSets {
         View {
             claims: self.claims_of(&set, &[&owned, &orphans]),
             revisions: Revisions::of(&*set, &self.revisions),
+            delayed: self.rejections.observe(&set.metadata, &owned),
             owned,
             orphans,
             set: Some(set),
@@ -237,10 +247,11 @@ impl Controller for StatefulSets {
             .unwrap_or(&update);
         let current = PodRevision::of(current, set);
         let update = PodRevision::of(&update, set);
-        let rollout = Rollout::new(set, &current, &update, &pods, &view.claims, now);
+        let rollout = Rollout::new(set, &current, &update, &pods, view, now);
         let replaced = rollout.run(&mut plan);
         // The status update gets its own group of actions, so that a failed pod creation does not block it.
         plan.begin_group();
+        view.delayed.report(set, &mut plan);
         let revisions = (current.name.as_str(), update.name.as_str());
         status::update(set, &pods, revisions, replaced, now, &mut plan);
         plan.begin_group();

@@ -31,6 +31,7 @@ fn plan<K: Replicated>(set: K, pods: Vec<Pod>) -> Plan {
     let controller = ReplicaSets {
         sets: Cache::fixed([set], CacheOptions::all()),
         pods: Cache::fixed(pods, CacheOptions::all()),
+        rejections: Rejections::default(),
     };
     let view = controller.view(&ObjectName::new("d", "web"));
     controller.plan(&view, "2026-01-01T01:00:00Z".parse().expect("time"))
@@ -180,6 +181,7 @@ fn an_old_set_first_leaves_the_nodes_of_its_successor() {
     let controller = ReplicaSets {
         sets: Cache::fixed([old, new], CacheOptions::all()),
         pods: Cache::fixed(pods, CacheOptions::all()),
+        rejections: Rejections::default(),
     };
     let view = controller.view(&ObjectName::new("d", "web"));
     let plan = controller.plan(&view, "2026-01-01T01:00:00Z".parse().expect("time"));
@@ -208,4 +210,35 @@ fn a_pod_of_another_namespace_is_not_a_replica() {
         summarize(&plan(set(1), vec![foreign]))[0],
         "create pods \"rs1\""
     );
+}
+
+/// Regression test: a ReplicaSet of one replica with a forbidden sysctl used to create 300 pods in 20 s.
+#[tokio::test(start_paused = true)]
+async fn a_rejected_pod_is_replaced_with_back_off_and_holds_up_no_other_pod() {
+    let mut controller = ReplicaSets {
+        sets: Cache::fixed([set(1)], CacheOptions::all()),
+        pods: Cache::fixed([], CacheOptions::all()),
+        rejections: Rejections::default(),
+    };
+    let creates = |controller: &ReplicaSets<ReplicaSet>| {
+        let view = controller.view(&ObjectName::new("d", "web"));
+        let actions = controller.plan(&view, Timestamp::UNIX_EPOCH).actions;
+        let is_create = |action: &&Action| matches!(action, Action::Create { .. });
+        actions.iter().filter(is_create).count()
+    };
+    let mut pods = Vec::new();
+    for _ in 0..200 {
+        for _ in 0..creates(&controller) {
+            let mut rejected = pod(&format!("p{}", pods.len()), true, web(), false);
+            let status = json!({"phase": "Failed", "reason": "SysctlForbidden"});
+            rejected.status = serde_json::from_value(status).expect("status");
+            pods.push(rejected);
+        }
+        controller.pods = Cache::fixed(pods.clone(), CacheOptions::all());
+        tokio::time::advance(std::time::Duration::from_millis(100)).await;
+    }
+    // The first pod, and its replacements after 0, 1, 2, 4 and 8 s.
+    assert_eq!(pods.len(), 6);
+    controller.sets = Cache::fixed([set(4)], CacheOptions::all());
+    assert_eq!(creates(&controller), 3);
 }

@@ -13,8 +13,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 
-use super::{Claims, identity, is_rolling, min_ready_seconds, name_of, retention, storage};
+use super::{Claims, View, identity, is_rolling, min_ready_seconds, name_of, retention, storage};
 use crate::history::{self, data};
+use crate::rejections::Delayed;
 
 /// The most missing pods of a StatefulSet that one plan handles, with the same limit as for a ReplicaSet. Creating
 /// those pods triggers the next plan.
@@ -54,6 +55,7 @@ pub(super) struct Rollout<'a> {
     current: &'a PodRevision,
     update: &'a PodRevision,
     claims: &'a Claims,
+    delayed: &'a Delayed,
     now: Timestamp,
     ordered: bool,
     /// The pod of each desired ordinal. Of the desired ordinals without a pod, the first [`creates_max`] are included
@@ -78,7 +80,7 @@ impl<'a> Rollout<'a> {
         current: &'a PodRevision,
         update: &'a PodRevision,
         pods: &'a [Arc<Pod>],
-        claims: &'a Claims,
+        view: &'a View,
         now: Timestamp,
     ) -> Self {
         let ordinals = identity::ordinals(set);
@@ -107,7 +109,8 @@ impl<'a> Rollout<'a> {
             set,
             current,
             update,
-            claims,
+            claims: &view.claims,
+            delayed: &view.delayed,
             now,
             ordered: policy != Some("Parallel"),
             replicas,
@@ -173,8 +176,9 @@ impl<'a> Rollout<'a> {
     fn keep(&self, ordinal: i32, pod: &Pod, plan: &mut Plan) -> Next {
         if rules::pod::is_terminal(pod) {
             // Delete a finished pod so that it is replaced, even if it has succeeded, because an evicted pod may exit
-            // with 0. The replacement is created once the finished pod is gone.
-            if !is_deleting(pod) {
+            // with 0. The replacement is created once the finished pod is gone. A rejected pod stays until the end
+            // of the back-off, which also lets the user read why it was rejected.
+            if !is_deleting(pod) && !self.delayed.pods.contains(pod.metadata.uid()) {
                 self.delete(pod, plan);
             }
             return Next::Wait;

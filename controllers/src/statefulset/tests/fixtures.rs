@@ -92,6 +92,7 @@ pub(super) fn controller(
         pods: Cache::fixed(pods, CacheOptions::all()),
         claims: Cache::fixed(claims, CacheOptions::all()),
         revisions: Cache::fixed(revisions, CacheOptions::all()),
+        rejections: Rejections::default(),
     }
 }
 

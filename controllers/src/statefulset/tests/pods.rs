@@ -312,3 +312,22 @@ fn one_plan_creates_a_limited_number_of_pods() {
     assert_eq!(words.len(), 500);
     assert_eq!(words[499], "create pods d/web-499");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_rejected_again_is_replaced_with_back_off() {
+    let rejected = |uid: &str| {
+        let mut pod = pod("web-0", "r2", "failed");
+        pod.metadata.uid = Some(uid.to_owned());
+        pod.status.get_or_insert_default().reason = Some("SysctlForbidden".to_owned());
+        Cache::fixed([pod], corten_client::cache::CacheOptions::all())
+    };
+    let revisions = vec![revision("r2", 2, "v2")];
+    let mut controller = controller(set(json!({})), vec![], vec![], revisions);
+    controller.pods = rejected("first");
+    assert_eq!(summarize(&plan_of(&controller)), ["delete pods d/web-0"]);
+    controller.pods = rejected("second");
+    let waiting = plan_of(&controller);
+    assert_eq!(summarize(&waiting), [""; 0]);
+    tokio::time::advance(waiting.requeue_after.expect("a requeue")).await;
+    assert_eq!(summarize(&plan_of(&controller)), ["delete pods d/web-0"]);
+}
