@@ -177,6 +177,9 @@ impl Proxy {
         // IPv6 link-local address.
         host::sysctls(config.pods().of(Family::V6).is_some() || config.cni_bridge().is_some())
             .await;
+        if config.runs(Part::Services) {
+            config.conntrack.apply();
+        }
         let dns = config.runs(Part::Dns).then(|| config.dns_ip());
         if dns.is_none() {
             host::remove_dns(config.dns_ip()).await?;

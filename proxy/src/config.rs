@@ -8,6 +8,7 @@ use corten_client::ClientConfig;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::conntrack_limits::ConntrackConfig;
 use crate::services::ruleset::Scope;
 
 /// The proxy's configuration. Every field is a flag and a key of the file.
@@ -82,6 +83,11 @@ pub struct Config {
     /// The number of threads of the ingress process. Default: one for each core, at most 8.
     #[arg(long)]
     pub ingress_threads: Option<std::num::NonZeroUsize>,
+    /// The size and the timeouts of the kernel's connection tracking table. They are not applied if the part `services`
+    /// is disabled.
+    #[command(flatten)]
+    #[serde(skip_serializing_if = "ConntrackConfig::is_default")]
+    pub conntrack: ConntrackConfig,
 }
 
 /// A built-in part of the proxy that can be turned off. The proxy then removes whatever that part has left in the

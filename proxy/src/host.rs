@@ -172,9 +172,6 @@ pub async fn sysctls(has_ipv6: bool) {
         ("net/ipv4/ip_forward", "1"),
         // Without this setting, replies between pods on the same bridge bypass address translation.
         ("net/bridge/bridge-nf-call-iptables", "1"),
-        // kube-proxy sets the same timeout. With the kernel's default of 60 s, a half-closed connection loses its
-        // address translation.
-        ("net/netfilter/nf_conntrack_tcp_timeout_close_wait", "3600"),
     ];
     for (key, value) in common.into_iter().chain(ipv6) {
         let path = Path::new("/proc/sys").join(key);

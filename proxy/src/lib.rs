@@ -6,20 +6,22 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! app        builds the proxy and starts its parts
-//! ingress    the built-in ingress
-//! config     flags and configuration file
-//! dns        cluster DNS
-//! services   Services as nftables verdict maps
-//! policy     NetworkPolicies
-//! announce   addresses of load balancers
-//! host       sysctls and routes
-//! nft        calls of `nft`
+//! app               builds the proxy and starts its parts
+//! ingress           the built-in ingress
+//! config            flags and configuration file
+//! dns               cluster DNS
+//! services          Services as nftables verdict maps
+//! policy            NetworkPolicies
+//! announce          addresses of load balancers
+//! host              sysctls and routes
+//! conntrack_limits  the size and timeouts of the kernel's connection tracking
+//! nft               calls of `nft`
 //! ```
 
 pub mod announce;
 pub mod app;
 pub mod config;
+pub mod conntrack_limits;
 pub mod dns;
 pub mod host;
 pub mod ingress;

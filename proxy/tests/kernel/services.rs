@@ -467,3 +467,28 @@ fn no_link_has_the_dns_address_and_it_answers_across_an_upgrade_and_a_rollback()
         });
     }
 }
+
+#[test]
+fn a_network_namespace_gets_the_timeouts_of_kube_proxy_and_leaves_the_size_of_the_table() {
+    let read = |name: &str| {
+        let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+        std::fs::read_to_string(path).expect("a sysctl")
+    };
+    on_a_node(move || async move {
+        host::sysctls(false).await;
+        let size = ["max", "buckets"].map(read);
+        let config = corten_proxy::conntrack_limits::ConntrackConfig {
+            min: Some(size[0].trim().parse::<u32>().expect("a number") + 1),
+            udp_stream_seconds: Some(77),
+            ..Default::default()
+        };
+        config.apply();
+        assert_eq!(["max", "buckets"].map(read), size);
+        let timeouts = [
+            "tcp_timeout_established",
+            "tcp_timeout_close_wait",
+            "udp_timeout_stream",
+        ];
+        assert_eq!(timeouts.map(read), ["86400\n", "3600\n", "77\n"]);
+    });
+}
