@@ -53,14 +53,22 @@ pub fn run(command: impl Future<Output = Result<bool>>) -> ExitCode {
     {
         Ok(is_good) => ExitCode::from(u8::from(!is_good)),
         Err(error) => {
-            eprintln!(
-                "{}: {}",
-                program(),
-                printable(format!("{error:#}").trim_end())
-            );
+            eprintln!("{}: {}", program(), printable(describe(&error).trim_end()));
             ExitCode::from(ERROR)
         }
     }
+}
+
+/// The error and its causes, separated by colons. A cause is left out if the text so far ends with it, because the
+/// errors of the crate `kube` print their source and also return it.
+fn describe(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.ends_with(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 /// Kind and name from `KIND/NAME` or `KIND NAME`.

@@ -58,3 +58,11 @@ fn without_a_kubeconfig_each_command_says_how_to_name_one() {
         assert!(text.starts_with(expected), "{text}");
     }
 }
+
+#[test]
+fn the_cause_of_a_missing_kubeconfig_is_printed_once() {
+    for arguments in ["why", "why --kubeconfig absent"] {
+        let (_, text) = cortenctl(arguments);
+        assert_eq!(text.matches("(os error ").count(), 1, "{text}");
+    }
+}

@@ -31,14 +31,14 @@ pub(crate) fn findings(snapshot: &Snapshot, claim: &PersistentVolumeClaim) -> Ve
             );
             under(
                 &object,
-                "Lost",
+                ClaimPhase::Lost.as_str(),
                 [Cause::new(Reason::VolumeLost, &object, summary).describe(&object)],
             )
         }
         _ => {
             let cause = pending(snapshot, claim, &object)
                 .unwrap_or_else(|| from_events(snapshot, claim, &object));
-            under(&object, "Pending", [cause])
+            under(&object, ClaimPhase::Pending.as_str(), [cause])
         }
     }
 }

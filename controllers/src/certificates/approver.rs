@@ -11,8 +11,8 @@ pub(crate) mod serving;
 
 use std::time::Duration;
 
-use corten_api::rules::MetaExt;
 use corten_api::rules::keys::{EXTRA_BOOTSTRAP_NODE_NAME, SIGNER_KUBELET_CLIENT};
+use corten_api::rules::{ConditionStatus, MetaExt};
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::queue::RetryPolicy;
 use corten_client::runner::{Reconciler, Run, Step};
@@ -253,7 +253,7 @@ impl Approver {
         let now = Time(Timestamp::now());
         let condition = CertificateSigningRequestCondition {
             type_: verdict.to_owned(),
-            status: "True".to_owned(),
+            status: ConditionStatus::True.to_string(),
             reason: Some(format!("Auto{verdict}")),
             message: Some(message.to_owned()),
             last_update_time: Some(now.clone()),

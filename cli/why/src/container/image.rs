@@ -1,14 +1,14 @@
 //! Explains why a container's image cannot be pulled. The node agent's message tells the causes apart.
 
 use corten_api::rules::MetaExt;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::json;
 
 use super::{PULL_SECONDS, Subject, is_creating};
 use crate::finding::{Cause, ObjectRef, kubectl};
 use crate::reason::Reason;
 use crate::request::Resource;
-use crate::text::{or_empty, quote, quote_name};
+use crate::text::{list, or_empty, quote, quote_name};
 
 /// The name that is suggested for a new pull Secret.
 const PULL_SECRET: &str = "registry-credentials";
@@ -95,7 +95,63 @@ pub(super) fn cause(subject: &Subject<'_>, reason: &str, message: &str) -> Optio
         .map_or(message, |(_, last)| last);
     let mut by_endpoint = Vec::from_iter(last.split("; ").map(str::to_owned));
     by_endpoint.dedup();
-    Some(cause.lines(by_endpoint))
+    Some(with_other_nodes(subject, cause.lines(by_endpoint)))
+}
+
+/// Adds to `cause` that other nodes have the container's image, if their status lists it, and how to get it onto the
+/// pod's node. That is the usual result of importing an image on only one node of a cluster.
+fn with_other_nodes(subject: &Subject<'_>, mut cause: Cause) -> Cause {
+    if matches!(
+        cause.reason,
+        Reason::InvalidImageName | Reason::WrongArchitecture
+    ) {
+        return cause;
+    }
+    let image = full_name(or_empty(&subject.spec.image));
+    let has_image = |node: &Node| {
+        let images = node
+            .status
+            .iter()
+            .flat_map(|status| &status.images)
+            .flatten();
+        let mut names = images.flat_map(|listed| &listed.names).flatten();
+        names.any(|name| full_name(name) == image)
+    };
+    let nodes = subject.case.snapshot.list::<Node>("").unwrap_or_default();
+    let holders = nodes.iter().filter(|node| has_image(node));
+    let holders = Vec::from_iter(holders.map(|node| node.metadata.name()));
+    let own = or_empty(&subject.case.spec.node_name);
+    if holders.is_empty() || holders.contains(&own) {
+        return cause;
+    }
+    let policy = match subject.spec.image_pull_policy.as_deref() {
+        Some("Always") => ", and set imagePullPolicy to IfNotPresent",
+        _ => "",
+    };
+    if let Some(next) = &mut cause.next {
+        next.advice = format!(
+            "Nodes do not share images. Run `corten image import FILE` on the pod's node too{policy}. Otherwise: {}",
+            next.advice
+        );
+    }
+    cause.evidence(format!(
+        "The image is on {}, but not on {own}.",
+        list(holders)
+    ))
+}
+
+/// The name under which a node lists `image`: with its registry, and with either its digest or its tag.
+fn full_name(image: &str) -> String {
+    let registry = registry(image);
+    let path = image.strip_prefix(&format!("{registry}/")).unwrap_or(image);
+    let is_official = registry == "docker.io" && !path.contains('/');
+    let library = if is_official { "library/" } else { "" };
+    let repository = path.split([':', '@']).next().unwrap_or(path);
+    let version = match (path.find('@'), path.find(':')) {
+        (Some(start), _) | (None, Some(start)) => &path[start..],
+        (None, None) => ":latest",
+    };
+    format!("{registry}/{library}{repository}{version}")
 }
 
 /// Builds a cause whose suggested fix is to give the container another image.

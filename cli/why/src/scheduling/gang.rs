@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use corten_api::rules::{ConditionStatus, MetaExt, pod, pod_group, storage};
+use corten_api::rules::{ConditionStatus, MetaExt, PodPhase, pod, pod_group, storage};
 use corten_scheduler::core::explain::shortfall::Shortfall;
 use corten_scheduler::core::explain::{Reason as SchedulerReason, parse_details};
 use k8s_openapi::api::core::v1::Pod;
@@ -62,7 +62,7 @@ pub(super) fn findings(case: &Case<'_>) -> Option<Vec<Finding>> {
     if let Some(other) = gated.first() {
         let found = under(
             &ObjectRef::of(&***other),
-            "Pending",
+            PodPhase::Pending.as_str(),
             super::findings(&Case::of(snapshot, other)?),
         );
         return Some(under(&object, "waits for all of its pods", found));
