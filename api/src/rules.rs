@@ -7,6 +7,7 @@
 //! Invariant: no component has its own copy of a rule, so API server, scheduler, controllers and node agent agree.
 
 pub mod certificates;
+pub mod clock;
 pub mod conditions;
 mod custom_kind;
 pub mod devices;

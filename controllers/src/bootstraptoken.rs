@@ -1,7 +1,8 @@
 //! Bootstrap token cleaner. Watches the bootstrap token Secrets of `kube-system`; deletes those that have expired.
 //!
 //! The API server checks a token's expiration itself, so an expired token does not authenticate even if its Secret is
-//! deleted late.
+//! deleted late. A token that was created while the clock was ahead is deleted once its lifetime has passed, although
+//! its expiration is still to come.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,12 @@ use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 
+use crate::future_times::FutureTimes;
 use crate::starter::Starter;
 
 struct TokenCleaner {
     secrets: Cache<Secret>,
+    future_times: FutureTimes,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
@@ -26,6 +29,7 @@ pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let runner = starter
         .runner(TokenCleaner {
             secrets: secrets.clone(),
+            future_times: FutureTimes::default(),
         })
         .watch(&secrets, |_, change| {
             vec![ObjectName::of(&**change.object())]
@@ -53,7 +57,11 @@ impl Controller for TokenCleaner {
         else {
             return plan;
         };
-        match time_left(secret, now) {
+        let created = secret.metadata.creation_timestamp.as_ref();
+        let created = created.map_or(now, |time| time.0);
+        let age = now.duration_since(self.future_times.corrected(created, now));
+        // The expiration is compared with the time that the clock which dated the token would show now.
+        match time_left(secret, created.checked_add(age).unwrap_or(now)) {
             Some(Duration::ZERO) => plan.push(Action::delete(&**secret)),
             Some(left) => plan.requeue(left),
             None => {}
@@ -105,5 +113,25 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn a_token_from_a_clock_that_was_ahead_lasts_only_for_its_lifetime() {
+        let expiration = ByteString("2036-01-02T00:00:00Z".into());
+        let secret = serde_json::json!({"data": {"expiration": expiration},
+            "metadata": {"name": "t", "namespace": "kube-system", "creationTimestamp": "2036-01-01T00:00:00Z"}});
+        let secret: Secret = serde_json::from_value(secret).unwrap();
+        let cleaner = TokenCleaner {
+            secrets: Cache::fixed([secret.clone()], corten_client::cache::CacheOptions::all()),
+            future_times: FutureTimes::default(),
+        };
+        let view = cleaner.view(&ObjectName::of(&secret));
+        let plan = |now: &str| cleaner.plan(&view, now.parse().unwrap());
+        let day = Duration::from_secs(24 * 3600);
+        assert_eq!(plan("2026-01-01T00:00:00Z").requeue_after, Some(day));
+        assert_eq!(
+            plan("2026-01-02T00:00:00Z"),
+            Plan::of([Action::delete(&secret)])
+        );
     }
 }

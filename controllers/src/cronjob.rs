@@ -16,6 +16,7 @@ use std::time::Duration;
 use corten_api::cron::{self, Schedule};
 use corten_api::quote::quote;
 use corten_api::rules::MetaExt;
+use corten_api::rules::clock::is_in_future;
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
 use corten_client::events::EventKind;
@@ -146,10 +147,15 @@ impl Controller for CronJobs {
             let owner = controller_of(&job.metadata);
             owner.is_none_or(|owner| owner.uid != uid)
         });
+        let rescheduled = self.rescheduled.lock().get_mut(uid).map(|changed| {
+            // The clock may have been set back since the schedule changed.
+            *changed = Timestamp::now().min(*changed);
+            *changed
+        });
         View {
             jobs: controlled_by(&self.jobs, &cron_job.metadata),
             taken: others.filter_map(|job| job.metadata.name.clone()).collect(),
-            rescheduled: self.rescheduled.lock().get(uid).copied(),
+            rescheduled,
             cron_job: Some(cron_job),
         }
     }
@@ -168,7 +174,8 @@ impl Controller for CronJobs {
             plan: Plan::nothing(),
             events: Vec::new(),
         };
-        let old = history::excess_objects(spec, &view.jobs);
+        let old = history::excess_objects(spec, &view.jobs, now);
+        run.correct_future_times();
         run.follow_jobs();
         let start = run.start();
         run.write_status();
@@ -251,6 +258,30 @@ impl Run<'_> {
         self.record_event(EventKind::Normal, "SuccessfulDelete", message);
     }
 
+    /// Replaces the times that a clock which was ahead has left, so that the schedule counts from now. Upstream starts
+    /// no Job until such a time has passed (`pkg/controller/cronjob/utils.go`).
+    fn correct_future_times(&mut self) {
+        let now = self.now;
+        let last_success = &mut self.status.last_successful_time;
+        last_success.take_if(|time| is_in_future(time.0, now));
+        let last = self.last_scheduled();
+        if is_in_future(last, now) {
+            let message = format!(
+                "The schedule was to continue after {last}, but a wrong clock has set that time. It continues from now"
+            );
+            self.warn("ClockSetBack", message);
+            let whole_second = Timestamp::from_second(now.as_second()).unwrap_or(now);
+            self.status.last_schedule_time = Some(Time(whole_second));
+        }
+    }
+
+    /// The CronJob's last scheduled time, or its creation if it has none.
+    fn last_scheduled(&self) -> Timestamp {
+        let created = self.cron_job.metadata.creation_timestamp.as_ref();
+        let last = self.status.last_schedule_time.as_ref().or(created);
+        last.map_or(Timestamp::UNIX_EPOCH, |time| time.0)
+    }
+
     /// Parses the schedule and time zone; records a warning if either is invalid.
     fn schedule(&mut self) -> Option<(Schedule, TimeZone)> {
         let zone = match self.spec.time_zone.as_deref() {
@@ -324,9 +355,7 @@ impl Run<'_> {
     /// The time after which scheduled times can be due: the CronJob's last scheduled time (or else its creation), or
     /// the last change of its schedule if that is later.
     fn since(&self) -> Timestamp {
-        let created = self.cron_job.metadata.creation_timestamp.as_ref();
-        let last = self.status.last_schedule_time.as_ref().or(created);
-        let last = last.map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+        let last = self.last_scheduled();
         self.view.rescheduled.map_or(last, |at| at.max(last))
     }
 

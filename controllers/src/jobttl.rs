@@ -10,6 +10,7 @@ use corten_client::runner::{Action, Controller, Plan};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 
+use crate::future_times::FutureTimes;
 use crate::job::finished;
 use crate::starter::Starter;
 
@@ -17,10 +18,15 @@ use crate::starter::Starter;
 pub struct JobTtl {
     /// All Jobs.
     pub jobs: Cache<Job>,
+    /// When the controller first saw each finish time that lies in the future.
+    pub future_times: FutureTimes,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
-    let controller = JobTtl { jobs: caches.of() };
+    let controller = JobTtl {
+        jobs: caches.of(),
+        future_times: FutureTimes::default(),
+    };
     let runner = starter
         .runner(controller)
         .watch(&caches.of::<Job>(), JobTtl::of_job);
@@ -31,19 +37,19 @@ impl JobTtl {
     /// Enqueues a finished Job that has a TTL.
     pub fn of_job(&self, change: &Change<Job>) -> Vec<ObjectName> {
         let job = change.object();
-        let due = !change.is_removed() && due(job).is_some();
+        let due = !change.is_removed() && due(job, std::convert::identity).is_some();
         due.then(|| ObjectName::of(&**job)).into_iter().collect()
     }
 }
 
-/// When the Job's TTL expires.
-fn due(job: &Job) -> Option<Timestamp> {
+/// When the Job's TTL expires. `correct` gives the true time for the Job's stored finish time.
+fn due(job: &Job, correct: impl Fn(Timestamp) -> Timestamp) -> Option<Timestamp> {
     if job.metadata.deletion_timestamp.is_some() {
         return None;
     }
     let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let ended = finished(job)?.last_transition_time.as_ref()?.0;
-    ended
+    correct(ended)
         .checked_add(SignedDuration::from_secs(i64::from(seconds)))
         .ok()
 }
@@ -61,7 +67,8 @@ impl Controller for JobTtl {
     }
 
     fn plan(&self, job: &Option<Arc<Job>>, now: Timestamp) -> Plan {
-        let Some((job, due)) = job.as_ref().and_then(|job| Some((job, due(job)?))) else {
+        let correct = |stored| self.future_times.corrected(stored, now);
+        let Some((job, due)) = job.as_ref().and_then(|job| Some((job, due(job, correct)?))) else {
             return Plan::nothing();
         };
         let mut plan = Plan::nothing();
@@ -99,6 +106,7 @@ mod tests {
         .expect("job");
         let controller = JobTtl {
             jobs: Cache::fixed([job], CacheOptions::all()),
+            future_times: FutureTimes::default(),
         };
         let view = controller.view(&ObjectName::new("d", "j"));
         controller.plan(&view, "2026-01-01T00:01:00Z".parse().expect("time"))
@@ -109,7 +117,10 @@ mod tests {
         let ended = |kind: &str, second: u8| json!({"type": kind, "status": ConditionStatus::True, "lastTransitionTime": format!("2026-01-01T00:00:{second:02}Z")});
         let none = Value::Null;
         let now = json!("2026-01-01T00:00:50Z");
+        let ahead = json!({"type": "Complete", "status": ConditionStatus::True, "lastTransitionTime": "2036-01-01T00:00:00Z"});
         let cases = [
+            // A clock that was ten years ahead has dated this Job.
+            (json!(30), ahead, none.clone(), "30s"),
             (json!(30), ended("Complete", 10), none.clone(), "delete"),
             (json!(30), ended("Failed", 30), none.clone(), "delete"),
             (json!(0), ended("Complete", 59), none.clone(), "delete"),

@@ -27,6 +27,8 @@
 //! aggregated_apis              what aggregated API servers offer
 //! cached_kind                  a kind with its metadata cache
 //! pods, claims, services       what several controllers ask of these kinds
+//! rejections                   the back-off for pods that nodes reject
+//! future_times                 stored times from a clock that was ahead
 //! selection                    lookups by label selector
 //! finalizer, names             finalizer patches; generated names
 //! config, root_certificates    settings; the CA bundle of pods
@@ -49,6 +51,7 @@ pub mod disruption;
 pub mod endpoints;
 pub mod endpointslice;
 mod finalizer;
+pub mod future_times;
 pub mod garbage;
 pub mod gateway;
 mod history;
@@ -64,6 +67,7 @@ mod ownership;
 pub mod pods;
 pub mod protection;
 pub mod quota;
+pub mod rejections;
 pub mod replicaset;
 mod resourceclaim;
 mod restart;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::clock::is_in_future;
 use corten_api::rules::keys::LABEL_IP_MANAGED_BY;
 use corten_api::rules::{ConditionStatus, MetaExt, conditions};
 use corten_client::ObjectName;
@@ -198,7 +199,7 @@ impl Controller for ServiceCidrs {
             return plan;
         }
         match Duration::try_from(GRACE - now.duration_since(going.0)) {
-            Ok(left) if !left.is_zero() => plan.requeue(left),
+            Ok(left) if !left.is_zero() && !is_in_future(going.0, now) => plan.requeue(left),
             _ if guarded => plan.push(finalizer::remove(&**range, FINALIZER)),
             _ => {}
         }

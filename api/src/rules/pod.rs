@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodSpec};
 
+use crate::rules::clock::is_in_future;
 use crate::rules::{ConditionStatus, PodPhase};
 
 /// `status.reason` of a pod that its node has evicted.
@@ -52,10 +53,13 @@ pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
     Some(ready_condition(pod)?.last_transition_time.as_ref()?.0)
 }
 
-/// Whether the pod has been ready for at least `min_ready_seconds`.
+/// Whether the pod has been ready for at least `min_ready_seconds`. A pod whose readiness is dated in the future
+/// counts as available, whereas upstream waits for that date and so stalls rollouts after a clock was set back.
 pub fn is_available(pod: &Pod, min_ready_seconds: i32, now: Timestamp) -> bool {
-    let long_enough =
-        |since: Timestamp| now.as_second() - since.as_second() >= i64::from(min_ready_seconds);
+    let long_enough = |since: Timestamp| {
+        now.as_second() - since.as_second() >= i64::from(min_ready_seconds)
+            || is_in_future(since, now)
+    };
     is_ready(pod) && (min_ready_seconds == 0 || ready_since(pod).is_some_and(long_enough))
 }
 
@@ -124,6 +128,15 @@ mod tests {
         for (type_, status, since, seconds, ready, available) in [
             ("Ready", "True", EPOCH, 10, true, true),
             ("Ready", "True", EPOCH, 11, true, false),
+            (
+                "Ready",
+                "True",
+                Some("1970-01-01T00:01:00Z"),
+                5,
+                true,
+                false,
+            ),
+            ("Ready", "True", Some("1970-01-01T02:00:00Z"), 5, true, true),
             ("Ready", "True", None, 0, true, true),
             ("Ready", "True", None, 1, true, false),
             ("Ready", "False", EPOCH, 0, false, false),

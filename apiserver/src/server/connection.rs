@@ -148,7 +148,7 @@ impl Connection {
             let responding = self
                 .clone()
                 .respond(request.map(|body| body.map_err(Into::into).boxed_unsync()));
-            async { Ok::<_, Infallible>(responding.await) }
+            async { Ok::<_, Infallible>(with_date(responding.await)) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -207,12 +207,18 @@ impl Routes for Connection {
                     .entry(CONTENT_LENGTH)
                     .or_insert_with(|| length.into());
             }
-            if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
-                response.headers_mut().entry(DATE).or_insert(date);
-            }
-            response
+            with_date(response)
         })
     }
+}
+
+/// Adds the header `Date` to a response that lacks it. Hosts compare their clocks with this header. It is not left to
+/// hyper, whose cached date stands still after the clock is set back, until the clock has caught up.
+fn with_date(mut response: Response<Body>) -> Response<Body> {
+    if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
+        response.headers_mut().entry(DATE).or_insert(date);
+    }
+    response
 }
 
 /// When to send GOAWAY on a connection whose client certificate expires at `expires`, so that requests in flight finish

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use corten_api::history::Change;
 use corten_api::json::raw;
+use corten_api::rules::clock::is_in_future;
 use corten_api::rules::selector::LabelMap;
 use corten_api::rules::{MetaExt, pod_group};
 use corten_api::selector::{FieldSelector, LabelSelector};
@@ -184,9 +185,12 @@ impl Snapshot {
         self.now
     }
 
-    /// Whether `time` is at most this many seconds ago.
+    /// Whether `time` is at most this many seconds ago. A time that a wrong clock has put in the future is not, so that
+    /// a stuck object does not count as starting until then.
     pub(crate) fn is_within(&self, time: Option<&Time>, seconds: i64) -> bool {
-        time.is_some_and(|time| self.now.as_second() - time.0.as_second() <= seconds)
+        time.is_some_and(|time| {
+            self.now.as_second() - time.0.as_second() <= seconds && !is_in_future(time.0, self.now)
+        })
     }
 
     /// Whether something that began at `time` may still be starting.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use corten_base::admin::{LoopLog, LoopReport, Loops};
+use corten_base::clock::{Steps, SystemClock};
 use corten_base::shutdown::{Shutdown, spawn_until};
 use corten_base::tasks::{TaskKind, isolated, spawn};
 use corten_base::ticks;
@@ -190,8 +191,10 @@ impl<K: Key> Workers<K> {
         }
     }
 
-    /// Until shutdown, periodically enqueues all keys again (resync) and updates the work queue's metrics.
+    /// Until shutdown, periodically enqueues all keys again (resync) and updates the work queue's metrics. A step of
+    /// the wall clock causes a resync too, because the delays in the queue were computed from the wrong time.
     async fn run_timers(&self, shutdown: &Shutdown) {
+        let mut steps = Steps::default();
         let mut gauges = ticks::every(Duration::from_secs(5));
         let mut resync = tokio::time::interval(self.resync);
         resync.tick().await;
@@ -202,6 +205,9 @@ impl<K: Key> Workers<K> {
                 _ = gauges.tick() => {
                     self.metrics.depth(self.queue.len());
                     self.metrics.added(self.queue.take_adds());
+                    if steps.has_stepped(&SystemClock) {
+                        resync.reset_immediately();
+                    }
                 }
                 _ = resync.tick() => {
                     // The set of keys that are expected to reconcile slowly is cleared at each resync. Otherwise a key

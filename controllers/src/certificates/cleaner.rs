@@ -14,6 +14,7 @@ use x509_parser::parse_x509_certificate;
 use x509_parser::pem::parse_x509_pem;
 
 use super::{certificate, conditions};
+use crate::future_times::FutureTimes;
 use crate::starter::Starter;
 
 /// How long an issued, denied or failed CertificateSigningRequest is kept. The value is upstream's
@@ -27,11 +28,14 @@ const PENDING_TTL: SignedDuration = SignedDuration::from_hours(24);
 pub struct Cleaner {
     /// The cache of all CertificateSigningRequests.
     pub requests: Cache<CertificateSigningRequest>,
+    /// When the controller first saw each time of a request that lies in the future.
+    pub future_times: FutureTimes,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Cleaner {
         requests: caches.of(),
+        future_times: FutureTimes::default(),
     };
     let runner = starter.runner(controller).watch(
         &caches.of::<CertificateSigningRequest>(),
@@ -47,9 +51,12 @@ impl Cleaner {
     }
 }
 
-/// When to delete the request.
-fn due(request: &CertificateSigningRequest) -> Option<Timestamp> {
-    let after = |since: Option<&Time>, wait| since?.0.checked_add(wait).ok();
+/// When to delete the request. `correct` gives the true time for a time that is stored in the request.
+fn due(
+    request: &CertificateSigningRequest,
+    correct: impl Fn(Timestamp) -> Timestamp,
+) -> Option<Timestamp> {
+    let after = |since: Option<&Time>, wait| correct(since?.0).checked_add(wait).ok();
     let conditions = conditions(request);
     if conditions.is_empty() {
         return after(request.metadata.creation_timestamp.as_ref(), PENDING_TTL);
@@ -93,7 +100,11 @@ impl Controller for Cleaner {
 
     fn plan(&self, request: &Self::View, now: Timestamp) -> Plan {
         let mut plan = Plan::nothing();
-        let Some((request, due)) = request.as_ref().and_then(|it| Some((it, due(it)?))) else {
+        let correct = |stored| self.future_times.corrected(stored, now);
+        let Some((request, due)) = request
+            .as_ref()
+            .and_then(|it| Some((it, due(it, correct)?)))
+        else {
             return plan;
         };
         match Duration::try_from(due.duration_since(now)) {
@@ -123,6 +134,7 @@ mod tests {
         .expect("request");
         let controller = Cleaner {
             requests: Cache::fixed([request], CacheOptions::all()),
+            future_times: FutureTimes::default(),
         };
         let view = controller.view(&ObjectName::new("", "r"));
         let plan = controller.plan(&view, now.parse().expect("time"));

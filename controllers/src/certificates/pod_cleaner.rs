@@ -10,6 +10,7 @@ use corten_client::runner::{Action, Controller, Plan};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 
+use crate::future_times::FutureTimes;
 use crate::starter::Starter;
 
 /// How long after its creation a PodCertificateRequest is deleted. Upstream uses the same value.
@@ -17,11 +18,13 @@ const TTL: SignedDuration = SignedDuration::from_mins(15);
 
 struct Cleaner {
     requests: Cache<PodCertificateRequest>,
+    future_times: FutureTimes,
 }
 
 pub(crate) fn start(caches: &Caches, starter: &mut Starter) {
     let controller = Cleaner {
         requests: caches.of(),
+        future_times: FutureTimes::default(),
     };
     let runner = starter
         .runner(controller)
@@ -53,7 +56,8 @@ impl Controller for Cleaner {
             && let Some(created) = &request.metadata.creation_timestamp
             && request.metadata.deletion_timestamp.is_none()
         {
-            match Duration::try_from(TTL - now.duration_since(created.0)) {
+            let created = self.future_times.corrected(created.0, now);
+            match Duration::try_from(TTL - now.duration_since(created)) {
                 Ok(left) if !left.is_zero() => plan.requeue(left),
                 _ => plan.push(Action::delete(&**request)),
             }
@@ -75,11 +79,15 @@ mod tests {
         let request: PodCertificateRequest = from_value(json!({"metadata": metadata})).unwrap();
         let cleaner = Cleaner {
             requests: Cache::fixed([request.clone()], CacheOptions::all()),
+            future_times: FutureTimes::default(),
         };
         let view = cleaner.view(&ObjectName::new("a", "r"));
         let plan = |second| cleaner.plan(&view, Timestamp::from_second(second).unwrap());
         assert!(plan(899).actions.is_empty());
         assert_eq!(plan(899).requeue_after, Some(Duration::from_secs(1)));
         assert_eq!(plan(900), Plan::of([Action::delete(&request)]));
+        // The same 15 minutes apply if the request is dated two hours ahead.
+        assert!(plan(-7200).actions.is_empty());
+        assert_eq!(plan(-6300), Plan::of([Action::delete(&request)]));
     }
 }

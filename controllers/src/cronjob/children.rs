@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::clock::is_in_future;
 use corten_client::events::EventKind;
 use corten_client::object::reference;
 use jiff::SignedDuration;
@@ -67,6 +68,7 @@ impl Run<'_> {
     fn record_success(&mut self, job: &Job) {
         let status = job.status.as_ref();
         let completed = status.and_then(|status| status.completion_time.clone());
+        let completed = completed.filter(|time| !is_in_future(time.0, self.now));
         // `None` compares as less than every time, so `max` keeps the latest completion time that is known.
         let last = &mut self.status.last_successful_time;
         *last = last.take().max(completed);

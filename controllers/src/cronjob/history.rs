@@ -2,11 +2,17 @@
 
 use std::sync::Arc;
 
+use corten_api::rules::clock::is_in_future;
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJobSpec, Job};
 
 use crate::job::finished;
 
-pub(super) fn excess_objects<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> Vec<&'a Job> {
+pub(super) fn excess_objects<'a>(
+    spec: &CronJobSpec,
+    jobs: &'a [Arc<Job>],
+    now: Timestamp,
+) -> Vec<&'a Job> {
     let limits = [
         ("Complete", spec.successful_jobs_history_limit),
         ("Failed", spec.failed_jobs_history_limit),
@@ -25,10 +31,13 @@ pub(super) fn excess_objects<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> Ve
         over.sort_by_key(|job| {
             let status = job.status.as_ref();
             let started = status.and_then(|status| status.start_time.as_ref());
-            // A Job that never started sorts as the newest.
+            // A Job that never started sorts as the newest. A Job that is dated in the future sorts as the oldest,
+            // because it would otherwise displace every Job that has run since the clock was corrected.
             (
                 started.is_none(),
-                started.map(|time| time.0),
+                started
+                    .map(|time| time.0)
+                    .filter(|time| !is_in_future(*time, now)),
                 &job.metadata.name,
             )
         });

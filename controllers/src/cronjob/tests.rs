@@ -382,3 +382,39 @@ fn only_a_time_that_could_have_been_due_is_recorded() {
         assert_eq!(status(&plan)["lastScheduleTime"], expected, "{hour}");
     }
 }
+
+#[test]
+fn a_schedule_that_is_dated_in_the_future_continues_from_now() {
+    let ahead = "2036-01-01T00:00:00Z";
+    let has_run = json!({"lastScheduleTime": ahead, "lastSuccessfulTime": ahead});
+    let mut has_not_run = cron_job(json!({}), json!({}));
+    has_not_run.metadata.creation_timestamp = Some(Time(ahead.parse().expect("time")));
+    for mut dated in [cron_job(json!({}), has_run), has_not_run] {
+        let corrected = plan_at(NOW, dated.clone(), vec![]);
+        assert_eq!(summarize(&corrected), ["status", "event ClockSetBack"]);
+        assert_eq!(status(&corrected), json!({"lastScheduleTime": NOW}));
+        dated.status = serde_json::from_value(status(&corrected)).expect("status");
+        let next = plan_at("2026-01-01T11:00:00Z", dated, vec![]);
+        assert_eq!(summarize(&next)[0], format!("create \"c-{}\"", TEN + 60));
+    }
+}
+
+#[test]
+fn a_job_that_ran_early_by_a_wrong_clock_does_not_run_again() {
+    let corrected = cron_job(json!({}), json!({"lastScheduleTime": NOW}));
+    let early = job(11, "Complete", json!({}));
+    let plan = plan_at("2026-01-01T11:00:00Z", corrected, vec![early]);
+    assert_eq!(summarize(&plan), ["status"]);
+}
+
+#[test]
+fn jobs_that_are_dated_in_the_future_leave_the_history_first() {
+    let spec = json!({"successfulJobsHistoryLimit": 1, "suspend": true});
+    let jobs = [10, 12].map(|hour| job(hour, "Complete", json!({})));
+    let plan = plan_at(NOW, cron_job(spec, json!({})), jobs.into());
+    assert!(
+        summarize(&plan).contains(&format!("delete c-{}", TEN + 120)),
+        "{plan:?}"
+    );
+    assert_eq!(status(&plan)["lastSuccessfulTime"], "2026-01-01T10:05:00Z");
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corten_api::rules::clock::is_in_future;
 use corten_api::rules::conditions::{self, Condition};
 use corten_api::rules::{ConditionStatus, MetaExt};
 use corten_client::events::EventKind;
@@ -297,7 +298,10 @@ fn progressing(
     if done && (counts.replicas == counts.updated_replicas || !moved(deployment, counts)) {
         return before.cloned();
     }
-    if moved(deployment, counts) {
+    // If a wrong clock has dated the last progress in the future, the deadline counts from now.
+    let updated = before.and_then(|before| before.last_update_time.as_ref());
+    let is_misdated = updated.is_some_and(|time| is_in_future(time.0, now));
+    if moved(deployment, counts) || (is_misdated && !was("ProgressDeadlineExceeded")) {
         plan.requeue(seconds(deadline));
         let message = format!("{subject} is progressing.");
         return say(ConditionStatus::True, "ReplicaSetUpdated", message, true);

@@ -432,6 +432,11 @@ fn a_rollout_that_stands_still_exceeds_its_deadline() {
         waiting.requeue_after.map(|after| after.as_secs()),
         Some(301)
     );
+    // Progress that a wrong clock has dated in the future counts from now.
+    let ahead = progress("ReplicaSetUpdated", "True", "2036-01-01T00:00:00Z", 0);
+    let progressing = &status(&ahead)["conditions"][0];
+    assert_eq!(progressing["lastUpdateTime"], "2026-01-01T01:00:00Z");
+    assert_eq!(ahead.requeue_after.map(|after| after.as_secs()), Some(600));
 }
 
 #[test]

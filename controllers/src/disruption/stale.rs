@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::clock::is_in_future;
 use corten_api::rules::{self, ConditionStatus};
 use corten_client::ObjectName;
 use corten_client::cache::{Cache, Caches, Change};
@@ -79,7 +80,9 @@ impl Controller for StaleDisruptions {
         };
         let mut plan = Plan::nothing();
         match Duration::try_from(at.duration_since(now)) {
-            Ok(left) if !left.is_zero() => plan.requeue(left),
+            Ok(left) if !left.is_zero() && !is_in_future(at - STALE_AFTER, now) => {
+                plan.requeue(left)
+            }
             _ => {
                 let over = PodCondition {
                     type_: DISRUPTION_TARGET.to_owned(),
@@ -124,6 +127,12 @@ mod tests {
         let early = plan(evicted, |_| {}, "2026-01-01T00:01:30Z");
         assert!(early.actions.is_empty());
         assert_eq!(early.requeue_after, Some(Duration::from_secs(30)));
+        let set_back = plan(evicted, |_| {}, "2025-12-31T22:00:00Z");
+        assert_eq!(
+            set_back.actions.len(),
+            1,
+            "a time in the future is due at once"
+        );
         let late = plan(evicted, |_| {}, "2026-01-01T00:02:00Z");
         let [Action::Update { object, .. }] = &late.actions[..] else {
             panic!("{late:?}")

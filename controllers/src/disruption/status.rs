@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::clock::is_in_future;
 use corten_api::rules::conditions;
 use corten_api::rules::{self, ConditionStatus};
 use corten_client::events::EventKind;
@@ -112,6 +113,13 @@ fn disrupted(
         let since = listed.and_then(|listed| listed.get(name));
         let Some(since) = since.filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
             continue;
+        };
+        // An eviction that a wrong clock has dated in the future counts from now, or it would use up the budget for
+        // as long as the clock was wrong.
+        let since = if is_in_future(since.0, now) {
+            &Time(now)
+        } else {
+            since
         };
         let left = since.0.as_second() + DISRUPTED_SECONDS - now.as_second();
         if left <= 0 {

@@ -211,6 +211,15 @@ fn evictions_in_flight_count_until_they_expire() {
     );
     assert_eq!(numbers(status(&late)), [4, 1, 4, 3]);
     assert_eq!(late.actions[0].to_string(), "event NotDeleted");
+    let ahead = plan(
+        json!({"minAvailable": 1}),
+        old("2036-01-01T00:00:00Z"),
+        four(4),
+    );
+    assert_eq!(
+        status(&ahead)["disruptedPods"]["p0"],
+        "2026-01-01T01:00:00Z"
+    );
 }
 
 #[test]

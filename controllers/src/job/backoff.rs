@@ -7,10 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::clock::is_in_future;
 use corten_api::rules::{self, ConditionStatus};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use parking_lot::Mutex;
+
+use crate::future_times::FutureTimes;
 
 /// How long a Job waits before it replaces a pod after its first failure. The value is upstream's
 /// (`pkg/controller/job/job_controller.go`).
@@ -33,12 +36,18 @@ pub(super) struct Record {
 
 impl Record {
     /// Adds a Job's `failed` and `succeeded` pods to the record. A success drops the failures before it. Recording the
-    /// same pods again changes nothing.
+    /// same pods again changes nothing. `correct` gives the true time for a pod's stored finish time.
     pub(super) fn note<'a>(
         &mut self,
         failed: impl Iterator<Item = &'a Pod>,
         succeeded: impl Iterator<Item = &'a Pod>,
+        correct: impl Fn(Timestamp) -> Timestamp,
     ) {
+        // The recorded times are corrected too, because the clock may have been set back since they were recorded.
+        let recorded = std::mem::take(&mut self.failed).into_iter();
+        self.failed = recorded.map(|(at, uid)| (correct(at), uid)).collect();
+        self.succeeded = self.succeeded.map(&correct);
+        let ended = |pod: &Pod| correct(ended(pod));
         let failed: HashMap<&str, Timestamp> =
             failed.map(|pod| (pod.metadata.uid(), ended(pod))).collect();
         // Replace the entries of pods that are already recorded, because a later pod status may have a more exact
@@ -71,19 +80,25 @@ pub(super) fn wait(failures: usize, last: Timestamp, now: Timestamp) -> Duration
     let whole = BACKOFF_INITIAL.saturating_mul(factor).min(BACKOFF_MAX);
     match Duration::try_from(now.duration_since(last)) {
         Ok(passed) => whole.saturating_sub(passed),
-        Err(_) => whole, // the clock of the node is ahead of ours
+        // Waiting for a time from a wrong clock could stop the Job for years.
+        Err(_) if is_in_future(last, now) => Duration::ZERO,
+        Err(_) => whole, // the clock of the node is a little ahead of ours
     }
 }
 
 /// The recent pod failures of all Jobs, by the Job's UID, for computing their back-off. An entry is removed when its
 /// Job is deleted or finishes.
 #[derive(Debug, Default)]
-pub struct Failures(Mutex<HashMap<String, Record>>);
+pub struct Failures {
+    records: Mutex<HashMap<String, Record>>,
+    /// When the controller first saw each finish time of a pod that lies in the future.
+    pub(super) future_times: FutureTimes,
+}
 
 impl Failures {
     /// Updates a Job's record and returns a copy.
     pub(super) fn update(&self, job: &str, note: impl FnOnce(&mut Record)) -> Record {
-        let mut records = self.0.lock();
+        let mut records = self.records.lock();
         let record = records.entry(job.to_owned()).or_default();
         note(record);
         let known = record.clone();
@@ -94,7 +109,7 @@ impl Failures {
     }
 
     pub(super) fn forget(&self, job: &str) {
-        self.0.lock().remove(job);
+        self.records.lock().remove(job);
     }
 }
 
@@ -143,6 +158,8 @@ fn by_deletion(pod: &Pod) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::identity;
+
     use serde_json::{Value, json};
 
     use super::*;
@@ -179,16 +196,39 @@ mod tests {
         let mut record = Record::default();
         let a = pod("a", "2026-01-01T00:00:00Z");
         let b = pod("b", "2026-01-01T00:01:00Z");
-        record.note([&a].into_iter(), std::iter::empty());
-        record.note([&b].into_iter(), std::iter::empty());
-        record.note([&b].into_iter(), std::iter::empty());
+        record.note([&a].into_iter(), std::iter::empty(), identity);
+        record.note([&b].into_iter(), std::iter::empty(), identity);
+        record.note([&b].into_iter(), std::iter::empty(), identity);
         let now = at("2026-01-01T00:01:05Z");
         assert_eq!(record.remaining(now), Duration::from_secs(15));
         let success = pod("c", "2026-01-01T00:00:30Z");
-        record.note(std::iter::empty(), [&success].into_iter());
+        record.note(std::iter::empty(), [&success].into_iter(), identity);
         assert_eq!(record.remaining(now), Duration::from_secs(5));
-        record.note([&a, &b].into_iter(), std::iter::empty());
+        record.note([&a, &b].into_iter(), std::iter::empty(), identity);
         assert_eq!(record.remaining(now), Duration::from_secs(5), "a is over");
+    }
+
+    #[test]
+    fn pods_dated_in_the_future_neither_stop_a_job_nor_end_its_back_off() {
+        let future_times = FutureTimes::default();
+        let mut record = Record::default();
+        let mut remaining = |failed: &[&Pod], succeeded: &[&Pod], now: &str| {
+            let correct = |stored| future_times.corrected(stored, at(now));
+            record.note(failed.iter().copied(), succeeded.iter().copied(), correct);
+            record.remaining(at(now)).as_secs()
+        };
+        let ahead = pod("a", "2036-01-01T00:00:00Z");
+        assert_eq!(remaining(&[&ahead], &[], "2026-01-01T00:00:00Z"), 10);
+        assert_eq!(remaining(&[&ahead], &[], "2026-01-01T00:00:10Z"), 0);
+        let success = pod("b", "2036-01-01T00:01:00Z");
+        assert_eq!(remaining(&[], &[&success], "2026-01-01T00:01:00Z"), 0);
+        let later = pod("c", "2026-01-01T00:02:00Z");
+        assert_eq!(
+            remaining(&[&later], &[&success], "2026-01-01T00:02:00Z"),
+            10
+        );
+        let now = at("2026-01-01T00:00:00Z");
+        assert_eq!(wait(1, ended(&ahead), now), Duration::ZERO);
     }
 
     #[test]

@@ -48,8 +48,14 @@ impl Inputs {
         let succeeded = owned
             .iter()
             .filter(|pod| rules::pod::phase(pod) == PodPhase::Succeeded);
+        let now = Timestamp::now();
+        let correct = |stored| controller.failures.future_times.corrected(stored, now);
         let record = controller.failures.update(uid, |record| {
-            record.note(failed.map(AsRef::as_ref), succeeded.map(AsRef::as_ref));
+            record.note(
+                failed.map(AsRef::as_ref),
+                succeeded.map(AsRef::as_ref),
+                correct,
+            );
         });
         Self {
             owned,

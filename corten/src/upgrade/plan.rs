@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use corten_api::rules::clock::is_in_future;
 use jiff::Timestamp;
 
 use self::faults::Fault;
@@ -242,6 +243,17 @@ fn advance(view: &View<'_>, status: &Status) -> Result<Option<Status>> {
             }
         }
         Phase::RollingBack => Ok(Some(next_step(others, status))),
+        // If the clock was set back, nobody knows how long the release has soaked, so the soak begins again.
+        Phase::Soaking
+            if status
+                .soak_started
+                .is_some_and(|at| is_in_future(at, view.now)) =>
+        {
+            Ok(Some(Status {
+                soak_started: Some(view.now),
+                ..status.clone()
+            }))
+        }
         Phase::Soaking if status.soak_started.is_some_and(soaked) => {
             finalize(status, view.hosts).map(Some)
         }

@@ -282,8 +282,10 @@ impl Store {
             let changed = entry
                 .metadata()
                 .map(|it| SystemTime::UNIX_EPOCH + Duration::from_secs(it.ctime().unsigned_abs()));
-            let is_old =
-                changed.is_ok_and(|time| time.elapsed().is_ok_and(|elapsed| elapsed >= age));
+            // A file that is dated far in the future was written before the clock was set back, so it counts as old.
+            let distance =
+                |time: SystemTime| time.elapsed().unwrap_or_else(|ahead| ahead.duration());
+            let is_old = changed.is_ok_and(|time| distance(time) >= age);
             if is_old && !used.contains(&*entry.file_name()) {
                 deleted.extend(self.set_aside(&entry.path())?);
             }

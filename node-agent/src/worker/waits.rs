@@ -121,7 +121,7 @@ impl Record {
             let delay = delay.as_ref()?;
             Some(Backoff::resumed(
                 Duration::from_secs(delay.seconds),
-                mono(delay.since, now),
+                mono(delay.since, not_before(delay.since, now)),
             ))
         };
         if let Some(crash) = backoff(&self.crash) {
@@ -131,6 +131,7 @@ impl Record {
             container.image_backoff = image;
         }
         if let (Some(pull), State::Waiting { .. }) = (&self.pull, &container.state) {
+            let now = not_before(pull.since, now);
             container.state = State::Waiting {
                 reason: pull.reason.clone(),
                 message: pull.message.clone(),
@@ -151,6 +152,15 @@ fn wall(at: Duration, now: Now) -> Timestamp {
         now.wall.checked_sub(signed(now.mono - at))
     };
     moved.unwrap_or(now.wall)
+}
+
+/// `now`, with its wall-clock time moved up to `since` if that lies in the future. A wait that was recorded before the
+/// clock was set back then begins again, and does not last until the clock has caught up.
+fn not_before(since: Timestamp, now: Now) -> Now {
+    Now {
+        wall: now.wall.max(since),
+        ..now
+    }
 }
 
 /// Converts wall-clock to monotonic time.
@@ -240,5 +250,26 @@ mod tests {
         );
         let machine = PodMachine::new(pod, Vec::new(), at(1, 1));
         assert_eq!(Waits::of(&machine), Waits::default());
+    }
+
+    #[test]
+    fn a_wait_is_no_longer_after_the_clock_was_set_back() {
+        let mut before = container();
+        let then = at(990, 10_000);
+        let wait = Duration::from_secs(40);
+        before.wait("ErrImagePull", String::new(), wait, true, then);
+        let record = Record::new(
+            &before.backoff,
+            &before.image_backoff,
+            Some(&before.state),
+            then,
+        );
+        let mut after = container();
+        let now = at(5, 10_000 - 7200);
+        record.apply(&mut after, now);
+        let State::Waiting { retry_at, .. } = after.state else {
+            panic!("the container waits");
+        };
+        assert_eq!(retry_at, now.mono + wait);
     }
 }

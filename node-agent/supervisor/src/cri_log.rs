@@ -121,8 +121,8 @@ impl CriLog {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let stamp = Timestamp::now().strftime("%Y%m%d-%H%M%S%.9f").to_string();
         if self.max_files > 1 {
+            let stamp = next_stamp(&rotated_logs(&self.path)?, Timestamp::now());
             let mut rotated = self.path.clone().into_os_string();
             rotated.push(".");
             rotated.push(stamp);
@@ -139,6 +139,18 @@ impl CriLog {
         }
         Ok(())
     }
+}
+
+/// The suffix for the next rotated file of a log: the time `now`, or a time just after that of the newest of the
+/// `rotated` files if the clock was set back. The names give the order of the files, and the first is deleted first.
+fn next_stamp(rotated: &[PathBuf], now: Timestamp) -> String {
+    let after_newest = || {
+        let (_, stamp) = rotated.last()?.to_str()?.rsplit_once(".log.")?;
+        let newest = Timestamp::strptime("%Y%m%d-%H%M%S%.f %z", format!("{stamp} +0000")).ok()?;
+        newest.checked_add(jiff::SignedDuration::from_nanos(1)).ok()
+    };
+    let time = after_newest().map_or(now, |earliest| earliest.max(now));
+    time.strftime("%Y%m%d-%H%M%S%.9f").to_string()
 }
 
 /// The rotated files of the log at `path`, oldest first.
@@ -233,5 +245,13 @@ mod tests {
         assert_eq!(rotated_logs(&path).expect("list").len(), 2);
         let text = std::fs::read_to_string(&path).expect("read");
         assert!(text.ends_with("line 19\n"), "{text}");
+    }
+
+    #[test]
+    fn rotated_files_keep_their_order_after_the_clock_is_set_back() {
+        let rotated = [PathBuf::from("/logs/0.log.20260101-120000.000000005")];
+        let stamp = |now: &str| next_stamp(&rotated, now.parse().unwrap());
+        assert_eq!(stamp("2026-01-01T10:00:00Z"), "20260101-120000.000000006");
+        assert_eq!(stamp("2026-01-01T13:00:00Z"), "20260101-130000.000000000");
     }
 }

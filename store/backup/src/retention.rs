@@ -13,6 +13,8 @@ use super::manifest::{self, Manifest};
 
 /// The age at which files that an interrupted backup left behind are removed. No backup takes this long.
 const STALE_AFTER: SignedDuration = SignedDuration::from_hours(24);
+/// How far in the future a backup may be dated because the clocks of two hosts differ.
+const SKEW_TOLERATED: SignedDuration = SignedDuration::from_mins(5);
 
 /// A backup that was found in a directory or bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +80,7 @@ fn read_manifests(
                 }
             }
         }
-        kept.sort_by(|a, b| newer(&b.manifest, &a.manifest));
+        sort_newest_first(&mut kept, Timestamp::now());
         Ok(kept)
     })
 }
@@ -119,6 +121,18 @@ pub fn retain<'a>(
 /// location controls the number of files.
 fn sizes_by_name(items: &[Item]) -> HashMap<&str, u64> {
     HashMap::from_iter(items.iter().map(|item| (item.name.as_str(), item.bytes)))
+}
+
+/// Sorts backups by their time, newest first. Backups that are dated in the future come last, because they are from
+/// before the clock was set back, and a restore of the newest backup must not choose them over later ones.
+fn sort_newest_first(backups: &mut [StoredBackup], now: Timestamp) {
+    let is_misdated =
+        |backup: &StoredBackup| backup.manifest.taken_at.duration_since(now) > SKEW_TOLERATED;
+    backups.sort_by(|a, b| {
+        is_misdated(a)
+            .cmp(&is_misdated(b))
+            .then(newer(&b.manifest, &a.manifest))
+    });
 }
 
 fn newer(a: &Manifest, b: &Manifest) -> std::cmp::Ordering {

@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use corten_api::rules::clock::is_in_future;
 use corten_base::shutdown::Shutdown;
 use jiff::Timestamp;
 
@@ -66,10 +67,17 @@ impl History {
         let fitting = &entries[..fitting.count()];
         // The oldest unexpired record and all records written after it are kept, even those that look expired. An API
         // server with a slow clock writes such records, and they must not cause the deletion of other servers' earlier
-        // records.
+        // records. A record that is dated in the future comes from a clock that was ahead, and counts as expired once a
+        // record that was written after it has expired.
+        let newest_expired = fitting.iter().position(|it| self.has_expired(it, now));
+        let is_outdated = |(index, entry): (usize, &super::Entry)| {
+            self.has_expired(entry, now)
+                || (is_in_future(entry.time, now) && newest_expired.is_some_and(|it| it < index))
+        };
         let kept = fitting
             .iter()
-            .rposition(|it| !self.has_expired(it, now))
+            .enumerate()
+            .rposition(|record| !is_outdated(record))
             .map_or(0, |it| it + 1);
         entries[kept..].reverse();
         let mut result = Ok(());
@@ -127,5 +135,31 @@ mod tests {
         }
         history.trim(now).await.unwrap();
         assert_eq!(history.scan(Scope::default()).await.unwrap().0.len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_record_dated_in_the_future_expires_with_the_records_after_it() {
+        let channel = corten_store_services::memory::channel();
+        let store = Store::new(Endpoints::in_process(channel), None);
+        let history = History::new(store.clone(), Limits::default());
+        let object = Scope {
+            namespace: Some("shop"),
+            resource: Some("configmaps"),
+            name: Some("settings"),
+        };
+        let year = |year: i32| format!("{year}-01-01T00:00:00Z").parse().unwrap();
+        for written in [2036, 2026] {
+            let unique = written.to_string();
+            let change = (year(written), Operation::Update, unique.as_str());
+            let record = history.record(object, change, (Vec::new(), b"{}".as_slice()), 0);
+            let txn = Txn::default().recording(Some(record));
+            store.commit(&txn).await.unwrap();
+        }
+        // In 1970, it is the trimming server whose clock is wrong.
+        for (now, kept) in [(1970, 2), (2026, 2), (2027, 0)] {
+            history.trim(year(now)).await.unwrap();
+            let (entries, _) = history.scan(Scope::default()).await.unwrap();
+            assert_eq!(entries.len(), kept, "{now}");
+        }
     }
 }

@@ -46,8 +46,12 @@ pub(super) fn tolerated(spec: &Spec) -> RangeInclusive<f64> {
 }
 
 impl History {
-    /// Starts an empty history with the current size, so that a new leader does not scale down at once.
+    /// Starts an empty history with the current size, so that a new leader does not scale down at once. If the clock
+    /// was set back, also moves the entries that lie in the future to `now`, so that their windows end on time.
     pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
+        for (at, _) in self.proposals.iter_mut().chain(&mut self.changes) {
+            *at = now.min(*at);
+        }
         if self.proposals.is_empty() {
             self.proposals.push((now, current));
         }

@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use corten_api::messages::autoscaler::MissingRequest;
+use corten_api::rules::clock::is_in_future;
 use corten_api::rules::pod::{condition, is_ready, long_running_containers, phase};
 use corten_api::rules::quantity::milli;
 use corten_api::rules::resources::{self, Field};
@@ -230,7 +231,8 @@ impl<'a> Calculator<'a> {
             .map_or(Timestamp::MIN, |time| time.0);
         let unready = ready.status == ConditionStatus::False;
         if self.now.duration_since(started.0) < CPU_INITIALIZATION {
-            unready || sampled_since < changed
+            // A pod whose readiness a wrong clock has dated in the future would have no sample that counts.
+            unready || (sampled_since < changed && !is_in_future(changed, self.now))
         } else {
             unready && changed.duration_since(started.0) < INITIAL_READINESS
         }

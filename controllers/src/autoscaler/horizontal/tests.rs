@@ -237,3 +237,21 @@ fn messages_of_errors_and_conditions_are_limited() {
     let conditions = decision.status.conditions.unwrap();
     assert!(conditions[0].message.as_ref().unwrap().len() <= BYTES_MAX);
 }
+
+#[test]
+fn the_stabilization_window_ends_on_time_after_the_clock_is_set_back() {
+    let spec = Hpa::default().spec;
+    let mut history = History::default();
+    history.begin(10, at(7200));
+    let sizes = [0, 299, 301].map(|second| {
+        history.begin(10, at(second));
+        history.stabilize(&spec, 10, 2, at(second))
+    });
+    assert_eq!(sizes, [10, 10, 2]);
+}
+
+#[test]
+fn the_usage_of_a_pod_that_is_dated_in_the_future_counts() {
+    let mut simulation = on_cpu(None, &pods(2), 2);
+    assert_eq!(simulation.size_after(-3 * 3600, &[1000, 1000]), 4);
+}

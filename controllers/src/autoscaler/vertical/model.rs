@@ -107,6 +107,19 @@ impl Model {
         }
     }
 
+    /// Moves the model's times back after the clock was set back, and keeps the length of its history.
+    fn correct_future_times(&mut self, now: Timestamp) {
+        if self.last_sample_start <= now {
+            return;
+        }
+        let ahead = self.last_sample_start.duration_since(now);
+        let peaks = self.peaks.values_mut().map(|(since, _)| since);
+        for time in peaks.chain(&mut self.first_sample_start) {
+            *time = time.checked_sub(ahead).unwrap_or(now);
+        }
+        self.last_sample_start = now;
+    }
+
     fn add_memory(&mut self, pod: &str, bytes: i64, now: Timestamp) {
         let (_, peak) = self.peaks.entry(pod.to_owned()).or_insert((now, 0));
         *peak = bytes.max(*peak);
@@ -141,6 +154,9 @@ pub(super) fn observe(
     usage: &[PodMetrics],
     now: Timestamp,
 ) {
+    for model in models.values_mut() {
+        model.correct_future_times(now);
+    }
     models.retain(|_, model| now.duration_since(model.last_sample_start) < HISTORY);
     let last_round = models.values().map(|model| model.last_sample_start).max();
     let by_name: BTreeMap<&str, &Arc<Pod>> = pods

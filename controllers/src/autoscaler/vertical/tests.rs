@@ -209,3 +209,15 @@ fn beyond_the_limit_the_stalest_model_goes_with_its_checkpoint() {
     });
     assert_eq!(Vec::from_iter(deleted), ["v-c0"]);
 }
+
+#[test]
+fn a_clock_that_is_set_back_changes_no_recommendation() {
+    let recommended = |first_minute: i64| {
+        let mut models = Models::new();
+        feed(&mut models, first_minute..=first_minute + 60, "500m", "1Gi");
+        feed(&mut models, 60..120, "500m", "1Gi");
+        let recommended = model::recommend(&models, &Vpa::default().spec);
+        recommended[0].upper_bound.clone()
+    };
+    assert_eq!(recommended(1_000_000), recommended(0));
+}

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use corten_api::rules::clock::is_in_future;
 use corten_proto::etcd::etcdserverpb::kv_client::KvClient;
 use corten_proto::etcd::etcdserverpb::{PutRequest, RangeRequest};
 use corten_store::{FINALIZED_LEVEL_KEY, known_level};
@@ -24,9 +25,12 @@ const RAISE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Records in `state` that all store and API server pods support the cluster level `level` as of `now`. This starts the
 /// soak period, after which the upgrade is finalized. If `level` is already recorded, its start time is kept, so
-/// restarting pods of the same release does not extend the period.
+/// restarting pods of the same release does not extend the period. A start time in the future is replaced, because
+/// the clock was set back.
 pub(super) fn start_soak(state: &mut Data, level: u32, now: Timestamp) {
-    if state.insert(LEVEL.to_owned(), level.to_string()) != Some(level.to_string()) {
+    let since = state.get(SINCE).and_then(|text| text.parse().ok());
+    let is_misdated = since.is_some_and(|since| is_in_future(since, now));
+    if state.insert(LEVEL.to_owned(), level.to_string()) != Some(level.to_string()) || is_misdated {
         state.insert(SINCE.to_owned(), now.to_string());
     }
 }
@@ -89,5 +93,8 @@ mod tests {
         start_soak(&mut state, 2, at(200));
         start_soak(&mut state, 3, at(300));
         assert_eq!(soaked(&state, 3, at(310)), Some(Duration::from_secs(10)));
+        // The period also starts again after the clock was set back.
+        start_soak(&mut state, 3, at(-7200));
+        assert_eq!(soaked(&state, 3, at(-7195)), Some(Duration::from_secs(5)));
     }
 }

@@ -396,6 +396,15 @@ fn the_level_rises_after_the_soak_and_then_rollback_is_refused() {
 }
 
 #[test]
+fn the_soak_begins_again_after_the_clock_is_set_back() {
+    let mut model = Model::soaking();
+    model.now -= 1000 * HOUR;
+    assert_eq!(model.settle(), Decision::Wait);
+    model.now += 24 * HOUR;
+    assert!(matches!(model.settle(), Decision::RaiseLevel(_)));
+}
+
+#[test]
 fn the_level_stays_while_a_unit_is_old_or_a_server_unhealthy() {
     let mut model = Model::soaking();
     model.now += 24 * HOUR;

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corten_api::kinds::certificates::pem;
+use corten_api::rules::clock::is_in_future;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 use k8s_openapi::api::core::v1::PodCertificateProjection;
@@ -23,6 +24,9 @@ const JITTER_MAX: Duration = Duration::from_secs(300);
 /// How long the renewal of a pod certificate may be overdue before the pod gets a warning event. Upstream has the same
 /// value (`pkg/kubelet/podcertificate/podcertificatemanager.go`).
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
+/// The least age at which a pod certificate is renewed because it begins in the future. If this node's own clock is
+/// behind, every new certificate seems to begin in the future too.
+const MISDATED_AGE_MIN: Duration = Duration::from_secs(60);
 /// The size limit for reading an existing key or certificate file from a volume. It is far above a key together with
 /// the longest chain that the API accepts.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -37,6 +41,8 @@ pub(super) struct Credential {
     record: Option<Record>,
     /// The reason of the last warning event about a late renewal of the certificate. Empty if there was none.
     warned: &'static str,
+    /// When this process received the certificate. `None` for files that were adopted from an earlier agent.
+    received: Option<Instant>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -46,6 +52,8 @@ struct Record {
     digest: String,
     renew_at: Timestamp,
     expires_at: Timestamp,
+    /// When the certificate becomes valid. `None` in the record of an earlier release.
+    begins_at: Option<Timestamp>,
 }
 
 impl Credential {
@@ -73,11 +81,13 @@ impl Credential {
                 .checked_add(jitter)
                 .ok()?,
             expires_at: status.not_after.as_ref()?.0,
+            begins_at: status.not_before.as_ref().map(|time| time.0),
         });
         Some(Self {
             files,
             record,
             warned: "",
+            received: Some(Instant::now()),
         })
     }
 
@@ -104,6 +114,7 @@ impl Credential {
             files,
             record,
             warned: "",
+            received: None,
         })
     }
 
@@ -112,8 +123,16 @@ impl Credential {
         let _ = write_json(path, &self.record);
     }
 
+    /// Whether the certificate must be renewed: its renewal time has passed, or a clock that was ahead has dated it.
     pub(super) fn is_due(&self, now: Timestamp) -> bool {
-        self.record.as_ref().is_none_or(|it| it.renew_at <= now)
+        let Some(record) = &self.record else {
+            return true;
+        };
+        let is_new = self
+            .received
+            .is_some_and(|at| at.elapsed() < MISDATED_AGE_MIN);
+        let is_misdated = record.begins_at.is_some_and(|at| is_in_future(at, now));
+        record.renew_at <= now || (is_misdated && !is_new)
     }
 
     /// The reason and message for a warning event if the certificate has expired or its renewal is overdue. Each of the
@@ -163,7 +182,8 @@ mod tests {
     #[test]
     fn renewal_follows_the_signers_times_as_long_as_the_files_are_the_recorded_ones() {
         let source = from_value(json!({"keyPath": "key"})).unwrap();
-        let status = json!({"certificateChain": "", "beginRefreshAt": "1970-01-01T00:30:00Z", "notAfter": "1970-01-01T01:00:00Z"});
+        let status = json!({"certificateChain": "", "notBefore": "1970-01-01T00:00:00Z",
+            "beginRefreshAt": "1970-01-01T00:30:00Z", "notAfter": "1970-01-01T01:00:00Z"});
         let request = from_value(json!({"status": status})).unwrap();
         let key = Key {
             pem: "new".to_owned(),
@@ -182,6 +202,8 @@ mod tests {
         assert!(adopt("old").is_due(Timestamp::UNIX_EPOCH));
         let mut credential = adopt("new");
         for (minute, is_due, warning) in [
+            // The clock was set back by two hours.
+            (-120, true, None),
             (29, false, None),
             (35, true, None),
             (46, true, Some("CertificateOverdueForRefresh")),

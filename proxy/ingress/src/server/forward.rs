@@ -19,6 +19,7 @@ use http::{
 };
 use http_body::Body;
 use hyper::body::Incoming;
+use jiff::fmt::rfc2822::DateTimePrinter;
 
 use super::access_log::Entry;
 use super::backend::Backend;
@@ -69,6 +70,7 @@ pub(super) async fn respond(
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
+    add_date(&mut response);
     port.state.responses[usize::from(status.as_u16() / 100).min(5) - 1].fetch_add(1, Relaxed);
     if let Some(entry) = &mut in_flight.entry {
         entry.status = Some(status.as_u16());
@@ -79,6 +81,18 @@ pub(super) async fn respond(
         in_flight,
         small: Default::default(),
     }))
+}
+
+/// Adds the header `Date` to a response that lacks it. It is not left to hyper, whose cached date stands still after
+/// the clock is set back, until the clock has caught up.
+fn add_date(response: &mut Response<Content>) {
+    if let http::header::Entry::Vacant(header) = response.headers_mut().entry(http::header::DATE)
+        && let Ok(text) =
+            DateTimePrinter::new().timestamp_to_rfc9110_string(&jiff::Timestamp::now())
+        && let Ok(date) = HeaderValue::try_from(text)
+    {
+        header.insert(date);
+    }
 }
 
 async fn serve(

@@ -22,6 +22,8 @@ pub(super) fn manifest(file: &str, at: i64, cluster: &str) -> Manifest {
         stored_sha256: String::new(),
         compression: "zstd".to_owned(),
         encryption: "nothing".to_owned(),
+        recipient: None,
+        encryption_keys: Vec::new(),
         etcd_version: "3.6.5".to_owned(),
         corten_version: "0.1.0".to_owned(),
         code: None,
@@ -141,4 +143,18 @@ proptest! {
         let counted = all.iter().filter(stays).filter(|kept| kept.manifest.taken_at <= newest.taken_at);
         prop_assert!(counted.count() <= keep.max(1));
     }
+}
+
+#[test]
+fn a_backup_dated_in_the_future_is_not_the_newest() {
+    let mut all = [
+        kept("future", 9000, true),
+        kept("old", 1, true),
+        kept("new", 2, true),
+    ];
+    sort_newest_first(&mut all, Timestamp::from_second(3).expect("in range"));
+    assert_eq!(
+        all.map(|backup| backup.manifest.file),
+        ["new", "old", "future"]
+    );
 }
