@@ -16,6 +16,7 @@
 //! ```text
 //! run                        the life of a supervisor
 //! launch, pause, fence       calls of the runtime; the pause process; a fenced pod's deadline
+//! log_budget                 the CPU time for a container's output
 //! hub, mounts, record        attached clients; the root file system; the container directory
 //! namespaces, staged         a pod's namespaces; prepared bind mounts
 //! cgroup, cri_log, protocol  cgroups v1 and v2; the log file; frames between agent and supervisor
@@ -39,6 +40,7 @@ pub mod staged;
 pub mod text;
 
 mod hub;
+mod log_budget;
 mod pause;
 mod run;
 

@@ -16,6 +16,7 @@ use rustix::process::{WaitOptions, wait};
 use crate::cgroup::Cgroups;
 use crate::cri_log::{CriLog, Stream};
 use crate::hub::{Hub, Request};
+use crate::log_budget::LogBudget;
 use crate::process::{Process, start_ticks};
 use crate::record::{ContainerDir, ExitRecord, SOCKET, StartedRecord, SuperviseSpec, boot_id};
 use crate::{fence, launch, mounts, staged};
@@ -115,6 +116,7 @@ struct Running {
     process: Process,
     hub: Hub,
     log: CriLog,
+    log_budget: LogBudget,
     /// The read ends of the container's stdout and stderr. With a terminal, the first element is the terminal's master
     /// and the second is `None`.
     outputs: [Option<File>; 2],
@@ -176,6 +178,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
         process,
         hub: Hub::new(listener),
         log,
+        log_budget: LogBudget::new(cgroups.clone(), spec.cgroup_path.clone()),
         outputs: io.outputs,
         stdin: io.stdin,
         stdin_queue: Vec::new(),
@@ -220,11 +223,14 @@ impl Running {
     /// Polls the container's process, its streams and the clients. Returns which of the container's two outputs can be
     /// read.
     fn wait(&self, deadline: Option<Instant>) -> [bool; 2] {
-        let room = self.hub.has_room();
+        // The output of a container that has exited is read without pauses, so that its last lines reach the log.
+        let pause = self.log_budget.pause_left();
+        let pause = pause.filter(|_| self.exited.is_none());
+        let may_read = self.hub.has_room() && pause.is_none();
         let mut fds: Vec<PollFd<'_>> = Vec::new();
         let mut output_at = [None, None];
         for (index, output) in self.outputs.iter().enumerate() {
-            if let Some(file) = output.as_ref().filter(|_| room) {
+            if let Some(file) = output.as_ref().filter(|_| may_read) {
                 output_at[index] = Some(fds.len());
                 fds.push(PollFd::new(file.as_fd(), PollFlags::POLLIN));
             }
@@ -238,11 +244,10 @@ impl Running {
         for (fd, interest) in self.hub.descriptors(self.stdin_queue.len()) {
             fds.push(PollFd::new(fd, interest));
         }
-        let tick = deadline.map_or(TICK_MS, |deadline| {
-            let left = deadline
-                .saturating_duration_since(Instant::now())
-                .as_millis();
-            u16::try_from(left).unwrap_or(TICK_MS).clamp(1, TICK_MS)
+        let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let tick = left.or(pause).map_or(TICK_MS, |left| {
+            let millis = u16::try_from(left.as_millis()).unwrap_or(TICK_MS);
+            millis.clamp(1, TICK_MS)
         });
         // An error such as `EINTR` is ignored, because the caller's loop polls again.
         let _ = poll(&mut fds, PollTimeout::from(tick));
@@ -283,6 +288,7 @@ impl Running {
                 // log, but attached clients still get the output.
                 let _ = self.log.write(stream, &buffer[..count], Timestamp::now());
                 self.hub.broadcast(stream, &buffer[..count], now);
+                self.log_budget.charge();
             }
             Err(error)
                 if matches!(
