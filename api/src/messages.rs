@@ -16,6 +16,7 @@ pub mod ingress;
 pub mod limit_range;
 pub mod load_balancer;
 pub mod namespace;
+pub mod node;
 pub mod pod_security;
 pub mod probe;
 pub mod proxy;

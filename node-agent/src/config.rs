@@ -44,6 +44,9 @@ pub struct Config {
     /// How many seconds a call of the OCI runtime may take before it is killed. The kubelet calls this
     /// `runtimeRequestTimeout`.
     pub runtime_request_timeout_seconds: std::num::NonZeroU32,
+    /// How many seconds a small write to the data directory, the kubelet directory or the pods' log directory may take.
+    /// After that the disk counts as not answering, and the node is not ready until the write returns.
+    pub disk_timeout_seconds: std::num::NonZeroU32,
     /// Further OCI runtimes: the executable for each handler name that a RuntimeClass can give.
     pub runtime_handlers: BTreeMap<String, PathBuf>,
     /// The executable of the supervisor, the small process that runs beside each container. If empty, the one embedded
@@ -235,6 +238,7 @@ impl Default for Config {
             cni_bin_dirs: vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()],
             cni_timeout_seconds: 120,
             runtime_request_timeout_seconds: std::num::NonZeroU32::new(120).expect("not zero"),
+            disk_timeout_seconds: std::num::NonZeroU32::new(60).expect("not zero"),
             netns_dir: "/var/run/netns".into(),
             wait_for_policies: true,
             proxy_health: None,

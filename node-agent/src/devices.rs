@@ -23,12 +23,14 @@ use corten_base::shutdown::Shutdown;
 use corten_client::Client;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use oci_spec::runtime::Spec;
 use serde::{Deserialize, Serialize};
 
 use self::allocations::Allocations;
 use self::drivers::Drivers;
 use self::plugins::{Plugins, Registrar};
 use crate::config::Config;
+use crate::fs_calls;
 use crate::plugins::Handler;
 use crate::supervisor::record::{boot_id, read_json, write_json, write_json_durably};
 use crate::traits::{PodRef, SetupError, SourceError};
@@ -182,30 +184,43 @@ impl Devices {
         result
     }
 
-    /// Adds a container's devices to its OCI configuration, before each of its starts. `image_env` has the variables of
-    /// its image.
+    /// Adds a container's devices to its OCI configuration before each of its starts, and returns the configuration.
+    /// `image_env` has the variables of its image. Fails if a path that a plugin names does not answer.
     pub async fn inject(
         &self,
         pod_uid: &str,
         pod_dir: &Path,
         container: &Container,
         image_env: &[String],
-        config: &mut oci_spec::runtime::Spec,
-    ) -> Result<(), SetupError> {
+        mut config: Spec,
+    ) -> Result<Spec, SetupError> {
         let mut ids: Vec<_> = PreparedDevices::of(pod_dir)
             .claimed(container)?
             .into_iter()
             .flat_map(|it| it.cdi_ids)
             .collect();
-        for edits in self
-            .allocations
-            .before_start(pod_uid, &container.name)
-            .await?
-        {
-            edits.apply(container, image_env, config)?;
-            ids.extend(edits.cdi_ids);
+        let allocated = self.allocations.before_start(pod_uid, &container.name);
+        let all_edits = allocated.await?;
+        ids.extend(all_edits.iter().flat_map(|edits| edits.cdi_ids.clone()));
+        if ids.is_empty() && all_edits.is_empty() {
+            return Ok(config);
         }
-        cdi::inject(&self.cdi_dirs, &ids, config)
+        let cdi_dirs = Vec::from_iter(self.cdi_dirs.iter().filter(|_| !ids.is_empty()).cloned());
+        let mut paths = cdi_dirs.clone();
+        paths.extend(all_edits.iter().flat_map(edits::Edits::mount_sources));
+        for path in paths {
+            fs_calls::probe(&path).await?;
+        }
+        let container = container.clone();
+        let image_env = image_env.to_vec();
+        let apply = move || -> Result<Spec, SetupError> {
+            for edits in all_edits {
+                edits.apply(&container, &image_env, &mut config)?;
+            }
+            cdi::inject(&cdi_dirs, &ids, &mut config)?;
+            Ok(config)
+        };
+        fs_calls::run("add a container's devices", pod_dir, apply).await?
     }
 
     fn checkpoints(&self) -> Vec<(PathBuf, Checkpoint)> {

@@ -37,6 +37,7 @@ use oci_spec::distribution::Reference;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::fs_calls;
 use crate::message::shortened;
 use crate::traits::{
     EnsuredImage, ImageError, ImageRecord, ImageRequest, ImageService, PullOutcome, PullPolicy,
@@ -120,7 +121,9 @@ impl Images {
     /// Imports a docker or OCI archive; returns what was imported.
     pub async fn import(&self, archive: PathBuf) -> Result<Vec<ImageRecord>, ImportError> {
         let store = Arc::clone(&self.store);
-        let work = tokio::task::spawn_blocking(move || archive::import(&store, &archive));
+        let file = archive.clone();
+        let import = move || archive::import(&store, &file);
+        let work = fs_calls::run("import an image", &archive, import);
         work.await
             .map_err(|error| ImportError::Content(error.to_string()))?
     }
@@ -302,6 +305,18 @@ impl Images {
         Ok(is_present.then_some(record))
     }
 
+    /// The hosts to ask for the images of `registry`. Fails if the directory with their settings does not answer.
+    async fn registry_hosts(&self, registry: &str) -> std::io::Result<Vec<registry::hosts::Host>> {
+        let Some(root) = &self.registries else {
+            return registry::hosts::of(None, registry);
+        };
+        let directory = root.clone();
+        let registry = registry.to_owned();
+        fs_calls::probe(root).await?;
+        let read = move || registry::hosts::of(Some(&directory), &registry);
+        fs_calls::run_within(root, read).await?
+    }
+
     async fn pull(
         &self,
         request: &ImageRequest,
@@ -309,7 +324,7 @@ impl Images {
         slot: tokio::sync::OwnedSemaphorePermit,
     ) -> Result<ImageRecord, ImageError> {
         let image = request.image.clone();
-        let hosts = registry::hosts::of(self.registries.as_deref(), reference.registry());
+        let hosts = self.registry_hosts(reference.registry()).await;
         let hosts = hosts.map_err(|error| ImageError::Pull {
             image: image.clone(),
             cause: error.to_string(),
@@ -321,7 +336,8 @@ impl Images {
             }
         });
         for path in &self.auth_files {
-            if let Ok(text) = std::fs::read(path) {
+            let file = path.clone();
+            if let Ok(Ok(text)) = fs_calls::run_within(path, move || std::fs::read(file)).await {
                 keyring.add_file(&path.to_string_lossy(), &text);
             }
         }

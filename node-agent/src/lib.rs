@@ -19,6 +19,7 @@
 //! config            settings
 //! paths             where a pod's files and cgroups are
 //! traits, tree      what the layers ask of each other; walks of directory trees
+//! fs_calls          calls on file systems that may hang
 //! message           the length limit of error messages
 //! ```
 
@@ -28,6 +29,7 @@ pub mod config;
 pub mod container;
 pub mod devices;
 pub mod fence;
+mod fs_calls;
 pub mod host;
 pub mod images;
 mod message;

@@ -1,5 +1,6 @@
 //! Registers the Node object, reports its status and renews its lease.
 
+mod disks;
 mod events;
 mod lease;
 mod object;
@@ -24,6 +25,7 @@ use crate::host::pressure::Pressures;
 use crate::host::{Capacity, HostFacts};
 use crate::traits::{ImageService, PodNetwork};
 
+pub use disks::DiskMonitor;
 pub use object::taints;
 
 /// How often the Node's status is checked. The status is written if it has changed.
@@ -34,6 +36,8 @@ const REPORT: Duration = Duration::from_secs(300);
 /// The message of the Node's Ready condition while the host shuts down. The kubelet uses the same text
 /// (`pkg/kubelet/nodeshutdown/nodeshutdown_manager_linux.go`).
 const SHUTTING_DOWN: &str = "node is shutting down";
+/// The reason of the Node's Ready condition while the node cannot run pods.
+const NOT_READY: &str = "KubeletNotReady";
 
 /// Registers the Node and reports its status. The fields are the inputs from which the Node object is built.
 pub struct NodeReporter {
@@ -50,6 +54,8 @@ pub struct NodeReporter {
     pub facts: HostFacts,
     /// The node's pressure conditions.
     pub pressures: watch::Receiver<Pressures>,
+    /// The checks of the disks that hold the agent's directories.
+    pub disks: DiskMonitor,
     /// The resources that device plugins offer on this node.
     pub devices: watch::Receiver<Resources>,
     /// Whether the host is shutting down.
@@ -87,7 +93,9 @@ impl NodeReporter {
         tracing::info!(node = self.name, "node registered");
         self.seen.send_replace(Some(Arc::new(node)));
         let node = self.seen.subscribe();
+        let disks = self.disks.clone();
         tokio::join!(
+            disks.run(self.client.clone(), self.name.clone(), shutdown.clone()),
             self.keep_status(shutdown.clone()),
             lease::keep(
                 self.client.clone(),
@@ -129,6 +137,7 @@ impl NodeReporter {
         let mut pressures = self.pressures.clone();
         let mut stop = self.is_stopping.clone();
         let mut devices = self.devices.clone();
+        let mut disks = self.disks.problems.subscribe();
         let own = ListOptions::default().fields(&format!("metadata.name={}", self.name));
         let watched =
             Cache::<Node>::start(&self.client, CacheOptions::all().select(own), &shutdown);
@@ -192,6 +201,7 @@ impl NodeReporter {
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = stop.changed() => {}
                 Ok(()) = devices.changed() => {}
+                Ok(()) = disks.changed() => {}
                 () = deletion_or_new_cidrs(&mut changes, &mut last) => {}
                 () = tokio::time::sleep(pause) => {}
             }

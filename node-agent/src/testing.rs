@@ -2,6 +2,8 @@
 //! directory as the only image, plain directories as volumes, loopback as the network, and an API that only records
 //! what it is sent. The agent itself uses none of them.
 
+mod hung_mount;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -21,6 +23,8 @@ use crate::traits::{
     NetworkRequest, ObjectSource, PodApi, PodIps, PodNetwork, PodRef, Policies, PreparedVolume,
     PullProgress, SourceError, VolumeError, VolumeRequest, VolumeService,
 };
+
+pub use hung_mount::HungMount;
 
 /// An image service for tests that resolves every image reference to this one root directory. References that contain
 /// `missing` fail to pull.

@@ -1,19 +1,25 @@
 //! Walks directory trees that a container or an image made. Their depth has no bound, so the walk uses neither the call
 //! stack nor whole paths, and a bounded number of descriptors. It follows no symbolic link. Blocking.
 //!
-//! Invariant: a walk ends, however the tree changes meanwhile.
+//! Invariant: a walk ends, however the tree changes meanwhile. It never enters a mount below its root, whose files
+//! belong to somebody else and whose file system may hang.
 
 use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat};
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 /// How many levels of directories a tree walk keeps open. A deeper directory is closed while its child is walked, and
 /// is reopened through the child's `..`.
 const LEVELS_OPEN: usize = 32;
+/// The flags with which a walk opens a directory.
+const DIRECTORY_FLAGS: OFlags = OFlags::RDONLY
+    .union(OFlags::DIRECTORY)
+    .union(OFlags::NOFOLLOW)
+    .union(OFlags::CLOEXEC);
 
 /// The limits on depth and number of entries that one or more directory walks share. They count entries and not time,
 /// so that a busy disk cannot make a pod exceed them.
@@ -61,6 +67,11 @@ pub(crate) trait Visitor {
     /// Called for each entry of `parent`. Returns whether to descend, if the entry is a directory.
     fn entry(&mut self, parent: BorrowedFd<'_>, name: &CStr, stat: &Stat) -> io::Result<bool>;
 
+    /// Called instead of [`Self::entry`] for a directory that is a mount point.
+    fn mount_point(&mut self, _name: &CStr) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Called for a directory after everything in it has been visited.
     fn leave(&mut self, _parent: BorrowedFd<'_>, _name: &CStr) -> io::Result<()> {
         Ok(())
@@ -77,15 +88,14 @@ struct Level {
 }
 
 impl Level {
-    /// Opens a directory and visits its entries, which are at `depth`.
+    /// Visits the entries of the directory `open`, which are at `depth`.
     fn enter(
-        parent: BorrowedFd<'_>,
+        open: OwnedFd,
         name: CString,
         depth: usize,
         bounds: &mut Bounds,
         visitor: &mut dyn Visitor,
     ) -> io::Result<Self> {
-        let open = open_directory(parent, &name)?;
         let mut pending = Vec::new();
         for entry in Dir::read_from(&open)? {
             let entry = entry?;
@@ -94,6 +104,12 @@ impl Level {
                 continue;
             }
             bounds.count(depth)?;
+            if matches!(entry.file_type(), FileType::Directory | FileType::Unknown)
+                && is_mount_point(open.as_fd(), child)
+            {
+                visitor.mount_point(child)?;
+                continue;
+            }
             let stat = match rustix::fs::statat(&open, child, AtFlags::SYMLINK_NOFOLLOW) {
                 Err(Errno::NOENT) => continue,
                 other => other?,
@@ -119,9 +135,21 @@ impl Level {
     }
 }
 
+/// Opens the directory `name` in `parent`. Fails with `EXDEV` if it is a mount point, except on kernels without
+/// `openat2` (before 5.6).
 fn open_directory(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    Ok(rustix::fs::openat(parent, name, flags, Mode::empty())?)
+    let mode = Mode::empty();
+    match rustix::fs::openat2(parent, name, DIRECTORY_FLAGS, mode, ResolveFlags::NO_XDEV) {
+        Err(Errno::NOSYS) => Ok(rustix::fs::openat(parent, name, DIRECTORY_FLAGS, mode)?),
+        opened => Ok(opened?),
+    }
+}
+
+/// Whether the entry `name` of `parent` is a mount point. Unlike `stat`, this does not ask the mounted file system.
+fn is_mount_point(parent: BorrowedFd<'_>, name: &CStr) -> bool {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let opened = rustix::fs::openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV);
+    matches!(opened, Err(Errno::XDEV))
 }
 
 pub(crate) fn is_directory(stat: &Stat) -> bool {
@@ -131,10 +159,13 @@ pub(crate) fn is_directory(stat: &Stat) -> bool {
 /// Visits all that is below the directory `root`, depth first. What is moved or deleted meanwhile may be left out.
 pub(crate) fn walk(root: &Path, bounds: &mut Bounds, visitor: &mut dyn Visitor) -> io::Result<()> {
     let name = CString::new(root.as_os_str().as_encoded_bytes())?;
-    let mut levels = vec![Level::enter(CWD, name, 1, bounds, visitor)?];
+    let top = rustix::fs::openat(CWD, &name, DIRECTORY_FLAGS, Mode::empty())?;
+    let mut levels = vec![Level::enter(top, name, 1, bounds, visitor)?];
     while let Some(mut level) = levels.pop() {
         if let (Some(open), Some(name)) = (&level.open, level.pending.pop()) {
-            let child = match Level::enter(open.as_fd(), name, levels.len() + 2, bounds, visitor) {
+            let entered = open_directory(open.as_fd(), &name)
+                .and_then(|child| Level::enter(child, name, levels.len() + 2, bounds, visitor));
+            let child = match entered {
                 Err(error) if is_gone(&error) => None,
                 other => Some(other?),
             };
@@ -167,7 +198,7 @@ fn is_gone(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// `NotFound` if there is nothing at `root`. Otherwise the removal stops with the error of the first entry that cannot
-/// be removed.
+/// be removed. A mount point below `root` gives `ResourceBusy`, and its files stay.
 pub fn remove(root: &Path) -> io::Result<()> {
     if !root.symlink_metadata()?.is_dir() {
         return std::fs::remove_file(root);
@@ -185,6 +216,11 @@ impl Visitor for Removal {
             unlink(parent, name, AtFlags::empty())?;
         }
         Ok(true)
+    }
+
+    fn mount_point(&mut self, name: &CStr) -> io::Result<()> {
+        let message = format!("the directory {name:?} in it is still a mount point");
+        Err(io::Error::new(io::ErrorKind::ResourceBusy, message))
     }
 
     fn leave(&mut self, parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {

@@ -31,6 +31,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::container::spec::container_refs;
+use crate::fs_calls;
 use crate::host::mounts::is_file_system;
 use crate::paths::{subpaths_dir, volume_dir};
 use crate::supervisor::mount_options;
@@ -149,7 +150,10 @@ impl Volumes {
     ) -> Result<PreparedVolume, SetupError> {
         let dir = directory_of(&request.pod_dir, volume);
         if let Some(host) = &volume.host_path {
-            return host_path::prepare(host);
+            let path = Path::new(&host.path);
+            let source = host.clone();
+            fs_calls::probe(path).await?;
+            return fs_calls::run_within(path, move || host_path::prepare(&source)).await?;
         }
         if let Some(empty) = &volume.empty_dir {
             empty_dir::prepare(request, &setup.limits, empty, &dir)?;
@@ -353,12 +357,12 @@ impl VolumeService for Volumes {
             .map(|plugin| volume_dir(pod_dir, plugin, ""))
             .to_vec();
         roots.extend([directory(pod_dir, ""), subpaths_dir(pod_dir)]);
-        let work = corten_base::tasks::blocking(move || {
+        let volumes = directory(pod_dir, "");
+        let work = fs_calls::run("remove the pod's volumes", &volumes, move || {
             roots.iter().filter(|it| it.exists()).try_for_each(|root| {
-                crate::host::mounts::remove_tree(root).map_err(SetupError::host(format!(
-                    "cannot remove {}",
-                    root.display()
-                )))
+                fs_calls::using(root, || crate::host::mounts::remove_tree(root)).map_err(
+                    SetupError::host(format!("cannot remove {}", root.display())),
+                )
             })
         });
         let mut done = work.await.map_err(SetupError::from).and_then(|done| done);

@@ -7,6 +7,7 @@ pub mod context;
 mod effects;
 mod env_files;
 mod exit;
+mod file_systems;
 mod image_volumes;
 mod inputs;
 mod layout;
@@ -144,9 +145,6 @@ pub(crate) struct Shared {
     pub(crate) volumes: Mutex<BTreeMap<String, PreparedVolume>>,
     /// How many more directories the agent may make in the pod's volumes.
     directories_left: Mutex<usize>,
-    /// Lets one container of the pod at a time build its configuration, so that the pod takes only one thread of the
-    /// blocking pool for that work.
-    configuring: tokio::sync::Semaphore,
     /// Limits how many of the pod's containers read ConfigMaps and Secrets at once. A container holds its permit until
     /// it no longer needs the objects.
     reading: tokio::sync::Semaphore,
@@ -221,7 +219,6 @@ fn spawn(
         progress: Arc::clone(&handle.progress),
         volumes: Mutex::default(),
         directories_left: Mutex::new(subpath::DIRECTORIES_MAX),
-        configuring: tokio::sync::Semaphore::new(1),
         reading: tokio::sync::Semaphore::new(READERS_MAX),
         stopping: CancellationToken::new(),
         image_volume_failure: Mutex::default(),

@@ -10,6 +10,7 @@ use super::ingress::AnnotationProblem;
 use super::limit_range::{Bound, Ratio, Side};
 use super::load_balancer::NoAddress;
 use super::namespace::RemainingContent;
+use super::node::{DiskProblem, FileSystemWait, SurvivesKill};
 use super::pod_security::{Denied, Verdict};
 use super::probe::ProbeFailure;
 use super::proxy::Unreachable;
@@ -294,4 +295,28 @@ fn network_problems_are_recognized() {
         ignore_key: "a.io/ignore",
     };
     assert!(AnnotationProblem::is_closed(&closed.to_string()));
+}
+
+#[test]
+fn node_messages_round_trip() {
+    round_trip!(
+        FileSystemWait,
+        "the file system at \"/mnt/nfs\" does not answer"
+    );
+    round_trip!(
+        FileSystemWait,
+        "still waiting for the file system at \"/mnt/nfs\" in order to mount a volume"
+    );
+    round_trip!(
+        SurvivesKill,
+        "container \"web\" has not exited after SIGKILL: a process of it waits in the kernel"
+    );
+    round_trip!(
+        DiskProblem,
+        "the disk of \"/var/lib/corten/node\" (/dev/vdb on /var) is read-only"
+    );
+    round_trip!(
+        DiskProblem,
+        "the disk of \"/var/log/pods\" (/dev/vdb on /var) is nearly full"
+    );
 }

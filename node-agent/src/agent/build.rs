@@ -35,7 +35,7 @@ use crate::devices::Devices;
 use crate::host;
 use crate::host::pressure::{Limits, Pressures};
 use crate::images::Collector;
-use crate::node::{NodeReporter, taints};
+use crate::node::{DiskMonitor, NodeReporter, taints};
 use crate::paths::Paths;
 use crate::probes::ProbeCounts;
 use crate::server::access::PodAccess;
@@ -133,6 +133,7 @@ impl Agent {
                 allocatable: context.allocatable.clone(),
                 facts: context.host.clone(),
                 pressures,
+                disks: disk_monitor(&config, evictor.limits),
                 devices: context.device_resources(),
                 is_stopping: serve_shutdown(&config, &workers, real_network, &caches),
                 recorder,
@@ -291,6 +292,17 @@ fn evictor(
         images,
     };
     (evictor, shown)
+}
+
+/// The monitor of the disks without which no pod can start.
+fn disk_monitor(config: &Config, limits: Limits) -> DiskMonitor {
+    let directories = vec![
+        config.data_dir.clone(),
+        config.resolved_kubelet_dir(),
+        config.pod_log_dir.clone(),
+    ];
+    let timeout = Duration::from_secs(config.disk_timeout_seconds.get().into());
+    DiskMonitor::new(directories, limits, timeout)
 }
 
 fn runtime_name(runtimes: &BTreeMap<String, PathBuf>) -> String {

@@ -83,7 +83,7 @@ impl Evictor {
         let mut scarce = None;
         loop {
             self.enforce_allocatable(&mut enforced);
-            let observed = self.observe();
+            let observed = self.observe().await;
             let short = Pressures::of(&observed, &self.limits);
             let now = self.context.now().mono;
             let shown = gauge.shown(short, self.limits.hold, now);
@@ -177,19 +177,22 @@ impl Evictor {
         }
     }
 
-    fn observe(&self) -> Observed {
+    async fn observe(&self) -> Observed {
         let paths = &self.context.paths;
         // Images and emptyDirs may be on two file systems, so observe the fuller one.
-        let percent_free = |dir: &&std::path::PathBuf| {
-            let (space, inodes) = crate::host::disk_and_inodes(dir);
-            [space, inodes]
-                .map(|it| it.left.checked_div(it.all / 100).unwrap_or(100))
-                .into_iter()
-                .min()
+        let directories = [paths.data_dir.clone(), paths.kubelet_dir.clone()];
+        let fuller = move || {
+            let [data, kubelet] = directories.map(|dir| crate::host::disk_and_inodes(&dir));
+            std::cmp::min_by_key(data, kubelet, |(space, inodes)| {
+                let percent_free = [space, inodes]
+                    .map(|share| share.left.checked_div(share.all / 100).unwrap_or(100));
+                percent_free.into_iter().min()
+            })
         };
-        let fuller = std::cmp::min_by_key(&paths.data_dir, &paths.kubelet_dir, percent_free);
+        // A disk that does not answer causes no evictions, and does not delay those for memory for long.
+        let disk = crate::fs_calls::run_within(&paths.data_dir, fuller).await;
         Observed::now(
-            fuller,
+            disk.unwrap_or_default(),
             &self.context.cgroups,
             &paths.qos_cgroup(QosClass::Guaranteed),
             self.usable_memory(),
@@ -238,7 +241,7 @@ impl Evictor {
             };
             let freed = tokio::task::spawn_blocking(free).await;
             tracing::info!(?freed, "disk pressure: removed unused layers and images");
-            if self.observe().first_short(&self.limits) != Some(resource) {
+            if self.observe().await.first_short(&self.limits) != Some(resource) {
                 return None;
             }
             disks = self.measure(&self.active(), |_| ROUND).await;
@@ -251,7 +254,7 @@ impl Evictor {
         let candidates = self.candidates(resource, &disks);
         let pods: Vec<(&Pod, Option<i64>)> =
             candidates.iter().map(|c| (&*c.pod, c.excess)).collect();
-        let observed = self.observe();
+        let observed = self.observe().await;
         let name = resource.name();
         let Some(at) = victim(&pods, evicted) else {
             tracing::warn!(

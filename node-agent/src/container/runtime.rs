@@ -9,7 +9,6 @@ pub mod pty;
 mod session;
 pub mod spawn;
 mod staging;
-mod turns;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,6 +25,7 @@ use super::sandbox::owned::Owner;
 use super::spec::devices::images_are_nodev;
 use super::spec::sysctls::Setting;
 use crate::cgroup::{Cgroups, ContainerStats};
+use crate::fs_calls;
 use crate::supervisor::record::{
     ContainerDir, ExitRecord, StartedRecord, SuperviseSpec, boot_id, read_json,
 };
@@ -165,16 +165,11 @@ pub struct OciSettings {
 pub struct OciRuntime {
     pub(crate) settings: OciSettings,
     pub(crate) cgroups: Cgroups,
-    turns: turns::Turns,
 }
 
 impl OciRuntime {
     pub fn new(settings: OciSettings, cgroups: Cgroups) -> Self {
-        Self {
-            settings,
-            cgroups,
-            turns: turns::Turns::default(),
-        }
+        Self { settings, cgroups }
     }
 
     /// The mount point that must be hidden from `runtime`, if any. crun refuses a hybrid cgroup layout, so the cgroup
@@ -290,6 +285,18 @@ impl OciRuntime {
     }
 }
 
+/// Runs `work` on a container's OCI configuration, after all earlier such work for the container's pod. A pod decides
+/// how large its configurations are and which paths they name, so it gets one thread for them and no more.
+async fn in_turn<T: Send + 'static>(
+    container: &Container,
+    work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
+) -> Result<T, RuntimeError> {
+    let dir = container.dir.0.as_path();
+    let containers = dir.ancestors().nth(2).unwrap_or(dir);
+    let done = fs_calls::run("configure a container", containers, work).await;
+    done.map_err(RuntimeError::io("configuring the container"))?
+}
+
 fn joins_pid_namespace(config: &Spec) -> bool {
     let linux = config.linux().iter();
     linux
@@ -345,9 +352,9 @@ impl ContainerRuntime for OciRuntime {
         // Box the request, because it is large and passes through several futures.
         let request = Box::new(request);
         let write = move || this.write_bundle(*request);
-        self.turns.run(&container, write).await?;
+        in_turn(&container, write).await?;
         let dir = &container.dir;
-        let word = spawn::supervisor(&self.settings.supervisor, dir).await?;
+        let word = spawn::supervisor(&self.settings, dir).await?;
         if word == "started"
             && let Some(started) = dir.started()
         {
@@ -474,11 +481,12 @@ impl ContainerRuntime for OciRuntime {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // Remove the directory on the blocking pool, because the container decides how many files its writable layer
+        // Remove the directory on a thread of its own, because the container decides how many files its writable layer
         // has.
         let dir = container.dir.0.clone();
-        let removed = corten_base::tasks::blocking(move || crate::tree::remove(&dir)).await;
-        match removed.unwrap_or_else(|panic| Err(panic.into())) {
+        let remove = move || crate::tree::remove(&dir);
+        let removed = fs_calls::run("remove a container's files", &container.dir.0, remove).await;
+        match removed.flatten() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(RuntimeError::Io {
                 what: "removing the container directory",
                 source: error,

@@ -99,7 +99,8 @@ pub(super) fn inject(
     if ids.is_empty() {
         return Ok(());
     }
-    let specs: Vec<Vec<SpecFile>> = dirs.iter().rev().map(|dir| read_specs(dir)).collect();
+    let read = |dir: &PathBuf| crate::fs_calls::using(dir, || read_specs(dir));
+    let specs: Vec<Vec<SpecFile>> = dirs.iter().rev().map(read).collect();
     let mut applied = HashSet::new();
     for id in ids {
         for edits in resolve(&specs, id)? {

@@ -76,6 +76,11 @@ impl From<ContainerEdits> for Edits {
 }
 
 impl Edits {
+    /// The paths on the host that the device plugin asks to mount.
+    pub(super) fn mount_sources(&self) -> Vec<PathBuf> {
+        self.mounts.iter().map(|mount| mount.host.clone()).collect()
+    }
+
     /// Applies a device plugin's variables, mounts and device nodes to a container's OCI configuration, but not its CDI
     /// devices. `image_env` has the image's `NAME=value` pairs.
     pub(super) fn apply(

@@ -146,6 +146,31 @@ pub fn is_file_system(dir: &Path) -> bool {
     }
 }
 
+/// The source and the mount point of the mount that contains `path`, such as `/dev/vdb on /var`. `None` if `path`
+/// cannot be resolved.
+pub fn describe(path: &Path) -> Option<String> {
+    let path = path.canonicalize().ok()?;
+    let table = std::fs::read("/proc/thread-self/mountinfo").ok()?;
+    describe_in(&String::from_utf8_lossy(&table), &path)
+}
+
+/// Describes the mount that contains `path`, from the text of `mountinfo`. The agent binds some of its directories onto
+/// themselves, so the outermost mount of the same device around `path` is named.
+fn describe_in(mountinfo: &str, path: &Path) -> Option<String> {
+    let around = mountinfo.lines().filter_map(|line| {
+        let (head, tail) = line.split_once(" - ")?;
+        let device = head.split(' ').nth(2)?;
+        let point = unescape(head.split(' ').nth(4)?);
+        let source = unescape(tail.split(' ').nth(1)?);
+        path.starts_with(&point).then_some((point, device, source))
+    });
+    let mut around = Vec::from_iter(around);
+    around.sort_by_key(|(point, ..)| point.components().count());
+    let (_, innermost, _) = around.last()?;
+    let (point, _, source) = around.iter().find(|(_, device, _)| device == innermost)?;
+    Some(format!("{} on {}", source.display(), point.display()))
+}
+
 /// The propagation type of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountPropagation {
@@ -226,6 +251,31 @@ mod tests {
         assert_eq!(of("/data/x"), ("/data".to_owned(), true, false));
         assert_eq!(of("/data/a b/c"), ("/data/a b".to_owned(), true, true));
         assert_eq!(of("/database"), ("/".to_owned(), false, false));
+    }
+
+    #[test]
+    fn a_disk_is_named_by_its_device_and_its_outermost_mount_point() {
+        let text = "27 1 254:0 / / rw - ext4 /dev/vda rw\n\
+                    30 27 254:16 / /var rw - ext4 /dev/vdb rw\n\
+                    31 30 254:16 /lib/kubelet /var/lib/kubelet rw shared:3 - ext4 /dev/vdb rw\n";
+        let of = |path: &str| describe_in(text, Path::new(path)).expect("a mount");
+        assert_eq!(of("/var/lib/kubelet"), "/dev/vdb on /var");
+        assert_eq!(of("/etc"), "/dev/vda on /");
+    }
+
+    #[test]
+    fn a_removal_stops_at_a_mount_that_nobody_has_unmounted() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let at = |name| dir.path().join(name);
+        for path in ["data", "pod/a/point"] {
+            std::fs::create_dir_all(at(path)).expect("directory");
+        }
+        std::fs::write(at("data/kept"), "").expect("file");
+        rustix::mount::mount_bind(at("data"), at("pod/a/point")).expect("tests run as root");
+        let removed = crate::tree::remove(&at("pod"));
+        unmount_tree(dir.path()).expect("unmounted");
+        assert_eq!(removed.unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        assert!(at("data/kept").exists());
     }
 
     /// Regression: before deleting a directory tree, the agent unmounted only those mounts that were directly below its

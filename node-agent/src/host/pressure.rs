@@ -1,6 +1,5 @@
 //! Detects memory, disk, inode and PID pressure. `eviction` acts on it.
 
-use std::path::Path;
 use std::time::Duration;
 
 use crate::cgroup::Cgroups;
@@ -48,12 +47,16 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Measures the host's available resources. `pods` is the cgroup of all pods, and `allocatable` the bytes of memory
-    /// that they may use together.
-    pub fn now(data_dir: &Path, cgroups: &Cgroups, pods: &str, allocatable: i64) -> Self {
+    /// Measures the host's available memory and process IDs, and adds the `disk` space and `inodes` that the caller has
+    /// measured. `pods` is the cgroup of all pods, and `allocatable` the bytes of memory that they may use together.
+    pub fn now(
+        (disk, inodes): (Availability, Availability),
+        cgroups: &Cgroups,
+        pods: &str,
+        allocatable: i64,
+    ) -> Self {
         let used = cgroups.stats(pods).memory_working_set_bytes;
         let left = allocatable.saturating_sub(i64::try_from(used).unwrap_or(i64::MAX));
-        let (disk, inodes) = host::disk_and_inodes(data_dir);
         Self {
             memory_available: host::memory_available_bytes().min(left),
             disk,
@@ -172,6 +175,8 @@ impl Gauge {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     const LIMITS: Limits = Limits {

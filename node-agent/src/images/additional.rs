@@ -16,7 +16,11 @@ impl Images {
     /// Finds a local image. The additional store takes precedence over a pulled image, so that a re-imported image is
     /// used.
     pub(super) async fn present(&self, name: &str) -> Result<Option<Entry>, ImageError> {
-        let root = self.additional.clone();
+        // An additional store that does not answer is skipped, so that pods still get the node's own images.
+        let root = match &self.additional {
+            Some(root) if crate::fs_calls::probe(root).await.is_ok() => Some(root.clone()),
+            _ => None,
+        };
         let name = name.to_owned();
         let lookup = move |store: &Store| match root {
             Some(root) => find(store, &root, &name),

@@ -2,11 +2,15 @@
 
 use corten_base::ticks;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fs::Metadata;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Images;
+use crate::fs_calls;
+use crate::traits::ImageRecord;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// After how many scans of the import directory an image archive that could not be imported is tried again.
@@ -17,20 +21,18 @@ impl Images {
     pub async fn import_from(self: Arc<Self>, directory: PathBuf) {
         let mut known: BTreeMap<_, (_, Option<Vec<_>>)> = BTreeMap::new();
         for round in 0.. {
-            let entries = directory
-                .read_dir()
-                .into_iter()
-                .flatten()
-                .flatten()
-                .map(|it| it.path());
-            let files: BTreeMap<_, _> = entries
-                .filter_map(|path| {
-                    Some((
-                        path.clone(),
-                        path.metadata().ok().filter(|metadata| metadata.is_file())?,
-                    ))
-                })
-                .collect();
+            let files = match list(&directory).await {
+                Ok(files) => files,
+                Err(error) => {
+                    // While the directory does not answer, any image that was not pulled may be from one of its
+                    // archives.
+                    tracing::warn!(%error, "image archives are not imported");
+                    let imported = self.imported().into_iter().map(|image| image.id);
+                    *self.pinned.lock() = imported.collect();
+                    ticks::next(INTERVAL).await;
+                    continue;
+                }
+            };
             known.retain(|path, (_, images)| {
                 files.contains_key(path) && (images.is_some() || round % RETRY_ROUNDS != 0)
             });
@@ -49,19 +51,34 @@ impl Images {
             // Protect the images of the import directory from garbage collection. If an archive could not be imported,
             // as on a full disk, its images are unknown. In that case protect every image that was not pulled from a
             // registry, since any of them may be from that archive.
-            let imported = || {
-                self.store
-                    .list()
-                    .into_iter()
-                    .filter(|it| it.image_id == it.id)
-                    .collect()
-            };
             *self.pinned.lock() = known
                 .values()
-                .flat_map(|(_, images)| images.clone().unwrap_or_else(imported))
+                .flat_map(|(_, images)| images.clone().unwrap_or_else(|| self.imported()))
                 .map(|it| it.id)
                 .collect();
             ticks::next(INTERVAL).await;
         }
     }
+
+    /// The images in the store that were not pulled from a registry.
+    fn imported(&self) -> Vec<ImageRecord> {
+        let mut images = self.store.list();
+        images.retain(|image| image.image_id == image.id);
+        images
+    }
+}
+
+/// The files in the import directory. A directory that is absent has none. Fails if its file system does not answer.
+async fn list(directory: &Path) -> io::Result<BTreeMap<PathBuf, Metadata>> {
+    fs_calls::probe(directory).await?;
+    let listed = directory.to_owned();
+    let read = move || {
+        let entries = listed.read_dir().into_iter().flatten().flatten();
+        let files = entries.filter_map(|entry| {
+            let metadata = entry.path().metadata().ok().filter(Metadata::is_file)?;
+            Some((entry.path(), metadata))
+        });
+        files.collect()
+    };
+    fs_calls::run_within(directory, read).await
 }

@@ -219,9 +219,20 @@ impl Endpoint {
     }
 
     async fn client(&self) -> Result<&Client, RegistryError> {
-        self.client
-            .get_or_try_init(|| async { client(&self.host) })
-            .await
+        let build = || async {
+            let certificate = self
+                .host
+                .client
+                .as_ref()
+                .map(|(certificate, _)| certificate);
+            let Some(file) = self.host.ca.first().or(certificate) else {
+                return client(&self.host);
+            };
+            let host = self.host.clone();
+            let built = crate::fs_calls::run_within(file, move || client(&host)).await;
+            built.map_err(|error| RegistryError::Settings(error.to_string()))?
+        };
+        self.client.get_or_try_init(build).await
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use corten_api::messages::node::DiskState;
 use corten_api::rules::keys::{
     LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA,
 };
@@ -19,6 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use serde_json::{Value, json};
 
 use super::NodeReporter;
+use super::disks::Problems;
 use crate::devices::Resource;
 use crate::host;
 use crate::traits::ImageRecord;
@@ -253,38 +255,27 @@ fn conditions(reporter: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<
         conditions::succeed(known, new)
     };
     let short = *reporter.pressures.borrow();
-    let pressure = |type_: &str, low: bool, good: &str, bad: &str| {
-        let (status, reason) = if low {
-            (ConditionStatus::True, bad)
-        } else {
-            (ConditionStatus::False, good)
+    let disks = reporter.disks.problems.borrow().clone();
+    let pressure = |type_: &str, low: bool, good: &str, bad: &str, cause: Option<&str>| {
+        let what = words(type_);
+        let message = match cause {
+            _ if !low => format!("node agent has no {what}"),
+            Some(cause) => format!("node agent has {what}: {cause}"),
+            None => format!("node agent has {what}"),
         };
-        let verb = if low { "has" } else { "has no" };
-        make(
-            type_,
-            status,
-            reason,
-            format!("node agent {verb} {}", words(type_)),
-        )
+        if low {
+            make(type_, ConditionStatus::True, bad, message)
+        } else {
+            make(type_, ConditionStatus::False, good, message)
+        }
     };
-    let ready = match reporter.network.ready() {
-        _ if *reporter.is_stopping.borrow() => make(
-            "Ready",
-            ConditionStatus::False,
-            "KubeletNotReady",
-            super::SHUTTING_DOWN.to_owned(),
-        ),
-        Ok(()) => make(
+    let ready = match why_not_ready(reporter, &disks) {
+        Some(cause) => make("Ready", ConditionStatus::False, super::NOT_READY, cause),
+        None => make(
             "Ready",
             ConditionStatus::True,
             "KubeletReady",
             "node agent is posting ready status".to_owned(),
-        ),
-        Err(cause) => make(
-            "Ready",
-            ConditionStatus::False,
-            "KubeletNotReady",
-            cause.to_string(),
         ),
     };
     vec![
@@ -293,21 +284,41 @@ fn conditions(reporter: &NodeReporter, old: &NodeStatus, now: Timestamp) -> Vec<
             short.memory,
             "KubeletHasSufficientMemory",
             "KubeletHasInsufficientMemory",
+            None,
         ),
         pressure(
             "DiskPressure",
-            short.disk,
+            // A disk that is full keeps new pods away even if evictions do not look at it, as at that of the logs.
+            short.disk || disks.has(DiskState::Full),
             "KubeletHasNoDiskPressure",
             "KubeletHasDiskPressure",
+            disks.shortage(),
         ),
         pressure(
             "PIDPressure",
             short.pids,
             "KubeletHasSufficientPID",
             "KubeletHasInsufficientPID",
+            None,
         ),
         ready,
     ]
+}
+
+/// Why the node cannot run pods. A failed disk comes before the pod network, because it can be the cause of the
+/// network's failure.
+fn why_not_ready(reporter: &NodeReporter, disks: &Problems) -> Option<String> {
+    if *reporter.is_stopping.borrow() {
+        return Some(super::SHUTTING_DOWN.to_owned());
+    }
+    let network = || {
+        reporter
+            .network
+            .ready()
+            .err()
+            .map(|cause| cause.to_string())
+    };
+    disks.failure().map(str::to_owned).or_else(network)
 }
 
 fn words(condition: &str) -> &'static str {

@@ -57,6 +57,8 @@ pub struct Stop {
     /// The end of the grace period.
     pub deadline: Duration,
     pub stage: StopStage,
+    /// How many times SIGKILL has been sent.
+    pub kills: u32,
 }
 
 /// How far the stopping of a container has come.

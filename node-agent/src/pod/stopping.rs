@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::messages::node::SurvivesKill;
 use corten_api::rules::PodPhase;
 use corten_api::rules::pod::is_terminal;
 use corten_client::events::EventKind;
@@ -23,6 +24,9 @@ const GRACE_EVICTED: Duration = Duration::from_secs(1);
 /// How often SIGKILL is requested again for a container that still runs. An earlier request may have been lost because
 /// the supervisor's socket was full.
 const KILL_AGAIN: Duration = Duration::from_secs(5);
+/// After how many SIGKILLs without effect a container gets the event `FailedKillPod`, and gets it again. With
+/// `KILL_AGAIN` that is 30 s, which is enough for the kernel to free the memory of a large process.
+const KILLS_PER_WARNING: u32 = 6;
 /// The time before a warning that an evicted pod has not stopped.
 const OVERDUE: Duration = Duration::from_secs(10);
 
@@ -222,7 +226,11 @@ impl PodMachine {
             Some(_) => StopStage::PreStopHook,
             None => StopStage::AwaitingTurn,
         };
-        run.stop = Some(Stop { deadline, stage });
+        run.stop = Some(Stop {
+            deadline,
+            stage,
+            kills: 0,
+        });
         self.report(EventKind::Normal, "Killing", message, Some(&name));
         if let Some(hook) = hook {
             self.actions.push(Action::PreStop {
@@ -277,17 +285,31 @@ impl PodMachine {
             if !has_turn && now.mono < stop.next_signal_at() {
                 continue;
             }
+            let survives = stop.kills > 0 && stop.kills.is_multiple_of(KILLS_PER_WARNING);
             let (signal, pause) = match stop.stage {
                 StopStage::PreStopHook | StopStage::AwaitingTurn => {
                     (Action::Terminate { container, id }, GRACE_MIN)
                 }
-                StopStage::Signaled { .. } => (Action::Kill { container, id }, KILL_AGAIN),
+                StopStage::Signaled { .. } => {
+                    stop.kills = stop.kills.saturating_add(1);
+                    (Action::Kill { container, id }, KILL_AGAIN)
+                }
             };
             stop.stage = StopStage::Signaled {
                 kill_from: now.mono + pause,
             };
             self.actions.push(signal);
+            if survives {
+                self.report_survivor(at);
+            }
         }
+    }
+
+    /// Warns that the container at index `at` still runs although it has been sent SIGKILL several times.
+    fn report_survivor(&mut self, at: usize) {
+        let name = self.containers[at].name().to_owned();
+        let message = SurvivesKill { container: &name }.to_string();
+        self.report(EventKind::Warning, "FailedKillPod", message, Some(&name));
     }
 
     /// Whether the container at index `at` is a sidecar that must keep running for now, because its pod is stopping and

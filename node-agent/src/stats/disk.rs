@@ -129,6 +129,10 @@ fn newest(runs: &Path) -> Option<PathBuf> {
 /// The usage of a file or a tree, like `du -x`: symlinks are not followed and hard links count once. Files deleted
 /// meanwhile are skipped.
 fn below(directory: &Path, bounds: &mut Bounds) -> DiskUsage {
+    // A mount on `directory` does not use the node's disk, and its file system may hang.
+    if crate::host::mounts::is_mounted(directory) {
+        return DiskUsage::default();
+    }
     let Ok(top) = rustix::fs::lstat(directory) else {
         return DiskUsage::default();
     };

@@ -22,7 +22,7 @@ mod unmount;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -34,6 +34,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::api::ClusterApi;
 use crate::config::Config;
+use crate::fs_calls;
 use crate::plugins::Handler;
 use crate::traits::{PreparedVolume, SetupError, VolumeRequest};
 use drivers::Drivers;
@@ -137,7 +138,11 @@ impl Storage {
             .get_or_insert_with(read)
             .published(&request.pod, wanted);
         let found = found.map(|(dir, record)| record.prepared(dir));
-        let mut prepared = match found.or_else(|| host_volume::prepared(request, wanted)) {
+        let found = match found {
+            Some(prepared) => Some(prepared),
+            None => host_volume::prepared(request, wanted).await?,
+        };
+        let mut prepared = match found {
             Some(prepared) => prepared,
             None => {
                 cache.0 = None;
@@ -229,10 +234,13 @@ impl Storage {
         match Source::persistent(request, &claim, &volume) {
             Some(source) => self.mount(request, source).await,
             None => {
-                let _lock = self.lock(volume::name(&volume).into()).await;
+                let path = host_volume::source_path(&volume)?;
+                fs_calls::probe(&path).await?;
                 let request = request.clone();
                 let wanted = wanted.clone();
-                blocking(move || host_volume::prepare(&request, &wanted, &volume)).await
+                // Work on one path never overlaps, so two pods cannot both format the volume's device.
+                let prepare = move || host_volume::prepare(&request, &wanted, &volume);
+                on_path("mount a volume", &path, Box::new(prepare)).await
             }
         }
     }
@@ -301,12 +309,13 @@ impl Storage {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+/// Runs `work` on the volume at `path` through [`fs_calls::run`], and converts its error.
+async fn on_path<T: Send + 'static>(
+    task: &'static str,
+    path: &Path,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, SetupError> {
-    corten_base::tasks::blocking(work)
-        .await?
-        .map_err(SetupError::from)
+    Ok(fs_calls::run(task, path, work).await??)
 }
 
 /// Builds a `mount -o <options>` command, after checking that the options are allowed.

@@ -40,6 +40,10 @@ pub(super) fn prepare(
     source: &EmptyDirVolumeSource,
     dir: &Path,
 ) -> Result<(), SetupError> {
+    // A mount at `dir` is not looked into. A privileged container may have put a file system there that hangs.
+    if crate::host::mounts::is_mounted(dir) {
+        return Ok(());
+    }
     let access = Access::of_empty_dir(fs_group(&request.pod));
     let medium = source.medium.as_deref().unwrap_or("");
     match medium {

@@ -159,7 +159,7 @@ async fn adopt_container(
     if let Some(attempt) = history.next() {
         let run = shared.container(container.name(), *attempt);
         if let Some(exit) = run.dir.exit() {
-            let exit = exit::exit_of(shared, &container.spec, *attempt, &run, exit);
+            let exit = exit::exit_of(shared, &container.spec, *attempt, &run, exit).await;
             let mut past = ContainerMachine::new(container.kind, container.spec.clone());
             past.exited(run.id, exit, now);
             container.last = past.ended().cloned();
@@ -194,7 +194,7 @@ async fn take_run(
             tasks::spawn("container-follow", TaskKind::Background, follow);
         }
         StartOutcome::Ended(record) => {
-            let exit = exit::exit_of(shared, &container.spec, attempt, &run, record);
+            let exit = exit::exit_of(shared, &container.spec, attempt, &run, record).await;
             let ago = now.wall.duration_since(exit.finished_at);
             let at = now.mono.saturating_sub(ago.try_into().unwrap_or_default());
             container.exited(run.id, exit, now);

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::context::NodeContext;
 use super::layout::SandboxRecord;
-use super::{Shared, pause, start, subpath};
+use super::{Shared, file_systems, pause, start, subpath};
 use crate::container::sandbox::owned::Owner;
 use crate::container::sandbox::{Sandbox, hostname, users, write_files};
 use crate::container::spec::sysctls::{self, Setting};
@@ -96,6 +96,7 @@ fn spec_of(machine: &PodMachine, name: &str) -> Option<ContainerSpec> {
 /// Runs `work` in a new task, and sends the resulting event to the pod's worker.
 fn run(shared: &Arc<Shared>, work: impl Future<Output = Event> + Send + 'static) {
     let shared = shared.clone();
+    let work = file_systems::with_events(&shared, Box::pin(work));
     tasks::spawn("pod-action", TaskKind::Background, async move {
         let started = std::time::Instant::now();
         let event = work.await;
@@ -179,8 +180,7 @@ pub(super) fn refresh_volumes(shared: &Arc<Shared>, machine: &PodMachine) {
 
 async fn teardown_volumes(shared: Arc<Shared>) -> Event {
     let dir = shared.pod_dir();
-    let subpaths = crate::paths::subpaths_dir(&dir);
-    let _ = tasks::blocking(move || subpath::unmount_all(&subpaths)).await;
+    subpath::unmount_all(&dir).await;
     let result = shared.context.volumes.teardown(&shared.pod_ref, &dir).await;
     let mut error = result.err().map(|error| error.cause);
     if let Some(devices) = &shared.context.devices {

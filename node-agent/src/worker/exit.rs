@@ -44,7 +44,7 @@ pub(super) async fn report_exit(
     record: ExitRecord,
 ) {
     let container = shared.container(&spec.name, attempt);
-    let exit = exit_of(shared, spec, attempt, &container, record);
+    let exit = exit_of(shared, spec, attempt, &container, record).await;
     let container_type = container_type(&shared.first, &spec.name);
     shared
         .context
@@ -72,24 +72,23 @@ fn container_type(pod: &Pod, name: &str) -> &'static str {
 }
 
 /// Converts the supervisor's exit record of a container to an `Exit`, and adds the container's termination message.
-pub(super) fn exit_of(
+pub(super) async fn exit_of(
     shared: &Shared,
     spec: &ContainerSpec,
     attempt: u32,
     container: &Container,
     record: ExitRecord,
 ) -> Exit {
-    let text = read_tail(&container.dir.termination_log(), MESSAGE_MAX);
-    let mut message = String::from_utf8_lossy(&text).into_owned();
+    let termination_log = container.dir.termination_log();
     let falls_back = spec.termination_message_policy.as_deref() == Some("FallbackToLogsOnError");
-    if message.is_empty() && falls_back && record.exit_code != 0 {
-        message = log_tail(
-            &shared
-                .context
-                .paths
-                .log_path(&shared.pod_ref, &spec.name, attempt),
-        );
-    }
+    let paths = &shared.context.paths;
+    let log = (falls_back && record.exit_code != 0)
+        .then(|| paths.log_path(&shared.pod_ref, &spec.name, attempt));
+    let path = termination_log.clone();
+    let read = move || termination_message(&path, log.as_deref());
+    // A message that cannot be read in time is left out, because the exit itself must be reported.
+    let message = crate::fs_calls::run_within(&termination_log, read).await;
+    let message = message.unwrap_or_default();
     Exit {
         exit_code: record.exit_code,
         signal: record.signal,
@@ -100,6 +99,15 @@ pub(super) fn exit_of(
         start_error: record.start_error.as_deref().map(shortened),
         lost: record.lost,
         message: (!message.is_empty()).then_some(message),
+    }
+}
+
+/// Reads a container's termination message. If it is empty, returns the end of the log `fallback` instead. Blocking.
+fn termination_message(termination_log: &Path, fallback: Option<&Path>) -> String {
+    let text = read_tail(termination_log, MESSAGE_MAX);
+    match fallback {
+        Some(log) if text.is_empty() => log_tail(log),
+        _ => String::from_utf8_lossy(&text).into_owned(),
     }
 }
 

@@ -8,13 +8,12 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use corten_base::tasks::blocking;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, FileKeySelector, VolumeMount};
 use oci_spec::runtime::{LinuxSeccomp, Spec};
 
 use super::env_files::EnvFiles;
 use super::start::{Request, cgroup_path, previous_run};
-use super::{Shared, mount_points, subpath};
+use super::{Shared, file_systems, mount_points, subpath};
 use crate::container::rootfs::RootFs;
 use crate::container::runtime::Container;
 use crate::container::sandbox::{Sandbox, hostname, is_pinned, users};
@@ -25,6 +24,7 @@ use crate::container::spec::generate::{self, ContainerInputs, PidNamespace};
 use crate::container::spec::mounts::{BindMount, Propagation};
 use crate::container::spec::seccomp;
 use crate::container::spec::{ContainerKind, SpecError, user};
+use crate::fs_calls;
 use crate::host;
 use crate::supervisor::record::StartedRecord;
 use crate::supervisor::record::{boot_id, read_json, write_json_durably};
@@ -48,6 +48,9 @@ pub(super) async fn configuration(
     request: &Arc<Request>,
     container: &Container,
 ) -> Result<Spec, SpecError> {
+    file_systems::probe_volumes(shared, &request.pod, &request.spec)
+        .await
+        .map_err(|error| SpecError::Create(error.to_string()))?;
     let _reading = shared.reading.acquire().await;
     let env = environment(shared, request).await?;
     let container = container.clone();
@@ -57,18 +60,18 @@ pub(super) async fn configuration(
     .await?
 }
 
-/// Runs `work` on the blocking pool, for one container of the pod at a time. The image and the pod decide how long the
-/// work takes, so it must not block the node agent's async tasks.
+/// Runs `work` on a thread of its own, for one container of the pod at a time. The image, the pod and its volumes
+/// decide how long the work takes, and whether it ends at all.
 async fn in_turn<T: Send + 'static>(
     shared: &Arc<Shared>,
     request: &Arc<Request>,
     work: impl FnOnce(&Shared, &Request) -> T + Send + 'static,
 ) -> Result<T, SpecError> {
-    let _turn = shared.configuring.acquire().await;
     let own = Arc::clone(shared);
     let request = Arc::clone(request);
-    let done = blocking(move || work(&own, &request)).await;
-    done.map_err(|panic| SpecError::Create(panic.to_string()))
+    let work = move || work(&own, &request);
+    let done = fs_calls::run("configure a container", &shared.pod_dir(), work).await;
+    done.map_err(|error| SpecError::Create(error.to_string()))
 }
 
 /// Prepares a container's mounts and files on the host, and generates its OCI configuration. Blocks on file I/O.
@@ -250,7 +253,8 @@ async fn environment(
                     "cannot find the volume {name:?} referenced by FileKeyRef"
                 ))
             })?;
-            files.value(&volume.host_path, selector)
+            let root = &volume.host_path;
+            fs_calls::using(root, || files.value(root, selector))
         };
         env::resolve(
             &request.pod,
@@ -383,7 +387,8 @@ fn bind_mounts(
                 .join(&request.spec.name)
                 .join(index.to_string());
             let mut left = shared.directories_left.lock();
-            subpath::pin(&volume.host_path, &sub, &pin, &mut left).map_err(|error| {
+            let bind = || subpath::pin(&volume.host_path, &sub, &pin, &mut left);
+            fs_calls::using(&volume.host_path, bind).map_err(|error| {
                 SpecError::Config(format!(
                     "failed to prepare subPath for volumeMount \"{}\" of container \"{}\": {error}",
                     wanted.name, request.spec.name
@@ -392,7 +397,7 @@ fn bind_mounts(
             pin
         };
         let propagation = Propagation::of(wanted.mount_propagation.as_deref());
-        check_propagation(&host_path, propagation)?;
+        fs_calls::using(&host_path, || check_propagation(&host_path, propagation))?;
         if propagation == Propagation::Bidirectional && !shared.sandbox(&request.pod).host_users {
             // Mounts cannot propagate out of a user namespace.
             let cause = "mount propagation Bidirectional is not possible with `hostUsers: false`";
@@ -580,7 +585,7 @@ mod tests {
         }
         let inode = |path: &Path| path.metadata().unwrap().ino();
         assert_eq!(inode(&pin), inode(Path::new("/proc/self/ns/pid")));
-        subpath::unmount_all(dir.path());
+        host::mounts::unmount_tree(dir.path()).expect("unmounted");
     }
 
     #[test]

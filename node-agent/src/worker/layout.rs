@@ -277,13 +277,11 @@ pub(super) async fn erase(shared: &Shared) {
             tracing::warn!(pod = %shared.pod_ref, container = name, %error, "container not removed");
         }
     }
-    let subpaths = crate::paths::subpaths_dir(&shared.pod_dir());
+    super::subpath::unmount_all(&shared.pod_dir()).await;
     let context = Arc::clone(&shared.context);
     let cgroup = shared.cgroup();
-    // This runs on the blocking pool, because the pod decides how many mounts there are, and removing a cgroup waits
-    // for its processes.
+    // This runs on the blocking pool, because removing a cgroup waits for its processes.
     let destroyed = corten_base::tasks::blocking(move || {
-        super::subpath::unmount_all(&subpaths);
         let destroy = || context.cgroups.remove(&cgroup);
         context.metrics.operations.cgroup("destroy", destroy)
     });
@@ -311,12 +309,13 @@ pub(super) async fn erase(shared: &Shared) {
     remove_tree(shared, dir).await;
 }
 
-/// Removes a directory tree of the pod and logs any failure. Runs on the blocking pool, because the pod decides how
+/// Removes a directory tree of the pod and logs any failure. Runs on a thread of its own, because the pod decides how
 /// many files there are.
 async fn remove_tree(shared: &Shared, dir: PathBuf) {
     let root = dir.clone();
-    let removed = corten_base::tasks::blocking(move || crate::tree::remove(&root)).await;
-    if let Err(error) = removed.unwrap_or_else(|panic| Err(panic.into()))
+    let remove = move || crate::tree::remove(&root);
+    let removed = crate::fs_calls::run("remove the pod's files", &dir, remove).await;
+    if let Err(error) = removed.flatten()
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::warn!(pod = %shared.pod_ref, dir = %dir.display(), %error, "not removed");

@@ -13,10 +13,10 @@ use k8s_openapi::api::core::v1::{Container as ContainerSpec, LinuxContainerUser,
 use oci_spec::runtime::Spec;
 use tracing::Instrument;
 
-use super::Shared;
 use super::exit::{follow, report_exit};
 use super::inputs::configuration;
 use super::layout::RunRecord;
+use super::{Shared, file_systems};
 use crate::container::runtime::{Container, StartOutcome, StartRequest};
 use crate::container::spec::resources::pod_limits;
 use crate::container::spec::{ContainerKind, SpecError};
@@ -119,7 +119,8 @@ pub(super) fn spawn(shared: Arc<Shared>, request: Request) {
         let attempt = request.attempt;
         let span = trace::run("agent", "start container", &shared.pod_ref);
         let begun = std::time::Instant::now();
-        let outcome = start(&shared, &request).instrument(span).await;
+        let starting = Box::pin(start(&shared, &request).instrument(span));
+        let outcome = file_systems::with_events(&shared, starting).await;
         shared.link_log(&name, attempt);
         let succeeded = match &outcome {
             Ok(StartOutcome::Ended(exit)) => exit.start_error.is_none(),
@@ -181,12 +182,12 @@ async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutc
     let deadline_file = shared.context.fence.permit(&shared.pod_ref.uid).await?;
     let mut config = configuration(shared, request, &container).await?;
     if let Some(devices) = &shared.context.devices {
-        Box::pin(devices.inject(
+        config = Box::pin(devices.inject(
             &shared.pod_ref.uid,
             &shared.pod_dir(),
             &request.spec,
             &request.image.config.env,
-            &mut config,
+            config,
         ))
         .await
         .map_err(|error| create(&error))?;
@@ -217,6 +218,18 @@ async fn start(shared: &Arc<Shared>, request: &Arc<Request>) -> Result<StartOutc
         biased;
         outcome = runtime.start(start) => outcome.map_err(|error| create(&error)),
         never = kill_when_overdue(shared, &container) => match never {},
+        never = report_hung_volumes(shared, request) => match never {},
+    }
+}
+
+/// Names the volume that has stopped answering, if the start of a container takes long in the OCI runtime. Never
+/// returns.
+async fn report_hung_volumes(shared: &Shared, request: &Request) -> Infallible {
+    loop {
+        tokio::time::sleep(crate::fs_calls::REPORT_INTERVAL).await;
+        if let Err(error) = file_systems::probe_volumes(shared, &request.pod, &request.spec).await {
+            file_systems::report(&shared.sender, error.to_string());
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 
+use crate::fs_calls;
 use crate::host::mounts;
 
 /// The number of directories that are created for all `subPath` mounts and mount points of one pod together.
@@ -131,9 +132,13 @@ pub(super) fn open_beneath(
     Ok(open(&sub)?)
 }
 
-/// Unmounts all of a pod's `subPath` bind mounts below `directory`. A missing directory is not an error.
-pub(super) fn unmount_all(directory: &Path) {
-    let _ = mounts::unmount_tree(directory);
+/// Unmounts all `subPath` bind mounts of the pod whose directory is `pod_dir`. Errors are ignored, because the removal
+/// of the pod's directories reports a mount that is left.
+pub(super) async fn unmount_all(pod_dir: &Path) {
+    let directory = crate::paths::subpaths_dir(pod_dir);
+    let root = directory.clone();
+    let unmount = move || mounts::unmount_tree(&root);
+    let _ = fs_calls::run("unmount the pod's sub-paths", &directory, unmount).await;
 }
 
 #[cfg(test)]

@@ -12,9 +12,12 @@ mod harness;
 
 mod adoption;
 mod certificates;
+mod disks;
 mod hooks;
+mod hung_mounts;
 mod images;
 mod isolation;
+mod log_cost;
 mod outage;
 mod propagation;
 mod reporting;

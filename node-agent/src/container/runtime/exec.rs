@@ -67,7 +67,7 @@ async fn prepare(
     let target = container.clone();
     let command = command.to_vec();
     let work = move || describe(&own, &target, command, tty);
-    let prepared = runtime.turns.run(container, work).await?;
+    let prepared = super::in_turn(container, work).await?;
     // In a pod with a shared PID namespace, no command may begin while the runtime creates another container, so wait
     // for that.
     for _ in 0..CREATION_POLLS {

@@ -6,20 +6,31 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use corten_base::command::{CommandError, run_within};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 
-use super::{OciRuntime, RuntimeError};
+use super::{OciRuntime, OciSettings, RuntimeError};
 use crate::supervisor::record::{ContainerDir, SuperviseSpec};
 use crate::supervisor::{mounts, staged};
 
-/// Starts a supervisor and returns its status: `started`, `failed`, or empty if it died.
-pub(super) async fn supervisor(binary: &Path, dir: &ContainerDir) -> Result<String, RuntimeError> {
+/// The most calls of the OCI runtime that the start of a container takes: `delete`, `create` and `start`.
+const START_CALLS: u32 = 3;
+/// The time that a supervisor gets for the start of a container besides the calls of the OCI runtime.
+const PREPARATION: Duration = Duration::from_secs(60);
+
+/// Starts a supervisor and returns its status: `started`, `failed`, or empty if it died. A supervisor that reports
+/// nothing in time is killed. It limits the calls of the OCI runtime itself, but not its own calls on the pod's
+/// volumes.
+pub(super) async fn supervisor(
+    settings: &OciSettings,
+    dir: &ContainerDir,
+) -> Result<String, RuntimeError> {
     let log = File::create(dir.path("supervisor.log"))
         .map_err(RuntimeError::io("creating the supervisor's log"))?;
-    let mut child = Command::new(binary)
+    let mut child = Command::new(&settings.supervisor)
         .arg("supervise")
         .arg("--bundle")
         .arg(&dir.0)
@@ -32,13 +43,20 @@ pub(super) async fn supervisor(binary: &Path, dir: &ContainerDir) -> Result<Stri
         .kill_on_drop(false)
         .spawn()
         .map_err(RuntimeError::io("starting the supervisor"))?;
+    let limit = settings.request_timeout * START_CALLS + PREPARATION;
     let mut word = String::new();
     if let Some(mut stdout) = child.stdout.take() {
         let mut buffer = [0_u8; 16];
-        let count = stdout
-            .read(&mut buffer)
-            .await
-            .map_err(RuntimeError::io("listening to the supervisor"))?;
+        let Ok(read) = tokio::time::timeout(limit, stdout.read(&mut buffer)).await else {
+            // The killed supervisor is not waited for, because a process that hangs in the kernel outlives SIGKILL.
+            // Tokio reaps it in the background.
+            let _ = child.start_kill();
+            return Err(RuntimeError::Failed(format!(
+                "the container's mounts were not prepared within {} s",
+                limit.as_secs()
+            )));
+        };
+        let count = read.map_err(RuntimeError::io("listening to the supervisor"))?;
         word = String::from_utf8_lossy(&buffer[..count]).into_owned();
     }
     // Reap the supervisor when it ends. If this task is dropped first, the supervisor keeps running.

@@ -74,7 +74,8 @@ pub(super) fn take_shared(config: &mut Spec, dir: &Path) -> Vec<PathBuf> {
 /// The options `nosuid`, `nodev` and `noexec` that the mount of `source` has. These flags are locked in a user
 /// namespace, and runc 1.1 tries to clear them unless they are listed.
 fn restrictions(source: &Path) -> impl Iterator<Item = &'static str> {
-    let flags = statvfs(source).map_or(FsFlags::empty(), |stat| stat.flags());
+    let stat = crate::fs_calls::using(source, || statvfs(source));
+    let flags = stat.map_or(FsFlags::empty(), |stat| stat.flags());
     let words = [
         (FsFlags::ST_NOSUID, "nosuid"),
         (FsFlags::ST_NODEV, "nodev"),

@@ -38,3 +38,27 @@ fn a_grace_period_of_zero_still_has_the_hook_and_the_stop_signal() {
     assert_eq!(fixture.later(1), []);
     assert_eq!(fixture.later(1), [kill("c-0")]);
 }
+
+#[test]
+fn a_container_that_outlives_sigkill_is_named_in_an_event() {
+    let mut fixture = Fixture::ready(json!({"containers": [{"name": "c"}]}));
+    fixture.sandbox();
+    fixture.run("c", 0);
+    fixture.delete(1);
+    let mut reported = Vec::new();
+    for second in 1..=70 {
+        fixture.seconds += 1;
+        for action in fixture.send_all(Event::Tick) {
+            if let Action::Report {
+                reason, message, ..
+            } = action
+            {
+                assert_eq!(reason, "FailedKillPod");
+                assert!(message.starts_with("container \"c\" has not exited after SIGKILL"));
+                reported.push(second);
+            }
+        }
+    }
+    // The first SIGKILL is sent 2 s after SIGTERM.
+    assert_eq!(reported, [32, 62]);
+}

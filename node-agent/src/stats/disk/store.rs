@@ -7,13 +7,14 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corten_base::tasks::{TaskKind, blocking, spawn};
+use corten_base::tasks::{TaskKind, spawn};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::PodDisk;
+use crate::fs_calls;
 use crate::paths::Paths;
 use crate::traits::PodRef;
 
@@ -24,6 +25,9 @@ const WALKS_MAX: usize = 3;
 /// The duration above which a walk of a pod's files counts as slow. Pods whose last walk was slow are measured one at a
 /// time, so that they do not delay other pods.
 const WALK_SLOW: Duration = Duration::from_millis(100);
+/// The duration after which a walk no longer counts toward `WALKS_MAX`, so that walks that hang cannot stop the
+/// measuring of other pods.
+const WALK_STUCK: Duration = Duration::from_secs(300);
 
 /// The disk usage of this node's pods.
 pub struct PodDisks {
@@ -112,15 +116,26 @@ impl PodDisks {
 
     async fn walk(self: Arc<Self>, paths: Paths, pod: Arc<Pod>, entry: watch::Sender<Entry>) {
         let is_slow = entry.borrow().took > WALK_SLOW;
-        let _turn = if is_slow {
+        let turn = if is_slow {
             Some(self.slow_walk.acquire().await)
         } else {
             None
         };
-        let _permit = self.walks.acquire().await;
+        let permit = self.walks.acquire().await;
         entry.send_modify(|it| it.has_turn = true);
         let begun = Instant::now();
-        let disk = blocking(move || PodDisk::measure(&paths, &pod)).await;
+        // The walk takes the lock of the pod's log directory. The lock of the pod's own directory would make the start
+        // of a container wait for the walk.
+        let files = paths.pod_logs(&PodRef::of(&pod));
+        let measure = move || PodDisk::measure(&paths, &pod);
+        let mut walking = Box::pin(fs_calls::run("measure a pod's files", &files, measure));
+        let disk = match tokio::time::timeout(WALK_STUCK, &mut walking).await {
+            Ok(disk) => disk,
+            Err(_) => {
+                drop((turn, permit));
+                walking.await
+            }
+        };
         entry.send_replace(Entry {
             last: disk.ok().map(|disk| (Arc::new(disk), Instant::now())),
             took: begun.elapsed(),

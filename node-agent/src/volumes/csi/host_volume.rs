@@ -10,6 +10,7 @@ use corten_api::rules::storage::volume;
 use k8s_openapi::api::core::v1::{PersistentVolume, Volume};
 
 use super::{mount_command, ownership, request, run, run_on_file_system};
+use crate::fs_calls;
 use crate::paths::{kubelet_pod_dir, volume_dir};
 use crate::supervisor::record::{boot_id, read_json, write_json};
 use crate::traits::{PreparedVolume, VolumeRequest};
@@ -17,15 +18,41 @@ use crate::volumes::{directory, host_path};
 
 /// The recorded result of [`prepare`] for a pod's volume, if it is from this boot and the volume's path or mount still
 /// exists.
-pub(super) fn prepared(request: &VolumeRequest, wanted: &Volume) -> Option<PreparedVolume> {
-    let (boot, prepared): (String, PreparedVolume) = read_json(&record(request, wanted)).ok()?;
+///
+/// # Errors
+/// The file system at the volume's path does not answer.
+pub(super) async fn prepared(
+    request: &VolumeRequest,
+    wanted: &Volume,
+) -> io::Result<Option<PreparedVolume>> {
+    let recorded = read_json::<(String, PreparedVolume)>(&record(request, wanted)).ok();
+    let Some((_, prepared)) = recorded.filter(|(boot, _)| *boot == boot_id()) else {
+        return Ok(None);
+    };
     let path = &prepared.host_path;
     let is_there = if path.starts_with(volume_dir(&request.pod_dir, "local-volume", "")) {
         crate::host::mounts::is_mounted(path)
     } else {
-        path.exists()
+        fs_calls::probe(path).await?;
+        let checked = path.clone();
+        fs_calls::run_within(path, move || checked.exists()).await?
     };
-    (boot == boot_id() && is_there).then_some(prepared)
+    Ok(is_there.then_some(prepared))
+}
+
+/// The path on the host that a `hostPath` or `local` PersistentVolume names. Fails for any other type.
+pub(super) fn source_path(volume: &PersistentVolume) -> io::Result<PathBuf> {
+    let path = volume.spec.as_ref().and_then(|spec| {
+        let host_path = spec.host_path.as_ref().map(|source| &source.path);
+        host_path.or(spec.local.as_ref().map(|source| &source.path))
+    });
+    path.map(PathBuf::from).ok_or_else(unsupported)
+}
+
+fn unsupported() -> io::Error {
+    io::Error::other(
+        "only PersistentVolumes of the types csi, local and hostPath are supported; use a CSI driver",
+    )
 }
 
 /// Prepares a `hostPath` or `local` PersistentVolume for a pod, and records the result. Blocks. Any mount is in the
@@ -56,7 +83,7 @@ fn make(
     if let Some(source) = &spec.host_path {
         return host_path::prepare(source).map_err(io::Error::other);
     }
-    let local = spec.local.ok_or_else(|| io::Error::other("only PersistentVolumes of the types csi, local and hostPath are supported; use a CSI driver"))?;
+    let local = spec.local.ok_or_else(unsupported)?;
     let source = PathBuf::from(&local.path);
     let meta = source
         .metadata()
@@ -133,17 +160,18 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_restarted_agent_finds_a_host_volume_without_the_api() {
+    #[tokio::test]
+    async fn a_restarted_agent_finds_a_host_volume_without_the_api() {
         let dir = tempfile::tempdir().unwrap();
         let request = crate::volumes::tests::request(&dir.path().join("pod"), json!([]));
         let wanted = from_value(json!({"name": "v"})).unwrap();
         let volume = from_value(json!({"spec": {"local": {"path": dir.path()}}})).unwrap();
-        assert_eq!(prepared(&request, &wanted), None);
+        assert_eq!(prepared(&request, &wanted).await.unwrap(), None);
         let first = prepare(&request, &wanted, &volume).unwrap();
-        let again = prepared(&request, &wanted);
+        let again = prepared(&request, &wanted).await.unwrap();
         crate::host::mounts::unmount_tree(&first.host_path).unwrap();
         assert_eq!(again, Some(first));
-        assert_eq!(prepared(&request, &wanted), None, "it was unmounted");
+        let unmounted = prepared(&request, &wanted).await.unwrap();
+        assert_eq!(unmounted, None);
     }
 }

@@ -15,6 +15,7 @@ mod loop_device;
 mod pool;
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,8 +30,9 @@ use serde_json::json;
 pub use driver::Driver;
 pub use loop_device::detach_below;
 
-use super::{Storage, blocking};
+use super::Storage;
 use crate::config::Config;
+use crate::fs_calls;
 use crate::plugins::{self, Handler, Plugin};
 use crate::traits::SetupError;
 
@@ -110,15 +112,16 @@ async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVo
             }
         }
         let pool = driver.pool.clone();
-        let measured = blocking(move || {
+        let measure = move || -> io::Result<_> {
             loop_device::check_support()?;
             let reserved = list
                 .iter()
                 .filter(|it| local::reservation(it).is_some_and(|(_, bytes)| bytes > 0));
             let handles = reserved.filter_map(|it| Some(volume::csi(it)?.volume_handle.as_str()));
             Ok((pool.id()?, pool.size(handles)?))
-        });
-        let measured = measured.await.map_err(|error| error.to_string());
+        };
+        let measured = read_pool(&driver.pool.dir, measure).await;
+        let measured = measured.map_err(|error| error.to_string());
         let changed = match (&published, &measured) {
             // The pool's size is published again only if it changed by more than 0.5%, because logs and images change
             // the free space all the time.
@@ -143,6 +146,15 @@ async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVo
             .wait_until(CHECK, |it| it.revision() != revision)
             .await;
     }
+}
+
+/// Runs `read` on the pool's directory `dir`. Fails if the file system that the operator has put there does not answer.
+async fn read_pool<T: Send + 'static>(
+    dir: &Path,
+    read: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    fs_calls::probe(dir).await?;
+    fs_calls::run_within(dir, read).await?
 }
 
 /// Deletes the data of a reclaimed local volume, then removes the finalizer from its PersistentVolume.

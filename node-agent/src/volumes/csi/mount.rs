@@ -17,7 +17,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use super::drivers::{Driver, final_code};
 use super::records::{Record, VolumeDir};
 use super::request::{Source, service_account};
-use super::{Storage, attach_limits, blocking, ownership};
+use super::{Storage, attach_limits, on_path, ownership};
 use crate::traits::{ObjectSource, PreparedVolume, SetupError, VolumeRequest};
 use crate::volumes::fs_group;
 
@@ -49,7 +49,10 @@ impl Mount<'_> {
             .then(|| self.request.pod.clone());
         let dir = self.dir.clone();
         let record = self.record.clone();
-        blocking(move || {
+        if pod.is_some() {
+            crate::fs_calls::probe(&dir.mount).await?;
+        }
+        on_path("apply the pod's fsGroup", &self.dir.mount, move || {
             pod.map_or(Ok(()), |pod| ownership::apply(&pod, &dir.mount))?;
             dir.write(&Record {
                 published: Some(dir.observe()),
@@ -98,7 +101,7 @@ impl Storage {
         let directories = [mount.dir.clone(), staging.clone()];
         let dir = mount.dir.clone();
         let record = mount.record.clone();
-        blocking(move || {
+        on_path("record a volume", &mount.dir.path, move || {
             dir.write(&record)?;
             if record.claim.is_some() {
                 staging.write(&record)?;
@@ -124,7 +127,9 @@ impl Storage {
             if is_external && is_first_use && final_code(&error).is_some() {
                 // The driver has refused for good to stage the volume, so the volume's records are removed at once,
                 // without an unstage call. Nothing is staged, and such a driver might refuse the unstage call too.
-                blocking(move || directories.iter().try_for_each(VolumeDir::remove)).await?;
+                for dir in directories {
+                    dir.unmount_and_remove().await?;
+                }
             }
             return Err(error);
         }

@@ -12,11 +12,19 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
 use super::records::{Record, VolumeDir};
-use super::{Storage, blocking};
+use super::{Storage, on_path};
 use crate::traits::SetupError;
 
 /// How often the agent looks for CSI volumes that are still mounted or staged although their pod is gone.
 const CLEANUP: Duration = Duration::from_secs(30);
+
+impl VolumeDir {
+    /// Does [`Self::remove`] on a thread of its own, because the mount that a driver has left may hang.
+    pub(super) async fn unmount_and_remove(self) -> Result<(), SetupError> {
+        let mount = self.mount.clone();
+        on_path("unmount a volume", &mount, move || self.remove()).await
+    }
+}
 
 impl Storage {
     /// Unmounts all CSI volumes of the pod `uid`. If one volume fails, the rest are still unmounted.
@@ -82,7 +90,7 @@ impl Storage {
         let Some(record) = dir.record() else {
             tracing::warn!(dir = %dir.path.display(), "a volume's record is lost; unmounting it without its driver");
             self.stats.forget(&dir);
-            blocking(move || dir.remove()).await?;
+            dir.unmount_and_remove().await?;
             return self.unstage_unused().await;
         };
         let staging = VolumeDir::of_node(self.layout.staging(&record));
@@ -102,7 +110,7 @@ impl Storage {
         // The pod's record is removed before the volume is unstaged, because a staged volume belongs to the node. A
         // failed unstage is then reported once, does not keep the pod from being deleted, and is repeated by
         // `keep_clean`.
-        blocking(move || dir.remove()).await?;
+        dir.unmount_and_remove().await?;
         if may_be_used(&staging, &self.layout.uses()) {
             return Ok(());
         }
@@ -136,7 +144,7 @@ impl Storage {
                     .map_err(SetupError::plugin("NodeUnstageVolume"))?;
             }
         }
-        blocking(move || staging.remove()).await?;
+        staging.unmount_and_remove().await?;
         if record.is_some_and(|it| it.attached) {
             self.report_in_use().await?;
         }

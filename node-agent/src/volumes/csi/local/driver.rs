@@ -19,6 +19,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::loop_device::LoopDevice;
 use super::pool::{Pool, Volume};
+use crate::fs_calls;
 use crate::host::mounts;
 
 pub(super) type Reply<T> = Result<Response<T>, Status>;
@@ -94,16 +95,19 @@ impl Driver {
         })
     }
 
-    /// Locks the local volume `id`, runs `work` on a blocking thread, and converts an I/O error to a gRPC status.
+    /// Locks the local volume `id`, runs `work` on a thread of its own, and converts an I/O error to a gRPC status.
     pub(super) async fn on_volume<T: Send + 'static>(
         &self,
         id: &str,
         work: impl FnOnce(&Volume) -> io::Result<T> + Send + 'static,
     ) -> Reply<T> {
+        let answered = fs_calls::probe(&self.pool.dir).await;
+        answered.map_err(|error| Status::unavailable(error.to_string()))?;
         let locked = self.lock(id)?;
-        let done = tokio::task::spawn_blocking(move || work(locked.volume()));
-        done.await
-            .map_err(io::Error::other)?
+        let path = self.pool.dir.join(id);
+        let work = move || work(locked.volume());
+        fs_calls::run("work on a local volume", &path, work)
+            .await?
             .map(Response::new)
             .map_err(|error| {
                 let code = match error.kind() {

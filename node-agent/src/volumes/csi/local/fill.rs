@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{BATCH, CHECK, Driver};
+use crate::fs_calls;
 use crate::volumes::csi::Storage;
 
 /// A failed copy of a volume is retried only after this many times its duration. That limits the share of time for
@@ -23,7 +24,12 @@ const BACKOFF_FACTOR: u32 = 20;
 
 pub(super) async fn keep(storage: Arc<Storage>, driver: Driver, volumes: Cache<PersistentVolume>) {
     let pool = driver.pool.clone();
-    drop(corten_base::tasks::blocking(move || pool.thaw_all()).await);
+    // A pool whose file system does not answer is not touched, and nothing is copied there.
+    while fs_calls::probe(&pool.dir).await.is_err() {
+        tokio::time::sleep(CHECK).await;
+    }
+    let thaw = move || pool.thaw_all();
+    drop(fs_calls::run("thaw the local volumes", &driver.pool.dir, thaw).await);
     volumes.wait_synced().await;
     let mut backoff = HashMap::new();
     loop {

@@ -10,11 +10,10 @@ use corten_client::cache::Cache;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use tokio::time::Instant;
 
-use super::CHECK;
 use super::loop_device::LoopDevice;
 use super::pool::{Pool, Volume};
-use crate::traits::SetupError;
-use crate::volumes::csi::{Storage, blocking};
+use super::{CHECK, read_pool};
+use crate::volumes::csi::Storage;
 
 /// How often the event about orphaned volume files is repeated. Events expire after an hour.
 const REPORT_AGAIN: Duration = Duration::from_secs(1_800);
@@ -61,8 +60,9 @@ pub(super) async fn keep(storage: Arc<Storage>, pool: Pool, volumes: Cache<Persi
 async fn unknown_files(
     pool: Pool,
     volumes: Vec<Arc<PersistentVolume>>,
-) -> Result<BTreeSet<String>, SetupError> {
-    blocking(move || {
+) -> std::io::Result<BTreeSet<String>> {
+    let dir = pool.dir.clone();
+    read_pool(&dir, move || {
         let mut files = pool.files()?;
         for source in volumes.iter().filter_map(|it| volume::csi(it)) {
             files.remove(&source.volume_handle);
