@@ -12,6 +12,7 @@ use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::json;
 
 use crate::discovery::{self, Served};
+use crate::file_system;
 use crate::finding::{Cause, FINDINGS_MAX, Finding, ObjectRef, under};
 use crate::node;
 use crate::owner::Workload;
@@ -186,31 +187,42 @@ impl Search<'_> {
                 );
             return Some(vec![cause.into()]);
         }
-        let is_due = !self
+        let is_overdue = !self
             .snapshot
             .is_within(meta.deletion_timestamp.as_ref(), STUCK_SECONDS);
-        let events = if is_due {
-            self.snapshot.events(meta)
-        } else {
-            &[]
-        };
-        let failed = events.iter().find(|event| {
-            matches!(
-                or_empty(&event.reason),
-                "FailedKillPod" | "FailedUnmount" | "FailedPreStopHook"
-            )
-        });
+        if is_overdue {
+            return Some(vec![self.overdue_pod(object, meta, name).into()]);
+        }
         let cause = Cause::new(
             Reason::Stopping,
             object,
             format!("its containers are stopping, with a grace period of {grace}s"),
         )
-        .lines(failed.and_then(|it| it.message.clone()))
         .fix(
             "Wait, or cut the grace period short.",
             object.kubectl("delete", "--now"),
         );
-        Some(vec![cause.expected_if(!is_due).into()])
+        Some(vec![cause.expected().into()])
+    }
+
+    /// Explains a deleted pod whose grace period has long ended although its `node` is ready. A shorter grace period
+    /// would not help such a pod.
+    fn overdue_pod(&self, object: &ObjectRef, meta: &ObjectMeta, node: &str) -> Cause {
+        let failed = self.snapshot.events(meta).iter().find(|event| {
+            matches!(
+                or_empty(&event.reason),
+                "FailedKillPod" | "FailedUnmount" | "FailedPreStopHook" | "WaitingForFileSystem"
+            )
+        });
+        let message = failed.map_or("", |event| or_empty(&event.message));
+        file_system::unkillable(object, node, message)
+            .or_else(|| file_system::wait(object, node, message))
+            .unwrap_or_else(|| {
+                let summary = format!("its grace period is over, and {node} is not done with it");
+                Cause::new(Reason::Stopping, object, summary)
+                    .evidence(message)
+                    .describe(object)
+            })
     }
 
     fn claim_users(&mut self, claim: &ObjectRef) -> Option<Vec<Finding>> {

@@ -18,7 +18,9 @@
 //! container, scheduling     why a container does not start or restarts; why a pod is Pending
 //! creation, claim           why pods cannot be created; why a claim is not bound
 //! deletion                  why an object does not go away
+//! file_system               a pod that waits for a file system, or cannot be killed
 //! node, owner, discovery    a node's health; the object that a fix must change; names of kinds
+//! host                      what a host's daemon reports about its disks, clock and keys
 //! snapshot                  what has been read, and what is missing
 //! namespace_start           which changes are those of an earlier namespace
 //! finding                   symptoms, causes and commands
@@ -38,7 +40,9 @@ mod deletion;
 mod diagnose;
 mod discovery;
 mod drain;
+mod file_system;
 mod finding;
+pub mod host;
 mod ingress;
 mod namespace_start;
 mod node;

@@ -1,5 +1,6 @@
 //! Explains why a node is not ready, or takes no pods.
 
+use corten_api::messages::node::DiskProblem;
 use corten_api::rules::{ConditionStatus, MetaExt, conditions};
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -33,7 +34,22 @@ const PRESSURES: [(&str, Reason, &str, &str); 3] = [
     ),
 ];
 
+/// The findings from the node's conditions, and from the report of its host.
 pub(crate) fn findings(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
+    let mut found = of_conditions(snapshot, node);
+    let mut of_host = crate::host::findings(node, snapshot.now());
+    // The node agent and the host daemon both notice a disk that takes no writes.
+    if found
+        .iter()
+        .any(|finding| finding.cause.reason == Reason::NodeDiskFailed)
+    {
+        of_host.retain(|finding| finding.cause.reason != Reason::HostDiskUnwritable);
+    }
+    found.extend(of_host);
+    found
+}
+
+fn of_conditions(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
     let object = ObjectRef::of(node);
     let host = quote(node.metadata.name());
     let all = || {
@@ -50,36 +66,38 @@ pub(crate) fn findings(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
         );
         let is_new =
             ready.is_none() && snapshot.is_recent(node.metadata.creation_timestamp.as_ref());
-        return under(
-            &object,
-            symptom,
-            [silent(snapshot, &object).expected_if(is_new)],
-        );
+        let last_words = crate::host::last_known_problems(node, snapshot.now());
+        let cause = silent(snapshot, &object).lines(last_words);
+        return under(&object, symptom, [cause.expected_if(is_new)]);
     };
     let mut found = Vec::new();
     if ready.status != ConditionStatus::True {
-        let cause = Cause::new(
-            Reason::NodeNotReady,
-            &object,
-            "its agent reports that it cannot run pods",
-        )
-        .evidence(or_empty(&ready.message))
-        .inspect("Look at the host.", format!("ssh {host} corten status"))
-        .expected_if(snapshot.is_recent(node.metadata.creation_timestamp.as_ref()));
+        let cause = disk(&object, ready).unwrap_or_else(|| {
+            Cause::new(
+                Reason::NodeNotReady,
+                &object,
+                "its agent reports that it cannot run pods",
+            )
+            .evidence(or_empty(&ready.message))
+            .inspect("Look at the host.", format!("ssh {host} corten status"))
+            .expected_if(snapshot.is_recent(node.metadata.creation_timestamp.as_ref()))
+        });
         found = under(&object, format!("NotReady for {}", since(ready)), [cause]);
     }
     for (type_, reason, what, command) in PRESSURES {
         if let Some(condition) = conditions::find_true(all(), type_) {
-            let cause = Cause::new(
-                reason,
-                &object,
-                format!("{} is short of {what}", object.name),
-            )
-            .evidence(or_empty(&condition.message))
-            .inspect(
-                format!("Find out what takes the {what}."),
-                format!("ssh {host} {command}"),
-            );
+            let cause = disk(&object, condition).unwrap_or_else(|| {
+                Cause::new(
+                    reason,
+                    &object,
+                    format!("{} is short of {what}", object.name),
+                )
+                .evidence(or_empty(&condition.message))
+                .inspect(
+                    format!("Find out what takes the {what}."),
+                    format!("ssh {host} {command}"),
+                )
+            });
             found.extend(under(
                 &object,
                 format!(
@@ -91,6 +109,32 @@ pub(crate) fn findings(snapshot: &Snapshot, node: &Node) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// Returns a cause if the message of the node's `condition` names a disk.
+fn disk(node: &ObjectRef, condition: &NodeCondition) -> Option<Cause> {
+    let message = or_empty(&condition.message);
+    let problem = DiskProblem::parse(message)?;
+    let host = quote(&node.name);
+    let summary = format!(
+        "the disk {} of {} {}",
+        problem.mount,
+        node.name,
+        problem.state.predicate()
+    );
+    let cause = if problem.state.is_shortage() {
+        // The command does not name the directory, because the remote shell would interpret that text from the node.
+        Cause::new(Reason::DiskPressure, node, summary).inspect(
+            "Find out what takes the space or the inodes.",
+            format!("ssh {host} df -h --output=target,size,avail,iavail"),
+        )
+    } else {
+        Cause::new(Reason::NodeDiskFailed, node, summary).inspect(
+            "Read the kernel's errors, and repair the disk. The node then gets ready by itself.",
+            format!("ssh {host} dmesg --level=emerg,alert,crit,err"),
+        )
+    };
+    Some(cause.evidence(message))
 }
 
 /// The findings for the node `name`. Empty if the node does not exist or cannot be read.

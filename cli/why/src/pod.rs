@@ -14,17 +14,18 @@ use crate::owner::{Case, containers};
 use crate::reason::Reason;
 use crate::snapshot::{Lookup, Snapshot};
 use crate::text::or_empty;
-use crate::{container, deletion, node, scheduling};
+use crate::{container, deletion, file_system, node, scheduling};
 
 /// The reasons of the events that explain why a pod's containers have not been created. The node agent pulls images
 /// only after the rest is set up.
-const SETUP_EVENTS: [&str; 6] = [
+const SETUP_EVENTS: [&str; 7] = [
     "FailedAllocateDevices",
     "FailedMount",
     "FailedAttachVolume",
     "FailedCreatePodSandBox",
     "FailedPrepareDynamicResources",
     "Pulling",
+    "WaitingForFileSystem",
 ];
 /// For how many seconds an eviction counts as a current problem, although the evicted pod has been replaced.
 const EVICTED_SECONDS: i64 = 600;
@@ -38,10 +39,14 @@ pub(crate) fn findings(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
         return Vec::new();
     };
     if let Some(cause) = ended_by_node(case) {
-        return under(&case.object, "Failed", [cause]);
+        return under(&case.object, PodPhase::Failed.as_str(), [cause]);
     }
     let Some(node) = &case.spec.node_name else {
-        return under(&case.object, "Pending", scheduling::findings(case));
+        return under(
+            &case.object,
+            PodPhase::Pending.as_str(),
+            scheduling::findings(case),
+        );
     };
     let mut found = container::findings(case);
     if !pod::is_ready(pod)
@@ -50,7 +55,7 @@ pub(crate) fn findings(snapshot: &Snapshot, pod: &Pod) -> Vec<Finding> {
     {
         let symptom = match pod::phase(pod) {
             PodPhase::Pending => "does not start",
-            PodPhase::Failed => "Failed",
+            PodPhase::Failed => PodPhase::Failed.as_str(),
             _ => "is not ready",
         };
         found.splice(
@@ -169,6 +174,9 @@ fn setup(case: &Case<'_>) -> Option<Cause> {
         .find(|it| SETUP_EVENTS.contains(&or_empty(&it.reason)))?;
     let owner = &case.owner;
     let message = or_empty(&event.message);
+    if let Some(cause) = file_system::wait(&case.object, or_empty(&case.spec.node_name), message) {
+        return Some(cause);
+    }
     let cause = |reason, summary: String| {
         Cause::new(reason, &owner.object, summary)
             .evidence(message)

@@ -72,13 +72,32 @@ pub enum Reason {
     ExitCode,
     /// A container exits with code 0, although it is meant to keep running.
     ExitsWithoutError,
+    /// A pod cannot start or go away, because a file system of its node does not answer or is very slow. An NFS or FUSE
+    /// mount whose server is gone is the usual case.
+    FileSystemHangs,
     /// An object that is being deleted has a finalizer that its controller has not removed.
     Finalizer,
+    /// A certificate of a node's host has expired, or is not valid yet.
+    HostCertificateInvalid,
+    /// The clock of a node's host differs from the servers' clocks.
+    HostClockWrong,
+    /// A disk that Corten writes to on a node's host is full, or almost full.
+    HostDiskFull,
+    /// A disk that Corten writes to on a node's host is slow, or does not answer.
+    HostDiskSlow,
+    /// A disk that Corten writes to on a node's host is read-only, or writes to it fail.
+    HostDiskUnwritable,
+    /// A node's host lacks a key file, or its API server lacks a key with which stored values are encrypted.
+    HostKeyMissing,
     /// An Ingress names a host that the ingress setting `host-owners` does not give to its namespace, so it is not
     /// served for that host.
     HostNotAllowed,
     /// A pod cannot be scheduled, because other pods use one of its host ports on the nodes where it could run.
     HostPortTaken,
+    /// A node's host reports a problem for which there is no more specific reason, such as an alarm of the store.
+    HostProblem,
+    /// One of Corten's processes on a node's host is stopped, keeps exiting or is not ready.
+    HostUnitNotReady,
     /// The registry does not have a container's image.
     ImageNotFound,
     /// A container's image is not on the node, and its `imagePullPolicy` is `Never`.
@@ -181,6 +200,8 @@ pub enum Reason {
     NodeCertificateNotIssued,
     /// A pod cannot be scheduled, because the node where it could run is cordoned.
     NodeCordoned,
+    /// A node is not ready, because a disk with its agent's directories is read-only, fails or does not answer.
+    NodeDiskFailed,
     /// A pod cannot be scheduled, because the node where it could run does not declare a feature that the pod needs.
     NodeLacksFeature,
     /// A pod that is being deleted remains, because its node is not ready and cannot confirm that the pod has stopped.
@@ -303,12 +324,15 @@ pub enum Reason {
     /// A pod cannot be scheduled, because it would spread the pods more unevenly than its topology spread constraints
     /// allow.
     TopologySpread,
+    /// A pod that is being deleted remains, because a process of it waits in the kernel and outlives SIGKILL.
+    Unkillable,
     /// An object has a symptom that `corten why` cannot explain, perhaps because it could not read everything that it
     /// needs.
     Unknown,
     /// A Service's `targetPort` is a name that none of its ready pods declares for that protocol.
     UnknownPortName,
-    /// A pod names another scheduler than the built-in one, and that scheduler has not looked at the pod.
+    /// A pod's `schedulerName` is not known as a profile of the built-in scheduler, and no scheduler has looked at the
+    /// pod.
     UnknownScheduler,
     /// A pod fits no node and no more specific reason applies, or it has too many affinity terms and spread
     /// constraints.

@@ -159,6 +159,11 @@ fn causes_are_told_apart() {
 }
 
 #[test]
+fn a_hung_mount_and_a_failed_disk_are_named() {
+    check(include_str!("tests/file_systems.yaml"));
+}
+
+#[test]
 fn what_is_healthy_has_no_findings() {
     check(include_str!("tests/healthy.yaml"));
 }

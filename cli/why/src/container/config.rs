@@ -10,11 +10,12 @@ use k8s_openapi::api::core::v1::{ConfigMap, PodSpec, Secret};
 use serde_json::json;
 
 use super::Subject;
+use crate::file_system;
 use crate::finding::{Cause, ObjectRef, kubectl};
 use crate::owner::{Case, containers};
 use crate::reason::Reason;
 use crate::request::Resource;
-use crate::text::{is_name, list, quote, similar};
+use crate::text::{is_name, list, or_empty, quote, similar};
 
 /// Finds the cause for a container that waits because of its configuration. `None` if the waiting `reason` is about
 /// something else.
@@ -24,6 +25,10 @@ pub(super) fn cause(subject: &Subject<'_>, reason: &str, message: &str) -> Optio
         "CreateContainerConfigError" | "CreateContainerError"
     ) {
         return None;
+    }
+    let node = or_empty(&subject.case.spec.node_name);
+    if let Some(cause) = file_system::wait(&subject.case.object, node, message) {
+        return Some(cause);
     }
     let name = &subject.spec.name;
     Some(missing_object(subject.case, message).unwrap_or_else(|| {

@@ -23,6 +23,38 @@
       status: "False"
       message: "0/1 nodes are available: 1 node(s) had no available volume zone. Node by node: h1 (volume zone)."
 
+# The pod names a profile of the built-in scheduler, which has stopped.
+# ask: pod/web
+# says: renews its Lease
+# never says: Start that scheduler
+- {kind: Pod, metadata: {name: web}, spec: {containers: [], schedulerName: pack}}
+- kind: Lease
+  metadata: {name: kube-scheduler, namespace: kube-system, annotations: {corten.dev/scheduler-profiles: "default-scheduler,pack"}}
+
+# The scheduler's configuration has no profile for pods without a schedulerName.
+# ask: pod/web
+# says: the scheduler default-scheduler has not looked at it
+# says: The profiles of the built-in scheduler: pack.
+- {kind: Pod, metadata: {name: web}, spec: {containers: []}}
+- {kind: Lease, metadata: {name: kube-scheduler, namespace: kube-system, annotations: {corten.dev/scheduler-profiles: pack}}}
+
+# ask: pod/web
+# says: its scheduler profile pack does not allow h1
+- kind: Pod
+  metadata: {name: web}
+  spec: {containers: [], schedulerName: pack}
+  status:
+    conditions:
+    - {type: PodScheduled, status: "False", message: "0/1 nodes are available. Node by node: h1 (node affinity of the scheduler profile)."}
+
+# ask: pod/web
+# says: defaultConstraints
+# never says: topologySpreadConstraints
+- kind: Pod
+  metadata: {name: web}
+  spec: {containers: []}
+  status: {conditions: [{type: PodScheduled, status: "False", message: "0/1 nodes are available. Node by node: h1 (spread constraint)."}]}
+
 # Another scheduler's message is passed on.
 # ask: pod/web
 # says: 3 Insufficient cpu
@@ -190,3 +222,85 @@
   reason: Pulling
   message: Pulling image "web:2"
   lastTimestamp: "2026-01-01T11:30:00Z"
+
+# An image that was imported on only one node.
+# ask: pod/web
+# says: The image is on h2, but not on h1.
+# says: Run `corten image import FILE` on the pod's node too, and set imagePullPolicy to IfNotPresent.
+- kind: Pod
+  metadata: {name: web}
+  spec: {nodeName: h1, containers: [{name: web, image: shop, imagePullPolicy: Always}]}
+  status: {containerStatuses: [{name: web, state: {waiting: {reason: ErrImagePull, message: pull access denied}}}]}
+- kind: Node
+  metadata: {name: h2}
+  status: {images: [{names: ["docker.io/library/shop:latest"]}]}
+- kind: Node
+  metadata: {name: h3}
+  status: {images: [{names: ["docker.io/library/shop:1", "registry.test/shop:latest"]}]}
+
+# ask: pod/web
+# says: shop:2 is not on the node
+# never says: Nodes do not share images
+- kind: Pod
+  metadata: {name: web}
+  spec: {nodeName: h1, containers: [{name: web, image: "shop:2", imagePullPolicy: Never}]}
+  status: {containerStatuses: [{name: web, state: {waiting: {reason: ErrImageNeverPull}}}]}
+- kind: Node
+  metadata: {name: h2}
+  status: {images: [{names: ["docker.io/library/shop:1"]}]}
+
+# ask: -A
+# says: a disk of h1 is full
+# says: 12 MiB are free
+# says: docs/runbooks/store-full.md
+# never says: keeps exiting
+- kind: Node
+  metadata:
+    name: h1
+    annotations:
+      corten.dev/host-health: >-
+        {"reportedAt": "2026-01-01T11:59:00Z", "problems": [
+        {"kind": "DiskFull", "message": "the disk of /var/lib/corten is full: 12 MiB are free"},
+        {"kind": "UnitNotReady", "message": "store keeps exiting"}]}
+  status: {conditions: [{type: Ready, status: "True"}]}
+
+# ask: node/h1
+# says: a disk of h1 is read-only
+# says: a disk of h1 is slow
+# says: the clock of h1 differs from the servers' clocks
+# says: h1 lacks a key
+- kind: Node
+  metadata:
+    name: h1
+    annotations:
+      corten.dev/host-health: >-
+        {"reportedAt": "2026-01-01T11:59:00Z", "problems": [
+        {"kind": "DiskReadOnly", "message": "a"},
+        {"kind": "DiskSlow", "message": "b"},
+        {"kind": "ClockWrong", "message": "c"},
+        {"kind": "KeyMissing", "message": "d"}]}
+  status: {conditions: [{type: Ready, status: "True"}]}
+
+# ask: node/h1
+# says: has stopped reporting
+# says: node-agent keeps exiting: no such runtime
+- kind: Node
+  metadata:
+    name: h1
+    annotations:
+      corten.dev/host-health: >-
+        {"reportedAt": "2026-01-01T11:59:00Z", "problems": [
+        {"kind": "UnitNotReady", "message": "node-agent keeps exiting: no such runtime"}]}
+  status: {conditions: [{type: Ready, status: "Unknown"}]}
+
+# ask: node/h1
+# says: 30m ago, its host reported: the disk is read-only
+# never says: a disk of h1
+- kind: Node
+  metadata:
+    name: h1
+    annotations:
+      corten.dev/host-health: >-
+        {"reportedAt": "2026-01-01T11:30:00Z", "problems": [
+        {"kind": "DiskReadOnly", "message": "the disk is read-only"}]}
+  status: {conditions: [{type: Ready, status: "Unknown"}]}
