@@ -219,6 +219,14 @@ impl Provider<'_> {
     }
 }
 
+/// The name of the encryption key without which the API server cannot read the object at the store key `key`: a root
+/// key's ID, or `kms:` and the KMS's key ID. `None` if the value is not an encrypted object, or does not name its key.
+pub fn needed_key(key: &[u8], value: &[u8]) -> Option<String> {
+    let provider = split(value).0;
+    let names_key = matches!(provider, Provider::RootKey(_) | Provider::Kms(_));
+    (names_key && key.starts_with(super::ROOT.as_bytes())).then(|| provider.key_name())
+}
+
 /// Whether a stored value is encrypted. Fails if no key would let this release decrypt it.
 pub(super) fn is_encrypted(value: &[u8]) -> Result<bool, CryptError> {
     match split(value).0 {

@@ -1,6 +1,8 @@
 //! The layers of a store backup file (the row format, zstd compression, and an optionally encrypted envelope), and the
 //! detection of other formats.
 //!
+//! In a backup for a recipient, the compressed content begins with an attachment: its length in 4 bytes, and its bytes.
+//!
 //! Invariant: the reader from `open` reaches EOF only if every layer was complete.
 
 use std::io::{self, BufReader, Read, Write};
@@ -9,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use zstd::stream::read::Decoder;
 use zstd::stream::write::Encoder;
 
-use super::key::Secret;
+use super::key::{Secret, SecretKind};
 use super::seal::{ManifestKey, Opener, SealError, Sealer};
 
 /// The zstd compression level of backups, which is zstd's default. The content is mostly protobuf and JSON, for which
@@ -25,6 +27,8 @@ const BBOLT_MAGIC_AT: usize = 16;
 const BBOLT_MAGIC: u32 = 0xED0C_DAED;
 /// How many bytes at the start of a backup file are read to detect its format.
 const PEEK_BYTES: usize = 20;
+/// The largest attachment of a backup, in bytes. An attachment is held in memory.
+const ATTACHMENT_BYTES_MAX: u32 = 128 << 20;
 
 /// Why a file cannot be opened as a backup.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +62,15 @@ impl<W: Write> Packer<W> {
         Ok(Self(encoder))
     }
 
+    /// Writes the attachment of a backup for a recipient. It must precede the rows.
+    pub(crate) fn attach(&mut self, attachment: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(attachment.len()).ok();
+        let length = length.filter(|length| *length <= ATTACHMENT_BYTES_MAX);
+        let length = length.ok_or_else(|| io::Error::other("the attachment is too large"))?;
+        self.write_all(&length.to_be_bytes())?;
+        self.write_all(attachment)
+    }
+
     pub(crate) fn finish(self) -> io::Result<Written<W>> {
         let (to, key) = self.0.finish()?.finish()?;
         Ok(Written { to, key })
@@ -77,9 +90,20 @@ impl<W: Write> Write for Packer<W> {
 /// Opens a file that `corten backup` wrote, or a file of plain rows that `etcdctl snapshot save` got from older
 /// versions of the store. Returns a reader of the row format.
 pub fn open<'a>(
-    mut from: impl Read + Send + 'a,
+    from: impl Read + Send + 'a,
     secret: &Secret,
 ) -> Result<Box<dyn Read + Send + 'a>, OpenError> {
+    Ok(open_whole(from, secret)?.0)
+}
+
+/// A reader of a backup's rows, and the backup's attachment if it has one.
+type Opened<'a> = (Box<dyn Read + Send + 'a>, Option<Vec<u8>>);
+
+/// Like [`open`], but also returns the backup's attachment.
+pub(crate) fn open_whole<'a>(
+    mut from: impl Read + Send + 'a,
+    secret: &Secret,
+) -> Result<Opened<'a>, OpenError> {
     let mut head = Vec::with_capacity(PEEK_BYTES);
     (&mut from).take(PEEK_BYTES as u64).read_to_end(&mut head)?;
     let mark = head.get(BBOLT_MAGIC_AT..).unwrap_or_default();
@@ -90,9 +114,10 @@ pub fn open<'a>(
     let whole = io::Cursor::new(head).chain(from);
     if raw {
         refuse_plain(secret)?;
-        return Ok(Box::new(whole));
+        return Ok((Box::new(whole), None));
     }
-    Ok(Box::new(unpack(whole, secret)?.0))
+    let unpacked = unpack(whole, secret)?;
+    Ok((Box::new(unpacked.rows), unpacked.attachment))
 }
 
 /// Fails if `secret` is set. Call it for a file that is not encrypted, because a user who gives a secret expects
@@ -104,17 +129,43 @@ pub fn refuse_plain(secret: &Secret) -> Result<(), OpenError> {
     }
 }
 
-/// Opens a backup file that a `Packer` wrote. Returns a reader of the decrypted and decompressed content, and the key
-/// for the manifest if the file is encrypted.
-pub(crate) fn unpack<R: Read>(
-    from: R,
-    secret: &Secret,
-) -> Result<(Content<R>, Option<ManifestKey>), OpenError> {
+/// An opened backup file.
+pub(crate) struct Unpacked<R: Read> {
+    /// A reader of the decrypted and decompressed rows.
+    pub(crate) rows: Content<R>,
+    /// The attachment, which only a backup for a recipient has.
+    pub(crate) attachment: Option<Vec<u8>>,
+    /// The key for the manifest, if the file is encrypted.
+    pub(crate) key: Option<ManifestKey>,
+}
+
+/// Opens a backup file that a `Packer` wrote.
+pub(crate) fn unpack<R: Read>(from: R, secret: &Secret) -> Result<Unpacked<R>, OpenError> {
     let opener = Opener::begin(from, secret)?;
     let key = opener.manifest_key();
     let mut decoder = Decoder::new(opener)?.single_frame();
     decoder.window_log_max(WINDOW_LOG_MAX)?;
-    Ok((Content(Some(decoder)), key))
+    let mut rows = Content(Some(decoder));
+    let has_attachment = secret.kind() == SecretKind::Recipient;
+    let attachment = has_attachment.then(|| read_attachment(&mut rows));
+    Ok(Unpacked {
+        attachment: attachment.transpose()?,
+        rows,
+        key,
+    })
+}
+
+fn read_attachment(content: &mut impl Read) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    content.read_exact(&mut length)?;
+    let length = u32::from_be_bytes(length);
+    let mut attachment = Vec::new();
+    let limit = length.min(ATTACHMENT_BYTES_MAX).into();
+    if content.take(limit).read_to_end(&mut attachment)? != length as usize {
+        let what = "the backup's attachment is cut short or too large";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+    }
+    Ok(attachment)
 }
 
 /// A reader of the decrypted and decompressed content of a backup file.
@@ -194,4 +245,50 @@ pub fn seal_for_tests(secret: &Secret, bytes: &[u8]) -> Vec<u8> {
     let mut sealer = Sealer::begin(Vec::new(), secret).expect("begun");
     sealer.write_all(bytes).expect("written");
     sealer.finish().expect("finished").0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recipient::PrivateKey;
+
+    fn packed_for(key: &PrivateKey) -> Vec<u8> {
+        let secret = Secret::FileKey(key.recipient().new_file_key().unwrap());
+        let mut packer = Packer::begin(Vec::new(), &secret).unwrap();
+        packer.attach(b"keys").unwrap();
+        packer.write_all(b"rows").unwrap();
+        packer.finish().unwrap().to
+    }
+
+    fn read(file: &[u8], secret: &Secret) -> Result<(String, Option<Vec<u8>>), OpenError> {
+        let (rows, attachment) = open_whole(file, secret)?;
+        Ok((io::read_to_string(rows)?, attachment))
+    }
+
+    #[test]
+    fn a_backup_for_a_recipient_opens_only_whole_and_with_its_private_key() {
+        let key = PrivateKey::generate();
+        let file = packed_for(&key);
+        let right = Secret::PrivateKey(key);
+        let content = ("rows".to_owned(), Some(b"keys".to_vec()));
+        assert_eq!(read(&file, &right).unwrap(), content);
+        for wrong in [Secret::None, Secret::PrivateKey(PrivateKey::generate())] {
+            assert!(matches!(read(&file, &wrong), Err(OpenError::Seal(_))));
+        }
+        for at in 0..file.len() {
+            let mut changed = file.clone();
+            changed[at] ^= 1;
+            assert!(read(&changed, &right).is_err(), "{at}");
+            assert!(read(&file[..at], &right).is_err(), "{at}");
+        }
+    }
+
+    #[test]
+    fn a_header_without_a_valid_public_key_does_not_admit_plaintext() {
+        let mut file = pack_for_tests(&Secret::None, b"\0\0\0\0rows");
+        file[8] = SecretKind::Recipient.number();
+        file[13..45].fill(0);
+        let secret = Secret::PrivateKey(PrivateKey::generate());
+        assert!(matches!(read(&file, &secret), Err(OpenError::Seal(_))));
+    }
 }

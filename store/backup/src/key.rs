@@ -1,4 +1,4 @@
-//! Backup secrets: none, a 32-byte key file, or a passphrase. The encryption itself is in `seal`.
+//! Backup secrets: none, a 32-byte key file, a passphrase, or a private key. The encryption itself is in `seal`.
 //!
 //! Invariant: a secret is never printed.
 
@@ -6,6 +6,8 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::pbkdf2;
+
+use super::recipient::{FileKey, KeyError, PrivateKey};
 
 /// Rounds of PBKDF2-HMAC-SHA-256 for new backups, as OWASP recommends it (2023 to 2026).
 const ITERATIONS: u32 = 600_000;
@@ -27,6 +29,10 @@ pub enum Secret {
     Key([u8; 32]),
     /// A passphrase, stretched with PBKDF2.
     Passphrase(Vec<u8>),
+    /// The private key of a recipient. It only opens backups.
+    PrivateKey(PrivateKey),
+    /// The secret of a single backup for a recipient, while that backup is being taken.
+    FileKey(FileKey),
 }
 
 impl std::fmt::Debug for Secret {
@@ -41,6 +47,7 @@ pub(crate) enum SecretKind {
     None,
     Key,
     Passphrase,
+    Recipient,
 }
 
 impl SecretKind {
@@ -49,6 +56,7 @@ impl SecretKind {
             Self::None => 0,
             Self::Key => 1,
             Self::Passphrase => 2,
+            Self::Recipient => 3,
         }
     }
 
@@ -57,6 +65,7 @@ impl SecretKind {
             0 => Some(Self::None),
             1 => Some(Self::Key),
             2 => Some(Self::Passphrase),
+            3 => Some(Self::Recipient),
             _ => None,
         }
     }
@@ -66,12 +75,13 @@ impl SecretKind {
             Self::None => "nothing",
             Self::Key => "key file",
             Self::Passphrase => "passphrase",
+            Self::Recipient => "backup key",
         }
     }
 
     pub(crate) fn admits(self, iterations: u32) -> bool {
         match self {
-            Self::None | Self::Key => iterations == 0,
+            Self::None | Self::Key | Self::Recipient => iterations == 0,
             Self::Passphrase => (1..=ITERATIONS_MAX).contains(&iterations),
         }
     }
@@ -88,6 +98,9 @@ pub enum SecretError {
         "{0} holds no key: a key file has 32 bytes, or 64 hexadecimal digits; make one with `head -c 32 /dev/urandom > FILE`"
     )]
     NoKey(PathBuf),
+    /// The file holds no private key.
+    #[error("{0} is not a backup key")]
+    NoPrivateKey(PathBuf, #[source] KeyError),
     /// The passphrase is too short.
     #[error("a passphrase needs at least {PASSPHRASE_MIN} characters")]
     Short,
@@ -105,6 +118,12 @@ impl Secret {
                 .ok_or_else(|| SecretError::NoKey(path.to_owned()))?,
         };
         Ok(Self::Key(key))
+    }
+
+    /// Reads a private key from a file that `corten backup keygen` wrote.
+    pub fn private_key_file(path: &Path) -> Result<PrivateKey, SecretError> {
+        let key = String::from_utf8_lossy(&read(path)?).parse();
+        key.map_err(|error| SecretError::NoPrivateKey(path.to_owned(), error))
     }
 
     /// Reads a backup passphrase from the first line of a file.
@@ -127,22 +146,25 @@ impl Secret {
             Self::None => SecretKind::None,
             Self::Key(_) => SecretKind::Key,
             Self::Passphrase(_) => SecretKind::Passphrase,
+            Self::PrivateKey(_) | Self::FileKey(_) => SecretKind::Recipient,
         }
     }
 
     /// The number of PBKDF2 iterations for a new backup file. Zero unless the secret is a passphrase.
     pub(crate) fn iterations(&self) -> u32 {
         match self {
-            Self::None | Self::Key(_) => 0,
+            Self::None | Self::Key(_) | Self::PrivateKey(_) | Self::FileKey(_) => 0,
             Self::Passphrase(_) => ITERATIONS,
         }
     }
 
-    /// Input key material for HKDF; `None` without a secret.
+    /// Input key material for HKDF. `None` without a secret, or if `salt` and `iterations` do not suit the secret.
     pub(crate) fn material(&self, salt: &[u8], iterations: u32) -> Option<[u8; 32]> {
         match self {
             Self::None => None,
             Self::Key(key) => Some(*key),
+            Self::PrivateKey(key) => key.material(salt),
+            Self::FileKey(key) => Some(key.material),
             Self::Passphrase(words) => {
                 let mut key = [0; 32];
                 let rounds = NonZeroU32::new(iterations)?;

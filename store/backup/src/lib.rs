@@ -15,11 +15,12 @@
 //! Layers: a module imports only modules that are listed below it.
 //!
 //! ```text
-//! retention              removes old backups
+//! retention, scan        removes old backups; reads one without restoring it
 //! take                   takes and verifies a backup
 //! file, manifest         the layers of a backup file; the metadata beside it
 //! rows, seal             the row format; the envelope
 //! chunks, key, location  the snapshot stream; secrets; directory or bucket
+//! recipient              the key pair of backups that their host cannot decrypt
 //! ```
 
 pub mod chunks;
@@ -27,8 +28,10 @@ mod file;
 mod key;
 mod location;
 mod manifest;
+mod recipient;
 mod retention;
 pub mod rows;
+mod scan;
 mod seal;
 mod take;
 
@@ -37,11 +40,13 @@ pub use key::{Secret, SecretError};
 pub use location::s3::{Credentials, S3, S3Error, S3Options};
 pub use location::{Item, Location, LocationError};
 pub use manifest::{Manifest, ManifestError};
+pub use recipient::{FileKey, KeyError, PrivateKey, Recipient};
 pub use retention::{Retained, StoredBackup, list, list_all, retain};
+pub use scan::{Scanned, scan};
 pub use seal::SealError;
 pub use take::{
-    Login, Source, SourceError, TakeError, TakeOptions, Taken, VerifyError, fetch, take, verify,
-    verify_file,
+    Attachment, Encryption, Login, Source, SourceError, TakeError, TakeOptions, Taken, VerifyError,
+    fetch, take, verify, verify_file,
 };
 
 /// Entry points for the fuzz targets of `corten-store`.

@@ -51,13 +51,20 @@ pub struct Manifest {
     pub stored_sha256: String,
     /// The compression format of the backup, which is `zstd`.
     pub compression: String,
-    /// The kind of secret that the backup is encrypted with: `nothing`, `key file` or `passphrase`.
+    /// The kind of secret that the backup is encrypted with: `nothing`, `key file`, `passphrase` or `backup key`.
     pub encryption: String,
+    /// The public key that the backup is encrypted to. Only such a backup has an attachment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recipient: Option<String>,
+    /// The IDs of the keys with which the store's client has encrypted values of the backup, sorted. Empty in the
+    /// backups of Corten 0.2 and earlier. The HMAC does not cover this field, so that those releases can check the HMAC.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub encryption_keys: Vec<String>,
     /// The etcd version whose API the backed-up member implements.
     pub etcd_version: String,
     /// The version of Corten that took the backup.
     pub corten_version: String,
-    /// The HMAC-SHA-256 over all other fields of the manifest. `None` if the backup is not encrypted.
+    /// The HMAC-SHA-256 over all other fields of the manifest but `encryption_keys`. `None` if the backup is not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
 }
@@ -71,7 +78,7 @@ pub enum ManifestError {
     /// The format version is unknown.
     #[error("the manifest is of format {0}, this version knows {FORMAT}")]
     Format(u32),
-    /// The file name, cluster ID or hash in the manifest is not printable ASCII.
+    /// A name, ID or hash in the manifest is not printable ASCII.
     #[error("the manifest has text that cannot be printed")]
     Text,
     /// The HMAC does not match: the manifest was changed or belongs to another backup.
@@ -105,8 +112,10 @@ impl Manifest {
             &manifest.file,
             &manifest.cluster_id,
             &manifest.stored_sha256,
+            &manifest.encryption,
         ];
-        if !shown.into_iter().all(|it| is_printable(it)) {
+        let keys = manifest.recipient.iter().chain(&manifest.encryption_keys);
+        if !shown.into_iter().chain(keys).all(|text| is_printable(text)) {
             return Err(ManifestError::Text);
         }
         Ok(manifest)
@@ -119,8 +128,14 @@ impl Manifest {
         bytes
     }
 
+    /// Whether the backup file is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.code.is_some()
+    }
+
     fn authenticated(&self) -> Vec<u8> {
         Self {
+            encryption_keys: Vec::new(),
             code: None,
             ..self.clone()
         }
@@ -182,6 +197,6 @@ pub(crate) fn is_backup(name: &str) -> bool {
     name.starts_with(FILE_PREFIX) && name.ends_with(FILE_SUFFIX) && is_printable(name)
 }
 
-fn is_printable(text: &str) -> bool {
+pub(crate) fn is_printable(text: &str) -> bool {
     text.bytes().all(|it| matches!(it, b' '..=b'~'))
 }

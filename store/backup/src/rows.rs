@@ -205,10 +205,24 @@ pub fn inspect(
     copy: impl Read,
     hash_at: Option<(Revision, Revision)>,
 ) -> Result<Facts, RestoreError> {
+    inspect_with(copy, hash_at, &mut |_, _| {})
+}
+
+/// A function that is called with each key that exists in a backup, and with that key's latest value.
+pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]);
+
+/// Like [`inspect`], but also shows each key to `visit`.
+pub(crate) fn inspect_with(
+    copy: impl Read,
+    hash_at: Option<(Revision, Revision)>,
+    visit: Visitor<'_>,
+) -> Result<Facts, RestoreError> {
     let mut rows = Rows::begin(BufReader::with_capacity(CHUNK_BYTES, copy))?;
     let mut inspector = Inspector::new(hash_at);
     while let Some((space, key, value)) = rows.next_row()? {
-        inspector.push(space, &key, &value)?;
+        if let Some((key, value)) = inspector.push(space, &key, &value)? {
+            visit(&key, &value);
+        }
     }
     Ok(inspector.finish()?)
 }

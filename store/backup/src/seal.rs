@@ -9,7 +9,8 @@
 //!   chunk = AES-256-GCM of up to 64 KiB, nonce = counter (11) last (1)
 //! ```
 //! Each file has its own key, derived with HKDF-SHA-256 from the secret and the salted header, so a nonce is never
-//! reused under one key. `check` is derived the same way and distinguishes a wrong key from damage.
+//! reused under one key. `check` is derived the same way and distinguishes a wrong key from damage. In a backup for
+//! a recipient, the salt is the public key that was made for this file.
 
 use std::io::{self, Read, Write};
 
@@ -72,7 +73,15 @@ struct Keys {
 impl Header {
     fn new(secret: &Secret) -> io::Result<Self> {
         let mut salt = [0; SALT_BYTES];
-        aws_lc_rs::rand::fill(&mut salt).map_err(|_| io::Error::other("no randomness"))?;
+        match secret {
+            Secret::FileKey(key) => salt = key.public,
+            Secret::PrivateKey(_) => {
+                return Err(io::Error::other("a backup key only opens backups"));
+            }
+            Secret::None | Secret::Key(_) | Secret::Passphrase(_) => {
+                aws_lc_rs::rand::fill(&mut salt).map_err(|_| io::Error::other("no randomness"))?;
+            }
+        }
         Ok(Self {
             kind: secret.kind(),
             iterations: secret.iterations(),
@@ -251,9 +260,9 @@ impl<R: Read> Opener<R> {
             return Err(SealError::Rounds(iterations));
         }
         let keys = header.keys(secret);
-        if let Some(keys) = &keys
-            && keys.check != rest[4 + SALT_BYTES..]
-        {
+        // A header from which no keys follow must not turn an encrypted backup into one that is read as plaintext.
+        let fits = |keys: &Keys| keys.check == rest[4 + SALT_BYTES..];
+        if kind != SecretKind::None && !keys.as_ref().is_some_and(fits) {
             return Err(SealError::WrongKey(kind.name()));
         }
         Ok(Self {

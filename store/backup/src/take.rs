@@ -5,20 +5,23 @@
 
 mod source;
 
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use corten_base::tasks::{TaskKind, spawn};
 use corten_store_core::{Facts, Revision};
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 
-use super::file::{Counted, OpenError, Packer, unpack};
+use super::file::{Counted, OpenError, Packer, Unpacked, unpack};
 use super::key::Secret;
 use super::location::{Location, LocationError, Pipe};
 use super::manifest::{self, Manifest, ManifestError};
+use super::recipient::Recipient;
 use super::seal::ManifestKey;
 use crate::rows::{self, RestoreError};
 
@@ -29,16 +32,42 @@ pub(crate) const PARTIAL: &str = ".partial";
 /// How often a backup is attempted in total, if the store member compacts the backup's revision before its hash can be
 /// read.
 const TRIES: usize = 3;
+/// The most key IDs that a manifest lists, and the most bytes of one. The store's clients choose the IDs, and must not
+/// be able to make a manifest too large to be read.
+const KEY_IDS_MAX: usize = 100;
+const KEY_ID_BYTES_MAX: usize = 256;
 
 /// How to take a backup.
 #[derive(Debug, Clone)]
 pub struct TakeOptions {
-    /// The secret that the backup is encrypted with.
-    pub secret: Secret,
+    /// How the backup is encrypted.
+    pub encryption: Encryption,
+    /// Takes a key and its value, and returns the ID of the key with which the store's client has encrypted that value.
+    pub key_id: fn(&[u8], &[u8]) -> Option<String>,
     /// Directory for the temporary file when the location is a bucket.
     pub scratch: PathBuf,
     /// The version of Corten, to be recorded in the backup's manifest.
     pub corten_version: String,
+}
+
+/// How a new backup is encrypted.
+#[derive(Debug, Clone)]
+pub enum Encryption {
+    /// With a secret that also opens the backup, or not at all.
+    Secret(Secret),
+    /// To a public key. Only such a backup takes an attachment, so no attachment is ever stored in plaintext.
+    Recipient(Recipient, Attachment),
+}
+
+/// A function that makes the bytes to store beside the store's rows. It is called after the member has fixed the
+/// backup's revision, so the keys that it reads are at least as new as the rows. It may block.
+#[derive(Clone)]
+pub struct Attachment(pub Arc<dyn Fn() -> io::Result<Vec<u8>> + Send + Sync>);
+
+impl std::fmt::Debug for Attachment {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Attachment").finish_non_exhaustive()
+    }
 }
 
 /// A backup that was taken.
@@ -57,6 +86,12 @@ pub enum TakeError {
     /// The file cannot be written.
     #[error("cannot write {0}")]
     Write(PathBuf, #[source] io::Error),
+    /// No key can be agreed on with the recipient.
+    #[error("the recipient is not a usable public key")]
+    Recipient,
+    /// The attachment cannot be made.
+    #[error("cannot read the files that belong in the backup")]
+    Attachment(#[source] io::Error),
     /// The stream from the member is invalid.
     #[error("the snapshot from the store member is incomplete or damaged")]
     Content(#[source] RestoreError),
@@ -101,6 +136,7 @@ struct Packed {
     stored_bytes: u64,
     stored_sha256: String,
     key: Option<ManifestKey>,
+    key_ids: BTreeSet<String>,
 }
 
 /// Takes a backup from a member, stores it in `location`, and verifies it there.
@@ -143,7 +179,14 @@ async fn take_once(
         header.cluster_id
     ));
     let building = PartialFile(building);
-    let packed = receive(&member, &building.0, &options.secret).await?;
+    let (secret, recipient) = match &options.encryption {
+        Encryption::Secret(secret) => (secret.clone(), None),
+        Encryption::Recipient(recipient, _) => {
+            let key = recipient.new_file_key().ok_or(TakeError::Recipient)?;
+            (Secret::FileKey(key), Some(recipient.to_string()))
+        }
+    };
+    let packed = receive(&member, &building.0, &secret, options).await?;
     let revision = packed.facts.revision.get();
     let hash = match member.hash_kv(revision).await {
         Ok(hash) => hash,
@@ -169,7 +212,9 @@ async fn take_once(
         stored_bytes: packed.stored_bytes,
         stored_sha256: packed.stored_sha256,
         compression: "zstd".to_owned(),
-        encryption: options.secret.kind().name().to_owned(),
+        encryption: secret.kind().name().to_owned(),
+        recipient,
+        encryption_keys: packed.key_ids.into_iter().collect(),
         etcd_version: status.version,
         corten_version: options.corten_version.clone(),
         code: None,
@@ -177,7 +222,7 @@ async fn take_once(
     if let Some(key) = &packed.key {
         manifest.sign(key);
     }
-    store(location, &building.0, &manifest, &options.secret).await?;
+    store(location, &building.0, &manifest, &secret).await?;
     Ok(Taken { manifest })
 }
 
@@ -229,6 +274,7 @@ async fn receive(
     member: &source::Member,
     target: &Path,
     secret: &Secret,
+    options: &TakeOptions,
 ) -> Result<Packed, TakeError> {
     let mut stream = member.snapshot().await.map_err(SourceError::Member)?;
     let (chunks, pipe) = Pipe::new();
@@ -253,7 +299,8 @@ async fn receive(
     });
     let path = target.to_owned();
     let secret = secret.clone();
-    let writing = tokio::task::spawn_blocking(move || pack(pipe, &path, &secret)).await;
+    let options = options.clone();
+    let writing = tokio::task::spawn_blocking(move || pack(pipe, &path, &secret, &options)).await;
     // If the store member ended the snapshot stream with a gRPC error, report that error. It says more than the file
     // writer's error about a broken stream.
     if let Ok(Some(status)) = feeder.await {
@@ -262,7 +309,12 @@ async fn receive(
     writing.map_err(|error| TakeError::Write(target.to_owned(), io::Error::other(error)))?
 }
 
-fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, TakeError> {
+fn pack(
+    content: impl Read,
+    path: &Path,
+    secret: &Secret,
+    options: &TakeOptions,
+) -> Result<Packed, TakeError> {
     let failed = |error| TakeError::Write(path.to_owned(), error);
     let file = File::options()
         .create_new(true)
@@ -271,13 +323,27 @@ fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, Take
         .mode(0o600)
         .open(path)
         .map_err(failed)?;
-    let packer = Packer::begin(Counted::new(file), secret).map_err(failed)?;
+    let mut packer = Packer::begin(Counted::new(file), secret).map_err(failed)?;
+    let mut content = BufReader::new(content);
+    if let Encryption::Recipient(_, Attachment(make)) = &options.encryption {
+        // The member has fixed the backup's revision once its first bytes have arrived.
+        let arrived = content.fill_buf();
+        arrived.map_err(|error| TakeError::Content(error.into()))?;
+        let attachment = make().map_err(TakeError::Attachment)?;
+        packer.attach(&attachment).map_err(failed)?;
+    }
     let mut copy = Tee {
         from: Counted::new(content),
         to: packer,
         failed: None,
     };
-    let inspected = rows::inspect(&mut copy, None);
+    let mut key_ids = BTreeSet::new();
+    let inspected = rows::inspect_with(&mut copy, None, &mut |key, value| {
+        let fits = |id: &String| id.len() <= KEY_ID_BYTES_MAX && manifest::is_printable(id);
+        if key_ids.len() < KEY_IDS_MAX {
+            key_ids.extend((options.key_id)(key, value).filter(fits));
+        }
+    });
     if let Some(error) = copy.failed.take() {
         return Err(failed(error));
     }
@@ -291,6 +357,7 @@ fn pack(content: impl Read, path: &Path, secret: &Secret) -> Result<Packed, Take
         stored_bytes: written.to.bytes,
         stored_sha256: written.to.sha256(),
         key: written.key,
+        key_ids,
     })
 }
 
@@ -383,10 +450,10 @@ pub(crate) fn check_blocking(
     secret: &Secret,
 ) -> Result<(), VerifyError> {
     let mut stored = Counted::new(reader);
-    let (content, key) = unpack(&mut stored, secret)?;
+    let Unpacked { rows, key, .. } = unpack(&mut stored, secret)?;
     // The manifest's HMAC is checked first, so that nothing is concluded from a manifest that was changed.
     manifest.check_code(key.as_ref())?;
-    let mut content = Counted::new(content);
+    let mut content = Counted::new(rows);
     let at = Revision::new(manifest.revision);
     let compacted = Revision::new(manifest.hash_kv_compacted_revision);
     let facts = rows::inspect(&mut content, Some((at, compacted)))?;

@@ -56,15 +56,22 @@ impl Inspector {
         }
     }
 
-    /// Validates and counts the next row.
-    pub fn push(&mut self, space: Keyspace, key: &Bytes, value: &Bytes) -> Result<()> {
+    /// Validates and counts the next row. If the row is the latest version of a key that exists, returns the client's
+    /// key and value.
+    pub fn push(
+        &mut self,
+        space: Keyspace,
+        key: &Bytes,
+        value: &Bytes,
+    ) -> Result<Option<(Bytes, Bytes)>> {
         if let Some((before, last)) = &self.last
             && (space, key) <= (*before, last)
         {
             return Err(BackendError::corrupt("rows are not in order"));
         }
+        let mut latest = None;
         match space {
-            Keyspace::Key => self.key_row(key, value)?,
+            Keyspace::Key => latest = self.key_row(key, value)?,
             Keyspace::Rev => {
                 self.newest = self.newest.max(codec::rev_row_revision(key)?);
             }
@@ -80,24 +87,27 @@ impl Inspector {
         }
         self.facts.rows += 1;
         self.last = Some((space, key.clone()));
-        Ok(())
+        Ok(latest)
     }
 
-    fn key_row(&mut self, key: &Bytes, value: &Bytes) -> Result<()> {
+    fn key_row(&mut self, key: &Bytes, value: &Bytes) -> Result<Option<(Bytes, Bytes)>> {
         let (prefix, revision) = codec::split_key_row(key)?;
         let record = Record::decode(value.clone())?;
         let before = self.last.as_ref().map(|(_, last)| last);
         let same = before.is_some_and(|last| {
             codec::split_key_row(last).is_ok_and(|(before, _)| before == prefix)
         });
-        // The first row of a key is its newest version, so that row tells whether the key exists.
-        if !same && record != Record::Tombstone {
-            self.facts.keys += 1;
-        }
         self.newest = self.newest.max(revision);
-        match &mut self.hasher {
-            Some(hasher) => hasher.push(key, value),
-            None => Ok(()),
+        if let Some(hasher) = &mut self.hasher {
+            hasher.push(key, value)?;
+        }
+        match record {
+            // The first row of a key is its newest version, so that row tells whether the key exists.
+            Record::Value { value, .. } if !same => {
+                self.facts.keys += 1;
+                Ok(Some((codec::user_key(key)?, value)))
+            }
+            Record::Value { .. } | Record::Tombstone => Ok(None),
         }
     }
 

@@ -9,8 +9,8 @@ use corten_base::ports::free_port;
 use corten_proto::etcd::etcdserverpb as etcd;
 use corten_store::{Refounding, restore};
 use corten_store_backup::{
-    Credentials, Location, Login, Manifest, S3, S3Options, Secret, Source, TakeError, TakeOptions,
-    VerifyError,
+    Credentials, Encryption, Location, Login, Manifest, S3, S3Options, Secret, Source, TakeError,
+    TakeOptions, VerifyError,
 };
 use jiff::Timestamp;
 
@@ -34,7 +34,8 @@ async fn start(size: usize) -> (Cluster, Source) {
 
 fn options(secret: Secret, scratch: &Path) -> TakeOptions {
     TakeOptions {
-        secret,
+        encryption: Encryption::Secret(secret),
+        key_id: |_, _| None,
         scratch: scratch.to_owned(),
         corten_version: "test".to_owned(),
     }
@@ -261,13 +262,13 @@ async fn a_bucket_keeps_backups_as_a_directory_does() {
     corten_store_backup::fetch(&location, &taken[2].file, &local)
         .await
         .expect("fetched");
-    corten_store_backup::verify_file(&local, &taken[2], &options.secret).expect("good");
+    corten_store_backup::verify_file(&local, &taken[2], &Secret::Key([1; 32])).expect("good");
     old.stop_all().await;
     let mut new = Cluster::configure(1);
     restore(
         &new.configs[0],
         &local,
-        &options.secret,
+        &Secret::Key([1; 32]),
         Refounding::default(),
     )
     .expect("restored");
@@ -291,7 +292,7 @@ async fn backups_reach_a_bucket_over_tls_with_a_custom_ca() {
     let manifest = taken.expect("taken").manifest;
     let found = corten_store_backup::list(&location).await.expect("listed");
     assert_eq!(found.len(), 1);
-    let again = corten_store_backup::verify(&location, &manifest.file, &options.secret).await;
+    let again = corten_store_backup::verify(&location, &manifest.file, &Secret::Key([1; 32])).await;
     assert_eq!(again.expect("good"), manifest);
     assert_eq!(bucket.state.lock().failed_handshakes, 0);
 
@@ -324,7 +325,7 @@ async fn backups_reach_a_bucket_over_tls_with_a_custom_ca() {
     old.stop_all().await;
     let mut new = Cluster::configure(1);
     let how = Refounding::default();
-    restore(&new.configs[0], &local, &options.secret, how).expect("restored");
+    restore(&new.configs[0], &local, &Secret::Key([1; 32]), how).expect("restored");
     new.start_all().await;
     new.leader().await;
     assert!(get(new.member(0), "k").await.is_some());

@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::resources::Resource;
-use super::{CryptError, OLD_OBJECTS, OLD_SECRETS, PLAINTEXT, SECRETS, split};
+use super::{CryptError, OLD_OBJECTS, OLD_SECRETS, PLAINTEXT, RootKeys, SECRETS, split};
 use crate::storage::{Error, Guard, Op, ROOT, RangeQuery, Store, Txn};
 
 /// How many values are read from the store at a time. The outdated values of one such page are rewritten concurrently.
@@ -33,6 +33,8 @@ type Counts = BTreeMap<String, usize>;
 pub struct Census {
     /// The key with which this server encrypts: a root key's ID, `kms:` and a key ID, or `plaintext`.
     pub primary: String,
+    /// The IDs of all root keys that this server has. Empty from Corten 0.2 and earlier.
+    pub keys: Vec<String>,
     /// The resources that this server is configured to encrypt besides Secrets.
     pub resources: Vec<String>,
     /// Whether the configured resources other than Secrets are not encrypted yet, because the cluster's API level is
@@ -104,6 +106,7 @@ impl Store {
         let crypt = self.crypt();
         let mut census = Census {
             primary: split(&self.seal(SECRETS, &Bytes::new())?).0.key_name(),
+            keys: Vec::from_iter(crypt.root_keys.iter().flat_map(RootKeys::ids)),
             resources: crypt.resources.names().to_vec(),
             is_waiting: crypt.is_waiting(),
             ..Census::default()
@@ -219,7 +222,7 @@ impl Store {
                 key: stored.key,
                 value: stored.value,
             }],
-            record: None,
+            ..Txn::default()
         };
         match self.commit(&txn).await {
             Err(Error::TooLarge) => {

@@ -71,6 +71,16 @@ impl RootKeys {
         Ok(())
     }
 
+    /// The IDs of the root keys that the server would have after a restart, which are those in the key file now.
+    /// Without a usable file, they are the IDs of the keys in use.
+    pub fn ids(&self) -> Vec<String> {
+        let file = self.file.lock().clone();
+        let text = file.and_then(|file| std::fs::read_to_string(file).ok());
+        let keys = text.and_then(|text| parse_keys(&text).ok());
+        let keys = keys.map_or_else(|| self.all(), Arc::new);
+        keys.iter().map(|(id, _)| id.clone()).collect()
+    }
+
     /// Whether there is a root key with this ID. Reads the key file again for an unknown ID, because an operator may
     /// have added the key since.
     pub(super) fn has(&self, id: &str) -> bool {
