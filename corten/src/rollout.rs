@@ -1,11 +1,12 @@
-//! What upgrades and CA rotations share. Both take the hosts of a cluster through steps. A host writes its step to a
-//! journal, restarts units between health checks, and reports the outcome on its Node.
+//! What upgrades, CA rotations and changes of the configuration share. They take the hosts of a cluster through steps. A
+//! host writes its step to a journal, restarts units between health checks, and reports the outcome on its Node.
 //!
-//! Invariant: this module does not decide which step is due. The plans in `upgrade` and `rotation` do that.
+//! Invariant: this module does not decide which step is due. The plan of each of the three does that.
 
 pub(crate) mod gates;
 pub(crate) mod journal;
 pub(crate) mod report;
+pub(crate) mod servers;
 
 /// Logs the failure of a loop's iteration, unless the previous one failed in the same way.
 pub(crate) fn log_new_failure(last: &mut String, result: anyhow::Result<()>, what: &str) {

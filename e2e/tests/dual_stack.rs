@@ -104,19 +104,9 @@ fn add_ipv6(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["expose", "pod", "old", "--port=8080"])?;
     cluster.ready(&["old"], LIMIT)?;
     let before = cluster.get("pod", "old")?;
-    for host in ["h1", "h2"] {
-        let file = cluster.layout(host)?.cluster_file();
-        let text = std::fs::read_to_string(&file)?
-            .replace("10.244.0.0/16", "10.244.0.0/16,fd00:10:244::/56")
-            .replace("10.96.0.0/16", "10.96.0.0/16,fd00:10:96::/112");
-        std::fs::write(file, text)?;
-        for role in ["proxy", "node-agent"] {
-            cluster.corten(host, &["host", "restart", role])?;
-        }
-    }
-    for role in ["controllers", "apiserver"] {
-        cluster.corten("h1", &["host", "restart", role])?;
-    }
+    let pods = "networks.pods=10.244.0.0/16,fd00:10:244::/56";
+    let services = "networks.services=10.96.0.0/16,fd00:10:96::/112";
+    cluster.corten("h1", &["config", "set", pods, services])?;
     let token = eventually("the API is back", || cluster.token("h1", "node"))?;
     cluster.join("h3", &token, &[])?;
     for host in HOSTS {

@@ -12,7 +12,7 @@ pub const COMMAND_GROUPS: [(&str, &str); 6] = [
     ),
     (
         "Operate it",
-        "host member certificates encryption stage upgrade release debug",
+        "config host member certificates encryption stage upgrade release debug",
     ),
     ("Back up and recover", "backup restore recover-quorum"),
     ("Try it on one machine", "up down lab bench"),

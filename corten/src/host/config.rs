@@ -1,7 +1,12 @@
-//! The two settings files of an installed host, `cluster.toml` and `host.toml`, and the clients that follow from them.
+//! The settings of an installed host, which are its part of the cluster's configuration and its own `host.toml`, and the
+//! clients that follow from them.
 //!
 //! Invariant: a [`ClusterConfig`] that was parsed has been validated.
 
+mod applied;
+mod parts;
+
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +19,10 @@ use corten_client::{Client, ClientConfig};
 use corten_syntax::duration::parse_period;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use toml::Table;
 
+use super::identity::holder::Generation;
+use super::identity::machine::Machine;
 use super::layout::Layout;
 use super::units::{Children, Systemd, Unit, Units};
 use crate::cluster::membership::StoreAdmin;
@@ -22,19 +30,29 @@ use crate::cluster::pki::Pki;
 use crate::cluster::roles::Role;
 use crate::cluster::{Member, Networks, ports, url};
 
+pub(crate) use applied::Applied;
+pub use applied::differences;
+pub(crate) use parts::{FILES, for_each_file_name};
+pub use parts::{Labels, Override};
+
 /// The shortest lifetime allowed for leaf certificates. With less, the last third of a certificate's life would be too
 /// short to renew it and for the roles to reload it.
 const LIFETIME_MIN: Duration = Duration::from_secs(60);
 /// The longest lifetime allowed for leaf certificates, which equals the lifetime of the CAs.
 const LIFETIME_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
 
-/// `cluster.toml`: the settings that all hosts share.
+/// `cluster.toml`: the cluster's configuration, or one host's part of it. Keys that release 0.2 does not know are left
+/// out of the text while they are empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterConfig {
     /// The DNS name or IP address under which users reach the API server on port 6443, such as that of a load balancer.
     /// Default: the virtual IP, or else each server's own address.
     pub address: Option<String>,
+    /// More DNS names and IP addresses under which the API server is reached, such as an outer name or a NAT address.
+    /// They are added to its certificate.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub api_names: Vec<String>,
     /// A virtual IP address for the API server, written with the prefix length of the servers' network. One ready
     /// server at a time holds it. If unset, there is no virtual IP.
     pub vip: Option<IpNet>,
@@ -44,6 +62,20 @@ pub struct ClusterConfig {
     pub certificates: Certificates,
     /// Scheduled backups of the store.
     pub backup: Backup,
+    /// The settings of each role on all hosts, as in `[roles.node-agent]`. The keys are those of the role's page.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub roles: BTreeMap<Role, Table>,
+    /// Settings for some nodes only. Each entry has `labels`, which a Node must all have, and `roles`, with settings of
+    /// `node-agent` and `proxy`. Of several matching entries, the later one wins.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub overrides: Vec<Override>,
+    /// The content of files, by their paths below `/etc/corten`. A path begins with `files/` for a file that a setting
+    /// names, with `registries/` for the settings of image registries, or with `manifests/`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, String>,
+    /// In a server's part, those labels of its Node that `overrides` ask for.
+    #[serde(skip)]
+    pub node_labels: Labels,
 }
 
 /// The `[certificates]` table of `cluster.toml`: settings for the certificates of hosts and roles.
@@ -75,7 +107,12 @@ pub struct Backup {
     pub every: String,
     /// How many backups each server keeps, at least 1. Older backups are deleted.
     pub keep: usize,
-    /// The file with the key that encrypts backups. If unset, backups are not encrypted.
+    /// The public key to which backups are encrypted, from `corten backup keygen`. With it, each backup also holds the
+    /// server's keys and settings, so it is all that a restore needs. Without it, a backup holds only the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recipient: Option<String>,
+    /// The file with a key that encrypts and decrypts backups, in place of `recipient`. Such backups hold only the
+    /// store. With neither setting, backups are not encrypted.
     pub encryption_key_file: Option<PathBuf>,
     /// The URL of the S3 server for `s3://` destinations. Default: Amazon S3.
     pub s3_endpoint: Option<String>,
@@ -88,6 +125,28 @@ pub struct Backup {
     pub s3_credentials_file: Option<PathBuf>,
 }
 
+impl Backup {
+    /// Each rule for these settings, and whether it holds.
+    fn rules(&self) -> [(bool, &'static str); 4] {
+        let is_recipient = |text: &str| text.parse::<corten_store_backup::Recipient>().is_ok();
+        [
+            (
+                parse_period(&self.every).is_ok(),
+                "backup.every must be a time as in 6h",
+            ),
+            (self.keep > 0, "backup.keep must be at least 1"),
+            (
+                self.recipient.as_deref().is_none_or(is_recipient),
+                "backup.recipient must be the whole line that `corten backup keygen` prints",
+            ),
+            (
+                self.recipient.is_none() || self.encryption_key_file.is_none(),
+                "backup.recipient and backup.encryption_key_file exclude each other",
+            ),
+        ]
+    }
+}
+
 impl Default for Backup {
     fn default() -> Self {
         Self {
@@ -95,6 +154,7 @@ impl Default for Backup {
             to: None,
             every: "6h".to_owned(),
             keep: 28,
+            recipient: None,
             encryption_key_file: None,
             s3_endpoint: None,
             s3_region: None,
@@ -112,29 +172,37 @@ impl ClusterConfig {
         Ok(config)
     }
 
-    /// Reads a host's `cluster.toml`.
+    /// Reads the settings that are in force on an installed host.
     pub fn load(layout: &Layout) -> Result<Self> {
         let path = layout.cluster_file();
-        let read = || Self::parse(&std::fs::read_to_string(&path)?);
-        read().with_context(|| format!("cannot use {}", path.display()))
+        Self::load_if_any(layout)?
+            .with_context(|| format!("{} is missing; copy it from a server", path.display()))
     }
 
+    /// Reads the settings that are in force on the host, or before its installation those in `cluster.toml`. Returns
+    /// `None` if the host has no settings.
+    pub fn load_if_any(layout: &Layout) -> Result<Option<Self>> {
+        Ok(Applied::load(layout)?.map(|applied| applied.settings()))
+    }
+
+    /// Puts these settings in force on one host, for each unit's next start. If they differ from the cluster's
+    /// configuration, the host keeps them until the next change of that.
     pub(crate) fn save(&self, layout: &Layout) -> Result<()> {
-        Ok(write_public(
-            &layout.cluster_file(),
-            &toml::to_string(self)?,
-        )?)
+        Applied::new(self, false).save(layout)
     }
 
     /// Reports all invalid values in one error.
     pub fn validate(&self) -> Result<()> {
         let lifetime = parse_period(&self.certificates.lifetime);
+        let is_name = |name: &str| is_dns_name(name) || name.parse::<IpAddr>().is_ok();
         let rules = [
             (
-                self.address
-                    .as_deref()
-                    .is_none_or(|name| is_dns_name(name) || name.parse::<IpAddr>().is_ok()),
+                self.address.as_deref().is_none_or(is_name),
                 "address must be a lower-case DNS name or an IP address, without scheme or port",
+            ),
+            (
+                self.api_names.iter().all(|name| is_name(name)),
+                "api_names must be lower-case DNS names or IP addresses, without scheme or port",
             ),
             (
                 self.vip
@@ -154,17 +222,14 @@ impl ClusterConfig {
                 lifetime.is_ok_and(|time| (LIFETIME_MIN..=LIFETIME_MAX).contains(&time)),
                 "certificates.lifetime must be a time from 60s to 3650d",
             ),
-            (
-                parse_period(&self.backup.every).is_ok(),
-                "backup.every must be a time as in 6h",
-            ),
-            (self.backup.keep > 0, "backup.keep must be at least 1"),
         ];
-        let broken: Vec<&str> = rules
+        let broken: Vec<String> = rules
             .iter()
+            .chain(&self.backup.rules())
             .chain(&self.networks.rules())
             .filter(|(holds, _)| !holds)
-            .map(|(_, rule)| *rule)
+            .map(|(_, rule)| (*rule).to_owned())
+            .chain(self.problems_of_parts())
             .collect();
         ensure!(broken.is_empty(), "{}", broken.join("; "));
         Ok(())
@@ -223,7 +288,7 @@ pub struct HostConfig {
     pub tainted: bool,
     /// The labels for the host's Node, from `--node-label`.
     #[serde(default)]
-    pub labels: std::collections::BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
     /// The taints for the host's Node, from `--node-taint`.
     #[serde(default)]
     pub taints: Vec<String>,
@@ -237,6 +302,12 @@ pub struct HostConfig {
     pub cluster_token: Option<String>,
     /// Hexadecimal ID of the store member that an unfinished `join --replace` has yet to remove.
     pub replaces: Option<String>,
+    /// What showed that another machine holds this host's identity. While it is set, no unit starts.
+    pub superseded: Option<String>,
+    /// This disk's place among all disks that have had the identity. The host daemon takes the next one if it is unset.
+    pub generation: Option<Generation>,
+    /// The machine that the identity belongs to. A host of release 0.2 has none until its daemon records it.
+    pub machine: Option<Machine>,
 }
 
 /// Which roles a host runs.
@@ -293,14 +364,14 @@ impl HostConfig {
 pub struct Installation {
     /// The paths of the host's directories and files.
     pub layout: Layout,
-    /// The settings that all hosts share, from `cluster.toml`.
+    /// The host's part of the cluster's configuration.
     pub cluster: ClusterConfig,
     /// This host's own settings, from `host.toml`.
     pub host: HostConfig,
 }
 
 impl Installation {
-    /// Reads the host's `host.toml` and `cluster.toml`. Fails on a host that belongs to no cluster.
+    /// Reads the host's `host.toml` and the settings that are in force. Fails on a host that belongs to no cluster.
     pub fn load(layout: &Layout) -> Result<Self> {
         let host = HostConfig::load(layout)?
             .context("this host belongs to no cluster; run `corten init` or `corten join`")?;
@@ -316,7 +387,7 @@ impl Installation {
         self.host.stage = stage;
         let text = toml::to_string(&self.host)?;
         let text = format!(
-            "# Written by corten init, join and reset. Settings are in cluster.toml.\n{text}"
+            "# Written by corten init, join and reset. For settings, see `corten config`.\n{text}"
         );
         write_public(&self.layout.host_file(), &text)?;
         Ok(std::fs::File::open(self.layout.config_dir())?.sync_all()?)
@@ -388,7 +459,15 @@ impl Installation {
                 .iter()
                 .map(|member| url(member.ip, ports::API))
                 .collect(),
-            Kind::Node => self.host.servers.clone(),
+            Kind::Node => {
+                // The shared names lead to a restored server when every address that this worker knows is gone.
+                let shared = self
+                    .cluster
+                    .shared_names()
+                    .map(|name| url(name, ports::API));
+                let new = shared.filter(|server| !self.host.servers.contains(server));
+                self.host.servers.iter().cloned().chain(new).collect()
+            }
         }
     }
 

@@ -54,7 +54,27 @@ impl Layout {
         self.data_dir().join("backups")
     }
 
-    /// The settings that all hosts share; edited by operators.
+    /// The directory with the journal and the temporary files of a restore that is in progress.
+    pub fn restore_dir(&self) -> PathBuf {
+        self.data_dir().join("restore")
+    }
+
+    /// The file that exists while a restore exchanges the store's files. No unit starts meanwhile.
+    pub fn swap_marker(&self) -> PathBuf {
+        self.data_dir().join("restore-in-progress")
+    }
+
+    /// The host's part of the cluster's configuration, as it is in force.
+    pub fn applied_file(&self) -> PathBuf {
+        self.config_dir().join("applied.json")
+    }
+
+    /// The text that `cluster.toml` had before Corten last replaced it.
+    pub fn previous_cluster_file(&self) -> PathBuf {
+        self.config_dir().join("cluster.toml.previous")
+    }
+
+    /// A copy of the host's settings for operators to read and edit. `corten init` and `corten config apply` read it.
     pub fn cluster_file(&self) -> PathBuf {
         self.config_dir().join("cluster.toml")
     }
@@ -99,6 +119,12 @@ impl Layout {
     pub fn log_file(&self, unit: Unit) -> PathBuf {
         self.root
             .join(format!("var/log/corten/{}.log", unit.name()))
+    }
+
+    /// The file with the error that has last ended a unit. It is in the run directory, which is in memory, so that it
+    /// can be written while the disks are full.
+    pub fn termination_log(&self, unit: Unit) -> PathBuf {
+        self.run_dir().join(format!("config/{}.error", unit.name()))
     }
 
     /// The symbolic link that provides the `corten` command, unless the newest release is a Debian package.

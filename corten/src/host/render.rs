@@ -1,23 +1,32 @@
-//! Renders a role's settings from `cluster.toml`, `host.toml` and the operator's overrides, and starts the role with them.
+//! Renders a role's settings from the cluster's configuration, `host.toml` and the host's own overrides, and starts the
+//! role with them.
 //!
 //! Invariant: the release that runs a role also renders its settings. Roles refuse unknown keys, so an older executable must
 //! never read what a newer one wrote.
 
+mod fingerprint;
+
 use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use corten_base::config::{to_table, with_overrides};
+use corten_base::config::{merge, to_table, with_overrides};
 use corten_base::pki::write_private;
 use corten_store::ClusterState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Table;
 
-use super::config::{Installation, Stage};
+use super::config::{Installation, Stage, for_each_file_name};
+use super::layout::Layout;
 use crate::cluster::HostSettings;
 use crate::cluster::roles::Role;
+
+pub(crate) use fingerprint::{
+    fingerprint, is_current, is_outdated, record_start, shared_fingerprint,
+};
 
 const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane=:NoSchedule";
 /// The default CPU in millicores and memory in bytes that a server host reserves for the control plane and does not
@@ -29,7 +38,7 @@ const ENVIRONMENT: &str = "environment";
 
 /// Saves this process's HTTP proxy variables in the node agent's environment file, so that image pulls use them. An
 /// existing file is left unchanged.
-pub(crate) fn keep_proxy_settings(layout: &super::layout::Layout) -> Result<()> {
+pub(crate) fn keep_proxy_settings(layout: &Layout) -> Result<()> {
     let path = layout.config_dir().join(ENVIRONMENT);
     let line = |name: &str| {
         Some(format!(
@@ -49,6 +58,18 @@ pub(crate) fn keep_proxy_settings(layout: &super::layout::Layout) -> Result<()> 
     Ok(())
 }
 
+/// The variables in the node agent's environment file.
+pub(crate) fn environment(layout: &Layout) -> Vec<(String, String)> {
+    let text = std::fs::read_to_string(layout.config_dir().join(ENVIRONMENT)).unwrap_or_default();
+    let variable = |line: &str| {
+        let (name, value) = line.split_once('=')?;
+        let value = value.trim().trim_matches(['"', '\'']);
+        Some((name.trim().to_owned(), value.to_owned()))
+    };
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    lines.filter_map(variable).collect()
+}
+
 /// Writes the role's settings and replaces this process with the role. Returns only on failure.
 pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
     ensure!(
@@ -64,6 +85,7 @@ pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
     }
     let file = installation.layout.role_config(role);
     write_private(&file, &render(installation, role)?)?;
+    record_start(installation, role.into());
     let launcher = std::env::current_exe()?;
     let dedicated = launcher.with_file_name(format!("corten-{}", role.name()));
     let mut command = Command::new(&dedicated);
@@ -72,37 +94,128 @@ pub fn exec(installation: &Installation, role: Role) -> Result<Infallible> {
         command.args(["role", role.name()]);
     }
     if role == Role::NodeAgent {
-        let text = std::fs::read_to_string(installation.layout.config_dir().join(ENVIRONMENT))
-            .unwrap_or_default();
-        let pairs = text
-            .lines()
-            .filter(|it| !it.starts_with('#'))
-            .filter_map(|it| it.split_once('='));
-        command
-            .envs(pairs.map(|(name, value)| (name.trim(), value.trim().trim_matches(['"', '\'']))));
+        command.envs(environment(&installation.layout));
     }
+    let termination_log = installation.layout.termination_log(role.into());
+    command.env(corten_base::termination::LOG_VARIABLE, termination_log);
     Err(command.arg("--config").arg(file).exec()).context("cannot execute the role")
 }
 
-/// A role's settings as TOML. Fails when the overrides have a key or type that the role does not know.
+/// A role's settings as TOML. Fails when the overrides have a key or type that the role does not know, or change what
+/// is fixed.
 pub fn render(installation: &Installation, role: Role) -> Result<String> {
-    let path = installation.layout.role_overrides(role);
-    let render = || {
-        let overrides = match std::fs::read_to_string(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Table::new(),
-            text => text?.parse()?,
-        };
-        let settings = settings(installation);
-        match role {
-            Role::Store => overridden(store(installation, &settings), overrides),
-            Role::Apiserver => overridden(settings.apiserver(), overrides),
-            Role::Scheduler => overridden(settings.scheduler(), overrides),
-            Role::Controllers => overridden(settings.controllers(), overrides),
-            Role::NodeAgent => overridden(node_agent(installation, &settings), overrides),
-            Role::Proxy => overridden(proxy(installation, &settings), overrides),
-        }
+    let layout = &installation.layout;
+    let local = local_overrides(layout, role)?;
+    let source = if local.is_empty() {
+        format!("roles.{} of the cluster's configuration", role.name())
+    } else {
+        layout.role_overrides(role).display().to_string()
     };
-    render().with_context(|| format!("cannot use {}", path.display()))
+    let table = role_table(installation, role, &layout.config_dir(), local);
+    Ok(table
+        .with_context(|| format!("cannot use {source}"))?
+        .to_string())
+}
+
+/// The content of the host's own `roles/<role>.toml`. It is empty if there is no such file.
+pub(crate) fn local_overrides(layout: &Layout, role: Role) -> Result<Table> {
+    let path = layout.role_overrides(role);
+    let read = || match std::fs::read_to_string(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => anyhow::Ok(Table::new()),
+        text => Ok(text?.parse()?),
+    };
+    read().with_context(|| format!("cannot use {}", path.display()))
+}
+
+/// Checks the settings that the cluster's configuration gives `role`, as far as the role can without starting. The
+/// configuration's files must have been written below `directory`.
+pub(crate) fn check(installation: &Installation, role: Role, directory: &Path) -> Result<()> {
+    let shared = installation.cluster.settings_of(role);
+    for key in keys_of_one_host(role) {
+        ensure!(
+            !shared.contains_key(*key),
+            "{key} belongs to one host, and cannot be in the cluster's configuration"
+        );
+    }
+    let text = role_table(installation, role, directory, Table::new())?.to_string();
+    match role {
+        Role::Apiserver => {
+            let config: corten_apiserver::Config = toml::from_str(&text)?;
+            config.check()?;
+            config.check_files()?;
+        }
+        Role::Scheduler => {
+            let config: corten_scheduler::Config = toml::from_str(&text)?;
+            config.check()?;
+            config.check_files()?;
+        }
+        Role::Controllers => {
+            toml::from_str::<corten_controllers::Config>(&text)?.check()?;
+        }
+        Role::Store | Role::NodeAgent | Role::Proxy => {}
+    }
+    Ok(())
+}
+
+/// All settings of `role`: Corten's own, then those of the cluster's configuration, then the `local` ones. The names of
+/// the configuration's files become paths below `directory`.
+fn role_table(
+    installation: &Installation,
+    role: Role,
+    directory: &Path,
+    local: Table,
+) -> Result<Table> {
+    let mut overrides = installation.cluster.settings_of(role);
+    for_each_file_name(&mut overrides, &mut |name| {
+        *name = directory.join(&name).display().to_string();
+    });
+    merge(&mut overrides, local);
+    let settings = settings(installation);
+    match role {
+        Role::Store => overridden(role, store(installation, &settings), overrides),
+        Role::Apiserver => overridden(role, settings.apiserver(), overrides),
+        Role::Scheduler => overridden(role, settings.scheduler(), overrides),
+        Role::Controllers => overridden(role, settings.controllers(), overrides),
+        Role::NodeAgent => overridden(role, node_agent(installation, &settings), overrides),
+        Role::Proxy => overridden(role, proxy(installation, &settings), overrides),
+    }
+}
+
+/// The keys of `role` whose values follow from what was chosen at `corten init` or `corten join`. No override may
+/// change them.
+fn fixed_keys(role: Role) -> &'static [&'static str] {
+    match role {
+        Role::Store => &["name"],
+        Role::Apiserver => &["service_cluster_ip_range"],
+        Role::Scheduler => &[],
+        Role::Controllers => &["cluster_cidr"],
+        Role::NodeAgent => &["node_name", "cluster_cidr", "cluster_domain"],
+        Role::Proxy => &[
+            "node_name",
+            "cluster_cidr",
+            "service_cidr",
+            "cluster_dns",
+            "cluster_domain",
+        ],
+    }
+}
+
+/// The keys of `role` that hold one host's address or the place of its data. Only that host's own file may set them.
+fn keys_of_one_host(role: Role) -> &'static [&'static str] {
+    match role {
+        Role::Store => &[
+            "name",
+            "data-dir",
+            "initial-cluster",
+            "initial-cluster-state",
+            "listen-client-urls",
+            "listen-peer-urls",
+        ],
+        Role::Apiserver => &["node_name", "advertise_address", "encryption_key_file"],
+        Role::Scheduler | Role::Controllers => &[],
+        Role::NodeAgent => &["node_name", "node_ips", "data_dir", "run_dir"],
+        Role::Proxy => &["node_name", "node_ip"],
+    }
 }
 
 /// The node agent's settings, with the overrides.
@@ -186,8 +299,20 @@ fn node_agent(installation: &Installation, settings: &HostSettings) -> corten_no
     }
 }
 
-fn overridden<C: Serialize + DeserializeOwned>(config: C, overrides: Table) -> Result<String> {
-    Ok(to_table(&with_overrides(&config, overrides)?)?.to_string())
+fn overridden<C: Serialize + DeserializeOwned>(
+    role: Role,
+    config: C,
+    overrides: Table,
+) -> Result<Table> {
+    let own = to_table(&config)?;
+    let result = to_table(&with_overrides(&config, overrides)?)?;
+    for key in fixed_keys(role) {
+        ensure!(
+            result.get(*key) == own.get(*key),
+            "{key} was fixed when the host was installed; remove that key"
+        );
+    }
+    Ok(result)
 }
 
 #[cfg(test)]
@@ -207,6 +332,22 @@ mod tests {
             let table: Table = render(&installation, Role::Store).unwrap().parse().unwrap();
             assert_eq!(table["initial-cluster-state"].as_str(), Some(state));
         }
+    }
+
+    #[test]
+    fn no_override_changes_what_is_fixed() {
+        let dir = tempfile::tempdir().unwrap();
+        let installation = Installation::example(dir.path());
+        for role in Role::ALL {
+            let table: Table = render(&installation, role).unwrap().parse().unwrap();
+            for key in fixed_keys(role).iter().chain(keys_of_one_host(role)) {
+                assert!(table.contains_key(*key), "{role:?} has no key {key}");
+            }
+        }
+        let file = installation.layout.role_overrides(Role::Apiserver);
+        write_private(&file, "service_cluster_ip_range = '10.43.0.0/16'").unwrap();
+        let error = format!("{:#}", render(&installation, Role::Apiserver).unwrap_err());
+        assert!(error.contains("apiserver.toml: service_cluster_ip_range was fixed"));
     }
 
     #[test]

@@ -93,7 +93,7 @@ pub async fn publish(client: &Client, cluster: &ClusterConfig) -> Result<()> {
     let object = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"namespace": NAMESPACE, "name": CONFIG_MAP},
-        "data": {CONFIG_KEY: toml::to_string(cluster)?},
+        "data": {CONFIG_KEY: toml::to_string(&cluster.public_part())?},
     });
     apply_object(client, object).await
 }
@@ -134,6 +134,7 @@ fn objects() -> Vec<Value> {
     let metadata = json!({"namespace": NAMESPACE, "name": "corten:upgrade"});
     objects.extend(grant(&metadata, &watch, "Group", "system:nodes"));
     objects.extend(rotation_readers());
+    objects.extend(configuration_readers());
     objects
 }
 
@@ -152,6 +153,14 @@ pub(crate) fn rotation_readers() -> [Value; 2] {
         "Group",
         "system:nodes",
     )
+}
+
+/// The Role and RoleBinding that let workers watch the progress of changes to the cluster's configuration.
+pub(crate) fn configuration_readers() -> [Value; 2] {
+    let name = corten_api::rules::keys::CONFIGURATION_CONFIG_MAP;
+    let watch = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [name], "verbs": ["get", "list", "watch"]});
+    let metadata = json!({"namespace": NAMESPACE, "name": "corten:config"});
+    grant(&metadata, &watch, "Group", "system:nodes")
 }
 
 fn cluster_binding(name: &str, role: &str, group: &str) -> Value {

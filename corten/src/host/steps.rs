@@ -18,6 +18,15 @@ pub type Progress<'a> = &'a dyn Fn(&str, &str);
 
 /// Repeats `attempt` until it succeeds; after `limit` it returns the last error.
 pub(crate) async fn retry<T>(limit: Duration, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
+    retry_in_task(limit, || attempt()).await
+}
+
+/// Repeats `attempt` as [`retry`] does. A spawned task must use this form, because the compiler cannot prove that the
+/// future of an async closure is `Send`.
+pub(crate) async fn retry_in_task<T, F: Future<Output = Result<T>>>(
+    limit: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T> {
     let begin = Instant::now();
     loop {
         match Box::pin(attempt()).await {

@@ -144,7 +144,7 @@ pub async fn create_node(
     Ok(token)
 }
 
-/// Creates a join token on a server, and publishes this host's `cluster.toml` for the hosts that join with it. With
+/// Creates a join token on a server, and publishes the settings that hosts need in order to join with it. With
 /// `node`, a node token is valid only for that node name, and may take the name over from a worker that has stopped.
 pub async fn create(
     installation: &Installation,

@@ -15,12 +15,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::json;
 
+use super::restore::rejoin;
 use super::{HostOptions, preflight};
-use crate::cluster::certificates::{expiry, is_signed_by};
+use crate::cluster::certificates::{Period, is_signed_by};
 use crate::cluster::identities::{self, NODE_CLIENT, NODE_SERVING};
+use crate::configuration::transfer;
 use crate::host::certificates;
 use crate::host::certificates::request::{self, Api};
-use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
+use crate::host::config::{Applied, ClusterConfig, HostConfig, Installation, Kind, Stage};
 use crate::host::seed::{CONFIG_KEY, CONFIG_MAP, NAMESPACE};
 use crate::host::steps::{Progress, STEP_TIMEOUT, retry};
 use crate::host::token::{BootstrapClient, JoinToken};
@@ -53,7 +55,9 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     let begin = Instant::now();
     let mut installation = match HostConfig::load(layout)?.map(|host| host.stage) {
         None | Some(Stage::Enrolling) => Box::pin(enroll(options, &token, progress)).await?,
-        Some(Stage::Starting | Stage::Installed) => Box::pin(resume(options, &token)).await?,
+        Some(Stage::Starting | Stage::Installed) => {
+            Box::pin(resume(options, &token, progress)).await?
+        }
         Some(Stage::Bootstrapping) => {
             bail!(
                 "this host is bootstrapping a cluster; run `corten init` again, or `corten reset`"
@@ -64,14 +68,31 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     progress("keys", &layout.pki_dir().display().to_string());
     let steps = async {
         match installation.host.kind {
-            Kind::Server => server::become_member(&mut installation, &token, progress).await?,
-            Kind::Node => register_node(&installation).await?,
+            Kind::Server => {
+                receive_configuration(&mut installation, progress).await;
+                server::become_member(&mut installation, &token, progress).await?;
+            }
+            Kind::Node => {
+                register_node(&installation).await?;
+                receive_configuration(&mut installation, progress).await;
+            }
         }
         super::finish(&mut installation, begin, progress).await
     };
     Box::pin(steps)
         .await
         .with_context(|| super::interrupted("join"))
+}
+
+/// Fetches a new host's part of the cluster's configuration. If that fails, the host starts with the settings that came
+/// with its token, and its daemon goes on trying.
+async fn receive_configuration(installation: &mut Installation, progress: Progress<'_>) {
+    if installation.host.stage == Stage::Installed {
+        return;
+    }
+    if let Err(error) = Box::pin(transfer::receive_at_join(installation)).await {
+        progress("config", &format!("not yet received: {error:#}"));
+    }
 }
 
 fn read_token(options: &Options) -> Result<JoinToken> {
@@ -145,16 +166,21 @@ async fn enroll(
     Ok(installation)
 }
 
-/// Makes the first writes of `corten join` to the host: the stage and `cluster.toml`. Removes the credentials of an
+/// Makes the first writes of `corten join` to the host: the stage and the settings. Removes the credentials of an
 /// earlier attempt, because that attempt may have used another kind of token.
 fn begin_enrolling(installation: &mut Installation) -> Result<()> {
     installation.advance(Stage::Enrolling)?;
     super::reset::remove_credentials(&installation.layout)?;
-    installation.cluster.save(&installation.layout)
+    Applied::new(&installation.cluster, true).save(&installation.layout)
 }
 
-async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
+async fn resume(
+    options: &Options,
+    token: &JoinToken,
+    progress: Progress<'_>,
+) -> Result<Installation> {
     let mut installation = Installation::load(&options.host.layout)?;
+    crate::host::identity::verify(&installation).await?;
     options.host.check_unchanged(&installation.host)?;
     ensure!(
         installation.host.has_kubelet == options.kubelet,
@@ -170,6 +196,7 @@ async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
     let current = std::fs::read_to_string(&files.cert).unwrap_or_default();
     if installation.is_server() {
         certificates::issue(&installation)?;
+        Box::pin(rejoin::leave_old_store(&mut installation, token, progress)).await?;
         if installation.host.stage == Stage::Starting {
             server::refresh_keys(&installation, token).await?;
         }
@@ -189,7 +216,9 @@ async fn resume(options: &Options, token: &JoinToken) -> Result<Installation> {
         installation.advance(installation.host.stage)?;
     }
     let has_missed_rotation = !is_signed_by(&current, &token.ca_pem);
-    if has_missed_rotation || expiry(&current).is_none_or(|at| at <= Timestamp::now()) {
+    let is_valid =
+        Period::of(&current).is_some_and(|period| period.problem(Timestamp::now()).is_none());
+    if has_missed_rotation || !is_valid {
         let pem = client_certificate(&installation, &BootstrapClient::new(token)?).await?;
         if has_missed_rotation {
             Journal::remove(&installation.pki())?;

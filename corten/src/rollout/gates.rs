@@ -4,7 +4,7 @@
 //! Invariant: a restarted unit passes only if one and the same process, of the wanted release, passed every check for
 //! the whole `min_ready` time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -32,6 +32,9 @@ const ANY_PHASE: &str = "";
 /// How many health checks may find no process of the restarted unit before the step fails, about 8 s in all. A
 /// release that crashes thus fails well before the ready timeout.
 const ABSENCES_MAX: u32 = 40;
+/// How many processes of the restarted unit may fail their health check before the step fails. On a busy host, a unit
+/// that keeps exiting takes so long to start that it is rarely found absent.
+const PROCESSES_MAX: usize = 4;
 /// The number of Raft entries by which a store member may lag behind the leader and still count as caught up.
 const LAG_MAX: u64 = 1000;
 /// How long a container must have run since its last restart to count as stable. A container that restarted more
@@ -84,17 +87,22 @@ pub(crate) async fn after(
 ) -> Result<()> {
     let deadline = Instant::now() + criteria.ready_timeout;
     let mut absences = 0;
+    let mut processes = BTreeSet::new();
     loop {
         let checked = match installation.units().pid(unit).await? {
-            Some(pid) => stays_healthy(installation, unit, criteria, pid).await,
+            Some(pid) => {
+                processes.insert(pid);
+                stays_healthy(installation, unit, criteria, pid).await
+            }
             None => {
                 absences += 1;
                 Err(anyhow!("the process keeps exiting; see its log"))
             }
         };
+        let keeps_exiting = absences >= ABSENCES_MAX || processes.len() > PROCESSES_MAX;
         match checked {
             Ok(()) => break,
-            Err(error) if absences >= ABSENCES_MAX || Instant::now() >= deadline => {
+            Err(error) if keeps_exiting || Instant::now() >= deadline => {
                 return Err(error);
             }
             Err(_) => sleep(POLL_INTERVAL).await,
@@ -394,6 +402,13 @@ pub(crate) fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item
         let (labels, value) = line.strip_prefix(name)?.rsplit_once(' ')?;
         (labels.is_empty() || labels.starts_with('{')).then_some((labels, value.parse().ok()?))
     })
+}
+
+/// When the last successful backup began, according to the `metrics` of a host daemon.
+pub(crate) fn last_backup(metrics: &str) -> Option<Timestamp> {
+    let mut samples = samples(metrics, "corten_backup_last_success_timestamp_seconds");
+    let (_, seconds) = samples.find(|(_, seconds)| *seconds > 0)?;
+    Timestamp::from_second(seconds.try_into().ok()?).ok()
 }
 
 #[cfg(test)]

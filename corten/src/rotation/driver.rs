@@ -110,6 +110,7 @@ impl<'a> Driver<'a> {
             );
         }
         token::refuse_joining_servers(installation, &membership::addresses(&members)).await?;
+        crate::configuration::change::ensure_none(&client).await?;
         let upgrade = Record::load(&client).await?.status()?;
         ensure!(
             upgrade.is_none_or(|it| it.is_finished()),

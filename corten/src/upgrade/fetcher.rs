@@ -9,19 +9,17 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use corten_client::cache::Cache;
-use http::{Request, Response, Uri, header};
+use http::{Request, Response, header};
 use k8s_openapi::api::core::v1::ConfigMap;
-use rand::seq::SliceRandom;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::objects::{NAME, NAMESPACE, Record};
 use super::state::Phase;
-use crate::cluster::{https, ports, url};
-use crate::host::config::Installation;
+use crate::cluster::{https, ports};
 use crate::host::context::Context;
 use crate::host::release::{self, Version, transfer};
-use crate::rollout::log_new_failure;
+use crate::rollout::{log_new_failure, servers};
 
 /// The time between two attempts to download a release, and between two checks of the disk while there is nothing to
 /// download.
@@ -85,7 +83,7 @@ fn fetch(
 ) -> Result<()> {
     let installation = &context.installation;
     let mut first_error = None;
-    for server in servers(installation) {
+    for server in servers::daemon_urls(installation) {
         let mut get = |path: &str, offset| {
             if wanted(upgrades) != Some(version) {
                 bail!("the upgrade was stopped");
@@ -113,22 +111,6 @@ fn fetch(
             "release {version} is not signed, or on no server: stage a signed one there, or a development build on each host"
         )
     }))
-}
-
-/// The URLs at which the servers offer releases. The order is random, which spreads the hosts over the servers that
-/// have the release.
-fn servers(installation: &Installation) -> Vec<String> {
-    let live = std::fs::read_to_string(installation.layout.servers_file()).unwrap_or_default();
-    let mut apis: Vec<String> = live.lines().map(str::to_owned).collect();
-    if apis.is_empty() {
-        apis = installation.servers();
-    }
-    apis.shuffle(&mut rand::rng());
-    let beside = |api: &String| {
-        let api: Uri = api.parse().ok()?;
-        Some(url(api.host()?.trim_matches(['[', ']']), ports::RELEASES))
-    };
-    apis.iter().filter_map(beside).collect()
 }
 
 async fn request(

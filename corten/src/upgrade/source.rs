@@ -1,5 +1,6 @@
-//! The HTTPS endpoint from which other hosts download the releases that are staged on a server. It uses the API
-//! server's certificate, which is the only certificate of a server that workers can verify.
+//! The HTTPS endpoint from which other hosts download the releases that are staged on a server, and workers their part
+//! of the cluster's configuration. It uses the API server's certificate, which is the only certificate of a server that
+//! workers can verify.
 //!
 //! Invariant: only the hosts of the cluster are served. They take turns, and no host can use up another host's
 //! connections.
@@ -9,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use bytes::Bytes;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::{ClientAuth, TlsListener, peer_identity, server_config};
-use http::{Request, header};
+use corten_client::Client;
+use http::{Request, Response, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -25,6 +28,7 @@ use tokio_rustls::server::TlsStream;
 
 use crate::cluster::identities::{APISERVER, SERVERS};
 use crate::cluster::ports;
+use crate::configuration;
 use crate::host::context::Context;
 use crate::host::layout::Layout;
 use crate::host::release::transfer;
@@ -85,12 +89,13 @@ async fn listen(context: &Context) -> Result<()> {
         let Ok(slot) = Arc::clone(share).try_acquire_owned() else {
             continue;
         };
-        let serving = Box::pin(serve(
-            stream,
-            host.clone(),
-            installation.layout.clone(),
-            Arc::clone(&turns),
-        ));
+        let responder = Responder {
+            layout: installation.layout.clone(),
+            client: context.client.clone(),
+            host: host.clone(),
+        };
+        let respond = move |path, offset| Box::pin(responder.clone().respond(path, offset));
+        let serving = Box::pin(serve(stream, host.clone(), respond, Arc::clone(&turns)));
         let client = context.client.clone();
         let lookups = Arc::clone(&lookups);
         spawn("release-connection", TaskKind::Connection, async move {
@@ -133,18 +138,45 @@ async fn is_missing(
     )
 }
 
-/// Serves one request for a part of a release. The connection holds a permit of `turns` only for the response, so an
-/// idle connection delays nobody.
-async fn serve<S>(stream: S, host: String, layout: Layout, turns: Arc<Semaphore>)
-where
+/// Makes the responses for one host.
+#[derive(Clone)]
+struct Responder {
+    layout: Layout,
+    client: Client,
+    /// The user name in the host's certificate.
+    host: String,
+}
+
+impl Responder {
+    /// The response to a request for `path`. `offset` is the first byte that is wanted of a release's file.
+    async fn respond(self, path: String, offset: u64) -> Result<Response<Bytes>> {
+        if let Some(revision) = path.strip_prefix(configuration::transfer::PATH) {
+            return Ok(configuration::transfer::respond(&self.client, &self.host, revision).await);
+        }
+        super::blocking(move || {
+            transfer::respond(&self.layout, &path, offset)
+                .inspect_err(|error| tracing::warn!(path, "cannot send a release: {error:#}"))
+        })
+        .await
+    }
+}
+
+/// Serves one request, by calling `respond` with its path and the offset of its range. The connection holds a permit of
+/// `turns` only for the response, so an idle connection delays nobody.
+async fn serve<S, F>(
+    stream: S,
+    host: String,
+    respond: impl Fn(String, u64) -> F,
+    turns: Arc<Semaphore>,
+) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    F: Future<Output = Result<Response<Bytes>>>,
 {
     let requested = Arc::new(Notify::new());
     let granted = Arc::new(Notify::new());
     let signals = (Arc::clone(&requested), Arc::clone(&granted));
     let service = service_fn(move |request: Request<Incoming>| {
         let (requested, granted) = signals.clone();
-        let layout = layout.clone();
         let path = request.uri().path().to_owned();
         let range = request.headers().get(header::RANGE);
         let offset = range.and_then(|range| {
@@ -155,15 +187,11 @@ where
                 .split_once('-')?;
             first.parse().ok()
         });
-        let respond = move || {
-            transfer::respond(&layout, &path, offset.unwrap_or(0))
-                .inspect_err(|error| tracing::warn!(path, "cannot send a release: {error:#}"))
-                .map(|response| response.map(Full::new))
-        };
+        let response = respond(path, offset.unwrap_or(0));
         async move {
             requested.notify_one();
             granted.notified().await;
-            super::blocking(respond).await
+            response.await.map(|response| response.map(Full::new))
         }
     });
     let mut builder = http1::Builder::new();
@@ -207,7 +235,8 @@ mod tests {
         let turns = Arc::new(Semaphore::new(1));
         // The pipe's buffer is large enough for the request, but not for the response.
         let (mut client, stream) = tokio::io::duplex(32);
-        let mut serving = Box::pin(serve(stream, "w1".to_owned(), layout, Arc::clone(&turns)));
+        let respond = |path: String, offset| ready(transfer::respond(&layout, &path, offset));
+        let mut serving = Box::pin(serve(stream, "w1".to_owned(), respond, Arc::clone(&turns)));
         assert!(futures::poll!(&mut serving).is_pending());
         assert_eq!(turns.available_permits(), 1);
         client

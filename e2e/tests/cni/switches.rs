@@ -1,7 +1,7 @@
 //! Tests that each built-in networking component can be switched off in a running cluster, and on again.
 
 use anyhow::{Result, ensure};
-use corten::cluster::{Part, PartFlags, Plugin};
+use corten::cluster::{Part, Plugin};
 use corten_e2e::cluster::{Cluster, step};
 use corten_e2e::image::tools;
 use corten_e2e::wait::{eventually, has};
@@ -35,14 +35,9 @@ fn a_part_that_is_switched_off_leaves_nothing_behind() {
 /// Switches the cluster to the network plugin `plugin` and turns off the built-in components in `disable`, following
 /// `docs/guides/cni.md`.
 pub(crate) fn switch(cluster: &Cluster, plugin: Plugin, disable: &[Part]) -> Result<()> {
-    cluster.lab().set_parts(&PartFlags {
-        network_plugin: Some(plugin),
-        disable: Some(disable.to_vec()),
-    })?;
-    for host in &cluster.lab().plan().hosts {
-        cluster.corten(&host.name, &["host", "stop"])?;
-        cluster.corten(&host.name, &["host", "start"])?;
-    }
+    let plugin = format!("networks.plugin={}", serde_json::to_string(&plugin)?);
+    let disable = format!("networks.disable={}", serde_json::to_string(disable)?);
+    cluster.corten("h1", &["config", "set", &plugin, &disable])?;
     cluster.lab().plan().hosts.iter().try_for_each(|host| {
         eventually("all units are ready", || {
             cluster.corten(&host.name, &["host", "status"]).map(drop)

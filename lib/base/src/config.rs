@@ -89,7 +89,8 @@ pub fn to_table(config: &impl Serialize) -> Result<Table, ConfigError> {
     Table::try_from(config).map_err(invalid)
 }
 
-fn merge(base: &mut Table, overrides: Table) {
+/// Writes the values of `overrides` into `base`. Tables are merged, and everything else is replaced.
+pub fn merge(base: &mut Table, overrides: Table) {
     for (key, value) in overrides {
         match (base.get_mut(&key), value) {
             (Some(Value::Table(base)), Value::Table(value)) => merge(base, value),

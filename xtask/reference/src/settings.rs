@@ -105,13 +105,13 @@ pub(crate) fn pages(sources: &Sources) -> Result<Pages> {
             page: format!("# Settings of {}\n\n", file.title),
             undocumented: Vec::new(),
         };
-        let file_name = match file.page {
-            "cluster" => "cluster.toml".to_owned(),
-            role => format!("roles/{role}.toml"),
+        let place = match file.page {
+            "cluster" => "the cluster's configuration".to_owned(),
+            role => format!("`[roles.{role}]` in the cluster's configuration"),
         };
         writeln!(
             writer.page,
-            "These are the keys of `/etc/corten/{file_name}`. [Settings](../settings.md) says how to change them."
+            "These are the keys of {place}. [Settings](../settings.md) says how to change them."
         )?;
         writer.describe_table("", &declared, &file.defaults)?;
         ensure!(
@@ -202,14 +202,15 @@ fn shape(sources: &Sources, field_type: &Type, path: &str) -> Result<Shape> {
         _ => bail!("{name} in {path} has no type argument"),
     };
     let element = || match inner()? {
-        Shape::Value(element) => Ok(element),
-        Shape::Table(_) => bail!("{name} in {path} holds tables, which the page cannot show"),
+        Shape::Value(element) => anyhow::Ok(element),
+        Shape::Table(_) => Ok("table".to_owned()),
     };
     let type_name = match name.as_str() {
         "Option" => return inner(),
         "Vec" | "BTreeSet" => format!("array; each item: {}", element()?),
         "BTreeMap" => format!("table; each value: {}", element()?),
         "PerFamily" => format!("{}, or one of each IP family with a comma", element()?),
+        "Table" => "table".to_owned(),
         "bool" => "boolean".to_owned(),
         "String" => "string".to_owned(),
         "PathBuf" => "path".to_owned(),

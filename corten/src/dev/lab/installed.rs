@@ -64,16 +64,12 @@ impl Lab {
         Ok(write_public(&path, &toml::to_string(&table)?)?)
     }
 
-    /// Applies `flags` to the `[networks]` table in the `cluster.toml` of the lab's first host and of every installed
+    /// Applies `flags` to the `[networks]` table in the settings of the lab's first host and of every installed
     /// host. Each role uses the new settings from its next start.
     pub fn set_parts(&self, flags: &PartFlags) -> Result<()> {
         for host in &self.plan.hosts {
             let layout = self.plan.layout(host);
-            let saved = layout
-                .cluster_file()
-                .exists()
-                .then(|| ClusterConfig::load(&layout))
-                .transpose()?;
+            let saved = ClusterConfig::load_if_any(&layout)?;
             if let Some(mut cluster) =
                 saved.or_else(|| (host.index == 1).then(ClusterConfig::default))
             {

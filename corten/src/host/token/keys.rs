@@ -28,7 +28,7 @@ pub(crate) struct ClusterKeys {
     files: BTreeMap<String, String>,
     /// The store members when the token was made.
     members: Vec<Member>,
-    /// `cluster.toml` of the server that made the token.
+    /// The settings of the server that made the token.
     pub(crate) settings: ClusterConfig,
 }
 

@@ -1,0 +1,119 @@
+//! Prints the state of the cluster's configuration, and follows a change of it to its end.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use corten_client::Client;
+use serde::Serialize;
+
+use crate::cli::output::{Output, table};
+use crate::configuration::objects::{self, Record};
+use crate::configuration::state::{Change, Status};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long `corten config` keeps following a change while the API server is unreachable. That is long enough for a
+/// cluster's only API server to fail its health check and to get its earlier settings back.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
+
+/// What `corten config status` prints.
+#[derive(Serialize)]
+struct Overview {
+    #[serde(flatten)]
+    status: Status,
+    /// How hosts differ from the configuration, as sentences by host name.
+    differences: BTreeMap<String, Vec<String>>,
+}
+
+pub(super) async fn print_status(client: &Client, status: Status, output: Output) -> Result<()> {
+    let nodes = objects::nodes(client).await?;
+    let overview = Overview {
+        status,
+        differences: crate::configuration::differences(client, &nodes).await?,
+    };
+    output.print(&overview, |overview| {
+        let status = &overview.status;
+        let mut text = format!("in force:   revision {}\n", status.current);
+        text.push_str(&format!("revisions:  {}\n", status.revisions.join(" ")));
+        if let Some(change) = &status.change {
+            text.push_str(&format!(
+                "running:    revision {}: {}\n",
+                change.to,
+                activity(change)
+            ));
+        } else if let Some(last) = &status.last
+            && let Some(failure) = &last.failure
+        {
+            text.push_str(&format!("taken back: revision {}: {failure}\n", last.to));
+        }
+        let mut rows = Vec::new();
+        for (host, sentences) in &overview.differences {
+            rows.extend(
+                sentences
+                    .iter()
+                    .map(|sentence| [host.clone(), sentence.clone()]),
+            );
+        }
+        if rows.is_empty() {
+            return text + "no host differs\n";
+        }
+        text + "\n" + &table(["HOST", "DIFFERENCE"], rows)
+    })
+}
+
+/// What the hosts are doing for `change` now, as a phrase.
+fn activity(change: &Change) -> String {
+    let hosts = change.step.as_ref().map(|step| step.hosts.join(", "));
+    match (&change.failure, hosts) {
+        (None, Some(hosts)) => format!("applying on {hosts}"),
+        (None, None) => "choosing the next hosts".to_owned(),
+        (Some(_), Some(hosts)) => format!("taking back on {hosts}"),
+        (Some(failure), None) => format!("taking back, because {failure}"),
+    }
+}
+
+/// Prints each step of the change with this `id` until it has ended. Fails if it was taken back.
+pub(super) async fn follow(client: &Client, id: &str) -> Result<()> {
+    let mut answered = Instant::now();
+    let mut printed = None;
+    loop {
+        match Record::load(client).await {
+            Ok(record) => {
+                answered = Instant::now();
+                let status = record.unwrap_or_default().status;
+                let Some(change) = status.change.filter(|change| change.id == id) else {
+                    let last = status.last.filter(|last| last.id == id);
+                    return conclude(
+                        last.context("the change is gone; see `corten config status`")?,
+                    );
+                };
+                if change.step.is_some() && change.step != printed {
+                    println!("{}", activity(&change));
+                    printed = change.step;
+                }
+            }
+            Err(error) if answered.elapsed() >= OUTAGE_MAX => {
+                return Err(error.context("the change goes on; see `corten host status`"));
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn conclude(change: Change) -> Result<()> {
+    let behind = change.missed + change.without.len();
+    if behind > 0 {
+        println!(
+            "hosts that were passed over: {behind}. They catch up by themselves; see `corten config status`"
+        );
+    }
+    if let Some(failure) = change.failure {
+        bail!(
+            "the change was taken back: {failure}\nIts document is kept: `corten config get --revision {}`",
+            change.to
+        );
+    }
+    println!("revision {} is in force", change.to);
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! The cluster's one configuration document, and how a change of it rolls through the hosts (decision 0058).
+//!
+//! ```text
+//! corten config ──▶ Secret corten-config-<revision>: the document
+//!       │
+//!       └─────────▶ ConfigMap corten-config ◀──▶ coordinator (each server): plan
+//!                          │ step                      ▲ report, on the host's Node
+//!                          ▼                           │
+//!                      follower (each host) ───────────┘
+//!                          │ the host's part: a server reads the Secret, a worker asks a server
+//!                          ▼
+//!                      executor: save the settings, restart units, gates, or go back
+//! ```
+//!
+//! Invariant: all progress of a change is stored in the ConfigMap and in the hosts' journals, so any process may be
+//! killed at any moment. A host takes a wrong setting back without the API.
+
+pub mod state;
+
+pub mod edit;
+mod plan;
+
+pub mod change;
+mod coordinator;
+mod executor;
+mod follower;
+pub mod objects;
+pub(crate) mod transfer;
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use corten_client::Client;
+use corten_client::cache::{Cache, CacheOptions};
+use corten_client::options::ListOptions;
+use k8s_openapi::api::core::v1::Node;
+
+use crate::host::context::Context;
+use crate::host::seed::NAMESPACE;
+
+pub(crate) use objects::replace;
+
+/// The host daemon's part in changes of the configuration. Runs until shutdown.
+pub async fn run(context: Context) {
+    let name = format!("metadata.name={}", objects::NAME);
+    let options = CacheOptions::all().select(ListOptions::namespace(NAMESPACE).fields(&name));
+    let records = Cache::start(&context.client, options, &context.shutdown);
+    tokio::select! {
+        biased;
+        () = context.shutdown.wait() => {}
+        () = Box::pin(follower::run(&context, &records)) => {}
+        () = Box::pin(coordinator::run(&context, &records)), if context.installation.is_server() => {}
+    }
+}
+
+/// How the hosts of `nodes` differ from the cluster's configuration, as sentences by host name. A host that does not
+/// differ is left out, and so are all hosts of a cluster that has no document yet. Needs a server's permissions.
+pub async fn differences(client: &Client, nodes: &[Node]) -> Result<BTreeMap<String, Vec<String>>> {
+    let mut found = BTreeMap::new();
+    let Some(record) = objects::Record::load(client).await? else {
+        return Ok(found);
+    };
+    let document = objects::document(client, &record.status.current).await?;
+    for host in objects::hosts(nodes, &document) {
+        let mut sentences = host.report.differences;
+        if host.is_behind && record.status.change.is_none() {
+            let sentence = if host.report.follows_cluster {
+                "lacks the latest configuration"
+            } else {
+                "has settings of its own; `corten config apply` replaces them"
+            };
+            sentences.insert(0, sentence.to_owned());
+        }
+        if !sentences.is_empty() {
+            found.insert(host.name, sentences);
+        }
+    }
+    Ok(found)
+}
