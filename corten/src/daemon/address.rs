@@ -1,6 +1,9 @@
 //! The host daemon's task that moves a host to its new IP address, as after a new DHCP lease. The host's pods keep
 //! running.
 //!
+//! A copy of the host's disk also finds itself at a new address. So the host moves only if it is still on its own
+//! machine, and nothing answers in its name at the old address.
+//!
 //! On a server, [`super::members`] then tells the store's other members.
 
 use std::net::{IpAddr, UdpSocket};
@@ -8,9 +11,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::host::certificates;
 use crate::host::config::{Installation, Stage};
 use crate::host::context::Context;
+use crate::host::identity::{self, Refusal};
 use crate::host::units::Unit;
 
 /// How often the host's IP address is checked. A new address counts once two checks in a row have seen it.
@@ -22,6 +25,16 @@ pub(super) async fn run(context: Context) {
     while host.is_ip_detected && crate::host::tick(INTERVAL, &context.shutdown).await {
         let new = new_address(&context.installation);
         if let Some(ip) = std::mem::replace(&mut seen, new).filter(|it| Some(*it) == new) {
+            match identity::verify(&context.installation).await {
+                Ok(()) => {}
+                Err(Refusal::Superseded { evidence, .. }) => {
+                    return super::identity::give_up(&context, evidence).await;
+                }
+                Err(refusal) => {
+                    tracing::error!("not following the new address {ip}: {refusal}");
+                    continue;
+                }
+            }
             tracing::warn!(old = %host.ip, new = %ip, "this host's address has changed");
             match move_to(&context, ip).await {
                 Ok(()) => return,
@@ -57,21 +70,9 @@ async fn move_to(context: &Context, ip: IpAddr) -> Result<()> {
         installation.host.stage == Stage::Installed,
         "the host is joining or leaving"
     );
-    let old = &context.installation.host;
-    let members = installation.members();
-    installation.host.previous_ip = (old.previous_ip != Some(ip)).then_some(old.ip);
-    installation.host.ip = ip;
-    installation.advance(Stage::Installed)?;
-    if let [_own, others @ ..] = &members[..] {
-        installation.save_members(others)?;
-        certificates::issue(&installation)?;
-    }
-    if installation.host.has_kubelet {
-        let flags = crate::host::kubelet::write_files(&installation)?;
-        tracing::warn!(
-            "restart the kubelet: {} has the new address",
-            flags.display()
-        );
+    // An earlier attempt may have saved the address, and failed afterwards.
+    if installation.host.ip != ip {
+        identity::save_address(&mut installation, ip)?;
     }
     let restarts = installation
         .roles()

@@ -5,12 +5,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use corten_proto::etcd::etcdserverpb::Member;
 
 use crate::cluster::{membership, ports, url};
 use crate::host::config::Installation;
 use crate::host::context::Context;
+use crate::host::identity::machine::has_address;
 use crate::host::tick;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -33,16 +34,21 @@ async fn refresh(installation: &Installation, absent: &mut AbsentLearner) -> Res
     let host = &installation.host;
     // If this host's address has changed, update its store member's peer URL. A replacement member may have this host's
     // name, so the member ID decides which entry is this host's.
-    let moved: Vec<u64> = members
+    let moved: Vec<&Member> = members
         .iter()
-        .filter(|it| it.name == host.name && membership::peer_ip(it) != Some(host.ip))
-        .map(|it| it.id)
+        .filter(|member| member.name == host.name && membership::peer_ip(member) != Some(host.ip))
         .collect();
-    if host.is_ip_detected
+    if (host.is_ip_detected || host.previous_ip.is_some())
         && !moved.is_empty()
         && let Ok(id) = store.id_at(host.ip).await
-        && moved.contains(&id)
+        && let Some(member) = moved.iter().find(|member| member.id == id)
     {
+        if let Some(listed) = membership::peer_ip(member).filter(|ip| !has_address(*ip)) {
+            ensure!(
+                !store.id_at(listed).await.is_ok_and(|other| other == id),
+                "this host's member also runs at {listed}; see docs/runbooks/cloned-host.md"
+            );
+        }
         return store.update(id, url(host.ip, ports::STORE_PEER)).await;
     }
     installation.save_members(&membership::addresses(&members))?;

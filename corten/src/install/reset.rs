@@ -1,7 +1,10 @@
 //! `corten reset`: takes this host out of its cluster and removes its processes, containers, network and state.
 //!
-//! Releases, backups, the units' logs, role overrides and registry settings stay. Invariant: without `--force`, store data is
-//! deleted only after the other members have committed the removal of this one.
+//! Releases, backups, the units' logs, role overrides and registry settings stay. Invariant: without `--force`, store
+//! data is deleted only after the other members have committed the removal of this one. On a machine that does not hold
+//! the identity on its disk, a reset changes nothing in the cluster.
+
+mod copy;
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -18,6 +21,7 @@ use super::member::REMOVE_TIMEOUT;
 use crate::cluster::membership::{self, peer_ip};
 use crate::cluster::{CNI_CONF_DIR, ports};
 use crate::host::config::{ClusterConfig, HostConfig, Installation, Manager, Stage};
+use crate::host::identity;
 use crate::host::layout::Layout;
 use crate::host::steps::{Progress, delete, retry};
 use crate::host::units::Systemd;
@@ -26,6 +30,9 @@ use crate::host::{detach, remove_path};
 /// How long `corten reset` tries to reach the API server to deregister the node. After that, the host is reset all the
 /// same.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Begins the error of a reset that stops to protect data.
+const NOTHING_DELETED: &str = "nothing was deleted (--force deletes this host's data regardless)";
 
 /// The flags of `corten reset`.
 #[derive(Clone, Debug, clap::Args)]
@@ -46,11 +53,7 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
         progress("host", "belongs to no cluster");
         return Ok(());
     };
-    let cluster = layout
-        .cluster_file()
-        .exists()
-        .then(|| ClusterConfig::load(layout))
-        .transpose()?;
+    let cluster = ClusterConfig::load_if_any(layout)?;
     let mut installation = Installation {
         layout: layout.clone(),
         cluster: cluster.unwrap_or_default(),
@@ -63,28 +66,19 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
             || TcpStream::connect((installation.host.ip, ports::NODE_AGENT)).is_err(),
         "the kubelet still runs, and its pods would lose their network: drain the node and stop the kubelet first, then run `crictl rmp -fa`"
     );
-    // If `init` or `join` stopped before this host got its credentials, the host has no Node of its own. A Node with
-    // the same name may then belong to another host, and must not be deleted.
-    let mut may_have_node = !matches!(
-        installation.host.stage,
-        Stage::Bootstrapping | Stage::Enrolling
-    );
-    if installation.is_server()
-        && matches!(installation.host.stage, Stage::Starting | Stage::Installed)
-    {
-        match Box::pin(leave_store(&installation)).await {
-            Ok(remaining) => progress("store", &format!("left. {remaining}")),
-            Err(error) if options.force => {
-                progress("store", &format!("not left: {error:#}"));
-                keep_keys(&installation, progress)?;
-                may_have_node = false;
-            }
-            Err(error) => {
-                return Err(error
-                    .context("nothing was deleted (--force deletes this host's data regardless)"));
-            }
+    let may_have_node = match identity::verify(&installation).await {
+        Ok(()) => Box::pin(leave(&installation, options.force, progress)).await?,
+        Err(refusal) => {
+            Box::pin(copy::discard(
+                &installation,
+                &refusal,
+                options.force,
+                progress,
+            ))
+            .await?;
+            false
         }
-    }
+    };
     if !may_have_node {
         // This host has no Node to delete, so remove its client certificate now. If the reset is interrupted and
         // repeated, the next run only sees the stage `Leaving`, and with the certificate it could delete another host's
@@ -115,6 +109,30 @@ pub async fn run(options: &Options, progress: Progress<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Takes a server's member out of the store. Returns whether the host may have a Node, which is then to be deleted.
+async fn leave(installation: &Installation, force: bool, progress: Progress<'_>) -> Result<bool> {
+    match installation.host.stage {
+        // If `init` or `join` stopped before this host got its credentials, the host has no Node of its own. A Node
+        // with the same name may then belong to another host, and must not be deleted.
+        Stage::Bootstrapping | Stage::Enrolling => Ok(false),
+        Stage::Starting | Stage::Installed if installation.is_server() => {
+            match Box::pin(leave_store(installation)).await {
+                Ok(remaining) => {
+                    progress("store", &format!("left. {remaining}"));
+                    Ok(true)
+                }
+                Err(error) if force => {
+                    progress("store", &format!("not left: {error:#}"));
+                    keep_keys(installation, progress)?;
+                    Ok(false)
+                }
+                Err(error) => Err(error.context(NOTHING_DELETED)),
+            }
+        }
+        _ => Ok(true),
+    }
+}
+
 /// Fails if `[backup]` puts the backups or their encryption key into a directory that a reset empties.
 fn refuse_to_delete_backups(installation: &Installation) -> Result<()> {
     let backup = &installation.cluster.backup;
@@ -125,7 +143,7 @@ fn refuse_to_delete_backups(installation: &Installation) -> Result<()> {
     for path in paths.into_iter().flatten() {
         ensure!(
             !(path.exists() && is_deleted(&installation.layout, path)),
-            "a reset would delete {}, which backups need; move it away and correct [backup] in cluster.toml",
+            "a reset would delete {}, which backups need; move it away and correct the setting with `corten config set`",
             path.display()
         );
     }
@@ -280,6 +298,10 @@ pub(super) fn remove_credentials(layout: &Layout) -> std::io::Result<()> {
 
 fn remove_state(layout: &Layout) -> Result<()> {
     remove_credentials(layout)?;
+    let settings = ClusterConfig::load_if_any(layout).ok().flatten();
+    for name in settings.unwrap_or_default().files.keys() {
+        remove_path(&layout.config_dir().join(name))?;
+    }
     corten_node_agent::container::log_links::remove(&layout.pod_log_dir(), &layout.pod_log_dir())?;
     let entries = |dir| {
         std::fs::read_dir(dir)
@@ -328,6 +350,8 @@ fn remove_state(layout: &Layout) -> Result<()> {
             .join(CNI_CONF_DIR)
             .join(corten_node_agent::network::cni::OWN_CONFIG),
         layout.links_dir(),
+        layout.previous_cluster_file(),
+        layout.applied_file(),
         layout.cluster_file(),
         layout.host_file(),
     ];
@@ -344,7 +368,8 @@ fn remove_state(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Whether the path is a local volume's file or directory, or has one below it. A directory that cannot be read may have one.
+/// Whether the path is a local volume's file or directory, or has one below it. A directory that cannot be read may
+/// have one.
 fn has_volume_files(path: &Path) -> bool {
     if path.is_symlink() || !path.is_dir() {
         return path.extension() == Some("img".as_ref());
