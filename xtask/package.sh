@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# `make package`: builds the binaries, kubectl, runc and the demo's image for each architecture in ARCH, and hands them, the man pages
-# and its arguments to the packager.
+# `make package`: builds the binaries, helm, kubectl, runc and the demo's image for each architecture in ARCH, and hands them, the man
+# pages and its arguments to the packager.
 . "$(dirname "$0")/setup/env.sh"
 cd "$CORTEN_ROOT"
 xtask/setup/packages.sh package
@@ -24,7 +24,9 @@ build() (
     use_architecture "$1"
     build_optimized dist corten{,ctl,-{store,apiserver,scheduler,controllers,node-agent,proxy}}
     local out="$CARGO_TARGET_DIR/${CORTEN_TARGET:+$CORTEN_TARGET/}dist" kubectl="kubectl${CORTEN_TARGET:+-$1}"
-    xtask/setup/tools.sh "$kubectl" runc-notice
+    local helm="helm-4${CORTEN_TARGET:+-$1}"
+    xtask/setup/tools.sh "$helm" "$kubectl" runc-notice
+    cp "$CORTEN_CACHE/bin/$helm" "$out/helm"
     cp "$CORTEN_CACHE/bin/$kubectl" "$out/kubectl"
     cp "$CORTEN_CACHE/bin/runc-notice" "$out/"
     add_runc "$out" "$1"

@@ -155,6 +155,7 @@ for name in "$@"; do
         go-clients) go_tool clients . ;;
         h2spec) go_tool h2spec github.com/summerwind/h2spec/cmd/h2spec ;;
         helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
+        helm-4-amd64 | helm-4-arm64) GOARCH="${name##*-}" go_tool helm-4 helm.sh/helm/v4/cmd/helm ;;
         hostpathplugin) go_tool ../conformance ./hostpathplugin ;;
         java-clients) once "$(digest "$tools/java")" java_clients ;;
         javascript-clients) once "$(digest "$tools/javascript")" javascript_clients ;;

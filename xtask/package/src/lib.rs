@@ -59,7 +59,7 @@ pub const BINARIES: [&str; 8] = [
 const CLIENT: &str = "cortenctl";
 
 /// Other projects' programs, which are shipped unchanged.
-const GO_PROGRAMS: [&str; 2] = ["kubectl", "runc"];
+const GO_PROGRAMS: [&str; 3] = ["helm", "kubectl", "runc"];
 
 impl Release {
     /// Writes all packages and the signed `SHA256SUMS` into `out`. Returns file names with sizes in bytes.

@@ -12,8 +12,8 @@ const LICENCE_TEXT: &str = "/usr/share/common-licenses/Apache-2.0";
 /// The inputs of all packages.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Release {
-    /// Directory with Corten's binaries, kubectl, runc, `runc-notice` and the demo's image `demo.tar`. Repeat the flag
-    /// for each architecture.
+    /// Directory with Corten's binaries, helm, kubectl, runc, `runc-notice` and the demo's image `demo.tar`. Repeat the
+    /// flag for each architecture.
     #[arg(long, required = true)]
     pub binaries: Vec<PathBuf>,
     /// Directory with the man pages and completion, as `corten-reference --manuals` writes it.

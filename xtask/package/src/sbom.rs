@@ -1,4 +1,4 @@
-//! The software bill of materials, in CycloneDX 1.6: crates, the C libraries inside them, kubectl and runc with their Go modules,
+//! The software bill of materials, in CycloneDX 1.6: crates, the C libraries inside them, the Go programs with their modules,
 //! and the Debian packages in the image. Compilers, build scripts, macros and tests are not shipped, and not listed.
 //!
 //! Invariant: the document has no time, serial number or path, so the same inputs give the same bytes.

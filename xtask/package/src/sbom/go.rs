@@ -14,7 +14,7 @@ use crate::host::{read, sha256};
 /// the toolchain's version in one byte, that version, and the modules as lines of text.
 const HEADER_BYTES: usize = 32;
 
-/// Adds the Go program at `path` (kubectl or runc) and its modules to `graph`. Returns the program's package URL.
+/// Adds the Go program at `path` (helm, kubectl or runc) and its modules to `graph`. Returns its package URL.
 pub(super) fn add(graph: &mut Graph, path: &Path) -> Result<String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let info = elf::section(path, ".go.buildinfo")?;
@@ -40,17 +40,25 @@ pub(super) fn add(graph: &mut Graph, path: &Path) -> Result<String> {
         }
     }
     // The program's version follows from its module's version: the module k8s.io/kubectl v0.37.2 is kubectl 1.37.2.
+    // From v2 on, a module's path ends with its major version, as in helm.sh/helm/v4.
+    let is_own = |module: &str, version: &str| {
+        let major = format!("/{}", version.split('.').next().unwrap_or_default());
+        module.trim_end_matches(&major).rsplit('/').next() == Some(&name)
+    };
     let version = modules
         .iter()
-        .find(|(module, _)| module.rsplit('/').next() == Some(&name))
-        .and_then(|(_, version)| version.strip_prefix("v0.").or(version.strip_prefix("v1.")))
+        .find(|(module, version)| is_own(module, version))
+        .and_then(|(_, version)| version.strip_prefix('v'))
         .with_context(|| {
             format!("{name} is not built from its module: use xtask/setup/tools.sh")
         })?;
     let mut more = licensed("Apache-2.0");
     more["type"] = json!("application");
     more["hashes"] = json!([{"alg": "SHA-256", "content": sha256(&read(path)?)}]);
-    let program = graph.add("generic", &name, &format!("1.{version}"), more);
+    let version = version
+        .strip_prefix("0.")
+        .map_or_else(|| version.to_owned(), |minor| format!("1.{minor}"));
+    let program = graph.add("generic", &name, &version, more);
     for (name, version) in modules.into_iter().chain([("stdlib", toolchain)]) {
         let module = graph.add("golang", name, version, json!({}));
         graph.depend(&program, module);

@@ -34,7 +34,7 @@ pub(crate) fn binaries() -> TempDir {
     let script = format!(
         "echo '{program}' | cc -x c -o program -
          for name in {names}; do cp program $name; done
-         for tool in kubectl runc-$(dpkg --print-architecture); do
+         for tool in helm-4 kubectl runc-$(dpkg --print-architecture); do
              objcopy --dump-section .go.buildinfo=info \"$(command -v $tool)\" ${{tool%-*}}
              objcopy --add-section .go.buildinfo=info program ${{tool%-*}}
          done

@@ -118,7 +118,7 @@ fn the_sbom_has_the_crates_c_libraries_and_go_modules_that_are_shipped() {
     let jq = |filter: &str| sh(dir.path(), &format!("jq -r '{filter}' *.cdx.json"));
     let names = jq(r#".components[] | select(.version | test("^v?[0-9]")) | .name"#);
     let has = |name| names.lines().any(|line| line == name);
-    let shipped = "corten-supervisor openraft rocksdb lz4 zstd jemalloc aws-lc kubectl k8s.io/client-go runc github.com/opencontainers/runc stdlib libc6 libstdcxx";
+    let shipped = "corten-supervisor openraft rocksdb lz4 zstd jemalloc aws-lc helm helm.sh/helm/v4 kubectl k8s.io/client-go runc github.com/opencontainers/runc stdlib libc6 libstdcxx";
     for name in shipped.split(' ') {
         assert!(has(name), "{name}");
     }
