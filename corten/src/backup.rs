@@ -3,15 +3,21 @@
 //! Invariant: a failed backup is retried soon and reported as failed until one succeeds; old backups are deleted only
 //! after a successful one.
 
+pub(crate) mod files;
+mod isolation;
+pub mod keys;
 pub mod server;
 
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use corten_base::admin::AdminServer;
 use corten_base::backoff::Backoff;
 use corten_base::shutdown::Shutdown;
 use corten_store_backup::{
-    Location, LocationError, Manifest, Retained, Source, TakeError, TakeOptions,
+    Encryption, Location, LocationError, Manifest, Retained, Source, TakeError, TakeOptions,
 };
 use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
@@ -32,6 +38,8 @@ pub struct Job {
     pub source: Source,
     /// The directory or S3 bucket in which the backups are kept.
     pub location: Location,
+    /// Whether the directory of `location` is this host's own, which is created if it is missing.
+    pub makes_directory: bool,
     /// Encryption, scratch directory and the version to record.
     pub options: TakeOptions,
     /// Number of valid backups of the cluster to retain; `None` retains all.
@@ -113,29 +121,62 @@ impl Figures {
     }
 }
 
-/// Takes and verifies one backup, then prunes those beyond the retention count.
+/// The options for backups of a cluster's store. A backup that goes to S3 is first written to the directory `scratch`.
+pub fn take_options(encryption: Encryption, scratch: PathBuf) -> TakeOptions {
+    TakeOptions {
+        encryption,
+        key_id: corten_apiserver::storage::crypt::needed_key,
+        scratch,
+        corten_version: corten_base::version::long().to_owned(),
+    }
+}
+
+/// Takes and verifies one backup, then prunes those beyond the retention count. A backup directory on a hung mount
+/// makes it fail, and blocks no thread of the caller's runtime.
 pub async fn once(job: &Job, figures: &Figures) -> Result<Made, Failure> {
     let began = Instant::now();
-    let taken = match Box::pin(corten_store_backup::take(
-        &job.source,
-        &job.location,
-        &job.options,
-    ))
-    .await
-    {
-        Ok(taken) => taken,
+    let taken = isolation::run(&job.location, Box::pin(take(job.clone()))).await;
+    let manifest = match taken.unwrap_or_else(|error| Err(error.into())) {
+        Ok(manifest) => manifest,
         Err(error) => {
             figures.failed.inc();
             return Err(error.into());
         }
     };
-    let manifest = taken.manifest;
     figures.succeeded.inc();
     figures.last_success.set(manifest.taken_at.as_second());
     figures.seconds.set(number(began.elapsed().as_secs()));
     figures.bytes.set(number(manifest.stored_bytes));
     figures.revision.set(manifest.revision);
     prune(job, figures, manifest).await
+}
+
+async fn take(job: Job) -> Result<Manifest, TakeError> {
+    if let (true, Location::Directory(dir)) = (job.makes_directory, &job.location) {
+        let made = make_directory(dir, rustix::process::geteuid().as_raw());
+        made.map_err(|error| TakeError::Write(dir.clone(), error))?;
+    }
+    let taken = corten_store_backup::take(&job.source, &job.location, &job.options).await?;
+    Ok(taken.manifest)
+}
+
+/// Creates the backup directory `path` if it is missing. Its parent is not created, because the parent may be on a disk
+/// that is not mounted.
+///
+/// Fails if `path` is a symbolic link that `user` does not own. Other users may be able to write to a shared backup
+/// directory, so only a link of `user` can be trusted to be the operator's.
+fn make_directory(path: &Path, user: u32) -> io::Result<()> {
+    match std::fs::DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        _ => {}
+    }
+    let metadata = path.symlink_metadata()?;
+    if metadata.is_symlink() && metadata.uid() != user {
+        return Err(io::Error::other(
+            "it is another user's symbolic link; remove it",
+        ));
+    }
+    Ok(())
 }
 
 fn number(value: u64) -> i64 {
@@ -145,7 +186,13 @@ fn number(value: u64) -> i64 {
 /// Removes the backups beyond the retention count. `manifest` describes the newest backup.
 async fn prune(job: &Job, figures: &Figures, manifest: Manifest) -> Result<Made, Failure> {
     let keep = job.keep.unwrap_or(usize::MAX);
-    match corten_store_backup::retain(&job.location, keep, &manifest, Timestamp::now()).await {
+    let location = job.location.clone();
+    let newest = manifest.clone();
+    let retain = async move {
+        corten_store_backup::retain(&location, keep, &newest, Timestamp::now()).await
+    };
+    let retained = isolation::run(&job.location, Box::pin(retain)).await;
+    match retained.unwrap_or_else(Err) {
         Ok(retained) => {
             figures.good.set(number(retained.good as u64));
             Ok(Made { manifest, retained })
@@ -179,7 +226,11 @@ pub async fn scheduled(
     shutdown: Shutdown,
 ) {
     let mut backoff = Backoff::new(RETRY_MIN.min(period), RETRY_MAX.min(period));
-    let mut wait = until_due(job, period, figures).await;
+    let mut wait = tokio::select! {
+        biased;
+        () = shutdown.wait() => return,
+        wait = until_due(job, period, figures) => wait,
+    };
     // If a backup was taken but pruning the older backups failed, only the pruning is retried until the next backup is
     // due. Taking a new backup on each retry would pile up backups that may be impossible to delete.
     let mut unpruned = None;
@@ -232,7 +283,9 @@ pub async fn scheduled(
 
 /// Time until the next backup is due, by the age of the newest valid one. Zero if the destination cannot be listed.
 async fn until_due(job: &Job, period: Duration, figures: &Figures) -> Duration {
-    let Ok(found) = corten_store_backup::list(&job.location).await else {
+    let location = job.location.clone();
+    let list = async move { corten_store_backup::list(&location).await };
+    let Ok(Ok(found)) = isolation::run(&job.location, Box::pin(list)).await else {
         return Duration::ZERO;
     };
     // Ignore backups that are dated in the future, which would silence the alert on the age of backups.
@@ -268,5 +321,16 @@ mod tests {
         assert_eq!(rest_of(hour, at(1000), at(1600)).as_secs(), 3000);
         assert_eq!(rest_of(hour, at(1000), at(9000)), Duration::ZERO);
         assert_eq!(rest_of(hour, at(9000), at(1000)), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_directory_of_a_host_is_not_a_link_of_another_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("h1");
+        std::os::unix::fs::symlink(".", &link).unwrap();
+        let owner = link.symlink_metadata().unwrap().uid();
+        assert!(make_directory(&link, owner + 1).is_err());
+        assert!(make_directory(&link, owner).is_ok());
+        assert!(make_directory(dir.path(), owner + 1).is_ok());
     }
 }

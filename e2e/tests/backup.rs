@@ -164,9 +164,11 @@ fn rotate_the_encryption_key(cluster: &Cluster) -> Result<()> {
     };
     ensure!(keys("h1")?.lines().count() == 2 && keys("h1")? == keys("h3")?);
     let status = cluster.corten("h3", &["encryption", "status"])?;
-    let key = status.split_whitespace().last().context("a key")?;
+    let (counts, verdict) = status.split_once("verdict").context("a verdict")?;
+    let key = counts.split_whitespace().last().context("a key")?;
+    ensure!(verdict.contains("every server has every key"), "{status}");
     ensure!(
-        status.lines().count() == 5 && status.lines().all(|line| line.ends_with(key)),
+        counts.lines().count() == 5 && counts.lines().all(|line| line.ends_with(key)),
         "{status}"
     );
     Ok(())

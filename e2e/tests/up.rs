@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use corten_e2e::cluster::step;
+use corten_e2e::cluster::{binary, step};
 use corten_e2e::image::{build, web};
 use corten_e2e::machine::{Machine, output, sh};
 use corten_e2e::wait::until;
@@ -60,7 +60,8 @@ fn run(machine: &Machine) -> Result<()> {
     })?;
     runtime(machine)?;
     ingress(machine)?;
-    crash(machine)
+    crash(machine)?;
+    backup_and_restore(machine)
 }
 
 fn runtime(machine: &Machine) -> Result<()> {
@@ -142,8 +143,32 @@ fn crash(machine: &Machine) -> Result<()> {
     ensure!(before == after, "the same containers:\n{before}\n{after}");
     let out = output(&mut machine.corten(&["status"]))?;
     ensure!(out.contains("Ready"), "{out}");
-    output(&mut machine.corten(&["down"]))?;
     Ok(())
+}
+
+fn backup_and_restore(machine: &Machine) -> Result<()> {
+    step("a backup brings a deleted Secret back");
+    let taken = output(&mut machine.corten(&["backup", "now"]))?;
+    let file = taken.lines().next().context("no output")?;
+    machine.kubectl(&["delete", "secret", "demo"])?;
+    // `corten restore` finds the directories of `corten up` only at their usual paths below a root.
+    let dir = machine.dir().display().to_string();
+    sh(&format!(
+        "cd {dir}; mkdir -p root/var/lib root/run root/etc
+         ln -s {dir}/data root/var/lib/corten; ln -s {dir}/run root/run/corten; ln -s {dir}/config root/etc/corten"
+    ))?;
+    let restore = || {
+        let mut command = machine.inside(binary()?);
+        command.args(["restore", file, "--node-ip", &machine.address()]);
+        output(command.arg(format!("--root={dir}/root")))
+    };
+    let refusal = restore().err().context("restored a running cluster")?;
+    ensure!(format!("{refusal:#}").contains("is running"), "{refusal:#}");
+    output(machine.corten(&["down"]).arg("--keep-containers"))?;
+    restore()?;
+    machine.up(&[])?;
+    machine.kubectl(&["get", "secret", "demo"])?;
+    output(&mut machine.corten(&["down"])).map(drop)
 }
 
 const MANIFEST: &str = "apiVersion: apps/v1

@@ -1,16 +1,20 @@
 //! The daemon's task that backs up the store. Each server has its own slot in the period: three servers that each take a
 //! backup every six hours take them two hours apart.
 
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use corten_store_backup::{Credentials, Location, S3, S3Options, Secret, Source, TakeOptions};
+use anyhow::Result;
+use corten_store_backup::{
+    Attachment, Credentials, Encryption, Location, S3, S3Options, Secret, Source,
+};
 use corten_syntax::duration::parse_period;
 use jiff::Timestamp;
 
-use super::{Figures, Job};
+use super::files::{Attached, Files};
+use super::{Figures, Job, isolation};
 use crate::cluster::roles::Role;
 use crate::cluster::{ports, url};
 use crate::host::config::{HostConfig, Installation, Stage};
@@ -19,24 +23,45 @@ use crate::host::{probe, tick};
 
 const STORE_POLL: Duration = Duration::from_millis(500);
 
-/// This server's backup job, as `[backup]` of `cluster.toml` describes it. Fails when a key or credential is unreadable.
+/// This server's backup job, as the settings in `[backup]` describe it. Fails when a key or credential is unreadable.
 pub fn job(installation: &Installation) -> Result<Job> {
-    let config = &installation.cluster.backup;
-    let secret = config
-        .encryption_key_file
-        .as_deref()
-        .map(Secret::key_file)
-        .transpose()?;
+    let encryption = match &installation.cluster.backup.recipient {
+        Some(recipient) => Encryption::Recipient(recipient.parse()?, attachment(installation)),
+        None => Encryption::Secret(secret(installation)?),
+    };
     Ok(Job {
         source: source(installation),
         location: destination(installation)?,
-        options: TakeOptions {
-            secret: secret.unwrap_or(Secret::None),
-            scratch: installation.layout.data_dir(),
-            corten_version: corten_base::version::long().to_owned(),
-        },
-        keep: Some(config.keep),
+        makes_directory: true,
+        options: super::take_options(encryption, installation.layout.data_dir()),
+        keep: Some(installation.cluster.backup.keep),
     })
+}
+
+/// The key in `backup.encryption_key_file`, if that is set.
+pub fn secret(installation: &Installation) -> Result<Secret> {
+    let file = installation.cluster.backup.encryption_key_file.as_deref();
+    let secret = file.map(|file| Secret::key_file(&resolve(installation, file)));
+    Ok(secret.transpose()?.unwrap_or(Secret::None))
+}
+
+/// Reads this server's keys and settings for each backup.
+fn attachment(installation: &Installation) -> Attachment {
+    let dir = installation.layout.config_dir();
+    let server = installation.host.name.clone();
+    Attachment(Arc::new(move || -> io::Result<Vec<u8>> {
+        let attached = Attached {
+            server: server.clone(),
+            taken_at: Timestamp::now(),
+            files: Files::read(&dir)?,
+        };
+        Ok(serde_json::to_vec(&attached)?)
+    }))
+}
+
+/// The path of a file that `[backup]` names. A relative path starts at the configuration directory.
+fn resolve(installation: &Installation, file: &Path) -> PathBuf {
+    installation.layout.config_dir().join(file)
 }
 
 /// This server's own store member, with the certificates that reach it.
@@ -51,17 +76,17 @@ pub fn source(installation: &Installation) -> Source {
     }
 }
 
-fn destination(installation: &Installation) -> Result<Location> {
+/// The directory or bucket that has this server's backups. Fails when the credentials for S3 are unreadable.
+pub fn destination(installation: &Installation) -> Result<Location> {
     let config = &installation.cluster.backup;
     let Some(to) = &config.to else {
-        return Ok(directory(installation.layout.backup_dir()));
+        return Ok(Location::Directory(installation.layout.backup_dir()));
     };
     let to = format!("{}/{}", to.trim_end_matches('/'), installation.host.name);
     if !to.starts_with("s3://") {
-        let location = directory(PathBuf::from(&to));
-        refuse_foreign_link(Path::new(&to), rustix::process::geteuid().as_raw())?;
-        return Ok(location);
+        return Ok(Location::Directory(to.into()));
     }
+    let ca_file = config.s3_ca_file.as_deref();
     let options = S3Options {
         endpoint: config.s3_endpoint.clone(),
         region: config
@@ -69,43 +94,22 @@ fn destination(installation: &Installation) -> Result<Location> {
             .as_deref()
             .unwrap_or("us-east-1")
             .to_owned(),
-        ca_file: config.s3_ca_file.clone(),
+        ca_file: ca_file.map(|file| resolve(installation, file)),
     };
     let credentials = match &config.s3_credentials_file {
-        Some(path) => Credentials::from_file(path)?,
+        Some(file) => Credentials::from_file(&resolve(installation, file))?,
         None => Credentials::from_env()?,
     };
     Ok(Location::S3(S3::new(&to, &options, credentials)?))
-}
-
-/// Returns the backup location for the directory `path`, which is created if it is missing. Its parent is not created,
-/// because the parent may be on a disk that is not mounted.
-fn directory(path: PathBuf) -> Location {
-    // Ignore errors, because the directory usually exists already. After any other error, each backup fails with a
-    // message that names the path.
-    let _ = std::fs::DirBuilder::new().mode(0o700).create(&path);
-    Location::Directory(path)
-}
-
-/// Fails if `path` is a symbolic link that `user` does not own. Other users may be able to write to a shared backup
-/// directory, so only a link of `user` can be trusted to be the operator's.
-fn refuse_foreign_link(path: &Path, user: u32) -> Result<()> {
-    let is_foreign = path
-        .symlink_metadata()
-        .is_ok_and(|it| it.is_symlink() && it.uid() != user);
-    ensure!(
-        !is_foreign,
-        "{} is another user's symbolic link; remove it",
-        path.display()
-    );
-    Ok(())
 }
 
 pub(crate) async fn run(context: Context) {
     if context.installation.cluster.backup.enabled
         && let Err(error) = Box::pin(schedule(&context)).await
     {
-        tracing::error!("no backups are taken; correct [backup] and restart the daemon: {error:#}");
+        tracing::error!(
+            "no backups are taken; correct [backup] with `corten config set`: {error:#}"
+        );
         context
             .admin
             .readiness()
@@ -122,13 +126,15 @@ async fn schedule(context: &Context) -> Result<()> {
     } = context;
     let figures = Figures::default();
     figures.register(admin);
-    let job = job(installation)?;
+    // The files with the key and the credentials may be on a hung mount.
+    let own = Arc::clone(installation);
+    let job = isolation::on_thread(move || job(&own)).await??;
     let period = parse_period(&installation.cluster.backup.every)?;
     // Wait until the installation is complete and the store is ready. A backup from before the end of `corten init`
     // would lack the RBAC permissions that hosts need.
     let is_installed = || matches!(HostConfig::load(&installation.layout), Ok(Some(host)) if host.stage == Stage::Installed);
     while !is_installed()
-        || probe::get(installation, Role::Store.into(), "/readyz")
+        || probe::get(installation, Role::Store.into(), "/readyz?exclude=disk")
             .await
             .is_err()
     {
@@ -168,16 +174,5 @@ mod tests {
         let now: Timestamp = "2026-01-01T06:00:00Z".parse().unwrap();
         let hours = |rank| until_slot(Duration::from_secs(6 * 3600), rank, 3, now).as_secs() / 3600;
         assert_eq!([0, 1, 2].map(hours), [6, 2, 4]);
-    }
-
-    #[test]
-    fn the_directory_of_a_host_is_not_a_link_of_another_user() {
-        let dir = tempfile::tempdir().unwrap();
-        let link = dir.path().join("h1");
-        std::os::unix::fs::symlink(".", &link).unwrap();
-        let owner = link.symlink_metadata().unwrap().uid();
-        assert!(refuse_foreign_link(&link, owner + 1).is_err());
-        assert!(refuse_foreign_link(&link, owner).is_ok());
-        assert!(refuse_foreign_link(dir.path(), owner + 1).is_ok());
     }
 }

@@ -2,11 +2,14 @@
 //!
 //! Invariant: every refusal has an error message, and the exit code identifies the outcome.
 
+mod cluster;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::backup::{self, Figures, Job};
+use super::output::Output;
+use crate::backup::{self, Figures, Job, Made, keys};
 use crate::host::config::{HostConfig, Installation, Kind};
 use crate::host::layout::Layout;
 use anyhow::{Context as _, Result, bail};
@@ -15,17 +18,23 @@ use corten_base::admin::AdminServer;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::{self, TelemetryConfig};
 use corten_store_backup::{
-    Credentials, Location, Login, Manifest, S3, S3Options, Secret, Source, StoredBackup,
-    TakeOptions,
+    Credentials, Encryption, Location, Login, Manifest, S3, S3Options, Secret, Source, StoredBackup,
 };
 use corten_syntax::duration::parse_period;
+use jiff::Timestamp;
+use serde::Serialize;
 
 /// Where the store of a `corten up` cluster listens.
 const UP_ENDPOINT: &str = "unix:///run/corten/store.sock";
+/// The name that stands for the newest valid backup of a location.
+pub(super) const NEWEST: &str = "newest";
 
 /// Encryption flags.
 #[derive(Debug, Args)]
 pub(super) struct SecretArgs {
+    /// File with the private key from `corten backup keygen`, which opens the backups of its recipient.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["encryption_key_file", "encryption_passphrase_file"])]
+    backup_key: Option<PathBuf>,
     /// File with the key that encrypts or decrypts backups: 32 bytes, or 64 hexadecimal digits. An encrypted backup
     /// cannot be restored without this key.
     #[arg(
@@ -40,7 +49,18 @@ pub(super) struct SecretArgs {
 }
 
 impl SecretArgs {
+    /// The key that a flag names, or else the one with which `server` encrypts its backups.
+    pub(super) fn secret_on(&self, server: Option<&Installation>) -> Result<Secret> {
+        match (self.secret()?, server) {
+            (Secret::None, Some(server)) => backup::server::secret(server),
+            (secret, _) => Ok(secret),
+        }
+    }
+
     pub(super) fn secret(&self) -> Result<Secret> {
+        if let Some(path) = &self.backup_key {
+            return Ok(Secret::PrivateKey(Secret::private_key_file(path)?));
+        }
         Ok(
             match (&self.encryption_key_file, &self.encryption_passphrase_file) {
                 (Some(path), _) => Secret::key_file(path)?,
@@ -90,14 +110,18 @@ impl BucketArgs {
 /// The flags of `corten backup`, which takes, lists or verifies backups of the store.
 #[derive(Debug, Args)]
 #[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
     after_help = "Exit codes: 0 made and verified; 1 no backup was made; 2 wrong usage; 3 made and verified, but older \
 backups could not be removed.\n\nA backup is two files, NAME.corten and NAME.corten.json; the second, the manifest, is written \
 only after the first was read back, decrypted, and its keys hashed to what the member says of that revision."
 )]
 pub(super) struct Backup {
+    #[command(subcommand)]
+    subcommand: Option<cluster::Subcommands>,
     /// Where the backups are kept: a directory, or s3://bucket/prefix.
-    #[arg(long, value_name = "PLACE")]
-    to: String,
+    #[arg(long, value_name = "PLACE", required = true)]
+    to: Option<String>,
     /// Store endpoints (http://, https:// or unix://); the first that responds is used. Default: on a server, its own
     /// member with its own certificates; elsewhere, the store of `corten up`.
     #[arg(long, value_delimiter = ',')]
@@ -144,6 +168,8 @@ pub(super) struct Backup {
     /// Take no backup, but read and verify the backup with this name in full. `newest` selects the newest valid backup.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["every", "keep"])]
     verify: Option<String>,
+    #[command(flatten)]
+    output: Output,
 }
 
 impl Backup {
@@ -177,22 +203,25 @@ impl Backup {
     }
 
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
-        let location = self.bucket.location(&self.to)?;
+        if let Some(subcommand) = self.subcommand {
+            return Box::pin(subcommand.run()).await;
+        }
+        let location = self
+            .bucket
+            .location(self.to.as_deref().unwrap_or_default())?;
         if self.list {
-            return list(&location).await;
+            return list(&location, self.output).await;
         }
         let secret = self.secret.secret()?;
         if let Some(name) = &self.verify {
-            return verify(&location, name, &secret).await;
+            let server = installed_server(&self.layout);
+            return verify(&location, name, &secret, server.as_ref(), self.output).await;
         }
         let job = Job {
             source: self.source()?,
             location,
-            options: TakeOptions {
-                secret,
-                scratch: self.scratch,
-                corten_version: corten_base::version::long().to_owned(),
-            },
+            makes_directory: false,
+            options: backup::take_options(Encryption::Secret(secret), self.scratch),
             keep: self
                 .keep
                 .map(|keep| usize::try_from(keep).unwrap_or(usize::MAX)),
@@ -200,11 +229,7 @@ impl Backup {
         let figures = Figures::default();
         let Some(period) = self.every else {
             let made = Box::pin(backup::once(&job, &figures)).await?;
-            println!("{}", summary(&made.manifest));
-            for name in &made.retained.removed {
-                println!("removed {name}");
-            }
-            return Ok(());
+            return print_made(&made, &job.location, self.output);
         };
         let _guard = telemetry::init(telemetry, "backup")?;
         let shutdown = Shutdown::new();
@@ -219,36 +244,113 @@ impl Backup {
     }
 }
 
-fn summary(manifest: &Manifest) -> String {
-    format!(
-        "{} revision {} keys {} rows {} bytes {} sha256 {} encryption {:?} verified",
-        manifest.file,
-        manifest.revision,
-        manifest.keys,
-        manifest.rows,
-        manifest.stored_bytes,
-        manifest.stored_sha256,
-        manifest.encryption,
-    )
+/// This host's installation, if it is a server whose settings and keys the user may read.
+pub(super) fn installed_server(layout: &Layout) -> Option<Installation> {
+    crate::host::require_root().ok()?;
+    Installation::load(layout)
+        .ok()
+        .filter(Installation::is_server)
 }
 
-async fn list(location: &Location) -> Result<()> {
-    let found = corten_store_backup::list(location).await?;
-    println!(
-        "TAKEN                    REVISION    KEYS       BYTES        CLUSTER           STATE  NAME"
-    );
-    for StoredBackup { manifest, good } in &found {
-        let state = if *good { "good" } else { "BROKEN" };
-        println!(
-            "{:<24} {:<11} {:<10} {:<12} {:<17} {state:<6} {}",
-            manifest.taken_at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-            manifest.revision,
-            manifest.keys,
-            manifest.stored_bytes,
-            manifest.cluster_id,
-            manifest.file
-        );
+/// A backup as `-o json` shows it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Shown<'a> {
+    name: &'a str,
+    location: String,
+    taken_at: Timestamp,
+    cluster_id: &'a str,
+    revision: i64,
+    keys: u64,
+    bytes: u64,
+    sha256: &'a str,
+    /// The kind of key that opens the backup file. `None` if the file is not encrypted.
+    encrypted_with: Option<&'a str>,
+    recipient: Option<&'a str>,
+    /// Whether the backup has a server's keys and settings.
+    holds_keys: bool,
+    /// The IDs of the keys with which the backup's Secrets are encrypted.
+    encryption_keys: &'a [String],
+    is_good: bool,
+}
+
+impl<'a> Shown<'a> {
+    fn new(manifest: &'a Manifest, location: &Location, is_good: bool) -> Self {
+        Self {
+            name: &manifest.file,
+            location: location.to_string(),
+            taken_at: manifest.taken_at,
+            cluster_id: &manifest.cluster_id,
+            revision: manifest.revision,
+            keys: manifest.keys,
+            bytes: manifest.stored_bytes,
+            sha256: &manifest.stored_sha256,
+            encrypted_with: manifest.is_encrypted().then_some(&*manifest.encryption),
+            recipient: manifest.recipient.as_deref(),
+            holds_keys: manifest.recipient.is_some(),
+            encryption_keys: &manifest.encryption_keys,
+            is_good,
+        }
     }
+
+    /// Describes a verified backup, and says what else a restore of it needs.
+    fn summary(&self) -> String {
+        let mut text = format!(
+            "{}/{}\nrevision {} keys {} bytes {} sha256 {} verified\n",
+            self.location.trim_end_matches('/'),
+            self.name,
+            self.revision,
+            self.keys,
+            self.bytes,
+            self.sha256,
+        );
+        text += &match (self.recipient, self.encrypted_with) {
+            (Some(recipient), _) => format!(
+                "It holds the store, the keys and the settings. A restore needs only the private key of\n{recipient}\n"
+            ),
+            (None, Some(kind)) => format!("It holds only the store, encrypted with a {kind}.\n"),
+            (None, None) => "It holds only the store. The file is not encrypted.\n".to_owned(),
+        };
+        if !self.holds_keys {
+            text += "A restore on a new host also needs a copy of /etc/corten";
+            if !self.encryption_keys.is_empty() {
+                text += &format!(
+                    ", with the encryption key {}",
+                    self.encryption_keys.join(", ")
+                );
+            }
+            text += ".\n";
+        }
+        text
+    }
+}
+
+fn print_made(made: &Made, location: &Location, output: Output) -> Result<()> {
+    output.print(&Shown::new(&made.manifest, location, true), |shown| {
+        let removed = made.retained.removed.iter();
+        shown.summary() + &String::from_iter(removed.map(|name| format!("removed {name}\n")))
+    })
+}
+
+async fn list(location: &Location, output: Output) -> Result<()> {
+    let found = corten_store_backup::list(location).await?;
+    let rows = found.iter();
+    let rows = rows.map(|StoredBackup { manifest, good }| Shown::new(manifest, location, *good));
+    let header = [
+        "TAKEN", "REVISION", "KEYS", "BYTES", "CLUSTER", "HOLDS", "STATE", "NAME",
+    ];
+    output.print_table(&Vec::from_iter(rows), header, |shown| {
+        [
+            format!("{:.0}", shown.taken_at),
+            shown.revision.to_string(),
+            shown.keys.to_string(),
+            shown.bytes.to_string(),
+            shown.cluster_id.to_owned(),
+            if shown.holds_keys { "all" } else { "store" }.to_owned(),
+            if shown.is_good { "good" } else { "BROKEN" }.to_owned(),
+            shown.name.to_owned(),
+        ]
+    })?;
     if found.iter().any(|kept| kept.good) {
         Ok(())
     } else {
@@ -263,14 +365,24 @@ pub(super) async fn newest(location: &Location) -> Result<String> {
     Ok(newest.manifest.file)
 }
 
-async fn verify(location: &Location, name: &str, secret: &Secret) -> Result<()> {
+/// Reads the backup `name` in full. On a `server`, a backup that holds no keys also fails if that server lacks an
+/// encryption key of its Secrets.
+async fn verify(
+    location: &Location,
+    name: &str,
+    secret: &Secret,
+    server: Option<&Installation>,
+    output: Output,
+) -> Result<()> {
     let name = match name {
-        "newest" => newest(location).await?,
+        NEWEST => newest(location).await?,
         name => name.to_owned(),
     };
-    let manifest = corten_store_backup::verify(location, &name, secret)
-        .await
-        .with_context(|| format!("{name} failed verification"))?;
-    println!("{}", summary(&manifest));
-    Ok(())
+    let verified = corten_store_backup::verify(location, &name, secret).await;
+    let manifest = verified.map_err(|error| keys::explain(&name, error))?;
+    if let (Some(server), None) = (server, &manifest.recipient) {
+        keys::require(server, &manifest.encryption_keys)
+            .with_context(|| format!("{name} is whole, but would not restore on this server"))?;
+    }
+    output.print(&Shown::new(&manifest, location, true), Shown::summary)
 }

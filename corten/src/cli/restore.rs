@@ -2,23 +2,31 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use clap::Args;
-use corten_store::{Config, Refounding, RestoreError, ValueCheck};
-use corten_store_backup::Location;
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use corten_store::{Config, Refounding, ValueCheck};
+use corten_store_backup::{Location, Secret};
 
-use super::backup::{BucketArgs, SecretArgs, newest};
+use super::backup::{BucketArgs, NEWEST, SecretArgs, installed_server, newest};
+use crate::backup::{self, keys};
+use crate::install::restore::{self, Backup};
 
 /// File name suffix of backups.
 const SUFFIX: &str = ".corten";
+/// What the restore of one member adds to the backup's revision. It exceeds a week of 1,000 writes a second, and must
+/// not depend on the clock, because all members must arrive at the same revision.
+const MEMBER_BUMP: u64 = 1_000_000_000;
+/// The heading of the flags that make the command restore only a store member.
+const MEMBER_HEADING: &str = "Restoring only the data directory of a store member";
 
 /// The flags that set the starting revision and the history of the restored store.
 #[derive(Debug, Args)]
 struct BeginArgs {
-    /// The amount to add to the backup's revision, so that revisions which clients have seen are not reused. The
-    /// default exceeds a week of 1,000 writes a second.
-    #[arg(long, value_name = "COUNT", default_value_t = 1_000_000_000)]
-    bump_revision: u64,
+    /// The amount to add to the backup's revision, so that revisions which clients have seen are not reused. By
+    /// default, a cluster gets a revision that follows from the clock, and a single store member adds 1000000000.
+    #[arg(long, value_name = "COUNT")]
+    bump_revision: Option<u64>,
     /// Keep the backup's earlier revisions readable instead of marking them as compacted. Use this only for a store
     /// without watching clients, which would miss the changes that the restore undoes.
     #[arg(long)]
@@ -29,56 +37,116 @@ struct BeginArgs {
     mark_compacted: bool,
 }
 
-/// The flags of `corten restore`, which restores a backup into a store member's data directory.
+/// The flags of `corten restore`, which restores a cluster, or only a store member's data directory.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Run it on every host of the new cluster (1, 3 or 5) with the same backup, --initial-cluster and \
+    after_help = "With --config, --store-only or a flag of the store member, only that member's data directory is restored, \
+for a store that you run yourself. Do that on every host of the new store (1, 3 or 5) with the same backup, --initial-cluster and \
 --initial-cluster-token; it prints a revision and a hash that must be the same everywhere. Then start the members with the \
-same flags. Watching clients list again."
+same flags."
 )]
 pub(super) struct Restore {
-    /// The backup to restore: a backup file, s3://bucket/prefix/NAME, or a file from `etcdctl snapshot save`. A
-    /// directory or s3://bucket/prefix/ selects the newest valid backup in it.
+    /// The backup to restore: a backup file or s3://bucket/prefix/NAME. A directory or s3://bucket/prefix/ selects the
+    /// newest valid backup in it. On a server, it may be `newest` or a name from `corten backup list`. A store member
+    /// can also be restored from a file of `etcdctl snapshot save`.
     backup: String,
+    // This field precedes `cluster`, which takes the value of `--name` out of the parsed flags.
     #[command(flatten)]
-    begin: BeginArgs,
-    /// Restore a backup whose manifest is lost, relying on its embedded checksum.
-    #[arg(long)]
-    without_manifest: bool,
-    /// Do not check that Corten's API server can read the objects. For a store that runs under kube-apiserver.
-    #[arg(long)]
-    store_only: bool,
+    member: MemberArgs,
     #[command(flatten)]
     secret: SecretArgs,
     #[command(flatten)]
+    cluster: restore::Options,
+    #[command(flatten)]
+    begin: BeginArgs,
+    /// Restore a backup whose manifest is lost, relying on its embedded checksum. A backup that holds the cluster's
+    /// keys needs no manifest to restore a cluster.
+    #[arg(long)]
+    without_manifest: bool,
+    #[command(flatten)]
     bucket: BucketArgs,
+    /// Do not check that Corten's API server can read the objects. For a store that runs under kube-apiserver.
+    #[arg(long, help_heading = MEMBER_HEADING)]
+    store_only: bool,
     /// The member's TOML configuration, with keys named like the flags; flags take precedence.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = MEMBER_HEADING)]
     config: Option<PathBuf>,
-    #[command(flatten, next_help_heading = "The member, as it will be started")]
-    member: Config,
+}
+
+/// The flags of a store member. Its `--name` is not defined here, because the host has a flag of that name.
+#[derive(Debug)]
+struct MemberArgs {
+    config: Config,
+    /// Whether the user gave any of these flags.
+    is_given: bool,
+}
+
+impl MemberArgs {
+    fn flags() -> Vec<Arg> {
+        let command = Config::augment_args(Command::new("member"));
+        let flags = command
+            .get_arguments()
+            .filter(|flag| flag.get_id() != "name");
+        flags.cloned().collect()
+    }
+}
+
+impl Args for MemberArgs {
+    fn augment_args(command: Command) -> Command {
+        let flags = Self::flags().into_iter();
+        command.args(flags.map(|flag| flag.help_heading(MEMBER_HEADING).hide_short_help(true)))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for MemberArgs {
+    fn from_arg_matches(given: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut config = Config::default();
+        config.update_from_arg_matches(given)?;
+        let is_given = Self::flags().iter().any(|flag| {
+            let source = given.value_source(flag.get_id().as_str());
+            source.is_some_and(|source| source != ValueSource::DefaultValue)
+        });
+        Ok(Self { config, is_given })
+    }
+
+    fn update_from_arg_matches(&mut self, given: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(given)?;
+        Ok(())
+    }
 }
 
 impl Restore {
-    pub(super) async fn run(self, given: &clap::ArgMatches) -> Result<()> {
-        let mut config = member_config(self.config.as_deref(), self.member.clone(), given)?;
+    pub(super) async fn run(self, given: &ArgMatches) -> Result<()> {
+        if self.member.is_given || self.store_only || self.config.is_some() {
+            ensure!(
+                !self.cluster.is_only_for_cluster(),
+                "--check, --keys, --lost, --accept-unreadable and the API's addresses are for the restore of a cluster; \
+                 leave out either them or the flags of a store member"
+            );
+            return Box::pin(self.restore_member(given)).await;
+        }
+        let progress = |step: &str, outcome: &str| println!("{step:<8}{outcome}");
+        Box::pin(restore::run(&self.cluster, &self.find().await?, &progress)).await
+    }
+
+    async fn restore_member(&self, given: &ArgMatches) -> Result<()> {
+        let mut config = member_config(self.config.as_deref(), self.member.config.clone(), given)?;
         // Remove any trailing slash from the data directory, because temporary files are named by appending to its
         // path.
         config.data_dir = config.data_dir.components().collect();
         // Check that the data directory is empty now, so that this error comes before a long download.
         corten_store::check_empty(&config.data_dir)?;
-        let secret = self.secret.secret()?;
-        let how = Refounding {
-            bump_revision: self.begin.bump_revision,
-            mark_compacted: self.begin.mark_compacted || !self.begin.keep_history,
-        };
-        let (location, name) = self.find().await?;
+        let backup = self.find().await?;
         // Read the backup in place only if it is unencrypted and the operator named the file itself. A file that was
         // merely found in a directory could be replaced by a link before it is opened.
-        let is_read_in_place = matches!(secret, corten_store_backup::Secret::None)
-            && !Path::new(&self.backup).is_dir();
-        let file = match &location {
-            Location::Directory(dir) if is_read_in_place => Fetched::Here(dir.join(&name)),
+        let is_read_in_place =
+            matches!(backup.secret, Secret::None) && Path::new(&self.backup).is_file();
+        let file = match &backup.location {
+            Location::Directory(dir) if is_read_in_place => Fetched::Here(dir.join(&backup.name)),
             // Work on a private copy of the backup, so that the data that is restored is the data that was verified.
             Location::Directory(_) | Location::S3(_) => {
                 let mut path = config.data_dir.clone().into_os_string();
@@ -87,33 +155,23 @@ impl Restore {
                 if let Some(parent) = fetched.path().parent() {
                     std::fs::create_dir_all(parent)?;
                 }
-                corten_store_backup::fetch(&location, &name, fetched.path()).await?;
+                corten_store_backup::fetch(&backup.location, &backup.name, fetched.path()).await?;
                 fetched
             }
         };
-        if name.ends_with(SUFFIX) {
-            let found = corten_store_backup::list(&location).await?;
-            match found.into_iter().find(|kept| kept.manifest.file == name) {
-                Some(kept) => {
-                    // Print the backup's cluster ID, because one location can hold the backups of several clusters.
-                    println!(
-                        "backup {name}, taken at {} from cluster {}",
-                        kept.manifest.taken_at.strftime("%Y-%m-%dT%H:%M:%SZ"),
-                        kept.manifest.cluster_id
-                    );
-                    corten_store_backup::verify_file(file.path(), &kept.manifest, &secret)
-                        .with_context(|| format!("the backup {name} failed verification"))?
-                }
-                None if self.without_manifest => {}
-                None => bail!(
-                    "{name} has no manifest ({name}.json) that can be read beside it: it was never finished, or the manifest \
-                     was lost; --without-manifest restores it using only its embedded checksum"
-                ),
-            }
+        if backup.name.ends_with(SUFFIX) {
+            self.check_manifest(&backup, file.path()).await?;
         }
+        let how = Refounding {
+            bump_revision: backup.bump_revision.unwrap_or(MEMBER_BUMP),
+            mark_compacted: backup.mark_compacted,
+        };
         let check = (!self.store_only).then_some(corten_apiserver::check_stored as ValueCheck);
-        let restored = corten_store::restore_checked(&config, file.path(), &secret, how, check)
-            .map_err(explain)?;
+        let step = "--store-only restores it all the same: to run the store under kube-apiserver, or to delete these keys";
+        let restored =
+            corten_store::restore_checked(&config, file.path(), &backup.secret, how, check)
+                .map_err(|error| restore::unusable(error, step))
+                .context("nothing was restored")?;
         println!(
             "restored {} rows at revision {} (hash {:08x}) as member {:x} of cluster {:x}",
             restored.rows,
@@ -125,8 +183,65 @@ impl Restore {
         Ok(())
     }
 
-    /// Resolves the argument to a location and a backup name.
-    async fn find(&self) -> Result<(Location, String)> {
+    /// Verifies `file`, a copy of `backup`, against its manifest. On a server, also checks that the API server has the
+    /// encryption keys that the manifest names.
+    async fn check_manifest(&self, backup: &Backup, file: &Path) -> Result<()> {
+        let name = &backup.name;
+        let found = corten_store_backup::list(&backup.location).await?;
+        let manifest = match found.into_iter().find(|kept| kept.manifest.file == *name) {
+            Some(kept) => kept.manifest,
+            None if self.without_manifest => return Ok(()),
+            None => bail!(
+                "{name} has no manifest ({name}.json) that can be read beside it: it was never finished, or the manifest \
+                 was lost; --without-manifest restores it using only its embedded checksum"
+            ),
+        };
+        // Print the backup's cluster ID, because one location can hold the backups of several clusters.
+        println!(
+            "backup {name}, taken at {:.0} from cluster {}",
+            manifest.taken_at, manifest.cluster_id
+        );
+        corten_store_backup::verify_file(file, &manifest, &backup.secret)
+            .map_err(|error| keys::explain(name, error))?;
+        let needed = &manifest.encryption_keys;
+        if !needed.is_empty() {
+            println!("API servers need the encryption key {}", needed.join(", "));
+        }
+        match installed_server(self.cluster.layout()) {
+            Some(server) if !self.store_only => keys::require(&server, needed),
+            _ => Ok(()),
+        }
+    }
+
+    /// Finds the backup that the argument names, and reads its key.
+    async fn find(&self) -> Result<Backup> {
+        let text = self.backup.as_str();
+        let is_listed_name = !text.contains('/') && !Path::new(text).exists();
+        let server = is_listed_name
+            .then(|| installed_server(self.cluster.layout()))
+            .flatten();
+        let (location, name) = match &server {
+            Some(server) => (backup::server::destination(server)?, text.to_owned()),
+            None => self.split()?,
+        };
+        let name = match name.as_str() {
+            NEWEST if server.is_some() => newest(&location).await?,
+            "" => newest(&location).await?,
+            _ => name,
+        };
+        Ok(Backup {
+            argument: text.to_owned(),
+            secret: self.secret.secret_on(server.as_ref())?,
+            location,
+            name,
+            without_manifest: self.without_manifest,
+            bump_revision: self.begin.bump_revision,
+            mark_compacted: self.begin.mark_compacted || !self.begin.keep_history,
+        })
+    }
+
+    /// Splits the argument into a location and a backup's name. The name is empty if the argument is only a location.
+    fn split(&self) -> Result<(Location, String)> {
         let text = self.backup.as_str();
         let whole = if text.starts_with("s3://") {
             !text.ends_with(SUFFIX)
@@ -134,28 +249,13 @@ impl Restore {
             Path::new(text).is_dir()
         };
         if whole {
-            let location = self.bucket.location(text)?;
-            let name = newest(&location).await?;
-            return Ok((location, name));
+            return Ok((self.bucket.location(text)?, String::new()));
         }
         let target = resolve(Path::new(text))?;
         let text = target.as_deref().and_then(Path::to_str).unwrap_or(text);
         let (dir, name) = text.rsplit_once('/').unwrap_or((".", text));
         let dir = if dir.is_empty() { "/" } else { dir };
         Ok((self.bucket.location(dir)?, name.to_owned()))
-    }
-}
-
-/// Converts a restore error for display. If Corten's API server cannot serve the backup's objects, the message also
-/// tells the operator about `--store-only`.
-fn explain(error: RestoreError) -> anyhow::Error {
-    match error {
-        RestoreError::Unusable(reasons) => anyhow!(
-            "nothing was restored, because Corten's API server cannot serve this backup:\n  {}\n\
-             --store-only restores it all the same: to run the store under kube-apiserver, or to delete these keys",
-            reasons.join("\n  ")
-        ),
-        other => other.into(),
     }
 }
 
@@ -202,7 +302,7 @@ impl Drop for Fetched {
 pub(super) fn member_config(
     file: Option<&Path>,
     flags: Config,
-    given: &clap::ArgMatches,
+    given: &ArgMatches,
 ) -> Result<Config> {
     let file: Config = corten_base::config::load(file)?;
     Ok(Config::merge(file, flags, given)?)

@@ -91,6 +91,9 @@ pub trait Units: Send + Sync {
 /// Registers the calling process as `unit` when that process starts. Fails if a `corten join` or `corten reset` was
 /// interrupted, or if the unit is already running.
 pub(crate) fn register(installation: &Installation, unit: Unit) -> Result<()> {
+    if installation.layout.swap_marker().exists() {
+        bail!("`corten restore`, or a `corten join` after it, was interrupted; run it again");
+    }
     match (installation.host.stage, installation.host.manager) {
         (Stage::Enrolling, _) => bail!("`corten join` was interrupted; run it again"),
         (Stage::Leaving, _) => bail!("`corten reset` was interrupted; run it again"),

@@ -3,14 +3,14 @@
 //! The new key goes to each API server over TLS, never through the store, where the old key would reveal it. Invariant: no
 //! server encrypts with a key before all servers have it, so an interrupted rotation can simply be run again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use corten_apiserver::storage::crypt::Census;
 use http::{Method, Request};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::identities::SUPER_ADMIN;
 use crate::cluster::{Member, https, membership, ports, url};
@@ -22,11 +22,25 @@ use crate::host::token::refuse_joining_servers;
 /// so that the server's error arrives.
 const TIMEOUT: Duration = Duration::from_secs(70);
 
-/// Reports each server's primary key and resources, and the number of values per key. Fails if a server cannot be reached.
-pub async fn status(installation: &Installation, progress: Progress<'_>) -> Result<()> {
+/// What `corten encryption status` has found.
+#[derive(Debug, serde::Serialize)]
+pub struct Status {
+    servers: Vec<Value>,
+    /// The number of stored values by encryption key, for each kind of value.
+    values: Value,
+    verdict: &'static str,
+}
+
+/// Reports each server's primary key and resources, and the number of values per key. Fails if a server cannot be reached,
+/// or lacks a key that stored values need.
+pub async fn status(installation: &Installation, progress: Progress<'_>) -> Result<Status> {
     let all = servers(installation).await?;
+    let mut keys_of_servers = Vec::new();
+    let mut rows = Vec::new();
     for server in &all {
         let own = census(installation, server, Method::GET, "").await?;
+        keys_of_servers.push((server, own.keys.clone()));
+        rows.push(json!({"member": server.name, "ip": server.ip, "primary": own.primary, "keys": own.keys, "resources": own.resources}));
         progress(
             "server",
             &format!(
@@ -47,13 +61,49 @@ pub async fn status(installation: &Installation, progress: Progress<'_>) -> Resu
     }
     report_others(&whole, progress);
     if !whole.outdated.is_empty() {
-        let names = Vec::from_iter(whole.outdated.into_keys()).join(", ");
+        let names = Vec::from_iter(whole.outdated.keys().cloned()).join(", ");
         progress(
             "outdated",
             &format!("{names}: run `corten encryption rotate`"),
         );
     }
-    Ok(())
+    let verdict = verdict(&whole, &keys_of_servers)?;
+    progress("verdict", verdict);
+    Ok(Status {
+        servers: rows,
+        values: json!({"secrets": whole.secrets, "history": whole.history, "others": whole.others, "outdated": whole.outdated}),
+        verdict,
+    })
+}
+
+/// Says whether each server has every key that the objects in `census` need, and fails with the missing keys if not.
+/// Each server comes with the IDs of its keys.
+fn verdict(census: &Census, servers: &[(&Member, Vec<String>)]) -> Result<&'static str> {
+    let others = census.others.values().flat_map(BTreeMap::keys);
+    let needed = BTreeSet::from_iter(census.secrets.keys().chain(others));
+    let mut problems = Vec::new();
+    for (server, present) in servers.iter().filter(|(_, present)| !present.is_empty()) {
+        let missing = crate::backup::keys::missing(needed.iter().copied(), present);
+        if !missing.is_empty() {
+            problems.push(format!(
+                "the server at {} lacks the key {}",
+                server.ip,
+                missing.join(", ")
+            ));
+        }
+    }
+    ensure!(
+        problems.is_empty(),
+        "objects cannot be decrypted: {}. Append the lines of a newer copy of pki/encryption.key to that server's file",
+        problems.join("; ")
+    );
+    Ok(if servers.iter().any(|(_, present)| present.is_empty()) {
+        "none, because not every server lists its keys; release 0.2 does not"
+    } else if needed.iter().any(|key| key.starts_with("kms:")) {
+        "every server has the key files that the objects need; the KMS must keep the keys that are listed"
+    } else {
+        "every server has every key that the objects need"
+    })
 }
 
 /// Rotates the store's encryption key: creates a new primary key, or adopts the KMS's current key. Each stored value is
@@ -91,7 +141,10 @@ pub async fn rotate(installation: &Installation, progress: Progress<'_>) -> Resu
         refuse_joining_servers(installation, &all).await?;
         progress(
             "keys",
-            "all servers have a new key; copy encryption.key to your safe place again",
+            match installation.cluster.backup.recipient {
+                Some(_) => "all servers have a new key; each new backup holds it",
+                None => "all servers have a new key; copy encryption.key to your safe place again",
+            },
         );
     }
     let first = all.first().context("the store lists no member")?;
