@@ -64,6 +64,7 @@ fn with_own_help(flag: Arg) -> Arg {
 
 /// Runs the command that the process's arguments name.
 pub fn main() -> ExitCode {
+    crate::pipe::end_quietly_at_closed_pipe();
     corten_why::set_program(PROGRAM);
     let cli = Cli::from_arg_matches(&command().get_matches()).unwrap_or_else(|error| error.exit());
     match cli.command {

@@ -10,6 +10,7 @@
 //! cli                    the command line of `cortenctl`
 //! why, history, console  the flags and the output of each command
 //! remote                 what the commands share: flags, object names and exit codes
+//! pipe                   the quiet end at a closed pipe
 //! ```
 
 #![warn(missing_docs)]
@@ -17,11 +18,13 @@
 mod cli;
 mod console;
 mod history;
+mod pipe;
 mod remote;
 mod why;
 
 pub use cli::{command, main};
 pub use console::Console;
 pub use history::{History, Undo};
+pub use pipe::{CLOSED_PIPE, end_quietly_at_closed_pipe};
 pub use remote::run;
 pub use why::Why;

@@ -6,6 +6,8 @@ use anyhow::{Context, Result};
 use corten_node_agent::images;
 use corten_node_agent::traits::ImageRecord;
 
+use super::output::Output;
+
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Subcommands {
     /// Import images from Docker or OCI archives.
@@ -19,7 +21,7 @@ pub(super) enum Subcommands {
     },
     /// List the images.
     #[command(visible_alias = "ls")]
-    List,
+    List(Output),
     /// Remove images that no pod of this host uses.
     #[command(visible_alias = "rm")]
     Remove {
@@ -27,6 +29,19 @@ pub(super) enum Subcommands {
         #[arg(required = true)]
         images: Vec<String>,
     },
+}
+
+/// One image in `corten image list`.
+#[derive(PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    /// The image's names in the table, by which the rows are sorted.
+    #[serde(skip)]
+    names: String,
+    id: String,
+    /// All tags and digests of the image.
+    references: Vec<String>,
+    size_bytes: u64,
 }
 
 impl Subcommands {
@@ -45,22 +60,7 @@ impl Subcommands {
                     }
                 }
             }
-            Self::List => {
-                let mut all: Vec<_> = images::list(store)?
-                    .into_iter()
-                    .map(|it| (names(&it), it.size_bytes, it.id))
-                    .collect();
-                all.sort();
-                let width = all
-                    .iter()
-                    .map(|it| it.0.len().min(1_000))
-                    .max()
-                    .unwrap_or(0);
-                println!("{:width$}  {:>9}  ID", "NAME", "SIZE");
-                for (names, bytes, id) in all {
-                    println!("{names:width$}  {:>6.1} MB  {id}", bytes as f64 / 1e6);
-                }
-            }
+            Self::List(output) => list(store, output)?,
             Self::Remove { images } => {
                 let in_use = corten_node_agent::worker::images_in_use(
                     store.parent().context("no data directory")?,
@@ -73,6 +73,21 @@ impl Subcommands {
         }
         Ok(())
     }
+}
+
+fn list(store: &Path, output: Output) -> Result<()> {
+    let row = |image: ImageRecord| Row {
+        names: names(&image),
+        references: Vec::from_iter(image.references),
+        size_bytes: image.size_bytes,
+        id: image.id,
+    };
+    let mut rows = Vec::from_iter(images::list(store)?.into_iter().map(row));
+    rows.sort();
+    output.print_table(&rows, ["NAME", "SIZE", "ID"], |row| {
+        let size = format!("{:.1} MB", row.size_bytes as f64 / 1e6);
+        [format!("{:.1000}", row.names), size, row.id.clone()]
+    })
 }
 
 /// The image's tags separated by spaces, or its digests if it has no tag, or `<none>`.

@@ -1,13 +1,15 @@
 //! `corten lab`: a multi-host cluster on one machine, with fault injection.
 
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use super::output::{self, Output};
 use crate::cluster::roles::Role;
 use crate::cluster::{PartFlags, Stack};
-use crate::dev::lab::{Lab as Cluster, Shape};
-use crate::host::detach;
-use anyhow::{Result, bail};
+use crate::dev::lab::{HostStatus, Lab as Cluster, Shape};
+use crate::host::logs;
+use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use corten_base::telemetry::TelemetryConfig;
 
@@ -112,14 +114,14 @@ enum Subcommands {
         follow: bool,
     },
     /// Show hosts and processes.
-    Status,
-    /// Run kubectl as the administrator, inside the lab's network.
+    Status(Output),
+    /// Run kubectl as the administrator, inside the lab's network, and exit with its code.
     Kubectl {
         /// The arguments for kubectl.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Run a command on a host.
+    /// Run a command on a host, and exit with its code.
     Exec {
         /// The lab host on which to run the command, as in h1.
         host: String,
@@ -134,6 +136,8 @@ enum Subcommands {
 /// How long starting a lab waits for it to become ready. This covers leader elections, node registration and images,
 /// with a margin for loaded machines.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How many lines from the end of a log `corten lab logs` shows.
+const LOG_LINES: usize = 500;
 
 impl Lab {
     /// The `--network-plugin` and `--disable` flags, whether they were given before or after `start`. `None` if neither
@@ -218,12 +222,10 @@ pub(crate) fn run(args: Lab, telemetry: &TelemetryConfig) -> Result<()> {
         Some(Subcommands::Cut { host }) => open()?.cut(&host),
         Some(Subcommands::Heal { host }) => open()?.heal(&host),
         Some(Subcommands::Logs { host, role, follow }) => {
-            detach::tail(&open()?.log_file(&host, role)?, follow, std::io::stdout())
+            let file = open()?.log_file(&host, role)?;
+            logs::show_file(&file, LOG_LINES, follow, &output::write_bytes)
         }
-        Some(Subcommands::Status) => {
-            print!("{}", open()?.status());
-            Ok(())
-        }
+        Some(Subcommands::Status(output)) => output.print(&open()?.status()[..], status_text),
         Some(Subcommands::Kubectl { args }) => pass(open()?.kubectl().args(args)),
         Some(Subcommands::Exec { host, command }) => {
             pass(open()?.on_host(&host, &command[0])?.args(&command[1..]))
@@ -254,18 +256,31 @@ fn start(lab: &Cluster) -> Result<()> {
         lab.plan().shape().nodes,
         begin.elapsed().as_secs_f64()
     );
-    print!("{}", lab.status());
+    print!("{}", status_text(&lab.status()));
     println!("try: corten lab kubectl get nodes -o wide");
     Ok(())
 }
 
-/// Runs `command` to completion, and returns an error with its exit status if it fails.
-fn pass(command: &mut std::process::Command) -> Result<()> {
-    let status = command.status()?;
-    if !status.success() {
-        bail!("ended with {status}");
+/// One line for each host and for each of its roles.
+fn status_text(hosts: &[HostStatus]) -> String {
+    let mut text = String::new();
+    for host in hosts {
+        let segment = host.segment.map(|segment| format!(" on segment {segment}"));
+        let segment = segment.unwrap_or_default();
+        let cut = if host.is_cut { " (cut off)" } else { "" };
+        text.push_str(&format!("{} {}{segment}{cut}\n", host.name, host.ip));
+        for (role, pid) in &host.pids {
+            let state = pid.map_or_else(|| "stopped".to_owned(), |pid| format!("pid {pid}"));
+            text.push_str(&format!("  {:<12} {state}\n", role.name()));
+        }
     }
-    Ok(())
+    text
+}
+
+/// Replaces this process with `command`, whose exit code and signals are then those of `corten`. Returns only on
+/// failure.
+fn pass(command: &mut std::process::Command) -> Result<()> {
+    Err(command.exec()).with_context(|| format!("cannot run {}", command.get_program().display()))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::output::Output;
 use crate::host::config::Installation;
 use crate::host::layout::Layout;
 use crate::host::release::trust::{self, Basis};
@@ -46,7 +47,7 @@ pub(super) struct Release {
 #[derive(Debug, clap::Subcommand)]
 enum Subcommands {
     /// List the releases staged on this host, and the units that start from each release.
-    List,
+    List(Output),
     /// Check the signature and every file of a staged release.
     Verify {
         /// The version of the staged release to verify.
@@ -87,13 +88,7 @@ impl Release {
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
         let layout = &self.layout;
         match self.subcommand {
-            Subcommands::List => {
-                for version in release::staged(layout) {
-                    let is_signed = trust::is_signed(&layout.release_dir(&version.to_string()));
-                    let mark = if is_signed { "" } else { " UNSIGNED" };
-                    println!("{version}{mark}\t{}", users(layout, version));
-                }
-            }
+            Subcommands::List(output) => list(layout, output)?,
             Subcommands::Verify { version } => {
                 print_basis(version, &trust::verify(layout, version)?);
             }
@@ -120,6 +115,30 @@ impl Release {
         }
         Ok(())
     }
+}
+
+/// One staged release in `corten release list`.
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    version: Version,
+    is_signed: bool,
+    /// The units that start from the release.
+    units: Vec<&'static str>,
+}
+
+fn list(layout: &Layout, output: Output) -> Result<()> {
+    let row = |version: Version| Row {
+        version,
+        is_signed: trust::is_signed(&layout.release_dir(&version.to_string())),
+        units: installed::users(layout, &version.to_string()),
+    };
+    let line = |row: &Row| {
+        let mark = if row.is_signed { "" } else { " UNSIGNED" };
+        format!("{}{mark}\t{}\n", row.version, row.units.join(" "))
+    };
+    let rows = Vec::from_iter(release::staged(layout).into_iter().map(row));
+    output.print(&rows, |rows| rows.iter().map(line).collect())
 }
 
 fn print_basis(version: Version, basis: &Basis) {

@@ -3,16 +3,18 @@
 
 use std::time::{Duration, Instant};
 
+use super::output::{Output, table};
 use crate::host::config::Installation;
 use crate::host::layout::Layout;
 use crate::host::release::Version;
 use crate::host::seed::ROTATION_CONFIG_MAP;
 use crate::upgrade::objects::{self, Record};
 use crate::upgrade::plan;
-use crate::upgrade::state::{Host, LeftOut, ORDER, Phase, Status};
+use crate::upgrade::state::{Host, LeftOut, ORDER, Phase, Report, Status};
 use anyhow::{Context, Result, bail, ensure};
 use corten_client::Client;
 use k8s_openapi::api::core::v1::ConfigMap;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -58,7 +60,7 @@ pub(super) struct Upgrade {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Subcommand)]
 enum Subcommands {
     /// Show the upgrade's phase and the release of every role.
-    Status,
+    Status(Output),
     /// Pause the upgrade.
     ///
     /// No further step starts, and the soak period, in which a rollback is possible, does not expire.
@@ -83,8 +85,8 @@ impl Upgrade {
             "run `corten upgrade` on a control-plane host"
         );
         let client = installation.client()?;
-        if self.subcommand == Some(Subcommands::Status) {
-            return print_status(&client).await;
+        if let Some(Subcommands::Status(output)) = self.subcommand {
+            return print_status(&client, output).await;
         }
         let rotation = client.get_opt::<ConfigMap>(objects::NAMESPACE, ROTATION_CONFIG_MAP);
         // An upgrade must not start during a CA rotation, because each of the two restarts the servers' roles one at a
@@ -93,6 +95,9 @@ impl Upgrade {
             self.release.is_none() || rotation.await?.is_none(),
             "the CAs are being replaced; finish that with `corten certificates rotate`"
         );
+        if self.release.is_some() {
+            crate::configuration::change::ensure_none(&client).await?;
+        }
         let began = Instant::now();
         loop {
             let mut record = Record::load(&client).await?;
@@ -237,9 +242,12 @@ fn summary(record: &Record, status: &Status) -> Result<String> {
     ))
 }
 
-async fn print_status(client: &Client) -> Result<()> {
+async fn print_status(client: &Client, output: Output) -> Result<()> {
     let record = Record::load(client).await?;
     let hosts = objects::hosts(client).await?;
+    if output.is_json() {
+        return output.print(&status_json(&record, &hosts)?, |_| String::new());
+    }
     if let Some(status) = record.status()? {
         println!("upgrade  {}", summary(&record, &status)?);
         if let Some(line) = activity(&record, &status) {
@@ -262,26 +270,37 @@ async fn print_status(client: &Client) -> Result<()> {
     for problem in hosts.iter().filter_map(Host::problem) {
         println!("problem  {problem}");
     }
-    let width = hosts.iter().map(|host| host.name.len()).fold(4, usize::max);
-    let row = |name: &str, cells: [String; ORDER.len()], last: &str| {
-        println!(
-            "{name:<width$}  {}{last}",
-            cells.map(|cell| format!("{cell:<13}")).concat()
-        );
-    };
-    println!();
-    row(
-        "NAME",
-        ORDER.map(|unit| unit.name().to_uppercase()),
-        "STAGED",
-    );
-    for host in &hosts {
-        let cells = ORDER.map(|unit| {
-            host.version_of(unit)
-                .map_or_else(|| "-".to_owned(), String::from)
-        });
-        let staged: Vec<String> = host.report.staged.iter().map(Version::to_string).collect();
-        row(&host.name, cells, &staged.join(" "));
-    }
+    print!("\n{}", releases_table(&hosts));
     Ok(())
+}
+
+/// A table with one row for each host: its name, the release of each unit, and its staged releases.
+fn releases_table(hosts: &[Host]) -> String {
+    const COLUMNS: usize = ORDER.len() + 2;
+    let row = |first: String, units: [String; ORDER.len()], last: String| -> [String; COLUMNS] {
+        let mut cells = std::iter::once(first).chain(units).chain([last]);
+        std::array::from_fn(|_| cells.next().unwrap_or_default())
+    };
+    let units = ORDER.map(|unit| unit.name().to_uppercase());
+    let header = row("NAME".to_owned(), units, "STAGED".to_owned());
+    let rows = hosts.iter().map(|host| {
+        let units = ORDER.map(|unit| host.version_of(unit).map(String::from).unwrap_or_default());
+        let staged: Vec<String> = host.report.staged.iter().map(Version::to_string).collect();
+        row(host.name.clone(), units, staged.join(" "))
+    });
+    table(header.each_ref().map(String::as_str), rows)
+}
+
+fn status_json(record: &Record, hosts: &[Host]) -> Result<Value> {
+    let rows = hosts.iter().map(|host| {
+        let Report { units, staged, .. } = &host.report;
+        json!({"name": host.name, "units": units, "staged": staged, "problem": host.problem()})
+    });
+    Ok(json!({
+        "upgrade": record.status()?,
+        "isPaused": record.request().is_ok_and(|request| request.paused),
+        "blocked": record.get("blocked"),
+        "storeLevel": hosts.iter().filter_map(|host| host.report.store_level).max(),
+        "hosts": Vec::from_iter(rows),
+    }))
 }

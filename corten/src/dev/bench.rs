@@ -34,14 +34,28 @@ const POD_TIMEOUT: Duration = Duration::from_secs(60);
 /// `default`.
 const LABEL: &str = "corten.dev/bench";
 
-/// Runs the benchmark and returns its report.
-pub async fn run(config: &ClientConfig, options: &Options) -> Result<Vec<String>> {
+/// How long one kind of operation took.
+#[derive(Debug, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Latency {
+    /// What was measured.
+    pub operation: &'static str,
+    /// How many operations were measured.
+    pub count: usize,
+    /// The median.
+    pub p50_seconds: f64,
+    /// The 99th percentile.
+    pub p99_seconds: f64,
+}
+
+/// Runs the benchmark and returns its results.
+pub async fn run(config: &ClientConfig, options: &Options) -> Result<Vec<Latency>> {
     let client = Client::connect(config)?;
     let creates = creates(&client, options.creates).await?;
     let pods = pods(&client, options).await?;
     Ok(vec![
-        line("API create (ConfigMap)", creates),
-        line("pod, bind to Running (image present)", pods),
+        latency("API create (ConfigMap)", creates),
+        latency("pod, bind to Running (image present)", pods),
     ])
 }
 
@@ -128,7 +142,7 @@ fn pod(name: &str, image: &str) -> Result<Pod> {
     }))?)
 }
 
-fn line(what: &str, mut took: Vec<Duration>) -> String {
+fn latency(operation: &'static str, mut took: Vec<Duration>) -> Latency {
     took.sort_unstable();
     let at = |share: f64| -> f64 {
         #[expect(
@@ -142,12 +156,11 @@ fn line(what: &str, mut took: Vec<Duration>) -> String {
             .copied()
             .unwrap_or_default()
             .as_secs_f64()
-            * 1e3
     };
-    format!(
-        "{what:<40} n={:<5} p50 {:>8.1} ms   p99 {:>8.1} ms",
-        took.len(),
-        at(0.5),
-        at(0.99)
-    )
+    Latency {
+        operation,
+        count: took.len(),
+        p50_seconds: at(0.5),
+        p99_seconds: at(0.99),
+    }
 }

@@ -17,6 +17,8 @@ mod net;
 mod plan;
 mod process;
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -41,6 +43,22 @@ pub struct Lab {
     plan: Plan,
     binary: PathBuf,
     role_env: Vec<(&'static str, String)>,
+}
+
+/// One host in `corten lab status`.
+#[derive(Debug, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HostStatus {
+    /// The host's name, as in `h1`.
+    pub name: String,
+    /// The host's address in the lab's primary IP family.
+    pub ip: IpAddr,
+    /// The host's network segment. `None` in a lab with only one.
+    pub segment: Option<u8>,
+    /// Whether the host is partitioned from the others.
+    pub is_cut: bool,
+    /// The process ID of each of the host's roles, or `None` for a role that is stopped.
+    pub pids: BTreeMap<Role, Option<i32>>,
 }
 
 impl Lab {
@@ -262,29 +280,16 @@ impl Lab {
         }
     }
 
-    /// A status report of the lab as text, with one line for each host and for each of its roles.
-    pub fn status(&self) -> String {
-        let mut out = String::new();
-        for host in &self.plan.hosts {
-            let cut = if net::is_cut(&self.plan, host) {
-                " (cut off)"
-            } else {
-                ""
-            };
-            let segment = if self.plan.segments > 1 {
-                format!(" on segment {}", host.segment)
-            } else {
-                String::new()
-            };
-            out.push_str(&format!("{} {}{segment}{cut}\n", host.name, host.ip));
-            for role in &host.roles {
-                let state = self
-                    .pid(host, *role)
-                    .map_or_else(|| "stopped".to_owned(), |pid| format!("pid {pid}"));
-                out.push_str(&format!("  {:<12} {state}\n", role.name()));
-            }
-        }
-        out
+    /// The lab's hosts, each with the processes of its roles.
+    pub fn status(&self) -> Vec<HostStatus> {
+        let status = |host: &Host| HostStatus {
+            name: host.name.clone(),
+            ip: host.ip,
+            segment: (self.plan.segments > 1).then_some(host.segment),
+            is_cut: net::is_cut(&self.plan, host),
+            pids: BTreeMap::from_iter(host.roles.iter().map(|role| (*role, self.pid(host, *role)))),
+        };
+        self.plan.hosts.iter().map(status).collect()
     }
 
     /// Kills all processes and containers and removes the cgroups, network and directory. Continues after errors and returns the

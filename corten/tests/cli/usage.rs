@@ -65,6 +65,41 @@ fn the_umask_always_keeps_others_from_writing() {
 }
 
 #[test]
+fn a_closed_pipe_ends_a_command_quietly() {
+    for arguments in [&["version"][..], &["completion", "bash"]] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let out = Command::new(env!("CARGO_BIN_EXE_corten"))
+            .args(arguments)
+            .stdout(writer)
+            .output()
+            .expect("the launcher starts");
+        // A shell reports 141 for `yes` in `yes | head -1`.
+        assert_eq!(
+            (out.status.code(), text(&out.stderr)),
+            (Some(141), String::new())
+        );
+    }
+}
+
+#[test]
+fn the_error_that_ends_a_role_is_kept_although_its_log_is_full() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("store.toml");
+    std::fs::write(&file, "nmae = \"m1\"\n").expect("written");
+    let termination_log = dir.path().join("store.error");
+    let status = Command::new(env!("CARGO_BIN_EXE_corten"))
+        .args(["role", "store", "--config", &file.to_string_lossy()])
+        .env(corten_base::termination::LOG_VARIABLE, &termination_log)
+        .stderr(std::fs::File::create("/dev/full").expect("a full device"))
+        .status()
+        .expect("the launcher starts");
+    assert!(!status.success());
+    let error = std::fs::read_to_string(termination_log).expect("a termination log");
+    assert!(error.contains("nmae") && !error.contains("m1\""), "{error}");
+}
+
+#[test]
 fn bash_completes_subcommands() {
     let script = r#"source <("$0" completion bash); COMP_WORDS=(corten ini) COMP_CWORD=1; _corten corten ini corten; echo $COMPREPLY"#;
     let out = Command::new("bash")
