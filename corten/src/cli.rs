@@ -6,16 +6,20 @@
 
 mod access;
 mod backup;
+mod config;
 mod debug;
 mod help;
+mod host_status;
 mod hosts;
 mod image;
 mod kubectl;
 mod lab;
+mod output;
 mod policy;
 mod recover;
 mod release;
 mod restore;
+mod status;
 mod upgrade;
 
 use std::net::IpAddr;
@@ -37,6 +41,7 @@ use rustix::process::umask;
 
 use access::Place;
 pub use help::COMMAND_GROUPS;
+use output::Output;
 
 /// Install, run and operate a Kubernetes-compatible cluster with one binary.
 #[derive(Debug, Parser)]
@@ -73,10 +78,15 @@ enum Subcommands {
         #[arg(long)]
         keep_containers: bool,
     },
-    /// Show this host's processes, the nodes, and the pods that do not run.
+    /// Show this host's processes, the health of all hosts, and the pods that do not run.
+    ///
+    /// Exits with 1 if this host has a problem or the API does not answer. Without the API, it still shows what this
+    /// host knows.
     Status {
         #[command(flatten)]
         place: Place,
+        #[command(flatten)]
+        output: Output,
     },
     /// Explain why an object does not work, or what is wrong in a namespace or the cluster.
     Why(Box<WithFallback<cortenctl::Why>>),
@@ -121,9 +131,15 @@ enum Subcommands {
         place: Place,
         #[command(flatten)]
         options: bench::Options,
+        #[command(flatten)]
+        output: Output,
     },
     #[command(flatten)]
     Hosts(hosts::Subcommands),
+    /// Show and change the settings of all hosts, on a server.
+    ///
+    /// A change rolls through the hosts with health checks, and is taken back if one fails.
+    Config(Box<config::Config>),
     /// Collect diagnostics of an installed host.
     #[command(subcommand)]
     Debug(debug::Subcommands),
@@ -142,11 +158,15 @@ enum Subcommands {
     Upgrade(Box<upgrade::Upgrade>),
     /// Run a cluster of several hosts on this machine, each in a network namespace.
     Lab(lab::Lab),
-    /// Back up the store, once or on a schedule.
+    /// Take, list and verify backups, or make their key.
     ///
-    /// Each backup is checksummed, compressed and verified. It is also encrypted if a key or passphrase is given.
+    /// Each backup is checksummed, compressed and verified. The subcommands use the cluster's settings. Without a
+    /// subcommand, the flags back up any store, once or on a schedule.
     Backup(Box<backup::Backup>),
-    /// Restore a backup into a store member's data directory, as a new cluster.
+    /// Bring a cluster back from a backup, or check that a backup would restore.
+    ///
+    /// This host becomes the cluster's only server. It may be one of the old servers, or a new host with any name and
+    /// address. Running pods stay, old data is set aside, and an interrupted restore continues when it is run again.
     Restore(Box<restore::Restore>),
     /// Turn a surviving store member into a one-member cluster after a permanent loss of quorum.
     RecoverQuorum(Box<recover::RecoverQuorum>),
@@ -194,6 +214,9 @@ impl<C: clap::Args> WithFallback<C> {
     }
 }
 
+/// How long a process whose roles have stopped waits for their remaining blocking work before it exits.
+const THREADS_WAIT: Duration = Duration::from_secs(5);
+
 /// The definition of all commands and flags, from which the manual's reference is generated.
 pub fn command() -> clap::Command {
     Cli::command()
@@ -205,6 +228,7 @@ pub fn main() -> ExitCode {
     // static pods' directory can become root. A stricter umask is kept.
     let others_write = Mode::WGRP | Mode::WOTH;
     umask(umask(others_write) | others_write);
+    cortenctl::end_quietly_at_closed_pipe();
     let matches = help::grouped(Cli::command()).get_matches_from(kubectl::arguments());
     let cli = match Cli::from_arg_matches(&matches) {
         Ok(cli) => cli,
@@ -241,9 +265,16 @@ pub fn main() -> ExitCode {
             Subcommands::Completion { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut Cli::command(), "corten", &mut script);
-                Ok(std::io::Write::write_all(&mut std::io::stdout(), &script)?)
+                Ok(output::write_bytes(&script)?)
             }
             Subcommands::Lab(lab) => lab::run(lab, &cli.telemetry),
+            role @ (Subcommands::Role { .. } | Subcommands::Up { .. }) => {
+                let runtime = corten_apiserver::runtime()?;
+                let result = runtime.block_on(run_async(role, &cli.telemetry, &matches));
+                // Dropping the runtime would wait for ever for a thread that hangs on a file system.
+                runtime.shutdown_timeout(THREADS_WAIT);
+                result
+            }
             other => {
                 corten_apiserver::runtime()?.block_on(run_async(other, &cli.telemetry, &matches))
             }
@@ -277,6 +308,7 @@ async fn run_async(
     // default values.
     let given = given.subcommand().map_or(given, |(_, given)| given);
     match subcommand {
+        Subcommands::Config(config) => Box::pin(config.run()).await,
         Subcommands::Debug(subcommand) => Box::pin(subcommand.run()).await,
         Subcommands::Hosts(subcommand) => Box::pin(subcommand.run(telemetry)).await,
         Subcommands::Policy(subcommand) => Box::pin(subcommand.run()).await,
@@ -300,9 +332,10 @@ async fn run_async(
             let _guard = corten_base::process::init(telemetry, role.name())?;
             let shutdown = Shutdown::new();
             shutdown.on_signals()?;
-            Box::pin(roles::run(role, &config, shutdown)).await
+            let ended = Box::pin(roles::run(role, &config, shutdown)).await;
+            ended.inspect_err(|error| corten_base::termination::record(&format!("{error:#}")))
         }
-        Subcommands::Status { place } => Box::pin(place.status()).await,
+        Subcommands::Status { place, output } => Box::pin(place.status(output)).await,
         Subcommands::Apply { place, filename } => {
             for line in apply::apply(&place.admin()?, &filename).await? {
                 println!("{line}");
@@ -310,12 +343,11 @@ async fn run_async(
             Ok(())
         }
         Subcommands::Image { place, command } => command.run(&place.paths().image_store()).await,
-        Subcommands::Bench { place, options } => {
-            for line in bench::run(&place.admin()?, &options).await? {
-                println!("{line}");
-            }
-            Ok(())
-        }
+        Subcommands::Bench {
+            place,
+            options,
+            output,
+        } => print_latencies(&bench::run(&place.admin()?, &options).await?, output),
         Subcommands::Down { .. }
         | Subcommands::Kubeconfig { .. }
         | Subcommands::Kubectl { .. }
@@ -329,6 +361,18 @@ async fn run_async(
             bail!("handled before")
         }
     }
+}
+
+fn print_latencies(latencies: &[bench::Latency], output: Output) -> Result<()> {
+    let header = ["OPERATION", "COUNT", "P50", "P99"];
+    output.print_table(latencies, header, |latency| {
+        [
+            latency.operation.to_owned(),
+            latency.count.to_string(),
+            format!("{:.1} ms", latency.p50_seconds * 1e3),
+            format!("{:.1} ms", latency.p99_seconds * 1e3),
+        ]
+    })
 }
 
 /// How long `corten up --detach` waits for the cluster to become ready, including key generation and node registration.

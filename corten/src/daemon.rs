@@ -4,6 +4,9 @@
 //! Invariant: the host daemon starts even while the API server is down, and killing the daemon stops no role.
 
 mod address;
+mod configuration;
+mod health;
+mod identity;
 mod manifests;
 pub(crate) mod members;
 mod metrics;
@@ -32,7 +35,9 @@ use crate::host::{certificates, kubelet, seed, tick};
 /// link points to, which also reloads its settings.
 pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
     let hangups = signal(SignalKind::hangup())?;
+    Box::pin(identity::admit(&installation)).await?;
     units::register(&installation, Unit::Host)?;
+    crate::host::render::record_start(&installation, Unit::Host);
     spawn(
         "re-execute",
         TaskKind::Critical,
@@ -60,6 +65,7 @@ pub async fn run(installation: Installation, shutdown: Shutdown) -> Result<()> {
     serving.with_context(|| format!("cannot listen on {address}"))?;
     hold_dns_sockets(context.installation.layout.clone());
     start_tasks(&context);
+    configuration::start(&context);
     let vip = spawn(
         "vip",
         TaskKind::Critical,
@@ -100,6 +106,11 @@ fn start_tasks(context: &Context) {
         Box::pin(catch_up(context.clone())),
     );
     spawn(
+        "health",
+        TaskKind::Background,
+        Box::pin(health::run(context.clone())),
+    );
+    spawn(
         "metrics",
         TaskKind::Background,
         Box::pin(metrics::run(context.clone())),
@@ -131,31 +142,41 @@ fn start_tasks(context: &Context) {
         );
     }
     if context.installation.is_server() {
-        spawn(
-            "members",
-            TaskKind::Critical,
-            Box::pin(members::run(context.clone())),
-        );
-        spawn(
-            "manifests",
-            TaskKind::Background,
-            Box::pin(manifests::run(context.clone())),
-        );
-        spawn(
-            "backups",
-            TaskKind::Critical,
-            Box::pin(crate::backup::server::run(context.clone())),
-        );
+        start_server_tasks(context);
     }
     spawn(
         "address",
         TaskKind::Background,
         Box::pin(address::run(context.clone())),
     );
+    spawn(
+        "identity",
+        TaskKind::Critical,
+        Box::pin(identity::run(context.clone())),
+    );
+}
+
+/// Spawns the background tasks that only a server's daemon has.
+fn start_server_tasks(context: &Context) {
+    spawn(
+        "members",
+        TaskKind::Critical,
+        Box::pin(members::run(context.clone())),
+    );
+    spawn(
+        "manifests",
+        TaskKind::Background,
+        Box::pin(manifests::run(context.clone())),
+    );
+    spawn(
+        "backups",
+        TaskKind::Critical,
+        Box::pin(crate::backup::server::run(context.clone())),
+    );
 }
 
 /// Sets up what `corten init` and `corten join` of an older release did not: the current systemd units and, on a
-/// server, the API objects for CA rotation and DNS.
+/// server, the API objects for CA rotation, the cluster's configuration and DNS.
 async fn catch_up(context: Context) {
     let installation = &context.installation;
     if installation.host.manager == Manager::Systemd
@@ -169,7 +190,8 @@ async fn catch_up(context: Context) {
         && tick(std::time::Duration::from_secs(60), &context.shutdown).await
     {
         let seeded = async {
-            for object in seed::rotation_readers() {
+            let readers = [seed::rotation_readers(), seed::configuration_readers()];
+            for object in readers.into_iter().flatten() {
                 seed::apply_object(&context.client, object).await?;
             }
             seed::dns(&context.client, &installation.cluster.networks).await

@@ -5,9 +5,12 @@ pub mod certificates;
 pub mod config;
 pub mod context;
 pub mod detach;
+pub mod health;
+pub mod identity;
 pub(crate) mod kubelet;
 pub mod layout;
 pub(crate) mod listing;
+pub mod logs;
 pub mod pods;
 pub mod probe;
 pub(crate) mod registration;
@@ -59,6 +62,11 @@ impl Paths {
             bail!("this host was set up by `corten init` or `join`; see `corten host --help`");
         }
         Ok(())
+    }
+
+    /// Whether `corten up` has made a cluster in these directories.
+    pub fn is_standalone(&self) -> bool {
+        self.config_dir.join(NETWORKS_FILE).exists()
     }
 
     /// The administrator's kubeconfig.

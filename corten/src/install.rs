@@ -10,8 +10,11 @@ pub mod encryption;
 pub mod init;
 pub mod join;
 pub mod member;
+pub mod overview;
 mod preflight;
 pub mod reset;
+pub mod restore;
+pub mod take_over;
 
 use std::fs::File;
 use std::net::IpAddr;
@@ -23,6 +26,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::cluster::Networks;
 use crate::host::config::{HostConfig, Installation, Kind, Manager, Stage, is_dns_name};
+use crate::host::identity::machine::Machine;
 use crate::host::layout::Layout;
 use crate::host::release::installed;
 use crate::host::steps::{POLL, Progress, STEP_TIMEOUT, retry};
@@ -94,6 +98,9 @@ impl HostOptions {
             servers: Vec::new(),
             cluster_token: None,
             replaces: None,
+            superseded: None,
+            generation: None,
+            machine: Machine::detect(ips.primary()),
         })
     }
 

@@ -2,9 +2,14 @@
 //! and run again, and bad input is refused with the next step.
 
 mod certificates;
+mod copies;
+mod health;
+mod manifests;
 mod refusals;
+mod restore;
 mod rotation;
 mod vip;
+mod wrong_clock;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -56,7 +61,7 @@ fn bootstrap(cluster: &Cluster) -> Result<()> {
     kill_after(cluster, "h1", &["init", &vip], "", "keys")?;
     kill_after(cluster, "h1", &["init", &vip], "", "1 member")?;
     step(&cluster.init("h1", &[&vip])?);
-    refused(cluster.init("h1", &[]), "already belongs to a cluster")?;
+    refused(cluster.init("h1", &["--pod-cidr=10.42.0.0/16"]), "fixed")?;
     refused(cluster.corten("h1", &["reset"]), "last member")?;
     kubectl(
         cluster,
@@ -87,6 +92,7 @@ fn join_workers(cluster: &Cluster) -> Result<()> {
         "stop that node",
     )?;
     step(&cluster.join("h6", &token, &[])?);
+    refused(cluster.init("h6", &[]), "already belongs to a cluster")?;
     let keys = cluster.on(
         "h6",
         &["ls", &cluster.layout("h6")?.pki_dir().to_string_lossy()],

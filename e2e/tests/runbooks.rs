@@ -2,6 +2,8 @@
 //!
 //! Only paths and addresses are changed to the lab's. All hosts share a working directory, in place of copying files.
 
+mod file_systems;
+
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -49,6 +51,11 @@ fn life_of_a_cluster(cluster: &Cluster) -> Result<()> {
         ("hosts", "Operate a host"),
         ("hosts", "Backups"),
         ("hosts", "The virtual IP"),
+        ("configure", "Change a setting"),
+        ("configure", "Keep the configuration in a file"),
+        ("configure", "Settings for some nodes"),
+        ("configure", "Files"),
+        ("configure", "When hosts differ"),
         ("../security", "Rotate the encryption key"),
         ("../cis-benchmark", "Checks that pass"),
         ("hosts", "Remove a host"),
@@ -62,6 +69,7 @@ fn life_of_a_cluster(cluster: &Cluster) -> Result<()> {
         "h1",
         "corten token create node | ssh w1 corten join --token-file -",
     )?;
+    follow(cluster, "restore", "Bring the workers back")?;
     cluster.lab().kill_host(WORKER, None)?;
     follow(cluster, "host-lost", "A host is lost")?;
     cluster.lab().kill_host("h2", None)?;
@@ -93,6 +101,7 @@ fn scenario(cluster: &Cluster) -> Result<()> {
         ("error-budget", "What to do"),
         ("audit-events-dropped", "What to do"),
         ("too-many-requests", "Find the level and the client"),
+        ("scheduled-backups", "Set up backups"),
         ("scheduled-backups", "What to do"),
         ("restore", "Choose a backup"),
     ] {
@@ -120,7 +129,8 @@ fn scenario(cluster: &Cluster) -> Result<()> {
     shell(
         cluster,
         "h1",
-        "cp -a /etc/corten saved; corten reset --force; rm -rf /etc/corten /var/lib/corten",
+        "cp $(corten backup now | sed -n 1p) chosen.corten
+        corten reset --force; rm -rf /etc/corten /var/lib/corten",
     )?;
     follow(cluster, "restore", "Restore when all servers are lost")?;
     has_the_secret_and_accepts_writes(cluster, "h1")?;

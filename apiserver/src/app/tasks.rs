@@ -165,6 +165,11 @@ pub(super) fn readiness(
     // corrupt value would take all API servers out of their load balancer at once.
     let was_readable = AtomicBool::new(false);
     readiness.check("watch-cache", move || {
+        // A missing key stops the caches for all resources, so clients must go to a server that has the key.
+        if caches.lacks_key() {
+            let cause = storage::crypt::CryptError::NoKey;
+            return Err(format!("a stored value cannot be read: {cause}"));
+        }
         if caches.observed() == Revision::ZERO {
             return Err("nothing has been loaded from the store yet".to_owned());
         }

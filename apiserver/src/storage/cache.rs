@@ -113,6 +113,8 @@ pub struct Caches {
     /// The status of the background loop that keeps the caches up to date with the store. The admin endpoint reports
     /// it.
     log: LoopLog,
+    /// Whether the caches cannot follow the store, because a value needs an encryption key that this server lacks.
+    lacks_key: AtomicBool,
 }
 
 impl Caches {
@@ -152,6 +154,7 @@ impl Caches {
             raise,
             progress: ArcSwapOption::empty(),
             log: LoopLog::default(),
+            lacks_key: AtomicBool::new(false),
         })
     }
 
@@ -245,6 +248,11 @@ impl Caches {
     /// The revision that all caches have reached; zero before the first load.
     pub fn observed(&self) -> Revision {
         *self.observed.borrow()
+    }
+
+    /// Whether the caches are stuck at a stored value whose encryption key this server does not have.
+    pub fn lacks_key(&self) -> bool {
+        self.lacks_key.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Waits until the caches hold everything that was acknowledged before the call.

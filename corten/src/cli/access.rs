@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::output::Output;
+use super::status;
 use crate::cluster::pki::user_kubeconfig;
-use crate::dev::status;
 use crate::host::config::{HostConfig, Installation};
 use crate::host::layout::Layout;
-use crate::host::{self, Paths, detach};
+use crate::host::{self, Paths, detach, health};
 use anyhow::{Context, Result, ensure};
 use corten_client::ClientConfig;
 use corten_syntax::duration::parse_period;
@@ -39,11 +40,16 @@ pub(super) enum KubeconfigSubcommands {
 }
 
 impl Place {
-    /// Loads the installation on this host. `None` if there is none, or if the user named other directories, which then
-    /// belong to another cluster than the installed one.
-    fn installation(&self) -> Result<Option<Installation>> {
+    /// Whether this host is installed. It does not count as such if the user named other directories, which then belong
+    /// to another cluster than the installed one.
+    fn is_installed(&self) -> Result<bool> {
         let is_named = self.layout.is_system() && self.paths.config_dir != self.layout.config_dir();
-        (!is_named && HostConfig::load(&self.layout)?.is_some())
+        Ok(!is_named && HostConfig::load(&self.layout)?.is_some())
+    }
+
+    /// Loads the installation on this host. `None` unless [`Self::is_installed`].
+    pub(super) fn installation(&self) -> Result<Option<Installation>> {
+        self.is_installed()?
             .then(|| Installation::load(&self.layout))
             .transpose()
     }
@@ -81,28 +87,25 @@ impl Place {
         })
     }
 
-    pub(super) async fn status(&self) -> Result<()> {
-        let Some(installation) = self.installation()? else {
-            let pid = detach::running(&self.paths).context(
-                "no cluster is running; start one with `corten up --detach`, or `corten init`",
-            )?;
-            println!(
-                "running (pid {pid}), log in {}\n",
-                self.paths.log_file().display()
-            );
-            print!("{}", status::report(&self.admin()?, None).await?);
-            return Ok(());
-        };
-        host::require_root()?;
-        let units = super::hosts::status(&installation).await;
-        let only = (!installation.is_server()).then_some(installation.host.name.as_str());
-        print!(
-            "\n{}",
-            status::report(&installation.client_config(), only)
-                .await
-                .context("the API does not answer")?
-        );
-        units
+    pub(super) async fn status(&self, output: Output) -> Result<()> {
+        if self.is_installed()? {
+            host::require_root()?;
+            let (installation, settings_error) = health::installation(&self.layout)?;
+            return Box::pin(status::of_installation(
+                &installation,
+                settings_error,
+                output,
+            ))
+            .await;
+        }
+        let pid = detach::running(&self.paths).context(
+            "no cluster is running; start one with `corten up --detach`, or `corten init`",
+        )?;
+        if !output.is_json() {
+            let log = self.paths.log_file();
+            println!("running (pid {pid}), log in {}\n", log.display());
+        }
+        Box::pin(status::of_one_machine(&self.admin()?, output)).await
     }
 
     pub(super) fn kubeconfig(&self, subcommand: Option<KubeconfigSubcommands>) -> Result<()> {

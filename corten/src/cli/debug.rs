@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::host::config::Installation;
+use crate::host::health;
 use crate::host::layout::Layout;
 use crate::install::bundle;
 use anyhow::Result;
@@ -32,7 +32,7 @@ impl Subcommands {
             output,
         } = self;
         crate::host::require_root()?;
-        let installation = Installation::load(&layout)?;
+        let (installation, _) = health::installation(&layout)?;
         let output = output.unwrap_or_else(|| {
             let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
             format!("corten-{}-{time}.tar.zst", installation.host.name).into()

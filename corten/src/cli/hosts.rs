@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use super::output::{self, Output};
+use super::{host_status, status};
 use crate::cluster::roles::Role;
 use crate::daemon;
 use crate::host::config::{Installation, Kind};
 use crate::host::layout::Layout;
-use crate::host::release::installed;
+use crate::host::steps::Progress;
 use crate::host::units::Unit;
-use crate::host::{self, certificates, probe, render, token};
-use crate::install::{check, encryption, init, join, member, reset};
+use crate::host::{self, certificates, health, identity, logs, render, token};
+use crate::install::{check, encryption, init, join, member, reset, take_over};
 use crate::rotation;
 use anyhow::{Result, ensure};
 use clap::Subcommand;
@@ -20,9 +22,13 @@ use corten_syntax::duration::parse_period;
 #[derive(Debug, Subcommand)]
 pub(super) enum Subcommands {
     /// Check this host for problems that would keep a cluster from working, and say how to fix them.
+    ///
+    /// On an installed host, this also tests the disks, the clock, the keys and certificates, and the settings.
     Check {
         #[command(flatten)]
         layout: Layout,
+        #[command(flatten)]
+        output: Output,
     },
     /// Bootstrap a cluster with this host as its first server.
     Init(init::Options),
@@ -86,7 +92,7 @@ pub(super) enum TokenSubcommands {
         name: Option<String>,
     },
     /// List the tokens, without their secrets.
-    List,
+    List(Output),
     /// Revoke a join token.
     ///
     /// Hosts that have already joined with the token are not affected.
@@ -99,7 +105,7 @@ pub(super) enum TokenSubcommands {
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberSubcommands {
     /// List the store members and their state.
-    List,
+    List(Output),
     /// Remove a store member whose host is lost, together with that host's Node.
     Remove {
         /// The store member's name or ID.
@@ -110,7 +116,7 @@ pub(super) enum MemberSubcommands {
 #[derive(Debug, Subcommand)]
 pub(super) enum EncryptionSubcommands {
     /// Show each server's encryption key, and how many objects each key encrypts.
-    Status,
+    Status(Output),
     /// Replace the store's encryption key.
     ///
     /// All servers get a new key, and all Secrets and other encrypted resources are encrypted again with it. Nothing
@@ -128,12 +134,23 @@ pub(super) enum CertificateSubcommands {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum HostSubcommands {
-    /// Show the release and readiness of each unit (the host daemon and each role).
+    /// Show the state and the last error of each unit (the host daemon and each role), and this host's problems.
     ///
     /// Exits with 1 unless all units are ready.
-    Status,
-    /// Show when each certificate expires.
-    Certificates,
+    Status(host_status::Options),
+    /// Show the log of a role, or of the host daemon.
+    Logs {
+        /// The unit whose log to show: a role, or `host` for the host daemon.
+        unit: Unit,
+        /// Keep printing new lines.
+        #[arg(short, long)]
+        follow: bool,
+        /// How many lines to show from the end of the log.
+        #[arg(short = 'n', long, default_value_t = 100)]
+        lines: usize,
+    },
+    /// Show when each certificate becomes valid, and when it expires.
+    Certificates(Output),
     /// Print the settings that a role gets at its next start.
     Config {
         /// The role whose settings to print.
@@ -156,6 +173,10 @@ pub(super) enum HostSubcommands {
         /// The unit to restart: a role, or `host` for the host daemon.
         unit: Unit,
     },
+    /// Give the identity on this disk to this machine, after the disk has moved or hardware was replaced.
+    ///
+    /// Refused while the previous machine runs. If that machine comes back later, it no longer starts.
+    TakeOver(take_over::Options),
     /// Stop all pods on this host with their grace periods, as at a shutdown.
     ///
     /// The pods stay stopped until the node agent restarts.
@@ -175,18 +196,7 @@ impl Subcommands {
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
         let progress = |step: &str, outcome: &str| println!("{step:<8}{outcome}");
         match self {
-            Self::Check { layout } => {
-                let found = Box::pin(check::all(&layout)).await?;
-                found.iter().for_each(|it| println!("{it}"));
-                ensure!(
-                    found
-                        .iter()
-                        .all(|it| matches!(it, check::Finding::Warning(_))),
-                    "this host has problems"
-                );
-                println!("no problem found");
-                Ok(())
-            }
+            Self::Check { layout, output } => check_host(&layout, output).await,
             Self::Init(options) => Box::pin(init::run(&options, &progress)).await,
             Self::Join(options) => Box::pin(join::run(&options, &progress)).await,
             Self::Reset(options) => Box::pin(reset::run(&options, &progress)).await,
@@ -197,8 +207,8 @@ impl Subcommands {
             Self::Encryption { layout, subcommand } => {
                 let server = server(&layout)?;
                 match subcommand {
-                    EncryptionSubcommands::Status => {
-                        Box::pin(encryption::status(&server, &progress)).await
+                    EncryptionSubcommands::Status(output) => {
+                        Box::pin(encryption_status(&server, output, &progress)).await
                     }
                     EncryptionSubcommands::Rotate => {
                         Box::pin(encryption::rotate(&server, &progress)).await
@@ -210,23 +220,64 @@ impl Subcommands {
                 subcommand: CertificateSubcommands::Rotate(options),
             } => Box::pin(rotation::run(&server(&layout)?, &options, &progress)).await,
             Self::Host { layout, subcommand } => {
-                let installation = Installation::load(&layout)?;
-                host::require_root()?;
-                if let Some(subcommand) = subcommand {
-                    return subcommand.run(&installation).await;
-                }
-                let _guard = corten_base::process::init(telemetry, "host")?;
-                let shutdown = Shutdown::new();
-                shutdown.on_signals()?;
-                Box::pin(daemon::run(installation, shutdown)).await
+                Box::pin(run_host(&layout, subcommand, telemetry)).await
             }
         }
     }
 }
 
+async fn check_host(layout: &Layout, output: Output) -> Result<()> {
+    let found = Box::pin(check::all(layout)).await?;
+    let is_fine = found
+        .iter()
+        .all(|finding| matches!(finding, check::Finding::Warning(_)));
+    output.print(&found, |found| {
+        let lines = found.iter().map(|finding| format!("{finding}\n"));
+        let verdict = is_fine.then(|| "no problem found\n".to_owned());
+        lines.chain(verdict).collect()
+    })?;
+    ensure!(is_fine, "this host has problems");
+    Ok(())
+}
+
+async fn encryption_status(
+    server: &Installation,
+    output: Output,
+    progress: Progress<'_>,
+) -> Result<()> {
+    let silent = |_: &str, _: &str| {};
+    let progress: Progress<'_> = if output.is_json() { &silent } else { progress };
+    let status = encryption::status(server, progress).await?;
+    output.print(&status, |_| String::new())
+}
+
+/// Runs `corten host`. If it runs a unit, the error that ends it also goes into that unit's termination log.
+async fn run_host(
+    layout: &Layout,
+    subcommand: Option<HostSubcommands>,
+    telemetry: &TelemetryConfig,
+) -> Result<()> {
+    let (unit, ended) = match subcommand {
+        Some(exec @ HostSubcommands::Exec { role }) => (role.into(), exec.run(layout).await),
+        Some(subcommand) => return subcommand.run(layout).await,
+        None => (Unit::Host, Box::pin(run_daemon(layout, telemetry)).await),
+    };
+    ended.inspect_err(|error| health::units::record_exit(layout, unit, error))
+}
+
+async fn run_daemon(layout: &Layout, telemetry: &TelemetryConfig) -> Result<()> {
+    let installation = Installation::load(layout)?;
+    host::require_root()?;
+    let _guard = corten_base::process::init(telemetry, "host")?;
+    let shutdown = Shutdown::new();
+    shutdown.on_signals()?;
+    Box::pin(daemon::run(installation, shutdown)).await
+}
+
 pub(super) fn server(layout: &Layout) -> Result<Installation> {
     let installation = Installation::load(layout)?;
     host::require_root()?;
+    identity::check(&installation)?;
     ensure!(
         installation.is_server(),
         "this host is a worker; run this on a server"
@@ -245,12 +296,12 @@ impl TokenSubcommands {
                     token::create(installation, kind, ttl, name.as_deref()).await?
                 );
             }
-            Self::List => {
+            Self::List(output) => {
                 let tokens = token::list(&installation.client()?).await?;
-                println!("ID      KIND    EXPIRES               NAME");
-                for [id, kind, expires, name] in tokens {
-                    println!("{id:<7} {kind:<7} {expires:<21} {name}");
-                }
+                let object = |[id, kind, expires, name]: &[String; 4]| serde_json::json!({"id": id, "kind": kind, "expires": expires, "name": name});
+                let header = ["ID", "KIND", "EXPIRES", "NAME"];
+                let objects = Vec::from_iter(tokens.iter().map(object));
+                output.print(&objects, |_| output::table(header, tokens))?;
             }
             Self::Delete { id } => {
                 let existed = token::delete(&installation.client()?, &id).await?;
@@ -264,7 +315,9 @@ impl TokenSubcommands {
 impl MemberSubcommands {
     async fn run(self, installation: &Installation) -> Result<()> {
         match self {
-            Self::List => println!("{}", member::list(installation).await?),
+            Self::List(output) => {
+                output.print(&member::list(installation).await?, status::members_text)?;
+            }
             Self::Remove { member } => println!(
                 "{member} removed. {}",
                 member::remove(installation, &member).await?
@@ -275,7 +328,19 @@ impl MemberSubcommands {
 }
 
 impl HostSubcommands {
-    async fn run(self, installation: &Installation) -> Result<()> {
+    /// Runs the subcommand. Those that only look at the host or stop it also work if the cluster's settings cannot be
+    /// read.
+    async fn run(self, layout: &Layout) -> Result<()> {
+        let (installation, settings_error) = match self {
+            Self::Status(_)
+            | Self::Logs { .. }
+            | Self::Certificates(_)
+            | Self::Stop { .. }
+            | Self::StopPods { .. } => health::installation(layout)?,
+            _ => (Installation::load(layout)?, None),
+        };
+        host::require_root()?;
+        let installation = &installation;
         let units = installation.units();
         let selected = |unit: Option<Unit>| {
             let mut all = installation.all_units();
@@ -287,14 +352,19 @@ impl HostSubcommands {
             Ok(all)
         };
         match self {
-            Self::Status => status(installation).await?,
-            Self::Certificates => {
-                for (name, expires) in certificates::expiries(installation) {
-                    println!("{name:<28} {expires}");
-                }
+            Self::Status(options) => Box::pin(options.run(installation, settings_error)).await?,
+            Self::Logs {
+                unit,
+                follow,
+                lines,
+            } => {
+                selected(Some(unit))?;
+                logs::show(installation, unit, lines, follow, &output::write_bytes)?;
             }
+            Self::Certificates(output) => print_certificates(installation, output)?,
             Self::Config { role } => print!("{}", render::render(installation, role)?),
             Self::Start { unit } => {
+                identity::check(installation)?;
                 for unit in selected(unit)? {
                     units.start(unit).await?;
                 }
@@ -306,6 +376,7 @@ impl HostSubcommands {
             }
             Self::Restart { unit } => {
                 selected(Some(unit))?;
+                identity::check(installation)?;
                 // Validate the role's settings before the restart. A role with invalid overrides would stop and not
                 // come back.
                 if let Unit::Role(role) = unit {
@@ -314,28 +385,39 @@ impl HostSubcommands {
                 units.restart(unit).await?;
             }
             Self::StopPods { at_shutdown } => host::pods::stop(installation, at_shutdown).await?,
-            Self::Exec { role } => match render::exec(installation, role)? {},
+            Self::TakeOver(options) => {
+                let progress = |step: &str, outcome: &str| println!("{step:<8}{outcome}");
+                Box::pin(take_over::run(installation, &options, &progress)).await?;
+            }
+            Self::Exec { role } => {
+                identity::verify(installation).await?;
+                match render::exec(installation, role)? {}
+            }
         }
         Ok(())
     }
 }
 
-pub(super) async fn status(installation: &Installation) -> Result<()> {
-    println!("UNIT         RELEASE    PID      STATE");
-    let mut all_ready = true;
-    for unit in installation.all_units() {
-        let release =
-            installed::active(&installation.layout, unit).unwrap_or_else(|_| "-".to_owned());
-        let pid = installation.units().pid(unit).await?;
-        let state = match (pid, probe::get(installation, unit, "/readyz?verbose").await) {
-            (None, _) => "stopped".to_owned(),
-            (_, Ok(_)) => "ready".to_owned(),
-            (_, Err(error)) => format!("not ready: {error:#}"),
-        };
-        all_ready &= state == "ready";
-        let pid = pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
-        println!("{:<12} {release:<10} {pid:<8} {state}", unit.name());
-    }
-    ensure!(all_ready, "not all units are ready");
-    Ok(())
+fn print_certificates(installation: &Installation, output: Output) -> Result<()> {
+    let now = jiff::Timestamp::now();
+    let header = ["NAME", "NOT BEFORE", "NOT AFTER", "STATE"];
+    output.print_table(
+        &certificates::validities(installation),
+        header,
+        |validity| {
+            let state = if now < validity.not_before {
+                "not yet valid"
+            } else if validity.not_after < now {
+                "expired"
+            } else {
+                "valid"
+            };
+            [
+                validity.name.clone(),
+                validity.not_before.to_string(),
+                validity.not_after.to_string(),
+                state.to_owned(),
+            ]
+        },
+    )
 }

@@ -20,7 +20,7 @@ use self::request::Api;
 use super::config::Installation;
 use super::context::Context;
 use super::tick;
-use crate::cluster::certificates::{expiry, renewal_reason, renewal_reason_without_ca};
+use crate::cluster::certificates::{Period, renewal_reason, renewal_reason_without_ca};
 use crate::cluster::identities::{self, Identity, SUPER_ADMIN};
 use crate::cluster::{pki, ports, url};
 
@@ -40,8 +40,8 @@ pub(crate) async fn run(context: Context) {
     });
     let mut installation = Installation::clone(&context.installation);
     loop {
-        // Reload the settings, so that a new API address in `cluster.toml` gets into the certificates. A typo in that
-        // file must not stop renewals.
+        // Reload the settings, so that a new name of the API gets into the certificates. Settings that cannot be read
+        // must not stop renewals.
         match Installation::load(&installation.layout) {
             Ok(current) => installation = current,
             Err(error) => tracing::error!("keeping the previous settings: {error:#}"),
@@ -68,8 +68,27 @@ pub(crate) async fn run(context: Context) {
     }
 }
 
+/// The period in which one of a host's certificates is valid.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Validity {
+    /// The name of the certificate's file, without its extension.
+    pub name: String,
+    /// When the certificate becomes valid.
+    pub not_before: Timestamp,
+    /// When the certificate expires.
+    pub not_after: Timestamp,
+}
+
 /// Every certificate in the host's PKI directory, CAs included, with its expiry; sorted by name.
 pub fn expiries(installation: &Installation) -> Vec<(String, Timestamp)> {
+    let all = validities(installation).into_iter();
+    all.map(|validity| (validity.name, validity.not_after))
+        .collect()
+}
+
+/// The validity of every certificate in the host's PKI directory, CAs included; sorted by name.
+pub fn validities(installation: &Installation) -> Vec<Validity> {
     let entries = std::fs::read_dir(installation.layout.pki_dir())
         .into_iter()
         .flatten()
@@ -77,10 +96,12 @@ pub fn expiries(installation: &Installation) -> Vec<(String, Timestamp)> {
     let read = |entry: std::fs::DirEntry| {
         let file = entry.file_name().into_string().ok()?;
         let name = file.strip_suffix(".pem").or(file.strip_suffix(".crt"))?;
-        Some((
-            name.to_owned(),
-            expiry(&std::fs::read_to_string(entry.path()).ok()?)?,
-        ))
+        let period = Period::of(&std::fs::read_to_string(entry.path()).ok()?)?;
+        Some(Validity {
+            name: name.to_owned(),
+            not_before: period.not_before,
+            not_after: period.not_after,
+        })
     };
     let mut found: Vec<_> = entries.filter_map(read).collect();
     found.sort();
@@ -90,6 +111,7 @@ pub fn expiries(installation: &Installation) -> Vec<(String, Timestamp)> {
 /// Issues each certificate of a server host that is missing, due for renewal or different from what is wanted. Also
 /// rewrites the administrators' kubeconfigs if their content changes.
 pub(crate) fn issue(installation: &Installation) -> Result<()> {
+    super::identity::check_unedited(installation)?;
     let Installation {
         layout,
         cluster,
@@ -104,6 +126,7 @@ pub(crate) fn issue(installation: &Installation) -> Result<()> {
     // The name under the default cluster domain is always included, for clients that assume that domain.
     let mut names = vec!["kubernetes.default.svc.cluster.local".to_owned()];
     names.extend(addresses.iter().cloned().chain(cluster.shared_names()));
+    names.extend(cluster.api_names.iter().cloned());
     pki.issue(identities::apiserver(&cluster.networks, names))?;
     let member = format!("store-{}", host.name);
     pki.issue([
@@ -141,6 +164,7 @@ pub(crate) async fn renew_node(
     client: &Client,
     signers: Option<&str>,
 ) -> Result<()> {
+    super::identity::check_unedited(installation)?;
     let host = &installation.host;
     for Identity {
         file,
@@ -160,12 +184,24 @@ pub(crate) async fn renew_node(
         if let Some(reason) = reason {
             let pem = Box::pin(request::obtain(Api::Node(client), &wanted))
                 .await
-                .with_context(|| file.clone())?;
+                .with_context(|| failed_renewal(name, &current))?;
             write_private(&path, &pem)?;
             tracing::info!(certificate = name, reason, "certificate issued");
         }
     }
     Ok(())
+}
+
+/// Names the certificate of a worker whose renewal has failed. If the certificate `cert_pem` is not valid now, the API
+/// server may refuse the worker itself, so the text also gives the next step.
+fn failed_renewal(name: &str, cert_pem: &str) -> String {
+    match Period::of(cert_pem).and_then(|period| period.problem(Timestamp::now())) {
+        Some(problem) => format!(
+            "{name} {problem}; if this host's clock is right, run `corten join` with a token from \
+             `corten token create node --name NAME`"
+        ),
+        None => name.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Background processes: starting them detached, waiting for readiness, stopping them, and cleaning up their containers
 //! and nftables rules.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
@@ -28,17 +28,17 @@ const POLL: Duration = Duration::from_millis(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Starts `command` in its own process group with its output in `log`; returns its PID.
+///
+/// If the log cannot be opened because its disk is full or read-only, the command runs without a log.
 pub fn spawn(mut command: Command, log: &Path) -> Result<i32> {
-    if let Some(dir) = log.parent() {
-        std::fs::create_dir_all(dir)?;
-    }
-    let out = OpenOptions::new()
-        .create(true)
-        .append(true)
-        // Only the owner may read the log, because the node agent logs the commands and the output of container hooks.
-        .mode(0o600)
-        .open(log)
-        .with_context(|| format!("cannot open {}", log.display()))?;
+    use std::io::ErrorKind::{ReadOnlyFilesystem, StorageFull};
+    let out = match open_log(log) {
+        Err(error) if matches!(error.kind(), StorageFull | ReadOnlyFilesystem) => {
+            tracing::warn!(%error, log = %log.display(), "starting a process without its log");
+            OpenOptions::new().write(true).open("/dev/null")?
+        }
+        opened => opened.with_context(|| format!("cannot open {}", log.display()))?,
+    };
     let err = out.try_clone()?;
     // The child gets its own process group, so that Ctrl-C in the terminal does not reach it.
     let child = command
@@ -49,6 +49,18 @@ pub fn spawn(mut command: Command, log: &Path) -> Result<i32> {
         .spawn();
     let child = child.with_context(|| format!("cannot start {:?}", command.get_program()))?;
     i32::try_from(child.id()).context("pid")
+}
+
+fn open_log(log: &Path) -> std::io::Result<std::fs::File> {
+    if let Some(dir) = log.parent() {
+        std::fs::create_dir_all(dir)?;
+    }
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        // Only the owner may read the log, because the node agent logs the commands and the output of container hooks.
+        .mode(0o600)
+        .open(log)
 }
 
 /// Whether any thread of the process is alive. Once this is false, its ports and locks are released.
@@ -391,24 +403,6 @@ fn collect(dir: &Path, pids: &mut Vec<i32>) {
         if entry.path().is_dir() {
             collect(&entry.path(), pids);
         }
-    }
-}
-
-/// Prints the end of a file, and with `follow` what is added to it.
-pub fn tail(path: &Path, follow: bool, mut out: impl std::io::Write) -> Result<()> {
-    use std::io::{Read, Seek, SeekFrom};
-    let mut file = File::open(path).with_context(|| format!("no log at {}", path.display()))?;
-    let size = file.metadata()?.len();
-    file.seek(SeekFrom::Start(size.saturating_sub(64 * 1024)))?;
-    loop {
-        let mut text = Vec::new();
-        file.read_to_end(&mut text)?;
-        out.write_all(&text)?;
-        out.flush()?;
-        if !follow {
-            return Ok(());
-        }
-        std::thread::sleep(Duration::from_millis(200));
     }
 }
 

@@ -20,7 +20,7 @@ use crate::cluster::roles::Role;
 use crate::host::config::Installation;
 use crate::host::release::installed;
 use crate::host::units::Unit;
-use crate::host::{certificates, probe};
+use crate::host::{certificates, health, probe};
 
 /// Time between the two samples of the metrics, which together give rates.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,7 +93,13 @@ async fn collect(installation: &Installation, since: Timestamp, file: File) -> R
         }
     }
     archive.add("summary.txt", summary(installation).await)?;
-    archive.add("settings.json", fields::settings(installation))?;
+    archive.add("problems.txt", Ok(Box::pin(problems(installation)).await))?;
+    // The settings are loaded again, because `installation` has the defaults in their place if they cannot be read.
+    let settings = Installation::load(&installation.layout);
+    archive.add(
+        "settings.json",
+        settings.and_then(|own| fields::settings(&own)),
+    )?;
     archive.add_system().await?;
     // Collect the store's members and the API objects only on a server. A worker's credentials may read neither the
     // store nor other nodes' objects.
@@ -183,6 +189,12 @@ async fn summary(installation: &Installation) -> Result<String> {
         writeln!(text, "certificate {name} expires at {expires}")?;
     }
     Ok(text)
+}
+
+async fn problems(installation: &Installation) -> String {
+    let problems = health::survey(installation).await.problems;
+    let lines = problems.iter().map(|problem| format!("{problem}\n"));
+    lines.collect()
 }
 
 async fn members(installation: &Installation) -> Result<String> {

@@ -12,11 +12,13 @@ use anyhow::Result;
 use corten_base::command::{in_path, run};
 use corten_node_agent::cgroup::Cgroups;
 use corten_node_agent::network::{cni, firewall};
+use corten_why::host::ProblemKind;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::cluster::roles::Role;
 use crate::cluster::{CNI_CONF_DIR, Networks};
-use crate::host::config::{ClusterConfig, HostConfig, Installation};
+use crate::host::config::{self, ClusterConfig, HostConfig, Installation};
+use crate::host::health;
 use crate::host::layout::Layout;
 
 /// The ports that must be open for other hosts and users on every node, and in addition on servers. See
@@ -26,7 +28,8 @@ const NODE_PORTS: &str =
 const SERVER_PORTS: &str = "2379-2380/tcp 6443/tcp 10265/tcp";
 
 /// One thing that is wrong, and what to do about it.
-#[derive(Debug)]
+#[derive(Debug, serde::Serialize)]
+#[serde(tag = "severity", content = "message", rename_all = "lowercase")]
 pub enum Finding {
     /// A problem that keeps the host from running pods, with how to fix it.
     Problem(String),
@@ -47,23 +50,42 @@ impl fmt::Display for Finding {
 pub async fn all(layout: &Layout) -> Result<Vec<Finding>> {
     crate::host::require_root()?;
     if HostConfig::load(layout)?.is_none() {
-        let cluster = layout
-            .cluster_file()
-            .exists()
-            .then(|| ClusterConfig::load(layout))
-            .transpose()?;
+        let cluster = ClusterConfig::load_if_any(layout)?;
         let networks = cluster.unwrap_or_default().networks;
         let mut found = of_host(layout, &networks, &Role::ALL).await;
         found.extend(
-            super::preflight::resources(layout, &networks, &Role::ALL)?
+            super::preflight::resources(layout, &networks, &Role::ALL)
                 .into_iter()
                 .map(Finding::Problem),
         );
         return Ok(found);
     }
-    let installation = Installation::load(layout)?;
-    let mut found = of_host(layout, &installation.cluster.networks, installation.roles()).await;
-    found.extend(of_node(&installation).await.map(Finding::Problem));
+    let (installation, settings_error) = health::installation(layout)?;
+    let survey = Box::pin(health::survey(&installation)).await;
+    let mut found = Vec::from_iter(survey.problems.iter().map(|problem| {
+        // A unit may have been stopped on purpose. If the node suffers from that, its own finding says so.
+        if problem.kind.is_warning() || problem.kind == ProblemKind::UnitNotReady {
+            Finding::Warning(problem.to_string())
+        } else {
+            Finding::Problem(problem.to_string())
+        }
+    }));
+    let has_cause = survey.causes().any(|problem| !problem.kind.is_warning());
+    if let Some(error) = settings_error {
+        found.push(Finding::Problem(error));
+        return Ok(found);
+    }
+    found.extend(
+        config::differences(&installation)
+            .into_iter()
+            .map(Finding::Warning),
+    );
+    found.extend(of_host(layout, &installation.cluster.networks, installation.roles()).await);
+    found.extend(
+        of_node(&installation, has_cause)
+            .await
+            .map(Finding::Problem),
+    );
     Ok(found)
 }
 
@@ -173,7 +195,9 @@ fn old_runtime(output: &str) -> Option<Finding> {
     })
 }
 
-async fn of_node(installation: &Installation) -> Option<String> {
+/// Checks the host's address and its Node. `has_cause` says that a problem of this host is already known. The API's own
+/// error is then left out, because it can only guess at the cause.
+async fn of_node(installation: &Installation, has_cause: bool) -> Option<String> {
     let ip = installation.host.ip;
     if std::net::UdpSocket::bind((ip, 0)).is_err() {
         return Some(format!(
@@ -190,6 +214,7 @@ async fn of_node(installation: &Installation) -> Option<String> {
     };
     let why = match Box::pin(node).await {
         Ok(node) => crate::dev::status::why_not_ready(&node)?,
+        Err(_) if has_cause => return Some("the API does not answer".to_owned()),
         Err(error) => {
             return Some(format!(
                 "cannot read this host's Node ({error:#}): see `corten host status`"

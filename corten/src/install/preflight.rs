@@ -8,13 +8,11 @@ use super::check::Finding;
 use crate::cluster::roles::Role;
 use crate::cluster::{Networks, ports};
 use crate::host::config::Installation;
+use crate::host::health::disk::{self, FREE_BYTES_MIN};
 use crate::host::layout::Layout;
 use crate::host::render::render;
 use crate::host::steps::Progress;
 
-/// The free disk space that a host needs for an installation: room for a release, the store's 256 MiB reserve, and a
-/// first image.
-const FREE_BYTES_MIN: u64 = 1 << 30;
 const NODE_PORTS: [u16; 3] = [corten_proxy::host::DNS_PORT, ports::METRICS, ports::HOST];
 /// The ports that must be free only on a host that will run the node agent. An upstream kubelet uses the same ports,
 /// and its package starts it before the host joins.
@@ -35,7 +33,7 @@ pub(super) async fn check(installation: &Installation, progress: Progress<'_>) -
         &installation.layout,
         &installation.cluster.networks,
         installation.roles(),
-    )?);
+    ));
     for finding in Box::pin(super::check::of_host(
         &installation.layout,
         &installation.cluster.networks,
@@ -62,12 +60,8 @@ pub(super) async fn check(installation: &Installation, progress: Progress<'_>) -
 }
 
 /// Checks that a host that is not installed yet has the ports of `roles` free, no store data of another cluster, and
-/// enough disk space. Returns the problems found.
-pub(super) fn resources(
-    layout: &Layout,
-    networks: &Networks,
-    roles: &[Role],
-) -> Result<Vec<String>> {
+/// a writable disk with enough space. Returns the problems found.
+pub(super) fn resources(layout: &Layout, networks: &Networks, roles: &[Role]) -> Vec<String> {
     let proxy = networks.proxy_port();
     let ports = NODE_PORTS
         .iter()
@@ -97,19 +91,26 @@ pub(super) fn resources(
             data.display()
         ));
     }
-    if let Some(existing) = data.ancestors().find(|dir| dir.exists()) {
-        let disk = rustix::fs::statvfs(existing)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if free < FREE_BYTES_MIN {
-            problems.push(format!(
-                "the disk of {} has {} MiB free: make room for {} MiB",
-                data.display(),
-                free >> 20,
-                FREE_BYTES_MIN >> 20
-            ));
-        }
+    let measured = disk::measure(&data);
+    if let Some(space) = measured
+        .space
+        .filter(|space| space.free_bytes < FREE_BYTES_MIN)
+    {
+        problems.push(format!(
+            "the disk of {} has {} MiB free: make room for {} MiB",
+            data.display(),
+            space.free_bytes >> 20,
+            FREE_BYTES_MIN >> 20
+        ));
+    } else if measured.write.is_err() {
+        problems.extend(
+            measured
+                .problems(&data)
+                .into_iter()
+                .map(|problem| problem.message),
+        );
     }
-    Ok(problems)
+    problems
 }
 
 fn network(installation: &Installation) -> Vec<String> {

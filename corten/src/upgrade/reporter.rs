@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use corten_client::cache::Cache;
-use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::time::Instant;
@@ -181,8 +180,8 @@ impl Reporter<'_> {
             };
     }
 
-    /// Adds the certificate expiry and the time of the last backup to the host's report. Only `corten console` needs
-    /// these, and it cannot reach the hosts to ask them.
+    /// Adds the certificate expiry and the time of the last backup to the host's report. `corten status` and `corten
+    /// console` show these, and cannot reach the hosts to ask them.
     async fn read_figures(&mut self) {
         let installation = &self.context.installation;
         self.report.certificates_expire = certificates::expiries(installation)
@@ -190,11 +189,7 @@ impl Reporter<'_> {
             .map(|(_, time)| time)
             .min();
         if let Ok(metrics) = probe::get(installation, Unit::Host, "/metrics").await {
-            let time = gates::samples(&metrics, "corten_backup_last_success_timestamp_seconds")
-                .map(|(_, it)| it)
-                .find(|it| *it > 0);
-            self.report.last_backup =
-                time.and_then(|it| Timestamp::from_second(it.try_into().ok()?).ok());
+            self.report.last_backup = gates::last_backup(&metrics);
         }
         if self.report.unready.is_empty() {
             self.figures_at = Instant::now() + REPUBLISH_INTERVAL;

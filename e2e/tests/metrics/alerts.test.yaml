@@ -199,6 +199,52 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="CortenAuditEventsDropped",cluster="bad"}', value: 1}
+  - name: a problem of a host fires once it lasts
+    interval: 1m
+    input_series:
+      - series: 'corten_host_problem{cluster="ok",problem="DiskFull"}'
+        values: 0x14 1 0
+      - series: 'corten_host_problem{cluster="bad",problem="DiskFull"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="ok",problem="DiskAlmostFull"}'
+        values: 0x14 1 0
+      - series: 'corten_host_problem{cluster="bad",problem="DiskAlmostFull"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="ok",problem="DiskReadOnly"}'
+        values: 0x14 1 0
+      - series: 'corten_host_problem{cluster="bad",problem="DiskReadOnly"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="worse",problem="DiskFailing"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="ok",problem="DiskSlow"}'
+        values: 0x14 1 0
+      - series: 'corten_host_problem{cluster="bad",problem="DiskSlow"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="worse",problem="DiskNotAnswering"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="ok",problem="ClockWrong"}'
+        values: 0x14 1 0
+      - series: 'corten_host_problem{cluster="bad",problem="ClockWrong"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="worse",problem="CertificateNotYetValid"}'
+        values: 1x20
+      - series: 'corten_host_problem{cluster="ok",problem="KeyMissing"}'
+        values: 0x14 1 0
+      - series: 'corten_host_problem{cluster="bad",problem="KeyMissing"}'
+        values: 1x20
+    promql_expr_test:
+      - eval_time: 15m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="CortenHostDiskFull",cluster="bad"}', value: 1}
+          - {labels: '{alertname="CortenHostDiskAlmostFull",cluster="bad"}', value: 1}
+          - {labels: '{alertname="CortenHostDiskReadOnly",cluster="bad"}', value: 1}
+          - {labels: '{alertname="CortenHostDiskReadOnly",cluster="worse"}', value: 1}
+          - {labels: '{alertname="CortenHostDiskSlow",cluster="bad"}', value: 1}
+          - {labels: '{alertname="CortenHostDiskSlow",cluster="worse"}', value: 1}
+          - {labels: '{alertname="CortenHostClockWrong",cluster="bad"}', value: 1}
+          - {labels: '{alertname="CortenHostClockWrong",cluster="worse"}', value: 1}
+          - {labels: '{alertname="CortenHostKeyMissing",cluster="bad"}', value: 1}
   - name: upgrades that fail or stay mixed
     interval: 1m
     input_series:

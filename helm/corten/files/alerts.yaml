@@ -171,6 +171,48 @@ groups:
         annotations:
           summary: "The pods of {{ $value }} failed nodes in zone '{{ $labels.zone }}' are not being replaced."
           runbook_url: docs/runbooks/many-hosts-lost.md
+      - alert: CortenHostDiskFull
+        expr: max by (cluster, instance) (corten_host_problem{problem="DiskFull"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A disk of {{ $labels.instance }} is full."
+          runbook_url: docs/runbooks/store-full.md
+      - alert: CortenHostDiskAlmostFull
+        expr: max by (cluster, instance) (corten_host_problem{problem="DiskAlmostFull"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A disk of {{ $labels.instance }} is almost full."
+          runbook_url: docs/runbooks/store-full.md
+      - alert: CortenHostDiskReadOnly
+        expr: max by (cluster, instance) (corten_host_problem{problem=~"DiskReadOnly|DiskFailing"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A disk of {{ $labels.instance }} is read-only or fails."
+          runbook_url: docs/runbooks/read-only-disk.md
+      - alert: CortenHostDiskSlow
+        expr: max by (cluster, instance) (corten_host_problem{problem=~"DiskSlow|DiskNotAnswering"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A disk of {{ $labels.instance }} is slow or does not answer."
+          runbook_url: docs/runbooks/slow-disk.md
+      - alert: CortenHostClockWrong
+        expr: max by (cluster, instance) (corten_host_problem{problem=~"ClockWrong|CertificateNotYetValid"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is or was wrong."
+          runbook_url: docs/runbooks/wrong-clock.md
+      - alert: CortenHostKeyMissing
+        expr: max by (cluster, instance) (corten_host_problem{problem="KeyMissing"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} lacks a key."
+          runbook_url: docs/runbooks/missing-key.md
       - alert: CortenCertificateExpiresInAWeek
         expr: min by (cluster, instance) (corten_host_certificate_expiration_timestamp_seconds) - time() < 7 * 86400
         for: 10m

@@ -12,6 +12,7 @@
 //! shutdown         the token that stops a process
 //! batcher          sends concurrent requests together
 //! tasks            named tasks, and what their panics mean
+//! termination      the file with the error that has ended a process
 //! telemetry        logs, and the export of spans
 //! ticks            periodic checks that wake together
 //! net, clock       the network and time, which a simulation replaces
@@ -49,6 +50,7 @@ pub mod process;
 pub mod shutdown;
 pub mod tasks;
 pub mod telemetry;
+pub mod termination;
 pub mod ticks;
 pub mod tls;
 pub mod tokens;

@@ -94,12 +94,11 @@ pub fn raise_file_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-#[expect(
-    clippy::print_stderr,
-    reason = "the last word of a process that cannot go on"
-)]
 fn last_word(name: &str, error: &dyn Error) {
-    eprintln!("{name}: {}", chain(error));
+    let error = chain(error);
+    crate::termination::record(&error);
+    // A failure is ignored, because stderr may be a file on the full disk that has ended this process.
+    let _ = writeln!(std::io::stderr(), "{name}: {error}");
 }
 
 /// An error with its causes, on one line.

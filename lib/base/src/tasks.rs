@@ -49,6 +49,8 @@ fn spawn_boxed<T: Send + 'static>(
             Err(panic) => {
                 tracing::error!(task = name, ?kind, "task panicked: {}", describe(&panic));
                 if kind == TaskKind::Critical {
+                    let error = format!("the task {name} panicked: {}", describe(&panic));
+                    crate::termination::record(&error);
                     std::process::exit(EXIT_SOFTWARE);
                 }
                 std::panic::resume_unwind(panic)

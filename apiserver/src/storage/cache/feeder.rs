@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
@@ -16,6 +17,7 @@ use jiff::Timestamp;
 
 use super::hub::Contents;
 use super::{Caches, DecodeError, Item, ResourceCache};
+use crate::storage::crypt::CryptError;
 use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision, level};
 
 /// Interval between bookmarks, from which watchers can resume.
@@ -56,6 +58,13 @@ pub(super) async fn run(caches: Arc<Caches>, shutdown: Shutdown) {
         if let Err(error) = &followed {
             caches.log.failed(Timestamp::now(), error.to_string());
         }
+        if let Err(Error::Undecryptable {
+            source: CryptError::NoKey,
+            ..
+        }) = &followed
+        {
+            caches.lacks_key.store(true, Ordering::Relaxed);
+        }
         match followed {
             Err(Error::Compacted { revision }) => {
                 tracing::warn!(%revision, "the store has compacted unread history; loading everything again");
@@ -82,6 +91,7 @@ pub(super) async fn run(caches: Arc<Caches>, shutdown: Shutdown) {
 async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error> {
     if caches.observed() == Revision::default() {
         let revision = load(caches).await?;
+        caches.lacks_key.store(false, Ordering::Relaxed);
         caches.observed.send_replace(revision);
     }
     let from = Revision::new(caches.observed().get() + 1);
@@ -101,7 +111,9 @@ async fn follow(caches: &Arc<Caches>, backoff: &mut Backoff) -> Result<(), Error
             never = &mut bookmarks => match never {},
             batch = watcher.next() => {
                 backoff.reset();
-                match batch? {
+                let batch = batch?;
+                caches.lacks_key.store(false, Ordering::Relaxed);
+                match batch {
                     Batch::Changes(changes) => apply(caches, changes),
                     Batch::Progress(revision) => advance(caches, revision),
                 }

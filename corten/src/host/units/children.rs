@@ -17,6 +17,7 @@ use nix::sys::signal::Signal;
 
 use super::{RESTART_DELAY, STOP_TIMEOUT, Unit, Units};
 use crate::cluster::roles::Role;
+use crate::host::health::units::record_exit;
 use crate::host::layout::Layout;
 use crate::host::{detach, remove_path, tick};
 
@@ -80,6 +81,7 @@ impl Children {
                     started.insert(unit, Instant::now());
                     if let Err(error) = self.spawn(unit) {
                         tracing::error!(unit = unit.name(), "cannot start: {error:#}");
+                        record_exit(&self.layout, unit, &error);
                     }
                 }
                 unreaped.extend(self.running(unit));

@@ -5,6 +5,7 @@ use corten_base::command;
 use jiff::Timestamp;
 
 use crate::host::config::{Installation, Manager};
+use crate::host::logs::time_of;
 use crate::host::units::Unit;
 
 /// The number of log lines of each role in one debug bundle.
@@ -65,11 +66,6 @@ fn recent(log: &str, since: Timestamp) -> String {
         .collect();
     lines.reverse();
     join(lines.into_iter())
-}
-
-fn time_of(line: &str) -> Option<Timestamp> {
-    let line = line.strip_prefix(r#"{"timestamp":""#).unwrap_or(line);
-    line.split([' ', '"']).next()?.parse().ok()
 }
 
 fn join<'a>(lines: impl Iterator<Item = &'a str>) -> String {
