@@ -64,9 +64,12 @@ impl Pool {
         };
         let mut trash = Vec::from_iter(volumes.iter().filter(is_trash).cloned());
         trash.sort_by_key(|volume| {
+            // The time of a release has whole seconds. Within one second, the order of the writes tells which was first.
+            let written = volume.metadata.resource_version.as_deref();
             (
                 volume.metadata.deletion_timestamp.is_none(),
                 local::released_at(volume),
+                written.and_then(|version| version.parse::<u64>().ok()),
             )
         });
         Some(Self {
