@@ -86,7 +86,7 @@ fn full_disk_and_partition(cluster: &Cluster) -> Result<()> {
         "h1",
         &[&upgrade[..], &["--on-failure=pause", "--no-wait"]].concat(),
     )?;
-    wait_for_status(cluster, &format!("{:<13}{}", new.version, old.version))?;
+    wait_for_cells(cluster, &format!("{}|{}", new.version, old.version))?;
     cluster.lab().cut("h3")?;
     // The timeout is long, because the upgrade waits 210 s for an unreachable host before it counts that host's step as
     // failed.
@@ -236,10 +236,7 @@ fn soak_and_finalize(shell: &Shell<'_>, old: &Release, new: &Release) -> Result<
     let cluster = shell.cluster;
     cluster.corten("h1", &["upgrade", "pause"])?;
     cluster.corten("h1", &["release", "use", &old.version, "--role=proxy"])?;
-    wait_for_status(
-        cluster,
-        &format!("{:<13}{}", new.version, old.version.clone() + "  "),
-    )?;
+    wait_for_cells(cluster, &format!("{}|{}|", new.version, old.version))?;
     wait_for_console(shell, &["Soaking", "Paused", "6 of 7 units run"])?;
     let patch = r#"{"data": {"soak": "1s", "paused": "false"}}"#;
     cluster.kubectl(&[
@@ -362,6 +359,19 @@ fn wait_for_status(cluster: &Cluster, part: &str) -> Result<()> {
     until("the status", TIMEOUT, || {
         contains(&status(cluster), part).map_err(|error| error.to_string())
     })
+}
+
+/// Waits until the table of `corten upgrade status` has neighbouring `cells`, which are written with `|` between them.
+fn wait_for_cells(cluster: &Cluster, cells: &str) -> Result<()> {
+    until("the status", TIMEOUT, || {
+        contains(&with_bars(&status(cluster)), cells).map_err(|error| error.to_string())
+    })
+}
+
+/// Replaces each gap between the columns of `table` with `|`.
+fn with_bars(table: &str) -> String {
+    let cells = table.split("  ").filter(|cell| !cell.is_empty());
+    Vec::from_iter(cells.map(str::trim_start)).join("|")
 }
 
 fn wait_for_gauge(cluster: &Cluster, name: &str, holds: fn(u64) -> bool) -> Result<()> {

@@ -59,10 +59,10 @@ fn lie(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["patch", "node/h2", "--type=merge", reset])?;
     cluster.lab().start_host("h2", None)?;
     eventually("its own report is back", || {
-        let row = format!("{0:<13}{0:<13}", old.version);
+        let row = format!("{0}|{0}|", old.version);
         let status = status(cluster);
         ensure!(
-            status.contains(&row) && !status.contains("problem"),
+            super::with_bars(&status).contains(&row) && !status.contains("problem"),
             "{status}"
         );
         Ok(())

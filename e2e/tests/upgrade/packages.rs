@@ -59,7 +59,7 @@ fn package(dir: &Path) -> Result<()> {
     let script = format!(
         r#"echo 'int puts(const char *); int main(void) {{ puts("corten 0.9.0"); }}' | cc -x c -o program -
         for name in {}; do cp program $name; done
-        for tool in kubectl runc-$(dpkg --print-architecture); do
+        for tool in helm-4 kubectl runc-$(dpkg --print-architecture); do
             objcopy --dump-section .go.buildinfo=info "$(command -v $tool)" ${{tool%-*}}
             objcopy --add-section .go.buildinfo=info program ${{tool%-*}}
         done
