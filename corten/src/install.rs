@@ -198,13 +198,7 @@ async fn install_units(installation: &Installation) -> Result<()> {
 async fn start(installation: &Installation, unit: Unit, limit: Duration) -> Result<()> {
     let units = installation.units();
     units.start(unit).await?;
-    // For the host daemon, wait only for liveness. Its readiness also reports failed backups, which are no reason to
-    // stop an installation.
-    let path = if unit == Unit::Host {
-        "/livez"
-    } else {
-        "/readyz"
-    };
+    let path = probe::path_of_health(unit);
     let ready = retry(limit, async || probe::get(installation, unit, path).await).await;
     ready.map(drop).with_context(|| {
         let log = match installation.host.manager {

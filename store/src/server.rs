@@ -281,8 +281,16 @@ fn ready_when_led(admin: &AdminServer, member: &Arc<Member>) {
         });
 }
 
-/// Adds the readiness check that fails while the disk is stalled, full, read-only or slow.
+/// Adds the readiness checks of the disk. `disk` fails while it is stalled, full or read-only. `disk-speed` fails while
+/// it is slow, and is separate because such a member still works.
 fn ready_when_the_disk_works(admin: &AdminServer, member: &Arc<Member>, election: Duration) {
+    let weak = Arc::downgrade(member);
+    admin.readiness().check("disk-speed", move || {
+        match weak.upgrade().and_then(|member| member.disk_is_slow()) {
+            Some(took) => Err(format!("the WAL disk is slow: a write takes {took:.1?}")),
+            None => Ok(()),
+        }
+    });
     let member = Arc::downgrade(member);
     admin.readiness().check("disk", move || {
         let Some(member) = member.upgrade() else {
@@ -291,13 +299,7 @@ fn ready_when_the_disk_works(admin: &AdminServer, member: &Arc<Member>, election
         if let Some(lasts) = member.disk_hangs(election) {
             return Err(format!("the WAL disk is stalled for {lasts:.1?}"));
         }
-        if let Some(problem) = member.disk_problem() {
-            return Err(problem);
-        }
-        match member.disk_is_slow() {
-            Some(took) => Err(format!("the WAL disk is slow: a write takes {took:.1?}")),
-            None => Ok(()),
-        }
+        member.disk_problem().map_or(Ok(()), Err)
     });
 }
 

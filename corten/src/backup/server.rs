@@ -13,8 +13,8 @@ use corten_store_backup::{
 use corten_syntax::duration::parse_period;
 use jiff::Timestamp;
 
-use super::files::{Attached, Files};
-use super::{Figures, Job, isolation};
+use super::files::Attached;
+use super::{Figures, Job, isolation, proven};
 use crate::cluster::roles::Role;
 use crate::cluster::{ports, url};
 use crate::host::config::{HostConfig, Installation, Stage};
@@ -22,6 +22,8 @@ use crate::host::context::Context;
 use crate::host::{probe, tick};
 
 const STORE_POLL: Duration = Duration::from_millis(500);
+/// The store's readiness without the checks of its disk. A backup matters most when that disk is failing.
+const STORE_SERVES: &str = "/readyz?exclude=disk&exclude=disk-speed";
 
 /// This server's backup job, as the settings in `[backup]` describe it. Fails when a key or credential is unreadable.
 pub fn job(installation: &Installation) -> Result<Job> {
@@ -47,13 +49,13 @@ pub fn secret(installation: &Installation) -> Result<Secret> {
 
 /// Reads this server's keys and settings for each backup.
 fn attachment(installation: &Installation) -> Attachment {
-    let dir = installation.layout.config_dir();
+    let layout = installation.layout.clone();
     let server = installation.host.name.clone();
     Attachment(Arc::new(move || -> io::Result<Vec<u8>> {
         let attached = Attached {
             server: server.clone(),
             taken_at: Timestamp::now(),
-            files: Files::read(&dir)?,
+            files: proven::files(&layout)?,
         };
         Ok(serde_json::to_vec(&attached)?)
     }))
@@ -134,7 +136,7 @@ async fn schedule(context: &Context) -> Result<()> {
     // would lack the RBAC permissions that hosts need.
     let is_installed = || matches!(HostConfig::load(&installation.layout), Ok(Some(host)) if host.stage == Stage::Installed);
     while !is_installed()
-        || probe::get(installation, Role::Store.into(), "/readyz?exclude=disk")
+        || probe::get(installation, Role::Store.into(), STORE_SERVES)
             .await
             .is_err()
     {

@@ -13,6 +13,16 @@ use crate::cluster::roles::Role;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The path that tells whether `unit` has started well. It leaves out the checks that no restart can change: all of the
+/// host daemon's readiness, which covers backups and certificates, and the speed of the store's disk.
+pub(crate) fn path_of_health(unit: Unit) -> &'static str {
+    match unit {
+        Unit::Host => "/livez",
+        Unit::Role(Role::Store) => "/readyz?exclude=disk-speed",
+        Unit::Role(_) => "/readyz",
+    }
+}
+
 /// The body of a GET on the unit's admin port. Fails unless a 2xx response arrives within two seconds.
 pub async fn get(installation: &Installation, unit: Unit, path: &str) -> Result<String> {
     get_within(installation, unit, path, TIMEOUT).await

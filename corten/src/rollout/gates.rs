@@ -214,14 +214,7 @@ async fn stays_healthy(
 async fn check(installation: &Installation, unit: Unit, version: Version) -> Result<()> {
     let running = running_version(installation, unit).await?;
     ensure!(running == version, "the process reports release {running}");
-    // Check only the liveness of the host daemon. Its readiness includes backups and certificates, which a restart does
-    // not change.
-    let path = if unit == Unit::Host {
-        "/livez"
-    } else {
-        "/readyz"
-    };
-    probe::get(installation, unit, path).await?;
+    probe::get(installation, unit, probe::path_of_health(unit)).await?;
     match unit {
         Unit::Role(Role::Store) => {
             let members = installation.store().members().await?;
