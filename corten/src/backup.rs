@@ -6,6 +6,7 @@
 pub(crate) mod files;
 mod isolation;
 pub mod keys;
+mod proven;
 pub mod server;
 
 use std::io;

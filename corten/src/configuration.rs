@@ -38,7 +38,7 @@ use k8s_openapi::api::core::v1::Node;
 use crate::host::context::Context;
 use crate::host::seed::NAMESPACE;
 
-pub(crate) use objects::replace;
+pub(crate) use objects::{replace, stored_document};
 
 /// The host daemon's part in changes of the configuration. Runs until shutdown.
 pub async fn run(context: Context) {

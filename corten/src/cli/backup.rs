@@ -358,7 +358,7 @@ async fn list(location: &Location, output: Output) -> Result<()> {
     }
 }
 
-pub(super) async fn newest(location: &Location) -> Result<String> {
+async fn newest(location: &Location) -> Result<String> {
     let found = corten_store_backup::list_all(location).await?;
     let newest = found.into_iter().find(|kept| kept.good);
     let newest = newest.with_context(|| format!("there is no good backup in {location}"))?;

@@ -57,7 +57,7 @@ enum Stage {
 
 impl Journal {
     fn path(layout: &Layout) -> PathBuf {
-        layout.data_dir().join("configuration-step.json")
+        layout.configuration_step_file()
     }
 
     /// Reads the journal of the host's latest step. Returns `None` if there was no step.

@@ -134,12 +134,25 @@ pub async fn document(client: &Client, revision: &str) -> Result<ClusterConfig> 
         .with_context(|| format!("cannot use the Secret {NAMESPACE}/{name}"))
 }
 
+/// Reads the revision of the document that is in force. Returns `None` if the cluster has no document yet, or if the
+/// Secret of that revision was deleted.
+pub(crate) async fn stored_document(client: &Client) -> Result<Option<ClusterConfig>> {
+    let Some(record) = Record::load(client).await? else {
+        return Ok(None);
+    };
+    let name = secret_name(&record.status.current);
+    if client.get_opt::<Secret>(NAMESPACE, &name).await?.is_none() {
+        return Ok(None);
+    }
+    document(client, &record.status.current).await.map(Some)
+}
+
 pub(super) async fn delete_document(client: &Client, revision: &str) -> Result<()> {
     steps::delete::<Secret>(client, NAMESPACE, &secret_name(revision)).await
 }
 
 /// Makes `document` the cluster's configuration at once, and drops a change that is in progress. This is for a cluster
-/// whose only server already runs with it: a new one, or one that was restored.
+/// with only one server, which already runs with it or will catch up: a new cluster, or one that was restored.
 pub(crate) async fn replace(client: &Client, document: &ClusterConfig) -> Result<()> {
     loop {
         let record = Record::load(client).await?.unwrap_or_default();

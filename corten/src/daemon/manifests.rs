@@ -194,10 +194,10 @@ impl Task {
         self.changed_at.elapsed() >= REMOVAL_DELAY
     }
 
-    /// This server as the inventory knows it. Its ID is made at the first call, and lasts until the host is reset.
+    /// This server as the inventory knows it. Its ID is made at the first call, and lasts until a reset or a restore.
     fn server(&self) -> Result<Server> {
         let installation = &self.context.installation;
-        let path = installation.layout.data_dir().join("manifests-id");
+        let path = installation.layout.manifests_id_file();
         let id = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let id = format!("{:016x}", rand::random::<u64>());

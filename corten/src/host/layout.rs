@@ -84,6 +84,16 @@ impl Layout {
         self.config_dir().join("host.toml")
     }
 
+    /// The file with the ID under which the cluster's inventory of manifests knows this server.
+    pub fn manifests_id_file(&self) -> PathBuf {
+        self.data_dir().join("manifests-id")
+    }
+
+    /// The journal of this host's latest step in a change of the configuration.
+    pub fn configuration_step_file(&self) -> PathBuf {
+        self.data_dir().join("configuration-step.json")
+    }
+
     /// The file that lists the store members as this host last saw them.
     pub fn members_file(&self) -> PathBuf {
         self.data_dir().join("members.json")

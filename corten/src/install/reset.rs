@@ -1,13 +1,14 @@
 //! `corten reset`: takes this host out of its cluster and removes its processes, containers, network and state.
 //!
-//! Releases, backups, the units' logs, role overrides and registry settings stay. Invariant: without `--force`, store
-//! data is deleted only after the other members have committed the removal of this one. On a machine that does not hold
-//! the identity on its disk, a reset changes nothing in the cluster.
+//! Releases, backups and their encryption key, the units' logs, role overrides and registry settings stay.
+//!
+//! Invariant: without `--force`, store data is deleted only after the other members have committed the removal of this
+//! one. On a machine that does not hold the identity on its disk, a reset changes nothing in the cluster.
 
 mod copy;
 
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -137,17 +138,24 @@ async fn leave(installation: &Installation, force: bool, progress: Progress<'_>)
 fn refuse_to_delete_backups(installation: &Installation) -> Result<()> {
     let backup = &installation.cluster.backup;
     let paths = [
-        backup.to.as_deref().map(Path::new),
-        backup.encryption_key_file.as_deref(),
+        backup.to.as_deref().map(PathBuf::from),
+        backup_key_file(&installation.layout, &installation.cluster),
     ];
     for path in paths.into_iter().flatten() {
         ensure!(
-            !(path.exists() && is_deleted(&installation.layout, path)),
+            !(path.exists() && is_deleted(&installation.layout, &path)),
             "a reset would delete {}, which backups need; move it away and correct the setting with `corten config set`",
             path.display()
         );
     }
     Ok(())
+}
+
+/// The path of the key that encrypts backups, if `settings` name one. A relative path starts at the configuration
+/// directory.
+fn backup_key_file(layout: &Layout, settings: &ClusterConfig) -> Option<PathBuf> {
+    let file = settings.backup.encryption_key_file.as_ref()?;
+    Some(layout.config_dir().join(file))
 }
 
 fn is_deleted(layout: &Layout, path: &Path) -> bool {
@@ -296,12 +304,25 @@ pub(super) fn remove_credentials(layout: &Layout) -> std::io::Result<()> {
     .try_for_each(|path| remove_path(path))
 }
 
+/// Removes the files of the cluster's configuration, except the key that encrypts backups. The backups outlast a reset,
+/// and cannot be read without that key.
+fn remove_configured_files(layout: &Layout) -> std::io::Result<()> {
+    let settings = ClusterConfig::load_if_any(layout).ok().flatten();
+    let settings = settings.unwrap_or_default();
+    let key = backup_key_file(layout, &settings).and_then(|path| path.canonicalize().ok());
+    for name in settings.files.keys() {
+        let path = layout.config_dir().join(name);
+        let is_key = key.is_some() && path.canonicalize().ok() == key;
+        if !is_key {
+            remove_path(&path)?;
+        }
+    }
+    Ok(())
+}
+
 fn remove_state(layout: &Layout) -> Result<()> {
     remove_credentials(layout)?;
-    let settings = ClusterConfig::load_if_any(layout).ok().flatten();
-    for name in settings.unwrap_or_default().files.keys() {
-        remove_path(&layout.config_dir().join(name))?;
-    }
+    remove_configured_files(layout)?;
     corten_node_agent::container::log_links::remove(&layout.pod_log_dir(), &layout.pod_log_dir())?;
     let entries = |dir| {
         std::fs::read_dir(dir)
@@ -482,5 +503,25 @@ mod tests {
         ] {
             assert_eq!(is_deleted(&layout, Path::new(path)), deleted, "{path}");
         }
+    }
+
+    #[test]
+    fn the_key_of_the_backups_is_never_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut installation = Installation::example(dir.path());
+        let layout = installation.layout.clone();
+        let settings = "backup.encryption_key_file = 'files/backup.key'\n\
+                        files = { 'files/backup.key' = 'key', 'files/other' = 'text' }";
+        installation.cluster = ClusterConfig::parse(settings).unwrap();
+        installation.advance(Stage::Installed).unwrap();
+        installation.cluster.save(&layout).unwrap();
+        refuse_to_delete_backups(&installation).unwrap();
+        remove_state(&layout).unwrap();
+        assert!(layout.config_dir().join("files/backup.key").exists());
+        assert!(!layout.config_dir().join("files/other").exists());
+
+        corten_base::pki::write_private(&layout.pki_dir().join("backup.key"), "key").unwrap();
+        installation.cluster.backup.encryption_key_file = Some("pki/backup.key".into());
+        assert!(refuse_to_delete_backups(&installation).is_err());
     }
 }

@@ -28,7 +28,7 @@ use self::keys::Staged;
 use self::swap::{Journal, Phase};
 use super::{HostOptions, preflight};
 use crate::cluster::{Member, NetworkFlags, ports};
-use crate::host::config::{HostConfig, Installation, Kind, Stage};
+use crate::host::config::{ClusterConfig, HostConfig, Installation, Kind, Stage};
 use crate::host::layout::Layout;
 use crate::host::steps::Progress;
 use crate::host::{self, detach, identity, remove_path};
@@ -84,6 +84,15 @@ impl Options {
             || changes_address
     }
 
+    /// Changes the API's address and virtual IP in `settings` as the flags ask. Fails if the result is invalid.
+    fn apply_to(&self, settings: &mut ClusterConfig) -> Result<()> {
+        if let Some(address) = &self.address {
+            settings.address = Some(address.clone());
+        }
+        settings.vip = self.vip.or(settings.vip).filter(|_| !self.no_vip);
+        settings.validate()
+    }
+
     /// What the operator has asked for. An interrupted restore continues only if the request is the same.
     fn request(&self, backup: &Backup) -> String {
         let settings = (&self.address, self.vip, self.no_vip, &self.keys);
@@ -115,7 +124,7 @@ pub async fn run(options: &Options, backup: &Backup, progress: Progress<'_>) -> 
     };
     let steps = async {
         journal.swap(layout, progress).await?;
-        start::run(layout, &journal, begin, progress).await?;
+        start::run(options, &journal, begin, progress).await?;
         anyhow::Ok(remove_path(&layout.restore_dir())?)
     };
     Box::pin(steps)

@@ -19,6 +19,10 @@ use crate::host::{remove_path, render};
 const HEADER: &str = "# A copy of the settings that are in force on this host. Editing it has no effect\n\
                       # until you run `corten config apply` on a server.\n";
 
+/// The file below `/etc/corten` that lists, one on each line, the files that the host had before a configuration brought
+/// the same ones.
+const OWN_FILES: &str = "own-files";
+
 /// The content of `applied.json`: a host's part of the cluster's configuration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Applied {
@@ -97,7 +101,8 @@ impl Applied {
     }
 
     /// Puts these settings in force for each unit's next start, with their files. Deletes the files that only the
-    /// earlier settings had. Fails, before it changes anything, if it would overwrite a file that the operator made.
+    /// earlier settings had. A file that the operator made is never deleted, even if a configuration had it meanwhile.
+    /// Fails, before it changes anything, if it would overwrite such a file with other content.
     pub(crate) fn save(&self, layout: &Layout) -> Result<()> {
         let earlier = Self::load(layout).ok().flatten();
         let earlier = earlier.filter(|_| layout.host_file().exists());
@@ -115,10 +120,20 @@ impl Applied {
                 );
             }
         }
+        let mut own = own_files(layout);
+        let is_adopted = |name: &&String| {
+            !earlier.contains_key(*name) && !changed.contains(&name.as_str()) && !own.contains(name)
+        };
+        let adopted = Vec::from_iter(files.keys().filter(is_adopted).cloned());
+        if !adopted.is_empty() && layout.host_file().exists() {
+            own.extend(adopted);
+            write_public(&directory.join(OWN_FILES), &own.join("\n"))?;
+        }
         for name in changed {
             write_private(&directory.join(name), &files[name])?;
         }
-        for name in earlier.keys().filter(|name| !files.contains_key(*name)) {
+        let is_obsolete = |name: &&String| !files.contains_key(*name) && !own.contains(name);
+        for name in earlier.keys().filter(is_obsolete) {
             remove_path(&directory.join(name))?;
         }
         self.record(layout)?;
@@ -149,6 +164,12 @@ impl Applied {
             Ok(write_private(path, text)?)
         }
     }
+}
+
+/// The names that [`OWN_FILES`] lists.
+fn own_files(layout: &Layout) -> Vec<String> {
+    let text = fs::read_to_string(layout.config_dir().join(OWN_FILES)).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
 }
 
 /// Whether the `text` of a `cluster.toml` is not empty and has the same settings as `settings`.
@@ -259,6 +280,8 @@ mod tests {
         let error = save("files = { 'files/a' = '2', 'files/own' = '2' }").unwrap_err();
         assert!(error.to_string().contains("move that away"), "{error}");
         assert_eq!(fs::read_to_string(path("files/a")).unwrap(), "1");
+        // The operator's file becomes part of a configuration, which is then taken back.
+        save("files.'files/own' = 'mine'").unwrap();
         save("files.'files/a' = '3'").unwrap();
         assert_eq!(fs::read_to_string(path("files/a")).unwrap(), "3");
         assert_eq!(fs::read_to_string(path("files/own")).unwrap(), "mine");

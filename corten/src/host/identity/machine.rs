@@ -1,7 +1,8 @@
 //! What tells one machine from another that has a copy of its disk: the firmware's UUID and the MAC addresses.
 //! `/etc/machine-id` is of no use, because it is on the disk.
 //!
-//! Invariant: a value that changes at a reboot, such as a random MAC address, never refuses a host by itself.
+//! Invariant: a value that changes at a reboot, such as a random MAC address, never refuses a host that keeps its
+//! IP address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

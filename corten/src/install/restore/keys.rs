@@ -43,12 +43,17 @@ impl Staged {
         work: &Path,
     ) -> Result<Self> {
         let own = Files::read(&options.layout().config_dir())?;
-        let given = options.keys.as_deref().map(read_copy).transpose()?;
+        let mut given = options.keys.as_deref().map(read_copy).transpose()?;
+        let mut given_origin = "from --keys";
+        if let (Some(copy), Some(of_backup)) = (&mut given, &contents.files) {
+            take_settings(copy, of_backup);
+            given_origin = "from --keys, with the backup's settings";
+        }
         // A server keeps its own keys and settings. They are newer than the backup's, and the workers trust them.
         let has_own_keys = installed.is_some() && is_complete(&own);
         let candidates = [
             (Some(&own).filter(|_| has_own_keys), "this server's own"),
-            (given.as_ref(), "from --keys"),
+            (given.as_ref(), given_origin),
             (contents.files.as_ref(), "from the backup"),
         ];
         let mut candidates = candidates
@@ -148,9 +153,7 @@ fn install(
         },
         None => anyhow::bail!("neither the backup nor the keys have a cluster.toml; add one"),
     };
-    cluster.address = options.address.clone().or(cluster.address);
-    cluster.vip = options.vip.or(cluster.vip).filter(|_| !options.no_vip);
-    cluster.validate()?;
+    options.apply_to(&mut cluster)?;
     Applied::new(&cluster, true).save(&layout)?;
     let mut flags = options.host.clone();
     if options.check {
@@ -192,6 +195,18 @@ fn read_copy(dir: &Path) -> Result<Files> {
         SHARED_FILES.join(", ")
     );
     Ok(files)
+}
+
+/// Replaces all files of the operator's `copy` that are outside `pki` with those of the backup. The copy may be much
+/// older than the backup, or have no settings.
+fn take_settings(copy: &mut Files, of_backup: &Files) {
+    let is_key = |name: &str| name.starts_with("pki/");
+    copy.0.retain(|name, _| is_key(name));
+    for (name, content) in &of_backup.0 {
+        if !is_key(name) {
+            copy.0.insert(name.clone(), content.clone());
+        }
+    }
 }
 
 fn is_complete(files: &Files) -> bool {
@@ -273,5 +288,29 @@ mod tests {
         let foreign = server(&dir.path().join("theirs"), &[2]);
         let error = stage(&host, &foreign).map(drop).unwrap_err().to_string();
         assert!(error.contains("of another cluster"), "{error}");
+    }
+
+    #[test]
+    fn a_copy_of_the_keys_does_not_displace_the_settings_of_the_backup() {
+        let dir = tempfile::tempdir().unwrap();
+        let copy = server(&dir.path().join("copy"), &[1]);
+        let mut origin = server(&dir.path().join("origin"), &[1]);
+        origin.cluster.api_names = vec!["api.example.com".to_owned()];
+        origin.cluster.save(&origin.layout).unwrap();
+        let root = dir.path().join("new");
+        let mut command = Command::parse_from(["restore", "--root", root.to_str().unwrap()]);
+        let mut contents = Contents::default();
+        contents.files = Some(Files::read(&origin.layout.config_dir()).unwrap());
+        let ca = std::fs::read_to_string(copy.layout.config_dir().join(CA_FILE)).unwrap();
+        for (work, keys) in [
+            ("whole", copy.layout.config_dir()),
+            ("pki", copy.layout.pki_dir()),
+        ] {
+            command.options.keys = Some(keys);
+            let host = Some(origin.host.clone());
+            let staged = Staged::new(&command.options, &contents, host, &root.join(work)).unwrap();
+            assert_eq!(staged.installation.cluster, origin.cluster);
+            assert_eq!(staged.changed_files().unwrap().text(CA_FILE), ca);
+        }
     }
 }

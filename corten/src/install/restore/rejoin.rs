@@ -45,6 +45,9 @@ pub(in crate::install) async fn leave_old_store(
     installation.advance(Stage::Starting)?;
     certificates::issue(installation)?;
     remove_path(&layout.servers_file())?;
+    // Under a new ID, this server orphans the restored objects whose manifests it no longer has, and does not
+    // prune them again.
+    remove_path(&layout.manifests_id_file())?;
     Ok(remove_path(&layout.swap_marker())?)
 }
 

@@ -1,8 +1,8 @@
 //! Starts a server on its restored store, removes what the backup says about the servers that are gone, and tells the
 //! operator what is left to do.
 //!
-//! Invariant: the host daemon starts only after this host's settings are the cluster's, so it never follows the
-//! configuration or the upgrade that was in progress when the backup was taken.
+//! Invariant: the host daemon starts only after the cluster's configuration is settled, so it never follows the change
+//! of the configuration or the upgrade that was in progress when the backup was taken.
 
 use std::time::Instant;
 
@@ -11,12 +11,13 @@ use corten_client::Client;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 
+use super::Options;
 use super::swap::Journal;
 use crate::cluster::identities::SUPER_ADMIN;
 use crate::cluster::roles::Role;
+use crate::configuration;
 use crate::host::certificates;
-use crate::host::config::Installation;
-use crate::host::layout::Layout;
+use crate::host::config::{Installation, Stage};
 use crate::host::seed::NAMESPACE;
 use crate::host::steps::{Progress, STEP_TIMEOUT, delete, retry};
 use crate::install;
@@ -27,12 +28,12 @@ const LEADER_LEASES: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "
 
 /// Starts all units, and returns when this host's Node is Ready. `begin` is the start of the command.
 pub(super) async fn run(
-    layout: &Layout,
+    options: &Options,
     journal: &Journal,
     begin: Instant,
     progress: Progress<'_>,
 ) -> Result<()> {
-    let mut installation = Installation::load(layout)?;
+    let mut installation = Installation::load(options.layout())?;
     certificates::issue(&installation)?;
     install::install_units(&installation).await?;
     for role in [Role::Store, Role::Apiserver] {
@@ -62,10 +63,10 @@ pub(super) async fn run(
         installation.units().start((*role).into()).await?;
     }
     retry(STEP_TIMEOUT, async || {
-        crate::configuration::replace(&client, &installation.cluster).await
+        settle_configuration(&client, options, journal, &installation).await
     })
     .await
-    .context("cannot make this host's settings the cluster's")?;
+    .context("cannot restore the cluster's configuration")?;
     if retry(STEP_TIMEOUT, async || pause_upgrade(&client).await).await? {
         progress(
             "upgrade",
@@ -93,6 +94,29 @@ pub(super) async fn run(
         progress("next", &step);
     }
     Ok(())
+}
+
+/// Puts the restored cluster's configuration in force, and drops a change that was in progress in the backup.
+///
+/// The restored store's own document wins, changed only by the operator's flags. The settings with which this host has
+/// started may be older, or only the public part, and its daemon catches up. The host's settings become the document
+/// only if the store has none, or if the host was a working server, whose settings are newer (decision 0066).
+async fn settle_configuration(
+    client: &Client,
+    options: &Options,
+    journal: &Journal,
+    installation: &Installation,
+) -> Result<()> {
+    // A host in an earlier stage may have got its keys and settings from a restore that did not finish.
+    let was_working_server = !journal.replaces_keys && journal.host.stage == Stage::Installed;
+    let stored = if was_working_server {
+        None
+    } else {
+        configuration::stored_document(client).await?
+    };
+    let mut document = stored.unwrap_or_else(|| installation.cluster.clone());
+    options.apply_to(&mut document)?;
+    configuration::replace(client, &document).await
 }
 
 /// Pauses the upgrade that the backup has recorded, unless it is finished. Returns whether there is such an upgrade.

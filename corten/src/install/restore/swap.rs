@@ -31,7 +31,7 @@ pub(super) struct Journal {
     pub(super) phase: Phase,
     /// The name of the directories that get the old store and the old keys.
     pub(super) aside: String,
-    /// The `host.toml` of a new host. A server keeps the one that it has.
+    /// The `host.toml` of the restored server. It has no generation, so the host daemon takes the next one.
     pub(super) host: HostConfig,
     /// The files to write into the configuration directory.
     pub(super) files: Files,
@@ -97,9 +97,12 @@ impl Journal {
             remove_path(&building)?;
             remove_path(&layout.members_file())?;
             remove_path(&layout.servers_file())?;
-            if !layout.host_file().exists() {
-                installation.advance(self.host.stage)?;
-            }
+            // Under a new ID, this server orphans the restored objects whose manifests it no longer has, and does not
+            // prune them again.
+            remove_path(&layout.manifests_id_file())?;
+            // A server's old `host.toml` is replaced too. Its generation may be lower than the one in the restored
+            // store, and the server would then halt itself.
+            installation.advance(self.host.stage)?;
             self.phase = Phase::Placed;
             self.save(layout)?;
             progress("store", "restored, with this host as its only member");
@@ -302,5 +305,19 @@ mod tests {
             assert!(holds_member(&store.join("before-restore-new"), "old"));
         }
         start().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_restored_server_gets_the_host_file_of_the_journal_and_a_new_id_for_manifests() {
+        let root = tempfile::tempdir().unwrap();
+        let installation = Installation::example(root.path());
+        let layout = &installation.layout;
+        write_public(&layout.host_file(), "from before the restore").unwrap();
+        write_public(&layout.manifests_id_file(), "old").unwrap();
+        let mut journal = prepared(&installation, "new");
+        journal.swap(layout, &|_, _| {}).await.unwrap();
+        let host = HostConfig::load(layout).unwrap().unwrap();
+        assert!(host.generation.is_none());
+        assert!(!layout.manifests_id_file().exists());
     }
 }
