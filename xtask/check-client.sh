@@ -17,6 +17,9 @@ for target in "${targets[@]}"; do
     flags+=(--target "$target")
     flags+=(--config "target.$target.$links.rustc-cfg=['universal']")
     flags+=(--config "target.$target.$links.include='unused'")
+    # The crates psm and stacker assemble a little code, and have no `links` name. A check needs no object files, so they get a
+    # compiler and an archiver that do nothing.
+    export "CC_${target//-/_}=true" "AR_${target//-/_}=true"
 done
 
 step "checking cortenctl for ${targets[*]}"
