@@ -86,7 +86,7 @@ mod tests {
         assert!(plan(899).actions.is_empty());
         assert_eq!(plan(899).requeue_after, Some(Duration::from_secs(1)));
         assert_eq!(plan(900), Plan::of([Action::delete(&request)]));
-        // The same 15 minutes apply if the request is dated two hours ahead.
+        // A request that is dated two hours ahead is deleted 15 minutes after the cleaner first saw it.
         assert!(plan(-7200).actions.is_empty());
         assert_eq!(plan(-6300), Plan::of([Action::delete(&request)]));
     }

@@ -205,7 +205,8 @@ fn prepare(question: &Question) -> (Cluster, Arc<PodInfo>) {
                 .profiles
         }
     };
-    // The same pod is first ranked by the other profiles. A cache that mixed profiles would then change the decision.
+    // Before the pod's own profile decides, rank a copy of the pod under each other profile. A cache that mixed up the
+    // profiles would then change the decision, and the comparison would show it.
     for (_, other) in profiles
         .iter()
         .filter(|(name, _)| **name != pod.scheduler_name)

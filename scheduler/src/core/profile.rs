@@ -86,7 +86,7 @@ pub enum Strategy {
     RequestedToCapacityRatio(Shape),
 }
 
-/// A resource that a score looks at.
+/// A resource, such as CPU or memory, whose usage on a node counts toward that node's score.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScoredResource {
     pub name: ResourceName,

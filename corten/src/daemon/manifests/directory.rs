@@ -121,7 +121,7 @@ impl Directory {
         directory
     }
 
-    /// Of several manifests for one object, keeps the last.
+    /// Drops each manifest whose object a later manifest of the directory declares too.
     fn drop_duplicates(&mut self) {
         let mut seen = BTreeSet::new();
         self.manifests.reverse();
