@@ -81,6 +81,9 @@ pub struct LeaderElector {
     /// The time until which the holder of a deleted Lease may still act as leader. This replica does not create the
     /// Lease again before then.
     vacant_at: Option<Instant>,
+    /// When the latest write of the Lease was sent. No other replica can have seen that write earlier, so the renewal
+    /// deadline counts from here if the write succeeds.
+    sent: Instant,
 }
 
 /// The latest version of the lease, and when it was first observed.
@@ -103,6 +106,7 @@ impl LeaderElector {
                 term,
                 observed: None,
                 vacant_at: None,
+                sent: Instant::now(),
             },
             Leadership(receiver),
         )
@@ -116,9 +120,9 @@ impl LeaderElector {
             // runtime where it is made.
             self.client.use_own_connection();
             let mut number = 0;
-            while let Some(renewed) = self.campaign(&shutdown).await {
+            while self.campaign(&shutdown).await {
                 number += 1;
-                let lost = self.lead(number, renewed, &shutdown).await;
+                let lost = self.lead(number, &shutdown).await;
                 self.term.send_replace(None);
                 if !lost {
                     break;
@@ -130,14 +134,15 @@ impl LeaderElector {
         Box::pin(on_own_thread(Box::pin(election)))
     }
 
-    /// Retries until the lease is acquired. Returns the start of the successful attempt, or `None` at shutdown.
-    async fn campaign(&mut self, shutdown: &Shutdown) -> Option<Instant> {
+    /// Retries until the lease is acquired. Returns true then, and false at shutdown.
+    async fn campaign(&mut self, shutdown: &Shutdown) -> bool {
         let mut outage = Outage::default();
         while !shutdown.is_triggered() {
-            let begin = Instant::now();
-            match self.finished_attempt(shutdown).await? {
-                Ok(true) if shutdown.is_triggered() => return None,
-                Ok(true) => return Some(begin),
+            let Some(attempt) = self.finished_attempt(shutdown).await else {
+                return false;
+            };
+            match attempt {
+                Ok(true) => return !shutdown.is_triggered(),
                 Ok(false) => outage.over(),
                 Err(error) if !outage.should_warn(&error) => {
                     tracing::debug!(lease = %self.config.name, %error, "cannot acquire the leader lease");
@@ -154,7 +159,7 @@ impl LeaderElector {
                 () = tokio::time::sleep(self.config.retry_period.mul_f64(spread)) => {}
             }
         }
-        None
+        false
     }
 
     /// Makes one attempt to acquire the lease, which shutdown does not cancel: the attempt's write may already have
@@ -173,8 +178,8 @@ impl LeaderElector {
 
     /// Keeps renewing the lease, and announces leadership term `number` once the client's caches are fresh. Returns
     /// true if the lease was lost and false at shutdown, like [`Self::hold`].
-    async fn lead(&mut self, number: u64, renewed: Instant, shutdown: &Shutdown) -> bool {
-        let (deadlines, mut deadline) = watch::channel(renewed + self.config.renew_deadline);
+    async fn lead(&mut self, number: u64, shutdown: &Shutdown) -> bool {
+        let (deadlines, mut deadline) = watch::channel(self.sent + self.config.renew_deadline);
         let client = self.client.clone();
         let term = self.term.clone();
         let LeaderConfig { name, identity, .. } = self.config.clone();
@@ -202,17 +207,22 @@ impl LeaderElector {
     /// Renews the lease periodically, and publishes each new renewal deadline in `deadlines`. Returns true if the lease
     /// is lost or cannot be renewed in time, and false at shutdown.
     async fn hold(&mut self, deadlines: &watch::Sender<Instant>, shutdown: &Shutdown) -> bool {
+        // The period counts from the start of an attempt. On a slow API server, a pause after each answer would use up
+        // the time that the next renewal needs.
+        let mut next_attempt = self.sent + self.config.retry_period;
         loop {
             let deadline = *deadlines.borrow();
             tokio::select! {
                 biased;
                 () = shutdown.wait() => return false,
                 () = tokio::time::sleep_until(deadline) => return true,
-                () = tokio::time::sleep(self.config.retry_period) => {}
+                () = tokio::time::sleep_until(next_attempt) => {}
             }
-            let begin = Instant::now();
+            next_attempt = Instant::now() + self.config.retry_period;
             match tokio::time::timeout_at(deadline, self.attempt()).await {
-                Ok(Ok(true)) => drop(deadlines.send_replace(begin + self.config.renew_deadline)),
+                Ok(Ok(true)) => {
+                    deadlines.send_replace(self.sent + self.config.renew_deadline);
+                }
                 Ok(Ok(false)) => return true,
                 Ok(Err(error)) if Instant::now() < deadline => {
                     tracing::warn!(lease = %self.config.name, %error, "cannot renew the leader lease, will retry");
@@ -222,8 +232,18 @@ impl LeaderElector {
         }
     }
 
-    /// Reads the lease, and acquires or renews it if possible. Returns whether this process now holds it.
+    /// Acquires or renews the Lease if possible, and returns whether this process now holds it. A holder renews with one
+    /// request, as in client-go, and reads the Lease only if that has changed since.
+    ///
+    /// # Errors
+    /// Those of the requests. An error does not mean that the Lease is lost.
     pub async fn attempt(&mut self) -> Result<bool> {
+        if let Some(seen) = self.observed.as_ref().filter(|seen| self.holds(seen)) {
+            match self.write(seen.lease.clone()).await {
+                Err(Error::Conflict(_) | Error::NotFound(_)) => {}
+                renewed => return renewed.map(|()| true),
+            }
+        }
         let config = &self.config;
         let Some(lease) = self
             .client
@@ -249,46 +269,51 @@ impl LeaderElector {
         if !is_free(&self.config, &lease, since.elapsed()) {
             return Ok(false);
         }
-        let updated = self
-            .client
-            .update(&claim(&self.config, lease, clock::now()))
-            .await;
-        self.written(updated)
+        let was_ours = is_held_by(&lease, &self.config.identity);
+        match self.write(lease).await {
+            // A conflict on this process's own Lease need not be a lost race: an earlier write that timed out may have
+            // taken effect late.
+            Err(Error::Conflict(_)) if !was_ours => Ok(false),
+            written => written.map(|()| true),
+        }
+    }
+
+    /// Whether `seen` names this process as the holder, and is too recent for another replica to have taken over.
+    fn holds(&self, seen: &Observed) -> bool {
+        is_held_by(&seen.lease, &self.config.identity)
+            && seen.since.elapsed() < self.config.renew_deadline
     }
 
     /// Creates the missing Lease, and returns whether this process now holds it. After another holder's Lease was
     /// deleted, this first waits out the lease duration, since that holder may just have renewed it.
     async fn create(&mut self) -> Result<bool> {
-        let config = &self.config;
         let now = Instant::now();
-        if let Some(Observed { lease, since }) = self.observed.take() {
-            let holder = lease.spec.and_then(|spec| spec.holder_identity);
-            let is_ours =
-                holder.as_ref() == Some(&config.identity) && now < since + config.renew_deadline;
-            self.vacant_at = (!is_ours).then(|| now + config.lease_duration);
+        if let Some(seen) = self.observed.take() {
+            self.vacant_at = (!self.holds(&seen)).then(|| now + self.config.lease_duration);
         }
         if self.vacant_at.is_some_and(|at| now < at) {
             return Ok(false);
         }
-        let lease = claim(config, Lease::default(), clock::now());
-        let created = self.client.create(&lease).await;
-        self.written(created)
+        match self.write(Lease::default()).await {
+            Err(Error::AlreadyExists(_)) => Ok(false),
+            written => written.map(|()| true),
+        }
     }
 
-    /// Records the result of a write of the Lease, and returns whether this process now holds it. Losing the race to
-    /// another replica is not an error.
-    fn written(&mut self, result: Result<Lease>) -> Result<bool> {
-        match result {
-            Ok(lease) => {
-                self.observed = Some(Observed {
-                    lease,
-                    since: Instant::now(),
-                });
-                Ok(true)
-            }
-            Err(Error::Conflict(_) | Error::AlreadyExists(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+    /// Writes `lease` with this process as its holder. A Lease without a resourceVersion is created.
+    async fn write(&mut self, lease: Lease) -> Result<()> {
+        let lease = claim(&self.config, lease, clock::now());
+        self.sent = Instant::now();
+        let lease = if lease.metadata.resource_version.is_some() {
+            self.client.update(&lease).await?
+        } else {
+            self.client.create(&lease).await?
+        };
+        self.observed = Some(Observed {
+            lease,
+            since: Instant::now(),
+        });
+        Ok(())
     }
 
     /// Clears the Lease's holder if that is this process, so that another replica need not wait for the Lease to
@@ -297,10 +322,10 @@ impl LeaderElector {
         let Some(Observed { mut lease, .. }) = self.observed.take() else {
             return;
         };
-        let spec = lease.spec.get_or_insert_default();
-        if spec.holder_identity.as_deref() != Some(&self.config.identity) {
+        if !is_held_by(&lease, &self.config.identity) {
             return;
         }
+        let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = Some(String::new());
         spec.lease_duration_seconds = Some(1);
         let now = micros(clock::now());
@@ -316,6 +341,11 @@ impl LeaderElector {
             }
         }
     }
+}
+
+fn is_held_by(lease: &Lease, identity: &str) -> bool {
+    let spec = lease.spec.as_ref();
+    spec.and_then(|spec| spec.holder_identity.as_deref()) == Some(identity)
 }
 
 /// Whether this process may write the Lease: it holds the Lease, or nobody does, or the Lease was seen `unchanged` for

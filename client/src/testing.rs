@@ -117,7 +117,7 @@ impl Script {
             .push((verb.to_owned(), code, reason.to_owned()));
     }
 
-    /// From now on creates take effect at once, but their responses are delayed.
+    /// From now on gets, creates and updates take effect at once, but their responses are delayed.
     pub(crate) fn delay_responses(&self, slowness: Duration) {
         self.state.lock().slowness = slowness;
     }
@@ -125,6 +125,11 @@ impl Script {
     /// The calls so far, as `verb namespace/name`.
     pub(crate) fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
+    }
+
+    async fn delay(&self) {
+        let slowness = self.state.lock().slowness;
+        tokio::time::sleep(slowness).await;
     }
 
     fn enter(&self, verb: &str, target: &wire::Target) -> Result<(), Status> {
@@ -211,7 +216,9 @@ impl Resources for Script {
     async fn get(&self, request: Request<wire::GetRequest>) -> Answer<wire::ObjectReply> {
         let target = request.into_inner().target.unwrap_or_default();
         self.enter("get", &target)?;
-        Ok(reply(&self.held(&target)?))
+        let held = self.held(&target);
+        self.delay().await;
+        Ok(reply(&held?))
     }
 
     async fn list(&self, request: Request<wire::ListRequest>) -> Answer<wire::ListReply> {
@@ -275,8 +282,7 @@ impl Resources for Script {
             return Err(refusal(409, "AlreadyExists"));
         }
         let created = self.put(&target, &name, object);
-        let slowness = self.state.lock().slowness;
-        tokio::time::sleep(slowness).await;
+        self.delay().await;
         Ok(reply(&created))
     }
 
@@ -297,7 +303,9 @@ impl Resources for Script {
         if object["metadata"]["resourceVersion"] != held["metadata"]["resourceVersion"] {
             return Err(refusal(409, "Conflict"));
         }
-        Ok(reply(&self.put(&target, &target.name, object)))
+        let updated = self.put(&target, &target.name, object);
+        self.delay().await;
+        Ok(reply(&updated))
     }
 
     async fn patch(&self, request: Request<wire::PatchRequest>) -> Answer<wire::ObjectReply> {

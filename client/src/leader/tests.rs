@@ -80,6 +80,44 @@ async fn a_holder_that_cannot_renew_stops_before_another_may_begin() {
     script.refuse_all(false);
 }
 
+/// Regression: with answers this slow, each term ended at its first renewal.
+#[tokio::test(start_paused = true)]
+async fn a_leader_keeps_its_term_while_each_request_takes_seconds() {
+    let script = Script::new(Vec::new());
+    let (client, _stop) = start(script.clone()).await;
+    script.delay_responses(Duration::from_secs(4));
+    let (first, _stop_first) = enter(&script, "a", &client);
+    first.wait_leading().await;
+    let lost = tokio::time::timeout(Duration::from_secs(120), first.wait_lost()).await;
+    assert!(lost.is_err());
+    assert_eq!(first.term(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_does_not_end_a_term_while_the_lease_names_the_leader() {
+    let script = Script::new(Vec::new());
+    let (client, _stop) = start(script.clone()).await;
+    let (first, _stop_first) = enter(&script, "a", &client);
+    first.wait_leading().await;
+    script.refuse_once("update", 409, "Conflict");
+    script.refuse_once("update", 409, "Conflict");
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(first.term(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_term_ends_at_the_next_renewal_when_the_lease_names_another_holder() {
+    let script = Script::new(Vec::new());
+    let (client, _stop) = start(script.clone()).await;
+    let (first, _stop_first) = enter(&script, "a", &client);
+    first.wait_leading().await;
+    let lease: Lease = client.get("kube-system", "test").await.expect("lease");
+    let taken = claim(&config("b"), lease, clock::now());
+    client.update(&taken).await.expect("updated");
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(!first.is_leading());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_dead_holders_lease_expires_by_the_local_clock() {
     let script = Script::new(Vec::new());
