@@ -3,6 +3,7 @@
 //!
 //! Invariant: an unusable CA bundle is an error, never a fallback to the system's roots.
 
+pub(super) mod clients;
 mod extensions;
 
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -25,7 +26,7 @@ use x509_parser::x509::X509Version;
 
 use super::chain::candidates;
 use super::{TlsFiles, certified_key};
-use extensions::{Originals, Unmasking};
+use extensions::Originals;
 
 /// The size limit for a certificate in a CA bundle, in bytes. WebPKI cannot use a larger certificate.
 const CERTIFICATE_BYTES_MAX: usize = 65 << 10;
@@ -272,14 +273,7 @@ impl ServerCertVerifier for Verifier {
                 .filter(|der| authority_validity(der).is_some_and(|it| it.is_valid()));
             let chain: Vec<_> = chain.map(|der| originals.mask(der, false)).collect();
             let chain = candidates(&masked, &chain)?;
-            let originals = &originals;
-            let all = self.algorithms.all.iter();
-            let all: Vec<_> = all
-                .map(|&algorithm| Unmasking {
-                    algorithm,
-                    originals,
-                })
-                .collect();
+            let all = originals.algorithms();
             let all: Vec<&dyn SignatureVerificationAlgorithm> =
                 all.iter().map(|it| it as _).collect();
             verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &chain, now, &all)?;

@@ -13,7 +13,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
@@ -176,13 +176,12 @@ fn verifiers(ca: &Path) -> Result<Verifiers, TlsError> {
             .map_err(|e| unusable(e.to_string()))?;
     }
     let roots = Arc::new(roots);
-    let clients = WebPkiClientVerifier::builder(Arc::clone(&roots))
-        .build()
+    let clients = super::external::clients::ClientVerifier::new(Arc::clone(&roots))
         .map_err(|e| unusable(e.to_string()))?;
     let servers = WebPkiServerVerifier::builder(roots)
         .build()
         .map_err(|e| unusable(e.to_string()))?;
-    Ok((Some(clients), Some(servers)))
+    Ok((Some(Arc::new(clients)), Some(servers)))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {

@@ -1,13 +1,16 @@
 //! Hides from WebPKI the X.509 certificate extensions that WebPKI refuses and Go's verifier accepts.
 //!
 //! WebPKI has no setting to accept these extensions, and a second verifier of chains would be a risk. So WebPKI gets a
-//! masked copy of the certificate, in which these extensions have an unknown identifier and are not critical.
+//! masked copy of the certificate, in which these extensions have an unknown identifier and are not critical. WebPKI
+//! also refuses a leaf certificate of X.509 version 1, so its masked copy has version 3.
 //! Invariant: signatures are verified over the original bytes.
 
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };
+use x509_parser::asn1_rs::{Any, FromDer, Sequence, ToDer};
 use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::x509::X509Version;
 
 /// The DER encoding of a standard certificate extension's OID (below 2.5.29), without its last byte.
 const IDENTIFIER_PREFIX: [u8; 4] = [0x06, 0x03, 0x55, 0x1d];
@@ -17,6 +20,8 @@ const UNASSIGNED: u8 = 0x7f;
 const CRITICAL: [u8; 3] = [0x01, 0x01, 0xff];
 /// The most bytes that can precede a certificate extension's value: the OID, the `critical` flag, a tag and a length.
 const HEAD_BYTES_MAX: usize = 5 + 3 + 1 + 4;
+/// The DER encoding of the field that begins the signed part of a certificate of version 3. Version 1 has no such field.
+const VERSION_3: [u8; 5] = [0xa0, 0x03, 0x02, 0x01, 0x02];
 
 /// Remembers the certificates in which extensions were hidden from WebPKI. Each entry has the certificate's signed part
 /// twice: as WebPKI sees it, and as it was signed.
@@ -31,6 +36,9 @@ impl Originals {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) else {
             return masked.into();
         };
+        if is_leaf && parsed.version() == X509Version::V1 {
+            return self.mask_version(der).unwrap_or(masked).into();
+        }
         let offset = |part: &[u8]| part.as_ptr().addr() - der.as_ptr().addr();
         for extension in parsed
             .extensions()
@@ -52,6 +60,28 @@ impl Originals {
         }
         masked.into()
     }
+
+    /// Returns a copy of the version 1 certificate `der` with version 3, and remembers the original.
+    fn mask_version(&mut self, der: &[u8]) -> Option<Vec<u8>> {
+        let sequence = |parts: [&[u8]; 2]| Sequence::new(parts.concat().into()).to_der_vec().ok();
+        let (_, certificate) = Any::from_der(der).ok()?;
+        let (signature, fields) = Any::from_der(certificate.data).ok()?;
+        let signed = &certificate.data[..certificate.data.len() - signature.len()];
+        let seen = sequence([&VERSION_3, fields.data])?;
+        let masked = sequence([&seen, signature])?;
+        self.0.push((seen, signed.to_vec()));
+        Some(masked)
+    }
+
+    /// The signature algorithms with which WebPKI must verify the certificates that were masked.
+    pub(super) fn algorithms(&self) -> Vec<Unmasking<'_>> {
+        let all = crate::tls::provider().signature_verification_algorithms.all;
+        let unmasking = |&algorithm| Unmasking {
+            algorithm,
+            originals: self,
+        };
+        all.iter().map(unmasking).collect()
+    }
 }
 
 /// Finds the offset of a certificate extension's OID, given the bytes `before` the extension's value. The search is
@@ -65,7 +95,7 @@ pub(super) fn identifier_at(before: &[u8]) -> Option<usize> {
 }
 
 /// Whether Go's X.509 verifier accepts this certificate extension regardless of the rest of the chain, so that it can
-/// be hidden from WebPKI. That includes the extensions about certificate policies, because a server's certificate is
+/// be hidden from WebPKI. That includes the extensions about certificate policies, because a peer's certificate is
 /// never required to have a particular policy.
 fn is_accepted(extension: &X509Extension<'_>, is_leaf: bool) -> bool {
     match extension.parsed_extension() {
@@ -82,8 +112,8 @@ fn is_accepted(extension: &X509Extension<'_>, is_leaf: bool) -> bool {
 /// over the certificate's original bytes.
 #[derive(Debug)]
 pub(super) struct Unmasking<'a> {
-    pub(super) algorithm: &'a dyn SignatureVerificationAlgorithm,
-    pub(super) originals: &'a Originals,
+    algorithm: &'a dyn SignatureVerificationAlgorithm,
+    originals: &'a Originals,
 }
 
 impl SignatureVerificationAlgorithm for Unmasking<'_> {
