@@ -193,6 +193,9 @@ impl HostProblem {
 /// Formats the problem as its message, with the page that says what to do.
 impl std::fmt::Display for HostProblem {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.message.contains(self.runbook()) {
+            return formatter.write_str(&self.message);
+        }
         write!(formatter, "{} (see {})", self.message, self.runbook())
     }
 }

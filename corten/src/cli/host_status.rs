@@ -101,7 +101,7 @@ impl HostStatus {
                 unit.release.clone().unwrap_or_default(),
                 unit.pid.map(|pid| pid.to_string()).unwrap_or_default(),
                 unit.state.to_string(),
-                unit.error.clone().unwrap_or_default(),
+                self.last_error(unit).to_owned(),
             ]
         });
         let mut text = table(["UNIT", "RELEASE", "PID", "STATE", "LAST ERROR"], rows);
@@ -121,6 +121,18 @@ impl HostStatus {
             text.push_str(&format!("warning {}\n", lines.join("\n")));
         }
         text
+    }
+
+    /// A unit's cell in the column LAST ERROR. One problem of the host may stop all units, and is then printed only once.
+    fn last_error<'a>(&self, unit: &'a UnitStatus) -> &'a str {
+        let Some(error) = &unit.error else { return "" };
+        // A long error was cut short.
+        let start = error.trim_end_matches("...");
+        if self.problems.iter().any(|it| it.message.starts_with(start)) {
+            "see the problem below"
+        } else {
+            error
+        }
     }
 
     /// The problem that most likely causes the host's other symptoms.
@@ -152,6 +164,32 @@ mod tests {
     use corten_why::host::ProblemKind;
 
     use super::*;
+
+    #[test]
+    fn a_problem_that_stops_the_units_is_printed_once() {
+        let message = "this disk is a copy (docs/runbooks/cloned-host.md)";
+        let unit = |unit, error: &str| UnitStatus {
+            unit,
+            release: None,
+            pid: None,
+            state: State::Failing,
+            error: Some(error.to_owned()),
+        };
+        let status = HostStatus {
+            units: vec![
+                unit("store", message),
+                unit("apiserver", "this disk is a copy (docs..."),
+                unit("proxy", "port 80 is in use"),
+            ],
+            problems: vec![HostProblem::new(ProblemKind::IdentityCopied, message)],
+            node_problem: None,
+            warnings: Vec::new(),
+        };
+        let text = status.text();
+        for part in ["is a copy", "cloned-host.md", "port 80"] {
+            assert_eq!(text.matches(part).count(), 1, "{text}");
+        }
+    }
 
     #[test]
     fn the_command_fails_exactly_if_it_prints_a_problem() {
