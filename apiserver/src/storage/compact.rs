@@ -66,8 +66,13 @@ async fn round(
         return Ok(None);
     };
     if let Some(compactable) = compactable {
-        store.compact(compactable).await?;
-        tracing::debug!(revision = %compactable, "compacted the store");
+        match store.compact(compactable).await {
+            // A restore from a backup, or an operator with etcdctl, may have compacted further already.
+            Ok(()) | Err(Error::Compacted { .. }) => {
+                tracing::debug!(revision = %compactable, "compacted the store");
+            }
+            Err(error) => return Err(error),
+        }
     }
     Ok(Some(revision))
 }
@@ -88,6 +93,20 @@ fn advance(stored: &[u8], current: Revision) -> (Bytes, Option<Revision>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::Endpoints;
+
+    #[tokio::test]
+    async fn a_round_succeeds_if_the_store_is_compacted_further_already() {
+        let channel = corten_store_services::memory::channel();
+        let store = Store::new(Endpoints::in_process(channel), None);
+        let key = format!("{ROOT}corten/compaction");
+        let mut seen = None;
+        for _ in 0..2 * ROUNDS_KEPT {
+            seen = round(&store, &key, seen).await.expect("a round");
+            let current = store.current_revision().await.expect("a revision");
+            store.compact(current).await.expect("compacted");
+        }
+    }
 
     /// Checks that a revision is compacted after five to nine minutes. The upper bound matters because Kubernetes'
     /// conformance suite waits only ten minutes for a continue token to expire, checking every 20 s.
