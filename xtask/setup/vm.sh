@@ -58,7 +58,9 @@ make_disk() {
     mkfs.ext4 -q -d root "$1" 12G
     rm -rf --one-file-system root
 }
-make_disk disk "${firewalls[@]}"
+# What an ordinary user needs for `corten up --rootless`. A desktop installation has the last two.
+rootless=(uidmap passt dbus-user-session libpam-systemd)
+make_disk disk "${firewalls[@]}" "${rootless[@]}"
 # Debian's cloud-init cannot be installed beside firewalld.
 make_disk cloud-disk cloud-init
 rm -r files
