@@ -33,6 +33,8 @@ install_for() {
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" websockets::"*) $tools kubelet kube-apiserver ;;
         *" clients::keycloak::"*) $tools keycloak ;;
+        *" clients::test_clusters::kube_api_test_"*) $tools kube-api-test kube-apiserver ;;
+        *" clients::test_clusters::"*) $tools python-clients gatekeeper-chart ;;
         *" clients::spark::"*) $tools spark ;;
         *_seaweedfs*) $tools weed ;;
         *" storage::sidecars::"*) $tools csi-{sanity,attacher,resizer,provisioner,node-driver-registrar} ;;

@@ -8,6 +8,7 @@
 //! | kube-rs | `rust` |
 //! | Spark | `spark` |
 //! | kubectl with tokens from Keycloak | `keycloak` |
+//! | fabric8's kube-api-test, the Python client, kube-rs, Helm and the console on the clusters of `corten test` | `test_clusters` |
 
 mod helm;
 mod keycloak;
@@ -15,6 +16,7 @@ mod kubectls;
 mod programs;
 mod rust;
 mod spark;
+mod test_clusters;
 
 use std::process::Command;
 

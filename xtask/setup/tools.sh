@@ -40,10 +40,13 @@ runc_for() {
     GOARCH="${name#*-}" CC="$1-linux-gnu-gcc" PKG_CONFIG_LIBDIR="/usr/lib/$1-linux-gnu/pkgconfig" go_tool runc github.com/opencontainers/runc
 }
 
-# usage: go_file MODULE_DIRECTORY MODULE PATH; the tool is a file of a module that a program is built from.
+# usage: go_file MODULE_DIRECTORY MODULE PATH; the tool is a file or directory of a module that a program is built from.
 go_file() {
     . "$CORTEN_ROOT/xtask/setup/go.sh"
-    install -m 644 "$(go mod download -C "$tools/$1" -json "$2" | jq -r .Dir)/$3" "$bin/$name"
+    local module
+    module="$(go mod download -C "$tools/$1" -json "$2" | jq -r .Dir)"
+    rm -rf "${bin:?}/$name"
+    cp -r --no-preserve=mode "$module/$3" "$bin/$name"
 }
 
 # usage: conda_build VERSION [PACKAGE [PROGRAM]]; with the program `.`, the tool is the directory of all its programs.
@@ -93,9 +96,10 @@ maven_download() {
     mvn -q -B "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:$1" -DoutputDirectory="$bin/$name" "${@:2}" >&2
 }
 
-java_clients() {
-    maven_download copy-dependencies -f "$tools/java/pom.xml"
-    javac -proc:none -cp "$bin/$name/*" -d "$bin/$name" "$tools/java/Fabric8.java"
+# usage: java_build DIRECTORY; the tool is a directory with the libraries of its pom.xml and its compiled classes.
+java_build() {
+    maven_download copy-dependencies -f "$tools/$1/pom.xml"
+    javac -proc:none -cp "$bin/$name/*" -d "$bin/$name" "$tools/$1/"*.java
 }
 
 # usage: unpack_keycloak VERSION
@@ -148,6 +152,7 @@ for name in "$@"; do
         flanneld) go_tool flannel github.com/flannel-io/flannel ;;
         flannel-manifest) once "$(digest "$tools/flannel")" go_file flannel github.com/flannel-io/flannel Documentation/kube-flannel.yml ;;
         flannel-plugin) go_tool flannel-plugin github.com/containernetworking/plugins/plugins/meta/flannel ;;
+        gatekeeper-chart) once "$(go_digest "$tools/ecosystem")" go_file ecosystem github.com/open-policy-agent/gatekeeper/v3 charts/gatekeeper ;;
         gateway-conformance) go_tool "$name" . ;;
         gateway-echo) go_tool gateway-conformance sigs.k8s.io/gateway-api/conformance/echo-basic ;;
         generic-device-plugin) go_tool "$name" "github.com/squat/$name" ;;
@@ -157,10 +162,11 @@ for name in "$@"; do
         helm-[34]) go_tool "$name" "helm.sh/helm/v${name#*-}/cmd/helm" ;;
         helm-4-amd64 | helm-4-arm64) GOARCH="${name##*-}" go_tool helm-4 helm.sh/helm/v4/cmd/helm ;;
         hostpathplugin) go_tool ../conformance ./hostpathplugin ;;
-        java-clients) once "$(digest "$tools/java")" java_clients ;;
+        java-clients) once "$(digest "$tools/java")" java_build java ;;
         javascript-clients) once "$(digest "$tools/javascript")" javascript_clients ;;
         keycloak) once 26.7.3 unpack_keycloak 26.7.3 ;;
         ko) once 0.18.1 conda_build 0.18.1 ;;
+        kube-api-test) once "$(digest "$tools/$name")" java_build "$name" ;;
         kube-controller-manager) go_tool kube-apiserver ./controller-manager ;;
         kube-proxy) once 1.34.3 conda_build 1.34.3 kubernetes-node ;;
         kube-scheduler) go_tool ../conformance k8s.io/kubernetes/cmd/kube-scheduler ;;

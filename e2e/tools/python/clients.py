@@ -1,4 +1,7 @@
-"""What programs in Python do to a cluster, with the official client, unmodified. What is not as expected ends it with an error."""
+"""What programs in Python do to a cluster, with the official client, unmodified. What is not as expected ends it with an error.
+
+Usage: clients.py [STEP...]. Without arguments, all steps run.
+"""
 
 import sys
 import time
@@ -140,8 +143,9 @@ def main():
         ("the dynamic client", lambda: dynamically(api)),
         ("pods", lambda: pods(api, core)),
     ):
-        step()
-        print(name, "ok")
+        if name in sys.argv[1:] or not sys.argv[1:]:
+            step()
+            print(name, "ok")
     core.delete_namespace(NAMESPACE)
 
 

@@ -251,7 +251,7 @@ async fn control_plane(cluster: &Cluster<'_>, nodes: &[Value]) -> Markup {
         "Control plane",
         &html! {
             @if hosts.is_empty() {
-                (view::empty("No host daemon reports here. A cluster of `corten up` has one store member, and takes no backups."))
+                (view::empty("No host daemon reports here. A cluster of `corten up` or `corten test` has one store member, and takes no backups."))
             } @else { dl {
                 dt { "Store" }
                 dd { @for (name, report) in members { .row {
