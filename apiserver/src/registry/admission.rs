@@ -395,7 +395,11 @@ async fn no_escalation(
             let role = Target::of(escalation::GROUP, resource, namespace, name)?;
             match Box::pin(registry.item(&role, None)).await {
                 Ok(role) => authorizer.check_binding(&write, Some(&role.value())).await,
-                Err(status) if status.code() == 404 => authorizer.check_binding(&write, None).await,
+                // Whoever may not bind a missing role is told that it is missing, as in upstream. Flux relies on that.
+                Err(status) if status.code() == 404 => {
+                    let checked = authorizer.check_binding(&write, None).await;
+                    return checked.map_err(|_| status);
+                }
                 Err(status) => return Err(status),
             }
         }

@@ -326,3 +326,23 @@ fn selectors_have_a_limited_number_of_requirements() {
         assert_eq!(selection.is_ok(), is_accepted);
     }
 }
+
+// The answer was 403, and Flux takes only a 404 as the sign that the role must be applied first.
+#[tokio::test]
+async fn binding_a_missing_role_without_the_verb_bind_reports_the_role_as_not_found() {
+    let api = TestApi::start().await;
+    let jane = Context::new(Arc::new(User::authenticated("jane", Vec::<String>::new())));
+    let target = Target::of("rbac.authorization.k8s.io", "rolebindings", "default", "").unwrap();
+    let binding =
+        json!({"metadata": {"name": "b"}, "roleRef": {"kind": "Role", "name": "missing"}});
+    let refusal = api
+        .registry
+        .create(&jane, &target, binding)
+        .await
+        .unwrap_err();
+    assert_eq!(refusal.code(), 404);
+    assert!(
+        refusal.message.ends_with(r#""missing" not found"#),
+        "{refusal:?}"
+    );
+}
