@@ -188,7 +188,8 @@ fn prune(view: View, merged: &Value, last: &Set, owned: &Set) -> Value {
     let pruned = without(view, merged, &last).unwrap_or_else(empty);
     let without_owned = gone(&pruned).difference(&owned);
     let pruned = without(view, merged, &without_owned).unwrap_or_else(empty);
-    let without_foreign = gone(&pruned).intersection(&last);
+    // An owned struct that the second pass has emptied must stay, because it may also hold fields that nobody owns.
+    let without_foreign = gone(&pruned).intersection(&last).difference(&owned);
     without(view, merged, &without_foreign).unwrap_or_else(empty)
 }
 

@@ -497,3 +497,20 @@ fn an_applied_null_removes_atomic_values_only() {
     let kept = applied(&live, &none, "two", false).expect("no conflict");
     assert_eq!(kept["metadata"]["labels"], json!({"a": "b"}));
 }
+
+// The whole struct was pruned, although the manager still applied it and had never owned the other field.
+#[test]
+fn emptying_an_applied_struct_keeps_the_fields_that_nobody_owns() {
+    let config = |context: Value| {
+        let mut config = web(json!([container("c", "a")]));
+        config["spec"]["template"]["spec"]["securityContext"] = context;
+        config
+    };
+    let mut live = applied(&json!({}), &config(json!({"runAsUser": 1})), "one", false).unwrap();
+    live["spec"]["template"]["spec"]["securityContext"]["fsGroup"] = 2.into();
+    let object = applied(&live, &config(json!({})), "one", false).unwrap();
+    assert_eq!(
+        object["spec"]["template"]["spec"]["securityContext"],
+        json!({"fsGroup": 2})
+    );
+}
