@@ -27,6 +27,7 @@ mod mutation;
 #[cfg(test)]
 mod properties;
 mod set;
+mod strict;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -34,10 +35,11 @@ mod versions;
 mod walk;
 
 pub use apply::{Applied, Conflict, apply, conflicts_status, keep_parts};
-pub use decode::{decode_applied, decode_applied_custom};
+pub use decode::{check_merged_custom, decode_applied, decode_applied_custom};
 pub use entries::{Managers, Operation, Writer};
 pub use mutation::merge_mutation;
 pub use set::{Element, Set};
+pub use strict::{apply_strictly, check_versions_of_managers};
 pub use validate::{MANAGER_MAX, manager_error, validate_given};
 use versions::VersionedChanges;
 

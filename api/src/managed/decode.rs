@@ -48,6 +48,13 @@ pub fn decode_applied_custom(
     report(object, validation, duplicates).map_err(Status::bad_request)
 }
 
+/// Checks the custom object that [`super::apply_strictly`] has produced. Unlike after any other write, upstream does not
+/// prune the nulls of this object before it validates it, so they are kept.
+pub fn check_merged_custom(mut object: Value, kind: &CustomKind) -> Result<Value, Status> {
+    coerce(&mut object, kind, Source::Merged)?;
+    Ok(object)
+}
+
 /// Rejects a server-side apply configuration that has unknown fields or duplicate list keys. `unknown` holds the paths
 /// of the unknown fields, and `repeated` holds the messages about the duplicates.
 fn refuse_untyped(

@@ -4,7 +4,7 @@
 
 use corten_json::Value;
 
-use super::Schema;
+use super::{Schema, Type};
 use crate::decode::untyped::object_meta;
 use crate::field::Path;
 
@@ -20,6 +20,8 @@ pub(crate) enum Source {
     Request,
     /// The object comes from a server-side apply request, in which null values have a meaning and are kept.
     Apply,
+    /// The object is the result of a server-side apply. The nulls that validation is going to refuse are kept.
+    Merged,
 }
 
 /// One pruning pass and what it found.
@@ -68,7 +70,12 @@ impl Pruner {
                 true
             }
             (_, Some(schema)) if value.is_null() => {
-                schema.nullable || schema.default.is_some() || self.source == Source::Apply
+                let is_kept = match self.source {
+                    Source::Store | Source::Request => false,
+                    Source::Apply => true,
+                    Source::Merged => schema.ty != Type::Any,
+                };
+                is_kept || schema.nullable || schema.default.is_some()
             }
             (_, Some(schema)) => {
                 self.prune(schema, value, path);

@@ -35,6 +35,7 @@ pub(super) fn build(
         aggregator: Some(Aggregator::new(registry, identity, admin)),
         discovery: Arc::new(discovery::BuiltIn::new(Arc::clone(&registry.embedding))),
         authorizes_health_checks: !registry.embedding.has_additions(),
+        is_strict: !registry.embedding.has_additions(),
         stream_admission: Some(Arc::clone(registry)),
         front_proxies: settings
             .requestheader_client_ca_file

@@ -8,12 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Buf, Bytes, BytesMut};
 use corten_api::protobuf::STREAM_MEDIA_TYPE;
-use corten_api::status::Status;
+use corten_api::status::{Reason, Status};
 use corten_base::linger;
 use corten_base::tasks::{TaskKind, spawn};
 use futures::{SinkExt, StreamExt};
 use http::header::{
-    CONNECTION, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE,
+    CONNECTION, ORIGIN, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE,
 };
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -65,9 +65,7 @@ pub(crate) fn take_upgrade(
     request: &mut Request<Body>,
 ) -> Result<Option<PendingUpgrade>, Status> {
     let is_log = info.resource == "pods" && info.subresource == "log";
-    let upgrade = request.headers().get(UPGRADE);
-    let asks = upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    if !asks || !(is_log || info.verb == Verb::Watch) {
+    if !asks_for_upgrade(request.headers()) || !(is_log || info.verb == Verb::Watch) {
         return Ok(None);
     }
     let key = request.headers().get(SEC_WEBSOCKET_KEY);
@@ -92,18 +90,45 @@ pub(crate) fn take_upgrade(
     }))
 }
 
+/// Refuses the handshakes of a watch that upstream's WebSocket library refuses: with 403 if there is no `Origin` header,
+/// and with 400 if the client offers several subprotocols.
+pub(crate) fn check_strictly(info: &RequestInfo, headers: &HeaderMap) -> Result<(), Status> {
+    if info.verb != Verb::Watch || !asks_for_upgrade(headers) {
+        return Ok(());
+    }
+    if !headers.contains_key(ORIGIN) {
+        let why = "a watch over WebSocket needs the header Origin";
+        return Err(Status::with_code(403, Reason::Forbidden, why));
+    }
+    if offered_protocols(headers).len() > 1 {
+        return Err(Status::bad_request(
+            "a watch over WebSocket may offer only one subprotocol",
+        ));
+    }
+    Ok(())
+}
+
+fn asks_for_upgrade(headers: &HeaderMap) -> bool {
+    let upgrade = headers.get(UPGRADE);
+    upgrade.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+fn offered_protocols(headers: &HeaderMap) -> Vec<&str> {
+    headers
+        .get_all(SEC_WEBSOCKET_PROTOCOL)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(',').map(str::trim))
+        .collect()
+}
+
 /// Chooses one of the WebSocket subprotocols that the client offers, and the matching way to split the response into
 /// messages. Authentication has already removed any subprotocol that carries a bearer token.
 fn negotiate_protocol(
     headers: &HeaderMap,
     is_log: bool,
 ) -> Result<(Option<&str>, Framing), Status> {
-    let offered: Vec<&str> = headers
-        .get_all(SEC_WEBSOCKET_PROTOCOL)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(',').map(str::trim))
-        .collect();
+    let offered = offered_protocols(headers);
     if !is_log {
         // A browser fails the connection unless the server names one of the subprotocols that it has offered.
         return Ok((offered.first().copied(), Framing::Lines));

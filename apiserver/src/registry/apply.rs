@@ -69,8 +69,18 @@ impl Registry {
         let (config, warnings) = decode_configuration(context, target, part, body)?;
         let writer = writer_of(context, target, Operation::Apply);
         let now = meta::format_time(context.now);
+        let is_strict = !self.embedding.has_additions();
+        let apply = if is_strict {
+            managed::apply_strictly
+        } else {
+            managed::apply
+        };
+        let check = |merged: Value| match descriptor.custom() {
+            Some(custom) if is_strict => managed::check_merged_custom(merged, custom),
+            _ => Ok(descriptor.check(merged, FieldValidation::Ignore)?.object),
+        };
         let merge = |live: &Value, config: &Value, managers: Managers| {
-            let applied = managed::apply(ty, live, config, managers, &writer, context.force, &now);
+            let applied = apply(ty, live, config, managers, &writer, context.force, &now);
             if !conversions.is_none_or(Conversions::is_complete) {
                 return Err(Status::service_unavailable("conversions are missing"));
             }
@@ -80,11 +90,13 @@ impl Registry {
             let mut live = old.clone();
             let managers = Managers::of(old);
             meta::metadata_mut(&mut live).remove("managedFields");
+            if let Some(custom) = descriptor.custom().filter(|_| is_strict) {
+                managed::check_versions_of_managers(custom, &live, &managers)?;
+                managed::check_versions_of_managers(custom, &config, &managers)?;
+            }
             let mut applied = merge(&live, &config, managers)?;
             managed::keep_parts(ty, old, &mut applied.object);
-            let mut new = descriptor
-                .check(applied.object, FieldValidation::Ignore)?
-                .object;
+            let mut new = check(applied.object)?;
             managed_fields::set(&mut new, applied.managers.to_json());
             Ok(new)
         };
@@ -112,9 +124,7 @@ impl Registry {
                 let empty = Value::Object(corten_json::Map::new());
                 let mut applied = merge(&empty, &config, Managers::default())?;
                 restore_status(target, body, &mut applied.object)?;
-                let mut new = descriptor
-                    .check(applied.object, FieldValidation::Ignore)?
-                    .object;
+                let mut new = check(applied.object)?;
                 managed_fields::set(&mut new, applied.managers.to_json());
                 self.create_object(context, target, new, Ownership::Keep)
                     .await

@@ -201,10 +201,11 @@ impl Registry {
             }
             _ => stored.clone(),
         };
-        target
-            .descriptor
-            .strategy()
-            .decode_from_storage(&mut object);
+        // For a custom object, this step drops the field managers of removed API versions. Upstream keeps them.
+        if self.embedding.has_additions() || !target.descriptor.is_custom() {
+            let strategy = target.descriptor.strategy();
+            strategy.decode_from_storage(&mut object);
+        }
         Ok(object)
     }
 

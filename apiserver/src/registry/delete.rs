@@ -9,6 +9,7 @@ use bytes::Bytes;
 use corten_api::field::{FieldError, Path};
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
+use corten_api::level::ApiLevel;
 use corten_api::meta;
 use corten_api::status::{Details, Status};
 use corten_api::strategy::GracefulDelete;
@@ -183,6 +184,12 @@ impl Registry {
                 return Ok(dry(target, &current, old, plan_deletion, context.now));
             }
             let key = target.store_key();
+            let plan_deletion = match plan_deletion {
+                Deletion::Remove if self.marks_before_removal(target, &old) => {
+                    Deletion::Mark(without_grace(old.clone(), context.now))
+                }
+                other => other,
+            };
             let exemption = plan_deletion.exemption(context, target, &old);
             let (txn, marked) = match plan_deletion {
                 Deletion::Pending if fresh => return Ok(Reply::item(current)),
@@ -214,7 +221,9 @@ impl Registry {
                     return Ok(removed(target, &current, old, context.now));
                 }
                 (Committed::Applied(revision), Some(own)) => {
-                    return Ok(Reply::item(own.applied(revision)?));
+                    let marked = own.applied(revision)?;
+                    Box::pin(self.remove_if_released(context, target, &marked)).await?;
+                    return Ok(Reply::item(marked));
                 }
                 (Committed::Refused(mut states), _) => {
                     current = self.decode_stored(target, states.swap_remove(0))?;
@@ -229,11 +238,42 @@ impl Registry {
         ))
     }
 
+    /// Whether an object that needs no grace period is first stored as terminating, and removed by a second write. Upstream
+    /// does that for pods, and some operators look for the `deletionTimestamp`. Only a test cluster pays for the second write.
+    fn marks_before_removal(&self, target: &Target, old: &Value) -> bool {
+        !self.embedding.has_additions()
+            && is_graceful(target, old)
+            && meta::deletion_grace_seconds(old) != Some(0)
+    }
+
+    /// Removes the pod `marked` if nothing keeps it, which is the second write of [`Self::marks_before_removal`].
+    async fn remove_if_released(
+        &self,
+        context: &Context,
+        target: &Target,
+        marked: &Item,
+    ) -> Result<(), Status> {
+        if self.embedding.has_additions() {
+            return Ok(());
+        }
+        let object = marked.value();
+        if is_released(&target.descriptor, &object) {
+            let txn = Txn::delete(&target.store_key(), marked.revision);
+            let txn = txn.recording(self.recorder(context, target).delete(&object, None));
+            // If another write comes first, that write removes the pod, because it finds it released.
+            self.store
+                .commit(&txn.exempt(Some(Exemption::Deletion)))
+                .await?;
+        }
+        Ok(())
+    }
+
     /// If `removed` is a Service, deletes the Endpoints of the same name. That includes hand-written Endpoints, which
     /// no controller owns. A failure is only logged.
     pub(super) async fn delete_endpoints_of(&self, context: &Context, removed: &Target) {
         let resource = (removed.descriptor.group(), removed.descriptor.resource());
-        if resource != ("", "services") || !self.embedding.controller_work {
+        let is_own_job = || self.embedding.controller_work || self.caches.level() == ApiLevel::V35;
+        if resource != ("", "services") || !is_own_job() {
             return;
         }
         let deletion = async {
@@ -491,18 +531,27 @@ fn set_propagation(object: &mut Value, wanted: Option<Propagation>) {
     }
 }
 
+/// Whether the object is of a kind with graceful deletion.
+fn is_graceful(target: &Target, object: &Value) -> bool {
+    let strategy = target.descriptor.strategy();
+    strategy.graceful_delete(object, Some(0)) != GracefulDelete::Immediate
+}
+
+/// Marks an object as terminating, with a grace period of zero.
+fn without_grace(mut object: Value, now: Timestamp) -> Value {
+    if !meta::is_deleting(&object) {
+        let generation = meta::generation(&object) + 1;
+        meta::set_generation(&mut object, generation);
+    }
+    meta::set_deletion(&mut object, now, 0);
+    object
+}
+
 /// The response after an object was removed; `last` is its final state.
-fn removed(target: &Target, item: &Arc<Item>, mut last: Value, now: Timestamp) -> Reply {
-    let graceful = target.descriptor.strategy().graceful_delete(&last, Some(0));
-    if graceful != GracefulDelete::Immediate {
-        // An object of a kind with graceful deletion is returned as if it had first been marked as terminating, with a
-        // grace period of zero.
-        if !meta::is_deleting(&last) {
-            let generation = meta::generation(&last) + 1;
-            meta::set_generation(&mut last, generation);
-        }
-        meta::set_deletion(&mut last, now, 0);
-        return Reply::value(last);
+fn removed(target: &Target, item: &Arc<Item>, last: Value, now: Timestamp) -> Reply {
+    if is_graceful(target, &last) {
+        // An object of a kind with graceful deletion is returned as if it had first been marked as terminating.
+        return Reply::value(without_grace(last, now));
     }
     if target.descriptor.returns_deleted_object() {
         return Reply::item(Arc::clone(item));

@@ -1,14 +1,17 @@
-//! The steps of a write that only an embedded API server takes: the rules of upstream that Corten otherwise relaxes,
+//! The steps of a request that only an embedded API server takes: the rules of upstream that Corten otherwise relaxes,
 //! and the switches for privileged containers and gang scheduling.
 //!
 //! Invariant: with the default [`Embedding`], these steps change and refuse nothing.
 
 use corten_api::field::{FieldError, Path};
 use corten_api::json::Get;
+use corten_api::selector::FieldSelector;
+use corten_api::status::Status;
 use corten_api::{meta, names};
 use corten_json::Value;
 
 use super::Target;
+use super::write::Part;
 use crate::embedding::Embedding;
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -59,10 +62,18 @@ pub(super) fn raise_generation(
 }
 
 /// The errors of `object` beyond those that its kind's validation finds.
-pub(super) fn validate(embedding: &Embedding, target: &Target, object: &Value) -> Vec<FieldError> {
+pub(super) fn validate(
+    embedding: &Embedding,
+    target: &Target,
+    part: Part<'_>,
+    object: &Value,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let is_strict = !embedding.has_additions();
-    if embedding.allow_privileged && !is_strict {
+    if is_strict && (target.descriptor.group(), target.descriptor.resource()) == ("", "nodes") {
+        check_declared_features(object.at("status").list("declaredFeatures"), &mut errors);
+    }
+    if part == Part::Status || (embedding.allow_privileged && !is_strict) {
         return errors;
     }
     if let Some(path) = pod_spec_path(target) {
@@ -88,6 +99,35 @@ pub(super) fn validate(embedding: &Embedding, target: &Target, object: &Value) -
         }
     }
     errors
+}
+
+/// Fails with 400 if ReplicaSets are selected by `status.replicas`, which upstream allows only for ReplicationControllers.
+pub(super) fn check_selector(
+    embedding: &Embedding,
+    target: &Target,
+    selector: &FieldSelector,
+) -> Result<(), Status> {
+    const FIELD: &str = "status.replicas";
+    let resource = (target.descriptor.group(), target.descriptor.resource());
+    if !embedding.has_additions()
+        && resource == ("apps", "replicasets")
+        && selector.fields().any(|field| field == FIELD)
+    {
+        return Err(Status::bad_request(format!(
+            "field label not supported: {FIELD}"
+        )));
+    }
+    Ok(())
+}
+
+/// Fails with 400 if a patch has removed or emptied `apiVersion`. Corten otherwise takes the version from the URL.
+pub(super) fn check_patched(embedding: &Embedding, patched: &Value) -> Result<(), Status> {
+    if !embedding.has_additions() && patched.is_object() && patched.text("apiVersion").is_empty() {
+        return Err(Status::bad_request(
+            "a patch may not remove the object's apiVersion",
+        ));
+    }
+    Ok(())
 }
 
 /// The field path of the pod spec in the built-in kinds that have one.
@@ -156,5 +196,35 @@ fn forbid_empty_name(parent: &Value, path: &Path<'_>, field: &str, errors: &mut 
     };
     for reason in reasons {
         errors.push(FieldError::invalid(&path.child(field), "", reason));
+    }
+}
+
+/// Refuses the declared features of a Node unless they are sorted, unique, and named like `Feature` or `Feature/part`.
+fn check_declared_features(features: &[Value], errors: &mut Vec<FieldError>) {
+    const NAME_BYTES_MAX: usize = 253;
+    let is_word = |word: &str| {
+        word.starts_with(|first: char| first.is_ascii_alphabetic())
+            && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
+    let path = Path::new("status.declaredFeatures");
+    let mut previous = None;
+    for (index, name) in features.iter().filter_map(Value::as_str).enumerate() {
+        let path = path.index(index);
+        let is_valid = name.len() <= NAME_BYTES_MAX
+            && name.starts_with(|first: char| first.is_ascii_uppercase())
+            && name.split('/').all(is_word);
+        if !is_valid {
+            errors.push(FieldError::invalid(&path, name, "invalid feature name"));
+        }
+        if previous == Some(name) {
+            errors.push(FieldError::duplicate(&path, name));
+        } else if previous > Some(name) {
+            errors.push(FieldError::invalid(
+                &path,
+                name,
+                "list must be sorted alphabetically",
+            ));
+        }
+        previous = Some(name);
     }
 }

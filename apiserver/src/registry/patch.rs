@@ -11,7 +11,7 @@ use corten_api::{custom, decode, meta, patch};
 use corten_json::Value;
 
 use super::write::part_of;
-use super::{Context, Registry, Reply, Target};
+use super::{Context, Registry, Reply, Target, embedded};
 use crate::http::verb::Verb;
 
 /// The patch type.
@@ -59,6 +59,7 @@ impl Registry {
         let target_gvk = target.gvk();
         let mut compute = |old: &Value| {
             let patched = apply(kind, &target_gvk, old, &patch)?;
+            embedded::check_patched(&self.embedding, &patched)?;
             let validation = context.validation;
             let errors = errors.clone();
             let patched = match target.custom_kind() {

@@ -14,7 +14,7 @@ use corten_api::status::Status;
 use corten_api::strategy::Fields;
 
 use super::continue_token::Token;
-use super::{Registry, Reply, Target};
+use super::{Registry, Reply, Target, embedded};
 use crate::fairness::throttle::Throttle;
 use crate::http::verb::Verb;
 use crate::storage::cache::{Item, ResourceCache, Selection, Snapshot, Watch, WatchStart};
@@ -137,6 +137,7 @@ impl Registry {
         options: &ListOptions,
     ) -> Result<List, Status> {
         let selection = selection(target, &options.label_selector, &options.field_selector)?;
+        embedded::check_selector(&self.embedding, target, &selection.fields)?;
         if target.descriptor.is_virtual() {
             return self.components(target, &selection).await;
         }
@@ -204,6 +205,7 @@ impl Registry {
     ) -> Result<Watch, Status> {
         let cache = self.cache(target)?;
         let mut selection = selection(target, &options.label_selector, &options.field_selector)?;
+        embedded::check_selector(&self.embedding, target, &selection.fields)?;
         if !target.name.is_empty() {
             // The object's name is added to the client's field selector and does not replace it, because authorization
             // may have depended on that selector.

@@ -7,6 +7,7 @@
 
 use corten_api::custom::{ScalePaths, field_at, set_field_at};
 use corten_api::field::{FieldError, Path};
+use corten_api::json::Get;
 use corten_api::managed::{self, Managers};
 use corten_api::meta::{self, GroupKind};
 use corten_api::patch;
@@ -87,6 +88,7 @@ impl Registry {
     ) -> Result<Reply, Status> {
         let (scale, warnings) = decode_configuration(context, target, Part::Main, body)?;
         replicas_of(target, &scale)?;
+        let is_strict = !self.embedding.has_additions();
         let gvk = target.descriptor.gvk();
         let ty = target
             .descriptor
@@ -106,6 +108,9 @@ impl Registry {
         let mut compute = |old: &Value| {
             let mut live = old.clone();
             let managers = Managers::of(old);
+            if is_strict && !context.force {
+                require_owned_replicas(target, old, &scale, &managers)?;
+            }
             meta::metadata_mut(&mut live).remove("managedFields");
             let applied =
                 managed::apply(ty, &live, &config, managers, &writer, context.force, &now)
@@ -152,6 +157,31 @@ pub(super) fn scaled(target: &Target, old: &Value, scale: &Value) -> Result<Valu
         meta::set_uid(&mut new, &meta::uid(scale).to_owned().into());
     }
     Ok(new)
+}
+
+/// Fails with a conflict if an apply of `scale` would change replicas that no field manager owns. For upstream, such a
+/// Scale has no managedFields yet, so its first apply finds all fields in the hands of `before-first-apply`.
+fn require_owned_replicas(
+    target: &Target,
+    old: &Value,
+    scale: &Value,
+    managers: &Managers,
+) -> Result<(), Status> {
+    let path = replicas_path(target);
+    let mut versions = old["metadata"].list("managedFields").iter();
+    let is_owned = versions.any(|entry| managers.owns(entry.text("apiVersion"), path));
+    // Go omits zero replicas from a Scale, so they do not get an owner.
+    let current = field_at(old, path).filter(|replicas| replicas.as_i64() != Some(0));
+    match (current, scale["spec"].get("replicas")) {
+        (Some(current), Some(applied)) if current != applied && !is_owned => {
+            let manager = r#""before-first-apply" with subresource "scale" using autoscaling/v1"#;
+            Err(managed::conflicts_status(&[managed::Conflict {
+                manager: manager.to_owned(),
+                path: ".spec.replicas".to_owned(),
+            }]))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn replicas_of(target: &Target, scale: &Value) -> Result<i64, Status> {

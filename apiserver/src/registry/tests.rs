@@ -230,7 +230,10 @@ async fn names_are_generated_and_dry_runs_leave_nothing() {
     let dated = json!({"metadata": {"name": "a", "resourceVersion": "7"}});
     // controller-runtime's tests of its dry-run client create the copy of a stored object.
     let copy = api.registry.create(&dry, &maps(""), dated.clone()).await;
-    assert_eq!(copy.unwrap().into_value()["metadata"]["name"], "a");
+    assert_eq!(
+        copy.unwrap().into_value()["metadata"]["resourceVersion"],
+        "7"
+    );
     assert_eq!(
         api.registry
             .create(&Context::internal(), &maps(""), dated)

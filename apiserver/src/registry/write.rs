@@ -81,7 +81,7 @@ pub(super) enum Ownership {
 
 /// An object that is ready to be stored.
 pub(super) struct Prepared {
-    /// The object to store, in its storage version and without a resourceVersion.
+    /// The object to store, in its storage version. It has no resourceVersion, except in a dry-run create.
     pub(super) object: Value,
     /// Texts of the `Warning` headers.
     pub(super) warnings: Vec<String>,
@@ -445,10 +445,7 @@ impl Write<'_> {
         let warnings = errors
             .into_result()
             .map_err(|errors| self.invalid(&errors))?;
-        let errors = match self.part {
-            Part::Status => Vec::new(),
-            _ => embedded::validate(&self.registry.embedding, &self.target, object),
-        };
+        let errors = embedded::validate(&self.registry.embedding, &self.target, self.part, object);
         if errors.is_empty() {
             Ok(warnings)
         } else {
@@ -506,7 +503,10 @@ impl Write<'_> {
         {
             return Err(Status::bad_request("exceeded max depth"));
         }
-        meta::set_revision(&mut object, None);
+        // A dry-run create answers with the resourceVersion that the client has sent, as upstream does.
+        if old.is_some() || !self.context.dry_run {
+            meta::set_revision(&mut object, None);
+        }
         Ok(Prepared {
             object,
             warnings,
@@ -524,7 +524,9 @@ impl Write<'_> {
         }
         let mut object = prepared.object;
         let strategy = self.target.descriptor.strategy();
-        meta::set_revision(&mut object, self.old_revision());
+        if let Some(revision) = self.old_revision() {
+            meta::set_revision(&mut object, Some(revision));
+        }
         strategy.decode_from_storage(&mut object);
         Ok(Outcome::Written(
             Reply::value(object).warn(prepared.warnings),

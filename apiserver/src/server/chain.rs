@@ -111,6 +111,8 @@ pub struct Extensions {
     pub discovery: Arc<discovery::BuiltIn>,
     /// Whether requests for the health checks are authorized like any other, as upstream does.
     pub authorizes_health_checks: bool,
+    /// Whether the URL paths and WebSocket handshakes that only Corten tolerates are refused.
+    pub is_strict: bool,
 }
 
 /// The method of limiting concurrent requests.

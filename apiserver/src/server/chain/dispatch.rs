@@ -39,6 +39,13 @@ impl FilterChain {
         if let Some(backend) = aggregator.and_then(|aggregator| aggregator.backend_of(&info)) {
             return Box::pin(backend.proxy(&caller, request)).await;
         }
+        if self.extensions.is_strict {
+            // Corten skips the empty segments of a path, and upstream finds no route for them.
+            if info.subresource != "proxy" && request.uri().path().contains("//") {
+                return Err(Status::no_such_path());
+            }
+            websocket::check_strictly(&info, request.headers())?;
+        }
         if !info.is_resource_request {
             let merge = aggregator
                 .map(|aggregator| aggregator.intercept(&mut request))

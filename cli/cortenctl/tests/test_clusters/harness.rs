@@ -38,6 +38,13 @@ impl Sandbox {
         self.0.path()
     }
 
+    /// Writes the file `name` in this directory, and returns its path.
+    pub(crate) fn write(&self, name: &str, text: &str) -> PathBuf {
+        let path = self.path().join(name);
+        std::fs::write(&path, text).unwrap();
+        path
+    }
+
     /// Prepares `cortenctl ARGUMENTS` in this directory, without the variables of the user who runs the tests.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(PROGRAM);
@@ -163,6 +170,8 @@ impl Api {
             let config = kube::Config::from_custom_kubeconfig(kubeconfig, &options).await;
             let mut config = config.unwrap();
             config.proxy_url = None;
+            // The client would repeat a request that gets 503, and the test would never see that response.
+            config.default_retry = false;
             kube::Client::try_from(config).unwrap()
         });
         Self { client, runtime }
@@ -175,16 +184,26 @@ impl Api {
             "PATCH" => "application/merge-patch+json",
             _ => "application/json",
         };
+        self.request_with(method, path, &[("content-type", content_type)], body)
+    }
+
+    /// Sends a request as [`Self::request`] does, with exactly these headers.
+    pub(crate) fn request_with(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &Value,
+    ) -> (u16, Value) {
         let bytes = match body {
             Value::Null => Vec::new(),
             body => body.to_string().into_bytes(),
         };
-        let request = http::Request::builder()
-            .method(method)
-            .uri(path)
-            .header("content-type", content_type)
-            .body(bytes.into())
-            .unwrap();
+        let mut request = http::Request::builder().method(method).uri(path);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(bytes.into()).unwrap();
         let exchange = async {
             let response = self.client.send(request).await.unwrap();
             let code = response.status().as_u16();

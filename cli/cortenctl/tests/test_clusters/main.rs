@@ -8,3 +8,4 @@ mod commands;
 mod flags;
 mod harness;
 mod skip;
+mod strictness;
