@@ -19,6 +19,7 @@
 //! net, clock       the network and time, which a simulation replaces
 //! jwt, pki         keys for tokens; the certificate authority
 //! config, command  configuration files; programs of the host
+//! file             replaces a file atomically
 //! backoff, tokens  delays: exponential, and by token bucket
 //! limit            connections and requests, in total and for each client
 //! body             reads and leaves out HTTP bodies
@@ -37,6 +38,8 @@ pub mod clock;
 #[cfg(unix)]
 pub mod command;
 pub mod config;
+#[cfg(unix)]
+pub mod file;
 pub mod jwt;
 pub mod limit;
 pub mod linger;

@@ -5,9 +5,7 @@ mod authority_dates;
 mod requests;
 mod subject;
 
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -19,6 +17,8 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 pub use requests::{SigningRequest, Subject};
+
+use crate::file::{self, Durability};
 
 /// How long before its creation a certificate becomes valid, to allow for clock skew between hosts.
 pub const BACKDATE: Duration = Duration::from_secs(5 * 60);
@@ -317,25 +317,11 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), PkiError> {
         path: path.to_owned(),
         source,
     };
-    let aside = path.with_extension(format!("new-{}", std::process::id()));
     let write_all = || -> std::io::Result<()> {
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
         }
-        // An existing file with the temporary name is removed and not reused, because it may be another user's file or
-        // symlink.
-        let _ = std::fs::remove_file(&aside);
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&aside)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&aside, path)?;
-        // The directory is synced too. Otherwise a power loss could undo this rename but keep a later write, such as
-        // the record that this file was written.
-        std::fs::File::open(path.with_file_name("."))?.sync_all()
+        file::replace(path, text.as_bytes(), mode, Durability::Synced)
     };
     write_all().map_err(fail)
 }

@@ -8,9 +8,10 @@
 //! duration, url      Go's durations and URLs
 //! names, quantity    DNS names and labels; resource quantities
 //! semver, timestamp  semantic versions; RFC 3339
-//! quote              Go's quoting of strings
+//! boolean, quote     Go's spellings of true and false; Go's quoting of strings
 //! ```
 
+pub mod boolean;
 pub mod duration;
 pub mod formats;
 pub mod names;

@@ -48,12 +48,8 @@ impl Query {
     /// Whether any of the query parameters `keys` is set to `1`, `true` or another spelling of true. An absent
     /// parameter counts as false.
     pub(super) fn flag(&self, keys: &[&str]) -> bool {
-        keys.iter().any(|key| {
-            matches!(
-                self.get(key),
-                Some("1" | "t" | "T" | "true" | "TRUE" | "True")
-            )
-        })
+        let value = |key: &str| corten_syntax::boolean::parse(self.get(key)?);
+        keys.iter().any(|key| value(key) == Some(true))
     }
 
     pub(super) fn number(&self, key: &'static str) -> Result<Option<u64>, QueryError> {

@@ -117,7 +117,7 @@ impl Query {
             // Upstream parses `pretty`, unlike the other flags, with Go's `strconv.ParseBool`, and treats an invalid
             // value as false (`k8s.io/apiserver/pkg/endpoints/handlers/negotiation/negotiate.go`).
             "pretty" if !value.is_empty() => {
-                self.pretty = matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True");
+                self.pretty = corten_syntax::boolean::parse(value) == Some(true);
             }
             "includeObject" => self.include_object = Some(value.to_owned()),
             _ => {}

@@ -93,10 +93,8 @@ fn convert<'a>(
 }
 
 fn to_bool<'a>(args: &mut Args<'_, 'a>) -> Result<Value<'a>> {
-    convert(args, |text| match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true.into()),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false.into()),
-        _ => None,
+    convert(args, |text| {
+        corten_syntax::boolean::parse(text).map(Value::from)
     })
 }
 
