@@ -13,6 +13,7 @@ pub mod autoscaler;
 pub mod certificates;
 pub mod container;
 pub mod ingress;
+pub mod lifecycle;
 pub mod limit_range;
 pub mod load_balancer;
 pub mod namespace;

@@ -8,7 +8,7 @@ mod build;
 pub mod cli;
 pub mod eviction;
 pub mod kubelet;
-pub(crate) mod preemption;
+mod preemption;
 pub mod shutdown;
 mod validation;
 
@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::node_admission::{Rejection, Shortfall};
 use corten_api::rules::pod::is_active;
 use corten_base::admin::AdminServer;
 use corten_base::shutdown::{Shutdown, spawn_until};
@@ -28,9 +29,8 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use self::admission::{Admission, Rejection};
+use self::admission::Admission;
 use self::allocation::Allocator;
-use self::preemption::Shortfall;
 use crate::config::Config;
 use crate::node::NodeReporter;
 use crate::pod::Event;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_api::rules;
 use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, Caches, MetaCache};
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 
 use self::objects::{Key, Objects};
 use self::versions::Versions;
-use crate::container::spec::{self, env};
+use crate::container::spec::env;
 use crate::message::shortened;
 use crate::traits::{ApiFailure, ObjectSource, PodApi, PodRef, Policies, SourceError};
 
@@ -308,7 +309,7 @@ impl ObjectSource for ClusterApi {
         let pull_secrets = pod_spec.image_pull_secrets.iter().flatten();
         let mut secrets: BTreeSet<String> = pull_secrets.map(|it| it.name.clone()).collect();
         let mut config_maps = BTreeSet::new();
-        for (_, container) in spec::containers(pod) {
+        for (_, container) in rules::container::containers(pod) {
             let references = env::references(&container);
             config_maps.extend(references.0);
             secrets.extend(references.1);

@@ -6,10 +6,10 @@ pub mod capabilities;
 pub mod mounts;
 pub mod pressure;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
+use corten_api::rules::node_admission::Capacity;
 use jiff::Timestamp;
 
 use crate::cgroup::{Cgroups, ContainerStats};
@@ -47,9 +47,6 @@ pub struct Device {
     pub minor: u64,
     pub mode: u32,
 }
-
-/// The amount of each of a node's resources, by name, in base units: milli-CPU, bytes or counts.
-pub type Capacity = BTreeMap<String, i64>;
 
 fn read(path: &str) -> String {
     crate::supervisor::text::read(path).unwrap_or_default()

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::ip::pod_cidrs;
+use corten_api::rules::node_admission::Capacity;
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{Cache, CacheOptions, Changes};
 use corten_client::events::Recorder;
@@ -21,8 +22,8 @@ use tokio::sync::watch;
 
 use crate::devices::{self, Resources};
 use crate::fence::Fence;
+use crate::host::HostFacts;
 use crate::host::pressure::Pressures;
-use crate::host::{Capacity, HostFacts};
 use crate::traits::{ImageService, PodNetwork};
 
 pub use disks::DiskMonitor;

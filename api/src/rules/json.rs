@@ -9,14 +9,20 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::pod;
+use super::keys::LABEL_SIMULATED_NODE;
 use super::qos::QosClass;
 use super::quantity::ResourceList;
+use super::{pod, simulated_node};
 use crate::json::Get;
 
 /// Whether a pod that is given as JSON has succeeded or failed. The typed counterpart is [`pod::is_terminal`].
 pub fn is_terminal(pod: &Value) -> bool {
     pod::is_terminal_phase(pod.at("status").text("phase"))
+}
+
+/// [`simulated_node::is_simulated`] for a JSON node.
+pub fn is_simulated_node(node: &Value) -> bool {
+    node.at("metadata").at("labels").text(LABEL_SIMULATED_NODE) == simulated_node::LABEL_VALUE
 }
 
 /// [`pod::is_ready`] for a JSON pod.

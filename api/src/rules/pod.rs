@@ -14,6 +14,8 @@ pub const RESIZE_PENDING: &str = "PodResizePending";
 pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 /// The action of a restart rule that starts the pod again from its first init container.
 pub const RESTART_ALL: &str = "RestartAllContainers";
+/// The lowest priority of system-critical pods.
+pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// `status.phase`, or `Pending` if it is not set.
 pub fn phase(pod: &Pod) -> PodPhase {
@@ -35,6 +37,12 @@ pub fn is_terminal_phase(phase: &str) -> bool {
 /// Whether the pod is neither terminal nor being deleted.
 pub fn is_active(pod: &Pod) -> bool {
     !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
+}
+
+/// Whether the pod has the priority of a system-critical pod, so that its node never evicts it for another pod.
+pub fn is_critical(pod: &Pod) -> bool {
+    let priority = pod.spec.as_ref().and_then(|spec| spec.priority);
+    priority.is_some_and(|priority| priority >= CRITICAL_PRIORITY)
 }
 
 /// The pod's first status condition whose type is `type_`.

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use corten_api::rules::sysctls::Setting;
 use corten_node_agent::cgroup::ContainerStats;
 use corten_node_agent::container::runtime::{
     Container, ContainerRuntime, ExecOutput, RuntimeError, StartOutcome, StartRequest,
 };
 use corten_node_agent::container::sandbox::Sandbox;
 use corten_node_agent::container::sandbox::owned::Owner;
-use corten_node_agent::container::spec::sysctls::Setting;
 use corten_node_agent::supervisor::fence;
 use corten_node_agent::supervisor::record::{ContainerDir, ExitRecord, StartedRecord, boot_id};
 use corten_node_agent::traits::{

@@ -1,19 +1,17 @@
 //! Node admission: checks that a bound pod can run here, because the scheduler may have raced or been bypassed. Pure,
 //! except that [`Admission`] reads the Node and its pods from the API.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use corten_api::rules::devices::extended::is_claimed;
-use corten_api::rules::keys::{LABEL_OS, TAINT_MEMORY_PRESSURE};
-use corten_api::rules::node_affinity::RequiredNodeAffinity;
-use corten_api::rules::pod::EVICTED;
+use corten_api::rules::keys::TAINT_MEMORY_PRESSURE;
+use corten_api::rules::node_admission::{self, Capacity, Rejection, Shortfall};
+use corten_api::rules::pod::{EVICTED, is_critical};
 use corten_api::rules::qos::QosClass;
-use corten_api::rules::resources::{Field, desired, is_extended_resource, pod_request};
+use corten_api::rules::resources::is_extended_resource;
+use corten_api::rules::sysctls::Allowed;
 use corten_api::rules::taint::is_tolerated;
-use corten_api::rules::{MetaExt, TaintEffect};
-use corten_api::rules::{host_port, quantity};
+use corten_api::rules::{MetaExt, TaintEffect, quantity};
 use corten_base::shutdown::Shutdown;
 use corten_client::cache::{CacheOptions, MetaCache};
 use corten_client::options::ListOptions;
@@ -22,11 +20,8 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
 use super::allocation::Allocator;
-use super::preemption::{Shortfall, is_critical};
 use crate::container::spec::apparmor;
-use crate::container::spec::sysctls::{self, Allowed};
 use crate::devices::Resources;
-use crate::host::Capacity;
 use crate::host::pressure::Pressures;
 use crate::node::NodeReporter;
 use crate::worker::context::NodeContext;
@@ -38,27 +33,6 @@ const REFRESH_WAIT: Duration = Duration::from_secs(10);
 /// How many refreshes of the node's pod metadata may fail in one admission check while the API still answers. The limit
 /// is low because all other pods wait meanwhile.
 const REFRESHES_MAX: usize = 3;
-
-/// Why node admission rejects a pod. The reason and the message go into the pod's status.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Rejection {
-    pub(super) reason: String,
-    pub(super) message: String,
-}
-
-impl Rejection {
-    pub(super) fn new(reason: impl Into<String>, cause: &str) -> Self {
-        Self {
-            reason: reason.into(),
-            message: cause.to_owned(),
-        }
-    }
-
-    /// A rejection for a failed scheduling predicate. `name` is the name of the scheduler plugin, which tools match on.
-    fn predicate(name: &str, cause: &str) -> Self {
-        Self::new(name, &format!("Predicate {name} failed: {cause}"))
-    }
-}
 
 /// The inputs for admitting new pods.
 pub(super) struct Admission {
@@ -211,50 +185,10 @@ struct NodeState<'a> {
 impl NodeState<'_> {
     fn evaluate(&self, others: &[&Pod], pod: &Pod) -> Result<Vec<Shortfall>, Rejection> {
         check_pressures(self.pressures, pod)?;
-        sysctls::settings(pod, self.sysctls)
-            .map_err(|cause| Rejection::new("SysctlForbidden", &cause))?;
-        check_system(pod)?;
-        let shortfalls = shortfalls(&self.allocatable, others, pod);
-        if let Some(shortfall) = shortfalls.first().filter(|_| !is_critical(pod)) {
-            return Err(Rejection::new(
-                format!("OutOf{}", shortfall.name),
-                &shortfall.to_string(),
-            ));
-        }
-        self.check_node(pod)?;
-        check_ports(others, pod)?;
-        self.check_taints(pod)?;
+        let shortfalls =
+            node_admission::check(self.node, &self.allocatable, self.sysctls, others, pod)?;
         apparmor::check(pod, self.apparmor).map_err(|cause| Rejection::new("AppArmor", &cause))?;
         Ok(shortfalls)
-    }
-
-    fn check_node(&self, pod: &Pod) -> Result<(), Rejection> {
-        if pod
-            .spec
-            .as_ref()
-            .is_none_or(|spec| RequiredNodeAffinity::compile(spec).matches_node(self.node))
-        {
-            return Ok(());
-        }
-        let cause = "node(s) didn't match Pod's node affinity/selector";
-        Err(Rejection::predicate("NodeAffinity", cause))
-    }
-
-    /// Rejects a pod that does not tolerate a `NoExecute` taint of the node. `NoSchedule` taints are left to the
-    /// scheduler.
-    fn check_taints(&self, pod: &Pod) -> Result<(), Rejection> {
-        let taints = self
-            .node
-            .spec
-            .iter()
-            .flat_map(|s| s.taints.iter().flatten());
-        let mut ending = taints.filter(|taint| taint.effect == TaintEffect::NoExecute);
-        let tolerations = || pod.spec.iter().flat_map(|s| s.tolerations.iter().flatten());
-        if ending.all(|taint| is_tolerated(tolerations(), taint)) {
-            return Ok(());
-        }
-        let cause = "node(s) had taints that the pod didn't tolerate";
-        Err(Rejection::predicate("TaintToleration", cause))
     }
 }
 
@@ -286,72 +220,6 @@ fn check_pressures(short: Pressures, pod: &Pod) -> Result<(), Rejection> {
     }
     let cause = format!("The node had condition: [{}]. ", names.join(" "));
     Err(Rejection::new(EVICTED, &cause))
-}
-
-/// Rejects pods for another operating system.
-fn check_system(pod: &Pod) -> Result<(), Rejection> {
-    let label = pod.metadata.labels.as_ref();
-    let label = label.and_then(|labels| labels.get(LABEL_OS));
-    if label.is_some_and(|system| system != "linux") {
-        let cause = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
-        return Err(Rejection::new("PodOSSelectorNodeLabelDoesNotMatch", cause));
-    }
-    let wanted = pod.spec.as_ref().and_then(|spec| spec.os.as_ref());
-    if wanted.is_some_and(|system| system.name != "linux") {
-        let cause = "Failed to admit pod as the OS field doesn't match node OS";
-        return Err(Rejection::new("PodOSNotSupported", cause));
-    }
-    Ok(())
-}
-
-/// The resources of which too little is left for the pod.
-pub(super) fn shortfalls(allocatable: &Capacity, others: &[&Pod], pod: &Pod) -> Vec<Shortfall> {
-    let requests = pod
-        .spec
-        .iter()
-        .flat_map(|spec| desired(spec, Field::Requests));
-    let mut names: BTreeSet<String> = requests.map(|(name, _)| name.to_owned()).collect();
-    // Skip extended resources that the node does not advertise. They may be managed outside the node, so their absence
-    // is no reason to reject the pod.
-    names.retain(|name| !is_extended_resource(name) || allocatable.contains_key(name));
-    let first = ["pods", "cpu", "memory", "ephemeral-storage"];
-    let rest = names.iter().map(String::as_str);
-    let rest = rest.filter(|name| !first.contains(name));
-    let all = first.into_iter().chain(rest);
-    all.filter_map(|name| {
-        let of = |pod: &Pod| match name {
-            "pods" => 1,
-            _ if is_claimed(pod, name) => 0,
-            _ => pod_request(pod, name),
-        };
-        let shortfall = Shortfall {
-            name: name.to_owned(),
-            requested: of(pod),
-            used: others
-                .iter()
-                .map(|other| of(other))
-                .fold(0, i64::saturating_add),
-            capacity: match (name, allocatable.get(name)) {
-                ("pods", None) => i64::MAX,
-                (_, found) => found.copied().unwrap_or(0),
-            },
-        };
-        (shortfall.requested > 0 && shortfall.missing() > 0).then_some(shortfall)
-    })
-    .collect()
-}
-
-fn check_ports(others: &[&Pod], pod: &Pod) -> Result<(), Rejection> {
-    let mut ours = host_port::UsedPorts::default();
-    ours.add(&host_port::of_pod(pod));
-    if others
-        .iter()
-        .any(|other| ours.conflicts(&host_port::of_pod(other)))
-    {
-        let cause = "node(s) didn't have free ports for the requested pod ports";
-        return Err(Rejection::predicate("NodePorts", cause));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -11,14 +11,13 @@ use std::time::Duration;
 
 use corten_api::rules::pod::{is_active, is_terminal};
 use corten_api::rules::qos::QosClass;
-use corten_api::rules::resources::pod_request;
+use corten_api::rules::resize::{decide, grows};
 use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Workers, admission};
-use crate::host::Capacity;
+use super::Workers;
 use crate::pod::Event;
-use crate::pod::resize::{Allocation, Pending, Reason, Verdict, message};
+use crate::pod::resize::{Allocation, Pending, Verdict, message};
 use crate::traits::PodRef;
 use crate::worker;
 use crate::worker::context::NodeContext;
@@ -198,44 +197,6 @@ fn keep(context: &NodeContext, pod: &Pod, allocation: &Allocation) -> bool {
     written.is_ok()
 }
 
-/// Whether a pod's desired resources fit next to the other pods' allocations.
-fn decide(
-    allocatable: &Capacity,
-    others: &[&Pod],
-    now: &Pod,
-    desired: &Pod,
-) -> Result<(), (Reason, String)> {
-    for name in ["memory", "cpu"] {
-        let capacity = allocatable.get(name).copied().unwrap_or(0);
-        let wanted = pod_request(desired, name);
-        if wanted > capacity {
-            let why = format!(
-                "Node didn't have enough capacity: {name}, requested: {wanted}, capacity: {capacity}"
-            );
-            return Err((Reason::Infeasible, why));
-        }
-    }
-    // Shrinking is possible even on a full node.
-    if !grows(now, desired) {
-        return Ok(());
-    }
-    // Only CPU and memory can be resized in place.
-    let shortfalls = admission::shortfalls(allocatable, others, desired);
-    let shortfall = shortfalls
-        .into_iter()
-        .find(|shortfall| matches!(shortfall.name.as_str(), "cpu" | "memory"));
-    match shortfall {
-        Some(shortfall) => Err((Reason::Deferred, shortfall.to_string())),
-        None => Ok(()),
-    }
-}
-
-fn grows(now: &Pod, desired: &Pod) -> bool {
-    ["memory", "cpu"]
-        .into_iter()
-        .any(|name| pod_request(desired, name) > pod_request(now, name))
-}
-
 /// The sort key for pending pod resizes. Resizes that do not grow come first, and the rest is ordered by priority, QoS
 /// class and waiting time.
 type Rank = (bool, Reverse<i32>, bool, Duration);
@@ -262,67 +223,6 @@ mod tests {
         let container = json!({"name": "c", "resources": {"requests": requests}});
         serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [container]}}))
             .expect("a pod")
-    }
-
-    #[test]
-    fn resizes_are_granted_deferred_or_infeasible() {
-        let allocatable: Capacity = [
-            ("cpu".to_owned(), 1000),
-            ("memory".to_owned(), 1000),
-            ("pods".to_owned(), 10),
-        ]
-        .into();
-        let now = pod("200m", "200");
-        let shortfalls = "Node didn't have enough";
-        for (other, desired, expected) in [
-            (("500m", "500"), ("500m", "500"), Ok(())),
-            (
-                ("500m", "500"),
-                ("501m", "500"),
-                Err((
-                    Reason::Deferred,
-                    format!(
-                        "{shortfalls} resource: cpu, requested: 501, used: 500, capacity: 1000"
-                    ),
-                )),
-            ),
-            (
-                ("500m", "500"),
-                ("100m", "600"),
-                Err((
-                    Reason::Deferred,
-                    format!(
-                        "{shortfalls} resource: memory, requested: 600, used: 500, capacity: 1000"
-                    ),
-                )),
-            ),
-            (
-                ("0", "0"),
-                ("1001m", "500"),
-                Err((
-                    Reason::Infeasible,
-                    format!("{shortfalls} capacity: cpu, requested: 1001, capacity: 1000"),
-                )),
-            ),
-            (
-                ("0", "0"),
-                ("1001m", "1001"),
-                Err((
-                    Reason::Infeasible,
-                    format!("{shortfalls} capacity: memory, requested: 1001, capacity: 1000"),
-                )),
-            ),
-            // The node is full, but a resize that only shrinks the pod needs no room.
-            (("900m", "900"), ("150m", "200"), Ok(())),
-        ] {
-            let other = pod(other.0, other.1);
-            let desired = pod(desired.0, desired.1);
-            assert_eq!(
-                decide(&allocatable, &[&other], &now, &desired),
-                expected,
-                "{desired:?}"
-            );
-        }
     }
 
     #[test]

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::rules::node_admission::Capacity;
+use corten_api::rules::sysctls::Allowed;
 use corten_base::admin::AdminServer;
 use corten_base::pki::{Authority, CertRequest, Usage};
 use corten_base::shutdown::{Shutdown, spawn_until};
@@ -30,7 +32,6 @@ use crate::cgroup::Cgroups;
 use crate::config::Config;
 use crate::container::runtime::ContainerRuntime;
 use crate::container::sandbox::DnsSettings;
-use crate::container::spec::sysctls::Allowed;
 use crate::devices::Devices;
 use crate::host;
 use crate::host::pressure::{Limits, Pressures};
@@ -341,7 +342,7 @@ fn make_private(path: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
 }
 
-type Built = (Arc<NodeContext>, host::Capacity);
+type Built = (Arc<NodeContext>, Capacity);
 
 fn context(
     config: &Config,

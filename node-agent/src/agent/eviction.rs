@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::rules::pod::is_critical;
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
 use corten_base::shutdown::Shutdown;
@@ -14,7 +15,6 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
 use crate::agent::Workers;
-use crate::agent::preemption::is_critical;
 use crate::cgroup::{GroupLimits, cpu_shares};
 use crate::host::pressure::{Gauge, Limits, Observed, Pressures, Resource};
 use crate::images::Collector;

@@ -1,57 +1,13 @@
 //! Selects the pods to preempt for a critical pod on a full node. Pure.
 
+use corten_api::rules::node_admission::Shortfall;
+use corten_api::rules::pod::is_critical;
 use corten_api::rules::qos::QosClass;
 use corten_api::rules::resources::pod_request;
 use k8s_openapi::api::core::v1::Pod;
 
-/// The lowest priority of system-critical pods.
-const CRITICAL_PRIORITY: i32 = 2_000_000_000;
-
 fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0)
-}
-
-/// Whether the pod is critical, and so never evicted for another pod.
-pub(crate) fn is_critical(pod: &Pod) -> bool {
-    priority(pod) >= CRITICAL_PRIORITY
-}
-
-/// A resource of which the node has too little for a pod. All amounts are in the resource's base unit.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Shortfall {
-    pub(super) name: String,
-    pub(super) requested: i64,
-    pub(super) used: i64,
-    pub(super) capacity: i64,
-}
-
-impl Shortfall {
-    pub(super) fn missing(&self) -> i64 {
-        let free = self.capacity.saturating_sub(self.used);
-        self.requested.saturating_sub(free)
-    }
-
-    fn given_by(&self, pod: &Pod) -> i64 {
-        match self.name.as_str() {
-            "pods" => 1,
-            name => pod_request(pod, name),
-        }
-    }
-}
-
-impl std::fmt::Display for Shortfall {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self {
-            name,
-            requested,
-            used,
-            capacity,
-        } = self;
-        write!(
-            f,
-            "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
-        )
-    }
 }
 
 /// Chooses the pods to preempt so that the critical `pod` fits, and returns their indexes in `others`. `None` if all
@@ -74,7 +30,7 @@ pub(super) fn victims(pod: &Pod, others: &[&Pod], shortfalls: &[Shortfall]) -> O
     // resource's shortfall.
     let missing = |ended: &[usize]| -> i64 {
         let rest = |shortfall: &Shortfall| {
-            let given = ended.iter().map(|at| shortfall.given_by(others[*at]));
+            let given = ended.iter().map(|at| given_by(shortfall, others[*at]));
             let rest = shortfall.missing() - given.fold(0, i64::saturating_add);
             rest.max(0).saturating_mul(1000) / shortfall.missing().max(1) + i64::from(rest > 0)
         };
@@ -83,7 +39,7 @@ pub(super) fn victims(pod: &Pod, others: &[&Pod], shortfalls: &[Shortfall]) -> O
     let size = |at: usize| -> i64 {
         shortfalls
             .iter()
-            .map(|shortfall| shortfall.given_by(others[at]))
+            .map(|shortfall| given_by(shortfall, others[at]))
             .sum()
     };
     let mut chosen: Vec<usize> = Vec::new();
@@ -109,8 +65,17 @@ pub(super) fn victims(pod: &Pod, others: &[&Pod], shortfalls: &[Shortfall]) -> O
     Some(chosen)
 }
 
+/// How much of the resource that is short the node gets back when it preempts `pod`.
+fn given_by(shortfall: &Shortfall, pod: &Pod) -> i64 {
+    match shortfall.name.as_str() {
+        "pods" => 1,
+        name => pod_request(pod, name),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use corten_api::rules::pod::CRITICAL_PRIORITY;
     use serde_json::json;
 
     use super::*;

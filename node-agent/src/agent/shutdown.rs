@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use corten_api::rules::pod::is_critical;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -101,7 +102,7 @@ pub(super) async fn serve(
 /// Whether other pods may depend on this pod, so that it stops last at a host shutdown. DaemonSet pods count too:
 /// volume drivers and log shippers are DaemonSets, and not all of them have a critical priority.
 fn serves_the_node(pod: &Pod) -> bool {
-    super::preemption::is_critical(pod) || controller(pod) == Some("DaemonSet")
+    is_critical(pod) || controller(pod) == Some("DaemonSet")
 }
 
 fn controller(pod: &Pod) -> Option<&str> {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use corten_api::rules::sysctls::Setting;
 use jiff::Timestamp;
 use oci_spec::runtime::{LinuxNamespaceType, Process, Spec};
 use sha2::{Digest, Sha256};
@@ -23,7 +24,6 @@ use super::UNKNOWN_EXIT_CODE;
 use super::sandbox::Sandbox;
 use super::sandbox::owned::Owner;
 use super::spec::devices::images_are_nodev;
-use super::spec::sysctls::Setting;
 use crate::cgroup::{Cgroups, ContainerStats};
 use crate::fs_calls;
 use crate::supervisor::record::{

@@ -12,12 +12,12 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use corten_api::rules::sysctls::Setting;
 use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::spec::generate::SharedNamespaces;
 use super::spec::mounts::PodFiles;
-use super::spec::sysctls::Setting;
 use crate::host::mounts::is_mounted;
 use crate::supervisor::mount_options;
 use crate::supervisor::namespaces::NamespaceSettings;

@@ -13,27 +13,12 @@ pub mod devices;
 pub mod generate;
 pub mod mounts;
 pub mod seccomp;
-pub mod sysctls;
 
 use std::collections::BTreeSet;
 
-use corten_api::rules::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{
-    Container, EphemeralContainer, Pod, ResourceRequirements, SecurityContext, VolumeDevice,
-    VolumeMount,
+    Pod, ResourceRequirements, SecurityContext, VolumeDevice, VolumeMount,
 };
-
-/// The role of a container in its pod: init, sidecar, app or ephemeral.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
-)]
-pub enum ContainerKind {
-    Init,
-    /// An init container with restartPolicy Always: runs beside the app containers.
-    Sidecar,
-    App,
-    Ephemeral,
-}
 
 /// Fields that containers of all kinds have, borrowed from the pod.
 #[derive(Clone, Copy)]
@@ -45,60 +30,7 @@ pub struct ContainerRef<'a> {
     pub volume_devices: &'a [VolumeDevice],
 }
 
-/// Converts an ephemeral container to an ordinary `Container`. The two types differ only in the ephemeral container's
-/// target.
-pub fn as_container(ephemeral: &EphemeralContainer) -> Container {
-    let e = ephemeral.clone();
-    Container {
-        args: e.args,
-        command: e.command,
-        env: e.env,
-        env_from: e.env_from,
-        image: e.image,
-        image_pull_policy: e.image_pull_policy,
-        name: e.name,
-        resources: e.resources,
-        security_context: e.security_context,
-        stdin: e.stdin,
-        stdin_once: e.stdin_once,
-        termination_message_path: e.termination_message_path,
-        termination_message_policy: e.termination_message_policy,
-        tty: e.tty,
-        volume_devices: e.volume_devices,
-        volume_mounts: e.volume_mounts,
-        working_dir: e.working_dir,
-        ..Container::default()
-    }
-}
-
-/// All containers of a pod in starting order, with their kind.
-pub fn containers(pod: &Pod) -> Vec<(ContainerKind, Container)> {
-    let Some(spec) = &pod.spec else {
-        return Vec::new();
-    };
-    let init = spec.init_containers.iter().flatten().map(|container| {
-        (
-            if is_sidecar(container) {
-                ContainerKind::Sidecar
-            } else {
-                ContainerKind::Init
-            },
-            container.clone(),
-        )
-    });
-    let app = spec
-        .containers
-        .iter()
-        .map(|container| (ContainerKind::App, container.clone()));
-    let ephemeral = spec
-        .ephemeral_containers
-        .iter()
-        .flatten()
-        .map(|container| (ContainerKind::Ephemeral, as_container(container)));
-    init.chain(app).chain(ephemeral).collect()
-}
-
-/// Like [`containers`], but borrows the pod's containers instead of copying them. Use it for work that is repeated for
+/// Like [`corten_api::rules::container::containers`], but borrows the pod's containers instead of copying them. Use it for work that is repeated for
 /// each variable or volume of a pod.
 pub fn container_refs(pod: &Pod) -> impl Iterator<Item = ContainerRef<'_>> {
     let init = pod

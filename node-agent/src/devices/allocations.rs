@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::container::{ContainerKind, containers};
 use corten_api::rules::devices::extended::is_claimed;
 use corten_api::rules::quantity;
 use corten_api::rules::resources::is_extended_resource;
@@ -24,7 +25,6 @@ use tonic::Status;
 use super::edits::Edits;
 use super::plugins::{Plugins, Resources};
 use super::{ThisBoot, save};
-use crate::container::spec::{ContainerKind, containers};
 use crate::host::mounts::ignore_absent;
 use crate::supervisor::record::read_json;
 use crate::traits::SetupError;

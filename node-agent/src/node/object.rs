@@ -7,6 +7,7 @@ use corten_api::messages::node::DiskState;
 use corten_api::rules::keys::{
     LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA,
 };
+use corten_api::rules::node_admission::Capacity;
 use corten_api::rules::resources::is_extended_resource;
 use corten_api::rules::{ConditionStatus, TaintEffect, conditions, node_features};
 use jiff::Timestamp;
@@ -125,7 +126,7 @@ pub(super) fn inherit(node: &mut Node, deleted: &Node) {
     }
 }
 
-fn quantities(capacity: &host::Capacity) -> BTreeMap<String, Quantity> {
+fn quantities(capacity: &Capacity) -> BTreeMap<String, Quantity> {
     let text = |name: &str, value: i64| match name {
         "cpu" if value % 1000 == 0 => (value / 1000).to_string(),
         "cpu" => format!("{value}m"),
@@ -171,7 +172,7 @@ pub(super) fn status(
         .collect();
     // A device plugin's resource replaces an operator's extended resource of the same name.
     let devices = reporter.devices.borrow().clone();
-    let with_extended = |own: &host::Capacity, count: fn(&Resource) -> usize| {
+    let with_extended = |own: &Capacity, count: fn(&Resource) -> usize| {
         let mut all = quantities(own);
         all.extend(extended.clone());
         all.extend(
@@ -467,7 +468,7 @@ mod tests {
 
     #[test]
     fn quantity_texts() {
-        let capacity: host::Capacity = [("cpu", 1500), ("memory", 2048), ("pods", 110)]
+        let capacity: Capacity = [("cpu", 1500), ("memory", 2048), ("pods", 110)]
             .map(|(n, v)| (n.to_owned(), v))
             .into();
         let texts: Vec<_> = quantities(&capacity).into_values().map(|q| q.0).collect();

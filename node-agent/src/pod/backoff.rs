@@ -2,12 +2,7 @@
 
 use std::time::Duration;
 
-/// The first delay of the back-off for container restarts and image pulls.
-pub const INITIAL: Duration = Duration::from_secs(10);
-/// The longest delay of the back-off for container restarts and image pulls.
-pub const MAX: Duration = Duration::from_secs(300);
-/// The back-off resets after this long without a failure.
-const FORGET: Duration = Duration::from_secs(600);
+use corten_api::rules::container::{BACKOFF_INITIAL, BACKOFF_MAX, BACKOFF_RESET};
 
 /// The exponential back-off of one container's restarts or image pulls. The first failure is retried at once. Later
 /// failures wait 10 s, 20 s, and so on.
@@ -20,7 +15,7 @@ impl Backoff {
     /// Restores a checkpointed back-off from its next delay and the start of the last attempt.
     pub fn resumed(delay: Duration, updated: Duration) -> Self {
         Self {
-            current: Some((delay.min(MAX), updated)),
+            current: Some((delay.min(BACKOFF_MAX), updated)),
         }
     }
 
@@ -33,7 +28,7 @@ impl Backoff {
     /// How long the next restart or image pull must wait after a failure at the time `failed_at`.
     pub fn delay(&self, failed_at: Duration) -> Duration {
         match self.current {
-            Some((delay, updated)) if failed_at.saturating_sub(updated) <= FORGET => delay,
+            Some((delay, updated)) if failed_at.saturating_sub(updated) <= BACKOFF_RESET => delay,
             _ => Duration::ZERO,
         }
     }
@@ -41,8 +36,8 @@ impl Backoff {
     /// Records that an attempt begins at `now`, which makes the delay after the next failure longer.
     pub fn tried(&mut self, now: Duration) {
         let next = match self.delay(now) {
-            Duration::ZERO => INITIAL,
-            delay => (delay * 2).min(MAX),
+            Duration::ZERO => BACKOFF_INITIAL,
+            delay => (delay * 2).min(BACKOFF_MAX),
         };
         self.current = Some((next, now));
     }

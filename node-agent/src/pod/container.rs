@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use corten_api::rules::pod::RESTART_ALL;
+use corten_api::rules::container::{self, ContainerKind, NEVER, restart_policy};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{
-    Container, ContainerRestartRule, LinuxContainerUser, ResourceRequirements,
-};
+use k8s_openapi::api::core::v1::{Container, LinuxContainerUser, ResourceRequirements};
 
 use super::backoff::Backoff;
 use super::probing::ProbeMachine;
 use super::types::{Exit, Now};
-use crate::container::spec::ContainerKind;
 use crate::message::shortened;
 use crate::probes::ProbeKind;
 use crate::traits::ImageRecord;
@@ -160,8 +157,6 @@ pub struct ContainerMachine {
 /// How long to wait before starting a container again after an error in its configuration. Such errors need a manual
 /// fix.
 pub const CONFIG_RETRY: Duration = Duration::from_secs(10);
-/// The `restartPolicy` of containers that are never restarted.
-const NEVER: &str = "Never";
 
 impl ContainerMachine {
     pub fn new(kind: ContainerKind, spec: Container) -> Self {
@@ -271,66 +266,27 @@ impl ContainerMachine {
     /// stop for a resize, an image change or a failed probe.
     pub fn restarts(&self, pod_policy: &str, exit_code: i32) -> bool {
         self.again
-            || (self.probe_failed && self.policy(pod_policy) != NEVER)
+            || (self.probe_failed && restart_policy(&self.spec, pod_policy) != NEVER)
             || self.restarts_by_policy(pod_policy, exit_code)
     }
 
-    /// Whether `exit_code` alone causes a restart. The container's rules for exit codes are asked first, then its own
-    /// policy, then the pod's (KEP-5307).
+    /// Whether `exit_code` alone causes a restart, by the container's restart rules or its restart policy.
     pub fn restarts_by_policy(&self, pod_policy: &str, exit_code: i32) -> bool {
-        match self.kind {
-            ContainerKind::Sidecar => true,
-            ContainerKind::Ephemeral => false,
-            ContainerKind::Init => {
-                exit_code != 0
-                    && (self.rule_for(exit_code).is_some() || self.policy(pod_policy) != NEVER)
-            }
-            ContainerKind::App => {
-                self.rule_for(exit_code).is_some()
-                    || match self.policy(pod_policy) {
-                        NEVER => false,
-                        "OnFailure" => exit_code != 0,
-                        _ => true,
-                    }
-            }
-        }
+        container::restarts(self.kind, &self.spec, pod_policy, exit_code)
     }
 
     /// Whether the container may run more than once, because of its restart policy or a restart rule.
     pub fn is_restartable(&self, pod_policy: &str) -> bool {
         let rules = self.spec.restart_policy_rules.as_deref().unwrap_or(&[]);
-        self.policy(pod_policy) != NEVER || !rules.is_empty()
-    }
-
-    /// The container's own restart policy, or else the pod's.
-    fn policy<'a>(&'a self, pod_policy: &'a str) -> &'a str {
-        self.spec.restart_policy.as_deref().unwrap_or(pod_policy)
+        restart_policy(&self.spec, pod_policy) != NEVER || !rules.is_empty()
     }
 
     /// Whether the container has exited with a code for which a restart rule restarts all containers of the pod. A stop
     /// for a resize or a new image does not count.
     pub fn restarts_all(&self) -> bool {
-        let rule = self.ended().and_then(|it| self.rule_for(it.exit.exit_code));
-        self.kind != ContainerKind::Ephemeral
-            && !self.again
-            && rule.is_some_and(|it| it.action == RESTART_ALL)
-    }
-
-    /// The container's first `restartPolicyRules` entry that matches `exit_code`. Every rule's action restarts at least
-    /// this container.
-    fn rule_for(&self, exit_code: i32) -> Option<&ContainerRestartRule> {
-        let rules = self.spec.restart_policy_rules.as_deref().unwrap_or(&[]);
-        let fits = |rule: &&ContainerRestartRule| {
-            rule.exit_codes.as_ref().is_some_and(|codes| {
-                let listed = codes.values.iter().flatten().any(|code| *code == exit_code);
-                match codes.operator.as_str() {
-                    "In" => listed,
-                    "NotIn" => !listed,
-                    _ => false,
-                }
-            })
-        };
-        rules.iter().find(fits)
+        let has_rule =
+            |ended: &Ended| container::restarts_all(self.kind, &self.spec, ended.exit.exit_code);
+        !self.again && self.ended().is_some_and(has_rule)
     }
 
     /// When an ended container may run again.

@@ -14,8 +14,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules;
+use corten_api::rules::container::ContainerKind;
 use corten_api::rules::devices::extended::is_device_resource;
 use corten_api::rules::pod::EVICTED;
+use corten_api::rules::pod_status::{DEADLINE_EXCEEDED, DEADLINE_EXCEEDED_MESSAGE, READY_TO_START};
 use corten_api::rules::resources::{Field, of_containers};
 use corten_api::rules::{ConditionStatus, PodPhase};
 use corten_client::events::EventKind;
@@ -26,11 +29,10 @@ use super::container::{ContainerMachine, State};
 use super::resize::Allocation;
 use super::stopping::PodStop;
 use super::types::{Action, Event, Now};
-use crate::container::spec::{self, ContainerKind};
 use crate::traits::PodRef;
 
 pub use resize::{Resize, Resized};
-pub use restart_all::{FirstAttempts, RESTARTING_ALL, RESTARTING_ALL_MESSAGE, RestartAll};
+pub use restart_all::{FirstAttempts, RestartAll};
 
 /// The state of the pod's volumes or sandbox, which are set up once and torn down at the end.
 #[derive(Clone, Debug, PartialEq)]
@@ -44,8 +46,6 @@ pub enum SetupState {
 
 /// The reason in the `DisruptionTarget` condition of a pod that this node terminates.
 pub(super) const TERMINATION_BY_NODE: &str = "TerminationByKubelet";
-/// The type of the pod condition that says that the pod's volumes and sandbox are ready.
-pub(super) const READY_TO_START: &str = "PodReadyToStartContainers";
 /// The delay before a failed setup of a pod's volumes or sandbox is retried.
 const PART_RETRY: Duration = Duration::from_secs(2);
 /// How long a container's status shows a failed image pull or an exit, before it shows the back-off that follows.
@@ -123,7 +123,7 @@ impl PodMachine {
             allocation: Allocation::of(&pod),
             resize: Resize::of(&pod),
             restart_all: RestartAll::default(),
-            containers: spec::containers(&pod)
+            containers: rules::container::containers(&pod)
                 .into_iter()
                 .map(|(kind, container)| ContainerMachine::new(kind, container))
                 .collect(),
@@ -260,10 +260,9 @@ impl PodMachine {
             return;
         };
         if now.wall.duration_since(self.start_time).as_secs() >= seconds {
-            let message =
-                "Pod was active on the node longer than the specified deadline".to_owned();
-            self.report(EventKind::Normal, "DeadlineExceeded", message.clone(), None);
-            self.failed = Some(("DeadlineExceeded".to_owned(), message));
+            let message = DEADLINE_EXCEEDED_MESSAGE.to_owned();
+            self.report(EventKind::Normal, DEADLINE_EXCEEDED, message.clone(), None);
+            self.failed = Some((DEADLINE_EXCEEDED.to_owned(), message));
         }
     }
 

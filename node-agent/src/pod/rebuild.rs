@@ -1,11 +1,11 @@
 //! Handles the loss of a pod's sandbox in the pod state machine. A new sandbox has new addresses and namespaces, so
 //! what the init containers had set up may be gone, and they run again. Does no I/O.
 
+use corten_api::rules::container::ContainerKind;
 use corten_client::events::EventKind;
 
 use super::container::{ContainerMachine, State};
 use super::machine::PodMachine;
-use crate::container::spec::ContainerKind;
 
 impl PodMachine {
     /// Records that the pod has lost its sandbox, so that completed init containers run again in the new sandbox.

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules::container::{ContainerKind, containers};
 use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
-use corten_api::rules::quantity;
-use corten_api::rules::resources::{Field, desired, is_limited};
+use corten_api::rules::resize::Reason;
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::{Deserialize, Serialize};
@@ -14,11 +14,9 @@ use serde_json::json;
 
 use crate::cgroup::GroupLimits;
 use crate::container::spec::resources::group_of;
-use crate::container::spec::{ContainerKind, containers};
 
 /// The reason of the [`RESIZE_IN_PROGRESS`] condition when an attempt to resize has failed.
 pub const ERROR: &str = "Error";
-const RESTART: &str = "RestartContainer";
 /// The key under which an [`Allocation`] stores the pod-level resources (`spec.resources`). The other keys are
 /// container names. No container has an empty name, so an agent of release 0.1 ignores this entry.
 const POD_LEVEL: &str = "";
@@ -69,24 +67,6 @@ pub fn is_sized(kind: ContainerKind) -> bool {
     kind != ContainerKind::Ephemeral
 }
 
-/// The requests and enforced limits of the whole pod, overhead included, as its status reports them.
-pub fn totals(pod: &Pod) -> ResourceRequirements {
-    let list = |field: Field| -> Amounts {
-        let spec = pod.spec.as_ref()?;
-        let mut all = desired(spec, field);
-        all.retain(|name, _| field == Field::Requests || is_limited(spec, name));
-        let texts = all
-            .iter()
-            .map(|(name, it)| ((*name).to_owned(), Quantity(it.to_string())));
-        (!all.is_empty()).then(|| texts.collect())
-    };
-    ResourceRequirements {
-        requests: list(Field::Requests),
-        limits: list(Field::Limits),
-        claims: None,
-    }
-}
-
 /// A container's actual resources without the limits that it inherits from the pod.
 pub fn without_inherited(
     actual: &ResourceRequirements,
@@ -123,32 +103,6 @@ pub struct Pending {
     pub reason: Reason,
     pub message: String,
     pub generation: Option<i64>,
-}
-
-/// Why a resize is pending.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
-    /// Other pods currently hold the resources.
-    Deferred,
-    /// The node is too small.
-    Infeasible,
-}
-
-impl Reason {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Deferred => "Deferred",
-            Self::Infeasible => "Infeasible",
-        }
-    }
-
-    /// The reason of the event that reports a deferred or infeasible resize.
-    pub fn event(self) -> &'static str {
-        match self {
-            Self::Deferred => "ResizeDeferred",
-            Self::Infeasible => "ResizeInfeasible",
-        }
-    }
 }
 
 impl Pending {
@@ -202,34 +156,6 @@ pub struct ContainerResize {
 }
 
 type Amounts = Option<BTreeMap<String, Quantity>>;
-
-/// The request and the limit of the resource `name` as integers. Zero means that the amount is not set.
-fn numbers(resources: &ResourceRequirements, name: &str) -> (i64, i64) {
-    let of = |amounts: &Amounts| quantity::of(amounts.as_ref(), name).unwrap_or(0);
-    (of(&resources.requests), of(&resources.limits))
-}
-
-/// Whether two sets of container resources have equal CPU and memory requests and limits.
-pub fn same_size(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
-    ["cpu", "memory"]
-        .into_iter()
-        .all(|name| numbers(a, name) == numbers(b, name))
-}
-
-/// Whether a container must restart to change from `from` to `to`.
-pub fn must_restart(
-    container: &Container,
-    from: &ResourceRequirements,
-    to: &ResourceRequirements,
-) -> bool {
-    let policies = container.resize_policy.iter().flatten();
-    policies
-        .filter(|policy| policy.restart_policy == RESTART)
-        .any(|policy| {
-            let name = policy.resource_name.as_str();
-            numbers(from, name) != numbers(to, name)
-        })
-}
 
 /// Derives a container's actual resources from the limits that its cgroup shows. Where a limit matches the target or
 /// the previous size of the resize, the quantity from that spec is reused.
@@ -381,51 +307,6 @@ mod tests {
         old.retain(|name, _| name == "c" || name == "s");
         assert_eq!(old.len(), 2);
         assert_eq!(Allocation(old).onto(&whole), whole);
-    }
-
-    #[test]
-    fn only_the_changed_resources_policy_causes_a_restart() {
-        let container: Container = serde_json::from_value(json!({
-            "name": "c",
-            "resources": {"requests": {"cpu": "1", "memory": "1Gi"}},
-            "resizePolicy": [
-                {"resourceName": "cpu", "restartPolicy": "NotRequired"},
-                {"resourceName": "memory", "restartPolicy": "RestartContainer"},
-            ],
-        }))
-        .expect("a container");
-        for (from, same, restarts) in [
-            (
-                json!({"requests": {"cpu": "1000m", "memory": "1024Mi"}}),
-                true,
-                false,
-            ),
-            (
-                json!({"requests": {"cpu": "2", "memory": "1Gi"}}),
-                false,
-                false,
-            ),
-            (
-                json!({"requests": {"cpu": "1", "memory": "2Gi"}}),
-                false,
-                true,
-            ),
-            (
-                json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}),
-                false,
-                true,
-            ),
-            (
-                json!({"requests": {"cpu": "1", "memory": "1Gi", "ephemeral-storage": "1"}}),
-                true,
-                false,
-            ),
-        ] {
-            let from = resources(from);
-            let to = container.resources.clone().expect("resources");
-            assert_eq!(same_size(&from, &to), same, "{from:?}");
-            assert_eq!(must_restart(&container, &from, &to), restarts, "{from:?}");
-        }
     }
 
     #[test]

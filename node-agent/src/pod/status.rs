@@ -6,8 +6,11 @@ mod containers;
 
 use std::net::IpAddr;
 
-use corten_api::rules::PodPhase;
+use corten_api::rules::container::ContainerKind;
+use corten_api::rules::pod_status::{active_phase, final_phase};
 use corten_api::rules::qos::QosClass;
+use corten_api::rules::resize::totals;
+use corten_api::rules::{PodPhase, container_status};
 use k8s_openapi::api::core::v1::{ContainerStatus, HostIP, PodIP, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
@@ -15,9 +18,7 @@ pub use self::containers::states;
 use self::containers::{container_status, shown_run};
 use super::container::ContainerMachine;
 use super::machine::PodMachine;
-use super::resize::totals;
 use super::types::Now;
-use crate::container::spec::ContainerKind;
 
 /// Prefix of container ids.
 pub const ID_SCHEME: &str = "corten://";
@@ -83,9 +84,7 @@ pub fn render(machine: &PodMachine, now: Now) -> PodStatus {
     }
 }
 
-/// The statuses of the pod's containers of the given `kinds`. As with the kubelet, init containers keep their order and
-/// all other containers are sorted by name (`pkg/kubelet/status/status_manager.go`). Scripts that read
-/// `containerStatuses[0]` depend on that order.
+/// The statuses of the pod's containers of the given `kinds`.
 fn container_statuses(
     machine: &PodMachine,
     kinds: &[ContainerKind],
@@ -97,7 +96,7 @@ fn container_statuses(
         .map(|container| container_status(machine, container, now))
         .collect();
     if !kinds.contains(&ContainerKind::Init) {
-        statuses.sort_by(|left, right| left.name.cmp(&right.name));
+        container_status::sort(&mut statuses);
     }
     (!statuses.is_empty()).then_some(statuses)
 }
@@ -131,22 +130,11 @@ pub fn phase(machine: &PodMachine) -> PodPhase {
         .containers
         .iter()
         .filter(|c| c.kind == ContainerKind::App);
-    let apps: Vec<&ContainerMachine> = apps.collect();
     if machine.is_stopped() {
-        let succeeded =
-            |c: &&ContainerMachine| c.last_exit().is_some_and(|e| e.exit.exit_code == 0);
-        return if apps.iter().all(succeeded) {
-            PodPhase::Succeeded
-        } else {
-            PodPhase::Failed
-        };
+        return final_phase(apps.map(|app| Some(app.last_exit()?.exit.exit_code)));
     }
-    let has_run = |c: &&&ContainerMachine| {
-        shown_run(machine, c).is_some() || c.ended().is_some() || c.last.is_some()
+    let has_run = |app: &ContainerMachine| {
+        shown_run(machine, app).is_some() || app.ended().is_some() || app.last.is_some()
     };
-    if machine.initialized && apps.iter().filter(has_run).count() == apps.len() {
-        PodPhase::Running
-    } else {
-        PodPhase::Pending
-    }
+    active_phase(machine.initialized, apps.map(has_run))
 }

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::messages::lifecycle;
 use corten_api::messages::node::SurvivesKill;
 use corten_api::rules::PodPhase;
+use corten_api::rules::container::ContainerKind;
 use corten_api::rules::pod::is_terminal;
 use corten_client::events::EventKind;
 
 use super::container::{ContainerMachine, State, Stop, StopStage};
 use super::machine::{PodMachine, SetupState, positive_seconds};
 use super::types::{Action, Now};
-use crate::container::spec::ContainerKind;
 
 /// Every container gets this long between SIGTERM and SIGKILL, also if its grace period is shorter or used up.
 const GRACE_MIN: Duration = Duration::from_secs(2);
@@ -187,7 +188,7 @@ impl PodMachine {
 
     /// The message of the `Killing` event for a container that stops with the rest of its pod.
     pub(super) fn stop_message(&self, at: usize) -> String {
-        format!("Stopping container {}", self.containers[at].name())
+        lifecycle::stopping(self.containers[at].name())
     }
 
     /// The message of the `Killing` event for a container that is stopped for a `cause` of its own.

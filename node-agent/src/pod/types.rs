@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::container_status;
 use corten_client::events::EventKind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{LifecycleHandler, LinuxContainerUser, Pod, Probe};
@@ -50,13 +51,11 @@ impl Exit {
         } else if self.lost && self.exit_code == UNKNOWN_EXIT_CODE {
             "Unknown"
         } else if self.lost {
-            "ContainerStatusUnknown"
+            container_status::STATUS_UNKNOWN
         } else if self.oom_killed {
             "OOMKilled"
-        } else if self.exit_code == 0 {
-            "Completed"
         } else {
-            "Error"
+            container_status::exit_reason(self.exit_code)
         }
     }
 }

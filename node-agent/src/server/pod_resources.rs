@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use corten_api::rules::container::{ContainerKind, containers};
 use corten_api::rules::pod::is_terminal;
 use corten_proto::plugins::pod_resources::pod_resources_lister_server::{
     PodResourcesLister, PodResourcesListerServer,
@@ -20,7 +21,6 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::access::PodAccess;
-use crate::container::spec::{ContainerKind, containers};
 use crate::devices::{Devices, PreparedDevices, Resources};
 use crate::paths::Paths;
 use crate::traits::{PodRef, PodView};

@@ -8,6 +8,7 @@ use std::ffi::CStr;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 
+use corten_api::rules;
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::Stat;
 
@@ -69,7 +70,7 @@ impl PodDisk {
         let dir = paths.pod_dir(&reference.uid);
         let logs = paths.pod_logs(&reference);
         let mut bounds = Bounds::MEASURING;
-        let containers = crate::container::spec::containers(pod)
+        let containers = rules::container::containers(pod)
             .into_iter()
             .map(|(_, spec)| {
                 let runs = dir.join("containers").join(&spec.name);

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use corten_api::rules::container::ContainerKind;
 use corten_base::tasks::{self, TaskKind};
 
 use super::layout::{RunRecord, attempts, read_first_attempts};
 use super::{Shared, effects, exit};
 use crate::container::runtime::StartOutcome;
-use crate::container::spec::ContainerKind;
 use crate::container::spec::resources::{inherit, pod_limits};
 use crate::pod::PodMachine;
 use crate::pod::container::{ContainerMachine, Ended, State};

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corten_api::rules::node_admission::Capacity;
+use corten_api::rules::sysctls::Allowed;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
@@ -12,10 +14,9 @@ use crate::cgroup::Cgroups;
 use crate::container::runtime::ContainerRuntime;
 use crate::container::sandbox::DnsSettings;
 use crate::container::spec::env::PodFacts;
-use crate::container::spec::sysctls::Allowed;
 use crate::devices::{Devices, Resources};
 use crate::fence::Fence;
-use crate::host::{Capacity, HostFacts};
+use crate::host::HostFacts;
 use crate::paths::Paths;
 use crate::pod::types::Now;
 use crate::probes::ProbeCounts;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corten_api::rules::sysctls::{self, Setting};
 use corten_base::tasks::{self, TaskKind};
 use k8s_openapi::api::core::v1::{
     Container as ContainerSpec, LifecycleHandler, Pod, Probe, Secret,
@@ -18,7 +19,6 @@ use super::layout::SandboxRecord;
 use super::{Shared, file_systems, pause, start, subpath};
 use crate::container::sandbox::owned::Owner;
 use crate::container::sandbox::{Sandbox, hostname, users, write_files};
-use crate::container::spec::sysctls::{self, Setting};
 use crate::container::spec::{resources, unused_volumes};
 use crate::pod::machine::SetupState;
 use crate::pod::{Action, Event, PodMachine};

@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corten_api::rules::container::ContainerKind;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, FileKeySelector, VolumeMount};
 use oci_spec::runtime::{LinuxSeccomp, Spec};
 
@@ -23,7 +24,7 @@ use crate::container::spec::expand::expand_strictly;
 use crate::container::spec::generate::{self, ContainerInputs, PidNamespace};
 use crate::container::spec::mounts::{BindMount, Propagation};
 use crate::container::spec::seccomp;
-use crate::container::spec::{ContainerKind, SpecError, user};
+use crate::container::spec::{SpecError, user};
 use crate::fs_calls;
 use crate::host;
 use crate::supervisor::record::StartedRecord;

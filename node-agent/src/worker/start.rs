@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corten_api::rules::container::ContainerKind;
 use corten_base::tasks::{self, TaskKind};
 use corten_base::trace;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, LinuxContainerUser, Pod};
@@ -18,8 +19,8 @@ use super::inputs::configuration;
 use super::layout::RunRecord;
 use super::{Shared, file_systems};
 use crate::container::runtime::{Container, StartOutcome, StartRequest};
+use crate::container::spec::SpecError;
 use crate::container::spec::resources::pod_limits;
-use crate::container::spec::{ContainerKind, SpecError};
 use crate::pod::container::ContainerMachine;
 use crate::pod::{Event, PodMachine};
 use crate::supervisor::record::{ContainerDir, read_json, write_json};

@@ -177,7 +177,7 @@ fn mono(at: Timestamp, now: Now) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::container::spec::ContainerKind;
+    use corten_api::rules::container::ContainerKind;
 
     fn at(mono: u64, wall: i64) -> Now {
         Now {

@@ -129,7 +129,7 @@ impl Node {
             },
             allocatable: host::capacity(Path::new("/"), 110, &cgroups),
             host: host::facts(&cgroups, true),
-            sysctls: corten_node_agent::container::spec::sysctls::Allowed::default(),
+            sysctls: corten_api::rules::sysctls::Allowed::default(),
             cgroups: cgroups.clone(),
             origin: Instant::now(),
             probes: corten_node_agent::probes::ProbeCounts::default(),

@@ -1,6 +1,7 @@
 //! Explains why a container's image cannot be pulled. The node agent's message tells the causes apart.
 
 use corten_api::rules::MetaExt;
+use corten_api::rules::image::{full_name, registry};
 use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::json;
 
@@ -140,20 +141,6 @@ fn with_other_nodes(subject: &Subject<'_>, mut cause: Cause) -> Cause {
     ))
 }
 
-/// The name under which a node lists `image`: with its registry, and with either its digest or its tag.
-fn full_name(image: &str) -> String {
-    let registry = registry(image);
-    let path = image.strip_prefix(&format!("{registry}/")).unwrap_or(image);
-    let is_official = registry == "docker.io" && !path.contains('/');
-    let library = if is_official { "library/" } else { "" };
-    let repository = path.split([':', '@']).next().unwrap_or(path);
-    let version = match (path.find('@'), path.find(':')) {
-        (Some(start), _) | (None, Some(start)) => &path[start..],
-        (None, None) => ":latest",
-    };
-    format!("{registry}/{library}{repository}{version}")
-}
-
 /// Builds a cause whose suggested fix is to give the container another image.
 pub(super) fn other_image(subject: &Subject<'_>, reason: Reason, summary: String) -> Cause {
     subject
@@ -178,13 +165,6 @@ fn set_image(subject: &Subject<'_>) -> String {
         .owner
         .set("image", &format!("{}=<IMAGE>", quote(&subject.spec.name)));
     short.unwrap_or_else(|| subject.patch(json!({"image": "<IMAGE>"})))
-}
-
-fn registry(image: &str) -> &str {
-    match image.split_once('/') {
-        Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => host,
-        _ => "docker.io",
-    }
 }
 
 fn credentials(subject: &Subject<'_>, image: &str, were_refused: bool) -> Cause {

@@ -121,7 +121,7 @@ fn a_node_gives_no_more_than_it_has_of_any_resource() {
             "{wanted}"
         );
     }
-    let refusal = shortfalls(&[("cpu".to_owned(), 1000)].into(), &[&small], &small);
+    let refusal = node_admission::shortfalls(&[("cpu".to_owned(), 1000)].into(), &[&small], &small);
     assert_eq!(
         refusal[0].to_string(),
         "Node didn't have enough resource: cpu, requested: 600, used: 600, capacity: 1000"
@@ -229,8 +229,8 @@ fn a_host_port_of_another_pod_is_refused() {
         let port = json!({"containerPort": 80, "hostPort": number});
         pod(json!({"containers": [{"name": "c", "ports": [port]}]}))
     };
-    assert!(check_ports(&[&with(81), &with(80)], &with(80)).is_err());
-    assert!(check_ports(&[&with(81)], &with(80)).is_ok());
+    assert_eq!(evaluate(&[&with(81), &with(80)], &with(80)), "NodePorts");
+    assert_eq!(evaluate(&[&with(81)], &with(80)), "runs");
 }
 
 #[tokio::test(start_paused = true)]

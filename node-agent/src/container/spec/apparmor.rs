@@ -1,5 +1,6 @@
 //! Which AppArmor profile confines a container, and whether this host can do it. Pure.
 
+use corten_api::rules;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 /// The prefix of the annotations with which older pods name an AppArmor profile. The container's name follows it.
@@ -74,7 +75,7 @@ pub fn name(
 /// Checks that this host can apply the AppArmor profiles that the pod asks for. The error is the message for rejecting
 /// the pod.
 pub fn check(pod: &Pod, is_enabled: bool) -> Result<(), String> {
-    let containers = crate::container::spec::containers(pod);
+    let containers = rules::container::containers(pod);
     let asked = containers.iter().filter_map(|(_, c)| profile(pod, c));
     for profile in asked.filter(|profile| *profile != Profile::Unconfined) {
         let cause = match profile {

@@ -1,10 +1,11 @@
 //! Decides which of a pod's containers are started, restarted or probed now. Init containers run in order, then the
 //! other containers start. Does no I/O.
 
+use corten_api::messages::lifecycle::crash_back_off_event;
+use corten_api::rules::container::ContainerKind;
 use corten_client::events::EventKind;
 
 use super::{PodMachine, SHOW_ERROR, SetupState};
-use crate::container::spec::ContainerKind;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
 use crate::probes::ProbeKind;
@@ -125,11 +126,7 @@ impl PodMachine {
                     }
                 } else if !container.backoff_reported {
                     self.containers[at].backoff_reported = true;
-                    let pod = &self.pod_ref;
-                    let text = format!(
-                        "Back-off restarting failed container {name} in pod {}_{}({})",
-                        pod.name, pod.namespace, pod.uid
-                    );
+                    let text = crash_back_off_event(&self.pod.metadata, &name);
                     self.report(EventKind::Warning, "BackOff", text, Some(&name));
                 }
             }

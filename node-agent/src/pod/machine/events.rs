@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use corten_api::messages::container::OutOfMemory;
+use corten_api::messages::lifecycle;
+use corten_api::rules;
 use corten_api::rules::pod::EVICTED;
 use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::Pod;
@@ -43,7 +45,7 @@ impl PodMachine {
                 self.report(EventKind::Warning, reason.clone(), message.clone(), None);
                 self.rejected = self.failed.is_none();
                 self.failed
-                    .get_or_insert((reason, format!("Pod was rejected: {message}")));
+                    .get_or_insert((reason, lifecycle::rejected(&message)));
             }
             Event::Evicted { message } => {
                 self.disruption.get_or_insert(message.clone());
@@ -236,7 +238,7 @@ impl PodMachine {
     fn update(&mut self, pod: Arc<Pod>, now: Now) {
         let pod = self.allocation.onto(&pod);
         let mut changed = Vec::new();
-        for (kind, container) in spec::containers(&pod) {
+        for (kind, container) in rules::container::containers(&pod) {
             match self.position(&container.name) {
                 Some(at) => {
                     if self.containers[at].spec.image != container.image {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use corten_api::rules::container::ContainerKind;
+
 use super::PodMachine;
-use crate::container::spec::ContainerKind;
 use crate::pod::types::Now;
 
 /// How long a container keeps running after its image has changed in the pod's spec. Several changes in a row then

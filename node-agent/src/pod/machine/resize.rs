@@ -4,20 +4,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corten_api::rules;
 use corten_api::rules::ConditionStatus;
+use corten_api::rules::container::ContainerKind;
 use corten_api::rules::pod::{RESIZE_IN_PROGRESS, RESIZE_PENDING};
+use corten_api::rules::resize::{must_restart, same_size, totals};
 use corten_client::events::EventKind;
 use k8s_openapi::api::core::v1::{PodCondition, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{PodMachine, SetupState};
 use crate::cgroup::GroupLimits;
-use crate::container::spec;
 use crate::container::spec::resources::{effective, of_pod};
-use crate::pod::resize::{
-    ContainerResize, ERROR, Pending, Progress, Verdict, is_sized, message, must_restart, same_size,
-    totals,
-};
+use crate::pod::resize::{ContainerResize, ERROR, Pending, Progress, Verdict, is_sized, message};
 use crate::pod::types::{Action, Now};
 
 /// Delay before retrying a failed resize; memory usage may have dropped by then.
@@ -95,7 +94,7 @@ impl PodMachine {
                 self.resize.before.get_or_insert_with(|| totals(&self.pod));
                 self.pod = allocation.onto(&self.pod);
                 self.allocation = allocation;
-                for (_, container) in spec::containers(&self.pod) {
+                for (_, container) in rules::container::containers(&self.pod) {
                     if let Some(at) = self.position(&container.name) {
                         if self.containers[at].spec.resources != container.resources {
                             self.end_backoff(at, now);
@@ -151,7 +150,7 @@ impl PodMachine {
         let grace = self.grace();
         for at in 0..self.containers.len() {
             let container = &self.containers[at];
-            if container.kind != spec::ContainerKind::Init
+            if container.kind != ContainerKind::Init
                 && self.is_resized(at)
                 && must_restart(
                     &container.spec,

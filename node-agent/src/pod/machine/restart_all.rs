@@ -7,19 +7,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corten_api::messages::lifecycle::restarting_all;
+use corten_api::rules::container::ContainerKind;
+use corten_api::rules::container_status::{
+    KILLED_EXIT_CODE, RESTARTING_ALL, RESTARTING_ALL_MESSAGE,
+};
 use corten_client::events::EventKind;
 
 use super::PodMachine;
-use crate::container::spec::ContainerKind;
 use crate::pod::backoff::Backoff;
 use crate::pod::container::{ContainerMachine, State};
 use crate::pod::types::{Action, Now};
-
-/// The reason in the state of a container that was stopped by a `RestartAllContainers` action. The kubelet uses the
-/// same reason.
-pub const RESTARTING_ALL: &str = "RestartingAllContainers";
-pub const RESTARTING_ALL_MESSAGE: &str =
-    "The container is removed because RestartAllContainers in place";
 
 /// For each container name, the number of its first attempt after the pod's latest `RestartAllContainers` action.
 pub type FirstAttempts = BTreeMap<String, u32>;
@@ -100,7 +98,7 @@ impl PodMachine {
             {
                 RESTARTING_ALL.clone_into(&mut last.reason);
                 (last.exit.exit_code, last.exit.message) =
-                    (137, Some(RESTARTING_ALL_MESSAGE.to_owned()));
+                    (KILLED_EXIT_CODE, Some(RESTARTING_ALL_MESSAGE.to_owned()));
             }
         }
     }
@@ -127,10 +125,7 @@ impl PodMachine {
             return;
         };
         let name = container.name().to_owned();
-        let text = format!(
-            "Container {name} exited with code {}, all containers will be restarted",
-            ended.exit.exit_code
-        );
+        let text = restarting_all(&name, ended.exit.exit_code);
         self.restart_all.resume_at =
             (ended.at + self.restart_all.backoff.delay(ended.at)).max(now.mono);
         self.restart_all.backoff.tried(self.restart_all.resume_at);

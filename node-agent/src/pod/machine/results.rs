@@ -1,10 +1,11 @@
 //! Applies the results of pulls, starts, hooks and probes. Pure.
 
+use corten_api::messages::lifecycle;
+use corten_api::rules::container::ContainerKind;
 use corten_client::events::EventKind;
 use jiff::Timestamp;
 
 use super::{PodMachine, positive_seconds};
-use crate::container::spec::ContainerKind;
 use crate::container::spec::resources::effective;
 use crate::pod::backoff::Backoff;
 use crate::pod::container::{ContainerMachine, State};
@@ -25,9 +26,7 @@ impl PodMachine {
         let reference = self.containers[at].spec.image.clone().unwrap_or_default();
         let message = match pulled {
             Some(how) => format!("Successfully pulled image \"{reference}\" {how}"),
-            None => format!(
-                "Container image \"{reference}\" already present on machine and can be accessed by the pod"
-            ),
+            None => lifecycle::image_present(&reference),
         };
         self.report(EventKind::Normal, "Pulled", message, Some(name));
         if let Some(platform) = &image.config.foreign_platform {
@@ -126,13 +125,13 @@ impl PodMachine {
         self.report(
             EventKind::Normal,
             "Created",
-            "Container created".to_owned(),
+            lifecycle::CREATED.to_owned(),
             Some(name),
         );
         self.report(
             EventKind::Normal,
             "Started",
-            "Container started".to_owned(),
+            lifecycle::STARTED.to_owned(),
             Some(name),
         );
         let hook = self.containers[at]

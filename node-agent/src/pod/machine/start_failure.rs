@@ -3,6 +3,9 @@
 //! Invariant: the reason of a failed start stays until another start has a result, as in the kubelet's reason cache
 //! (`pkg/kubelet/reason_cache.go`). Alerts and operators would otherwise take each retry for progress.
 
+use corten_api::messages::lifecycle::crash_back_off;
+use corten_api::rules::container_status::CRASH_LOOP_BACK_OFF;
+
 use super::{PodMachine, SHOW_ERROR};
 use crate::pod::container::{ContainerMachine, Ended, StartFailure, State};
 use crate::pod::types::Now;
@@ -50,16 +53,8 @@ impl PodMachine {
         }
         let delay = container.restart_at(ended) - ended.at;
         if !delay.is_zero() && ended.at + SHOW_ERROR <= now.mono {
-            let pod = &self.pod_ref;
-            let message = format!(
-                "back-off {} restarting failed container={} pod={}_{}({})",
-                go_duration(delay.as_secs()),
-                container.name(),
-                pod.name,
-                pod.namespace,
-                pod.uid
-            );
-            return Some(failure("CrashLoopBackOff", message));
+            let message = crash_back_off(&self.pod.metadata, container.name(), delay);
+            return Some(failure(CRASH_LOOP_BACK_OFF, message));
         }
         if container.retried.is_some() {
             return container.retried.clone();
@@ -90,12 +85,4 @@ impl PodMachine {
 fn failure(reason: &str, message: String) -> StartFailure {
     let reason = reason.to_owned();
     StartFailure { reason, message }
-}
-
-/// Formats seconds like a Go `time.Duration`, such as `40s` or `2m40s`.
-fn go_duration(seconds: u64) -> String {
-    match seconds / 60 {
-        0 => format!("{seconds}s"),
-        minutes => format!("{minutes}m{}s", seconds % 60),
-    }
 }

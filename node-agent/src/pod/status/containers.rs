@@ -3,17 +3,19 @@
 //! Invariant: a status describes the container's latest run until the next one has started. That includes its image and
 //! its restart count.
 
+use corten_api::rules::container::ContainerKind;
+use corten_api::rules::container_status::{
+    self, RESTARTING_ALL, RESTARTING_ALL_MESSAGE, volume_mounts, waiting,
+};
 use corten_api::rules::pod::may_restart_all;
 use k8s_openapi::api::core::v1::{
-    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
-    ContainerStateWaiting, ContainerStatus, ContainerUser, VolumeMountStatus,
+    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus, ContainerUser,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::ID_SCHEME;
-use crate::container::spec::ContainerKind;
 use crate::pod::container::{ContainerMachine, Ended, Run, RunImage};
-use crate::pod::machine::{PodMachine, RESTARTING_ALL, RESTARTING_ALL_MESSAGE};
+use crate::pod::machine::PodMachine;
 use crate::pod::resize::without_inherited;
 use crate::pod::types::Now;
 
@@ -72,7 +74,7 @@ pub(super) fn container_status(
         started: (container.kind != ContainerKind::Ephemeral).then(|| container.is_started()),
         restart_count: i32::try_from(restarts).unwrap_or(i32::MAX),
         image: container.spec.image.clone().unwrap_or_default(),
-        volume_mounts: volume_mounts(machine, &container.spec),
+        volume_mounts: volume_mounts(&container.spec, machine.recursive_read_only),
         ..ContainerStatus::default()
     };
     let run_id = run
@@ -119,7 +121,7 @@ pub fn states(
         .start_failure(container, now)
         .filter(|_| !machine.is_deleted());
     let failure = failure.map(|failure| waiting(&failure.reason, Some(failure.message)));
-    let not_started = waiting(initial_waiting_reason(machine), None);
+    let not_started = container_status::not_started(&machine.pod);
     let Some(latest) = container.last_exit() else {
         let final_state = machine
             .is_stopped()
@@ -187,40 +189,6 @@ fn hides_exit(machine: &PodMachine, container: &ContainerMachine, latest: &Ended
     }
 }
 
-/// The `volumeMounts` of a container's status. `None` if the container has no volume mounts.
-fn volume_mounts(machine: &PodMachine, container: &Container) -> Option<Vec<VolumeMountStatus>> {
-    let mounts = container.volume_mounts.as_ref()?.iter().map(|mount| {
-        let read_only = mount.read_only.filter(|read_only| *read_only);
-        VolumeMountStatus {
-            name: mount.name.clone(),
-            mount_path: mount.mount_path.clone(),
-            volume_status: None,
-            read_only,
-            recursive_read_only: read_only.map(|_| {
-                let possible = machine.recursive_read_only;
-                match mount.recursive_read_only.as_deref() {
-                    // `Enabled` is reported without checking the kernel's support, because without that support the
-                    // container does not start.
-                    Some("Enabled") => "Enabled".to_owned(),
-                    Some("IfPossible") if possible => "Enabled".to_owned(),
-                    _ => "Disabled".to_owned(),
-                }
-            }),
-        }
-    });
-    Some(mounts.collect()).filter(|mounts: &Vec<_>| !mounts.is_empty())
-}
-
-fn waiting(reason: &str, message: Option<String>) -> ContainerState {
-    ContainerState {
-        waiting: Some(ContainerStateWaiting {
-            reason: Some(reason.to_owned()),
-            message,
-        }),
-        ..ContainerState::default()
-    }
-}
-
 fn terminated(ended: &Ended) -> ContainerState {
     let exit = &ended.exit;
     let epoch = jiff::Timestamp::UNIX_EPOCH;
@@ -238,13 +206,8 @@ fn terminated(ended: &Ended) -> ContainerState {
     }
 }
 
-/// The terminated state for a container of a stopped pod that never ran, if the container was next to start. `None` for
-/// the other containers, which stay waiting. The exit code and reason, which pod failure policies match on, are those
-/// of the kubelet's `TerminatePod` (`pkg/kubelet/status/status_manager.go`).
+/// The terminated state for a container of a stopped pod that never ran, if the container was next to start.
 fn never_ran(machine: &PodMachine, container: &ContainerMachine) -> Option<ContainerState> {
-    let is_init =
-        |c: &&ContainerMachine| matches!(c.kind, ContainerKind::Init | ContainerKind::Sidecar);
-    let inits: Vec<&ContainerMachine> = machine.containers.iter().filter(is_init).collect();
     // App containers that the API shows as terminated stay terminated. A restarted agent does not know whether the last
     // sidecar had started, and must not take back a final state.
     let shown = machine.pod.status.iter();
@@ -255,35 +218,11 @@ fn never_ran(machine: &PodMachine, container: &ContainerMachine) -> Option<Conta
             .as_ref()
             .is_some_and(|state| state.terminated.is_some())
     });
-    let was_next = match container.kind {
-        ContainerKind::App => machine.initialized || is_shown_terminated || inits.is_empty(),
-        ContainerKind::Init | ContainerKind::Sidecar => {
-            inits.first().map(|it| it.name()) == Some(container.name())
-        }
-        ContainerKind::Ephemeral => false,
-    };
-    was_next.then(|| ContainerState {
-        terminated: Some(ContainerStateTerminated {
-            exit_code: 137,
-            reason: Some("ContainerStatusUnknown".to_owned()),
-            message: Some(
-                "The container could not be located when the pod was terminated".to_owned(),
-            ),
-            ..ContainerStateTerminated::default()
-        }),
-        ..ContainerState::default()
-    })
-}
-
-/// The waiting reason of a container that has not started. As upstream, the reason is `PodInitializing` for all
-/// containers of a pod with init containers (`pkg/kubelet/kubelet_pods.go`).
-fn initial_waiting_reason(machine: &PodMachine) -> &'static str {
-    let init = |container: &ContainerMachine| {
-        matches!(container.kind, ContainerKind::Init | ContainerKind::Sidecar)
-    };
-    if machine.containers.iter().any(init) {
-        "PodInitializing"
-    } else {
-        "ContainerCreating"
-    }
+    let is_initialized = machine.initialized || is_shown_terminated;
+    container_status::never_ran(
+        &machine.pod,
+        container.kind,
+        container.name(),
+        is_initialized,
+    )
 }

@@ -1,11 +1,12 @@
 //! Tests of the pod state machine during an in-place resize of the pod.
 
+use corten_api::rules::resize::Reason;
 use k8s_openapi::api::core::v1::{PodCondition, ResourceRequirements};
 
 use super::*;
 use crate::container::spec::resources::of_pod;
 use crate::pod::machine::Resized;
-use crate::pod::resize::{Allocation, ContainerResize, Pending, Reason, Verdict};
+use crate::pod::resize::{Allocation, ContainerResize, Pending, Verdict};
 
 fn amounts(cpu: &str) -> Value {
     json!({"requests": {"cpu": cpu}, "limits": {"cpu": cpu}})

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use corten_api::rules;
 use corten_api::rules::ConditionStatus;
 use corten_api::rules::pod::is_terminal;
 use corten_proto::plugins::cri::pod_sandbox_status::{Ip, Linux, Modes, Namespaces, Network};
@@ -15,7 +16,6 @@ use k8s_openapi::api::core::v1::ContainerStateTerminated;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::container::spec;
 use crate::paths::Paths;
 use crate::supervisor::record::{ExitRecord, StartedRecord, read_json};
 use crate::traits::PodView;
@@ -242,7 +242,7 @@ impl Container {
         let summary = self.summary();
         let image = &self.run.image;
         let config: Value = read_json(&self.run.container.dir.oci_config()).unwrap_or_default();
-        let spec = spec::containers(&self.sandbox.view.pod)
+        let spec = rules::container::containers(&self.sandbox.view.pod)
             .into_iter()
             .find(|(_, it)| it.name == self.run.name);
         let is_privileged = spec.and_then(|(_, it)| it.security_context?.privileged) == Some(true);

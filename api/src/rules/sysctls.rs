@@ -1,5 +1,5 @@
 //! Which sysctls a pod may set: upstream's safe ones and the operator's patterns. Only sysctls of the network or IPC
-//! namespace are allowed, and only if the pod does not share that namespace with the host. Pure.
+//! namespace are allowed, and only if the pod does not share that namespace with the host.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -79,7 +79,9 @@ impl Allowed {
 /// One sysctl of a pod: its path below `/proc/sys`, and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
+    /// The path of the sysctl below `/proc/sys`, such as `net/core/somaxconn`.
     pub path: String,
+    /// The text to write to that file.
     pub value: String,
 }
 
