@@ -32,6 +32,7 @@ install_for() {
         *" clients::kubectl_"*) $tools kubectl-1.{35,36} kustomize ;;
         *" clients::the_client_libraries"*) $tools {go,python,javascript}-clients ;;
         *" websockets::"*) $tools kubelet kube-apiserver ;;
+        *" flags::access::upstream::"*) $tools etcd-3.6 kube-apiserver ;;
         *" clients::keycloak::"*) $tools keycloak ;;
         *" clients::test_clusters::kube_api_test_"*) $tools kube-api-test kube-apiserver ;;
         *" clients::test_clusters::"*) $tools python-clients gatekeeper-chart ;;
@@ -81,7 +82,7 @@ run_long() {
 suite_filter() {
     case "$1" in
         '') echo 'binary(=e2e)' ;;
-        upstream) echo 'binary(=upstream) | test(/^(upstream|pod_lifecycle|websockets)::/) | test(/::oracle::/)' ;;
+        upstream) echo 'binary(=upstream) | test(/^(upstream|pod_lifecycle|websockets)::/) | test(/::(oracle|access::upstream)::/)' ;;
         controllers | scheduler) echo "binary(=upstream) & test(/^$1::/)" ;;
         kubelet) echo 'binary(=e2e) & test(/kubelet/)' ;;
         images | ingress) echo "test(/^$1::/)" ;;

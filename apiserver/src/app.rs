@@ -136,6 +136,7 @@ impl Server {
         let inner = Shutdown::new();
         let store = Store::new(endpoints, Some(security::encryption(config)?));
         let caches = Caches::with_limits(store.clone(), checked.cache, config.raise());
+        caches.set_simulated_nodes(embedding.simulated_nodes);
         let authorizer = security::authorizer(files.authorization, &embedding, &inner);
         let registry = Registry::new(
             store,
@@ -156,8 +157,9 @@ impl Server {
         caches.register(&admin);
         let agents = checked.agents.as_ref().map(Agents::new).transpose()?;
         let extensions = extensions::build(config, &checked.serving, &registry, &admin)?;
+        let policy = files.audit_policy;
         let (audit, audit_backends) =
-            security::audit_log(config, files.audit_policy, files.audit_webhook, &inner);
+            security::audit_log(config, &embedding, policy, files.audit_webhook, &inner);
         let chain = FilterChain::new(Parts {
             authenticator,
             authorizer: Arc::clone(&authorizer),
@@ -171,6 +173,7 @@ impl Server {
                 objects,
                 authorizer: Arc::clone(&authorizer),
                 agents,
+                simulated_nodes: embedding.simulated_nodes,
             },
             extensions,
             load: load(&checked, &caches),
@@ -187,7 +190,7 @@ impl Server {
             listener,
             tls,
             advertised,
-            client_ca: extensions::trusted(config, &checked.serving),
+            client_ca: extensions::trusted(config, &checked.serving, &embedding),
             inner,
             audit_backends,
             node_name: config.node_name.clone(),
@@ -386,6 +389,7 @@ fn authenticator(
         },
         external: External {
             anonymous: embedding.anonymous,
+            ignores_proxy_uid: !embedding.front_proxy_uid,
             ..external
         },
     }))
@@ -419,7 +423,8 @@ fn tokens(
     );
     let tokens = tokens
         .with_jwks_uri(checked.jwks_uri.clone())
-        .with_other_issuers(embedding.other_issuers.clone());
+        .with_other_issuers(embedding.other_issuers.clone())
+        .with_extended_expiration(embedding.extends_token_expiration);
     Ok(Some(Arc::new(tokens)))
 }
 

@@ -21,7 +21,8 @@ pub struct Embedding {
     /// Whether the server records changes, and serves them as `history.corten.dev`.
     pub history: bool,
     /// Whether the server does three jobs that upstream leaves to kube-controller-manager. It aggregates ClusterRoles,
-    /// writes the type checks of admission policies, and deletes the Endpoints of a deleted Service.
+    /// writes the type checks of admission policies, and deletes the Endpoints of a deleted Service. At API level 35 it
+    /// always does the last, as kube-apiserver 1.35 does.
     pub controller_work: bool,
     /// The admission plugins that run.
     pub admission: AdmissionPlugins,
@@ -50,6 +51,17 @@ pub struct Embedding {
     pub other_issuers: Vec<String>,
     /// Whether the server writes its address into the endpoints of the `kubernetes` Service.
     pub publishes_endpoints: bool,
+    /// Whether a front proxy can name its user's UID in the header `X-Remote-Uid`.
+    pub front_proxy_uid: bool,
+    /// Whether a pod's token for the API server is valid for a year if it was requested for 3607 seconds, as with
+    /// upstream's `--service-account-extend-token-expiration`.
+    pub extends_token_expiration: bool,
+    /// Whether a response waits until its request's events are in the audit log file, as with upstream's
+    /// `--audit-log-mode=blocking`.
+    pub blocking_audit_log: bool,
+    /// Whether the server knows the label and the addresses of simulated nodes, and refuses to connect to such a node or
+    /// to its pods.
+    pub simulated_nodes: bool,
     /// Whether a stopping server waits for the requests that are in progress.
     pub drains: bool,
 }
@@ -124,6 +136,10 @@ impl Default for Embedding {
             static_tokens: Vec::new(),
             other_issuers: Vec::new(),
             publishes_endpoints: true,
+            front_proxy_uid: true,
+            extends_token_expiration: false,
+            blocking_audit_log: false,
+            simulated_nodes: false,
             drains: true,
         }
     }
@@ -146,6 +162,9 @@ impl Embedding {
             authorization: Some(vec![AuthorizationMode::Rbac]),
             anonymous: Anonymous::Always,
             bootstrap_tokens: false,
+            front_proxy_uid: false,
+            extends_token_expiration: true,
+            blocking_audit_log: true,
             drains: false,
             ..Self::default()
         }

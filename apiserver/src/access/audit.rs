@@ -18,7 +18,7 @@ use corten_base::admin::Registry;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 pub use policy::Policy;
@@ -46,6 +46,8 @@ pub struct Settings {
     pub files_max: usize,
     /// The maximum age of a rotated audit log file. Older files are removed at the next rotation.
     pub age_max: Duration,
+    /// Whether [`Log::written`] waits for the file. A hung disk then holds up every response.
+    pub is_blocking: bool,
 }
 
 impl Settings {
@@ -57,6 +59,7 @@ impl Settings {
             bytes_max: 100 << 20,
             files_max: 10,
             age_max: Duration::from_secs(366 * 24 * 3600),
+            is_blocking: false,
         }
     }
 }
@@ -74,6 +77,31 @@ pub struct Log {
 struct Queue {
     sender: mpsc::Sender<Queued>,
     bytes: Arc<tokio::sync::Semaphore>,
+    /// How far the backend has got. `None` unless responses wait for the backend.
+    progress: Option<watch::Sender<Progress>>,
+}
+
+/// How many audit events a backend's queue has been given, and how many of those are written or lost by now.
+#[derive(Default)]
+struct Progress {
+    given: u64,
+    done: u64,
+}
+
+/// Counts one audit event as given when it is made, and as done when it is dropped.
+struct Unwritten(watch::Sender<Progress>);
+
+impl Unwritten {
+    fn new(progress: &watch::Sender<Progress>) -> Self {
+        progress.send_modify(|progress| progress.given += 1);
+        Self(progress.clone())
+    }
+}
+
+impl Drop for Unwritten {
+    fn drop(&mut self) {
+        self.0.send_modify(|progress| progress.done += 1);
+    }
 }
 
 /// An audit event in JSON that waits in a backend's queue. Its size counts against the queue's byte limit until it is
@@ -81,6 +109,7 @@ struct Queue {
 struct Queued {
     json: Arc<str>,
     _bytes: tokio::sync::OwnedSemaphorePermit,
+    _unwritten: Option<Unwritten>,
 }
 
 impl Log {
@@ -95,12 +124,8 @@ impl Log {
     /// Adds a file backend to the audit log and starts the task that writes it. At `shutdown`, the task writes the
     /// events that are still queued and then ends.
     pub fn add_file(&mut self, settings: Settings, shutdown: &Shutdown) -> JoinHandle<()> {
-        let task = file::write(
-            settings,
-            self.add_queue(),
-            self.dropped.clone(),
-            shutdown.clone(),
-        );
+        let queue = self.add_queue(settings.is_blocking.then(watch::Sender::default));
+        let task = file::write(settings, queue, self.dropped.clone(), shutdown.clone());
         spawn("audit-file", TaskKind::Background, task)
     }
 
@@ -109,7 +134,7 @@ impl Log {
     pub fn add_webhook(&mut self, client: outbound::Client, shutdown: &Shutdown) -> JoinHandle<()> {
         let task = webhook::send(
             client,
-            self.add_queue(),
+            self.add_queue(None),
             self.dropped.clone(),
             shutdown.clone(),
         );
@@ -127,10 +152,33 @@ impl Log {
         );
     }
 
-    fn add_queue(&mut self) -> mpsc::Receiver<Queued> {
+    /// Whether a backend makes responses wait for [`Log::written`].
+    pub fn is_blocking(&self) -> bool {
+        self.queues.iter().any(|queue| queue.progress.is_some())
+    }
+
+    /// Waits until each blocking backend has written, or lost, the audit events that were logged before this call.
+    pub async fn written(&self) {
+        for progress in self
+            .queues
+            .iter()
+            .filter_map(|queue| queue.progress.as_ref())
+        {
+            let mut progress = progress.subscribe();
+            let given = progress.borrow().given;
+            // The wait cannot fail, because this log holds a sender.
+            drop(progress.wait_for(|progress| progress.done >= given).await);
+        }
+    }
+
+    fn add_queue(&mut self, progress: Option<watch::Sender<Progress>>) -> mpsc::Receiver<Queued> {
         let (sender, receiver) = mpsc::channel(QUEUE_EVENTS);
         let bytes = Arc::new(tokio::sync::Semaphore::new(QUEUE_BYTES));
-        self.queues.push(Queue { sender, bytes });
+        self.queues.push(Queue {
+            sender,
+            bytes,
+            progress,
+        });
         receiver
     }
 
@@ -143,6 +191,7 @@ impl Log {
             let event = permit.map(|permit| Queued {
                 json: Arc::clone(&json),
                 _bytes: permit,
+                _unwritten: queue.progress.as_ref().map(Unwritten::new),
             });
             if !event.is_ok_and(|event| queue.sender.try_send(event).is_ok()) {
                 self.dropped.inc();

@@ -92,6 +92,8 @@ pub struct External {
     pub webhook: Option<ReviewWebhook>,
     /// The requests that need no credentials, unless `configuration` names them.
     pub anonymous: Anonymous,
+    /// Whether the UID that a front proxy names is ignored.
+    pub ignores_proxy_uid: bool,
 }
 
 impl Authenticator {
@@ -106,8 +108,11 @@ impl Authenticator {
             return Ok(Arc::clone(user));
         }
         if peer.is_front_proxy
-            && let Some(user) = front_proxy::user(headers)
+            && let Some(mut user) = front_proxy::user(headers)
         {
+            if self.external.ignores_proxy_uid {
+                user.uid.clear();
+            }
             return Ok(Arc::new(user));
         }
         match bearer::find(headers) {

@@ -34,6 +34,9 @@ pub const USER_PREFIX: &str = account_token::USER_PREFIX;
 pub const GROUP_ALL: &str = "system:serviceaccounts";
 /// The path at which the API server publishes the keys that verify tokens.
 pub const JWKS_PATH: &str = "/openid/v1/jwks";
+/// The lifetime, in seconds, of the token that admission mounts into each pod. The odd number is upstream's, and marks
+/// the tokens whose expiration may be extended.
+pub(crate) const POD_TOKEN_SECONDS: i64 = 3607;
 
 /// The clock skew between API servers that is tolerated when the times of a service account token are checked, in
 /// seconds.
@@ -45,6 +48,8 @@ pub struct Tokens {
     issuer: String,
     /// Issuers that this server accepts in tokens, but does not write.
     other_issuers: Vec<String>,
+    /// Whether the token that a pod gets by default stays valid long after the expiration that was requested.
+    extends_expiration: bool,
     jwks_uri: Option<String>,
     audiences: Vec<String>,
     objects: Arc<dyn Objects>,
@@ -113,6 +118,7 @@ impl Tokens {
             keys,
             issuer: issuer.to_owned(),
             other_issuers: Vec::new(),
+            extends_expiration: false,
             jwks_uri: None,
             audiences,
             objects,
@@ -226,6 +232,15 @@ impl Tokens {
     pub fn with_other_issuers(self, other_issuers: Vec<String>) -> Self {
         Self {
             other_issuers,
+            ..self
+        }
+    }
+
+    /// Sets whether the token that a pod gets by default stays valid for a year, as it does on upstream.
+    #[must_use]
+    pub fn with_extended_expiration(self, extends_expiration: bool) -> Self {
+        Self {
+            extends_expiration,
             ..self
         }
     }

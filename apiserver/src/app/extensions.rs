@@ -57,11 +57,12 @@ pub(super) fn listener_tls(
     }
 }
 
-pub(super) fn trusted(config: &Config, serving: &TlsFiles) -> Trusted {
+pub(super) fn trusted(config: &Config, serving: &TlsFiles, embedding: &Embedding) -> Trusted {
     Trusted {
         client_ca: serving.ca.clone(),
         front_proxy_ca: config.front_proxy.requestheader_client_ca_file.clone(),
         front_proxy_names: config.front_proxy.requestheader_allowed_names.clone(),
+        front_proxy_uid: embedding.front_proxy_uid,
     }
 }
 

@@ -85,6 +85,7 @@ pub(super) fn authorizer(
 /// Builds the audit log, and returns it with the handles of the tasks that write to its backends.
 pub(super) fn audit_log(
     config: &Config,
+    embedding: &Embedding,
     policy: Option<audit::Policy>,
     webhook: Option<Client>,
     shutdown: &Shutdown,
@@ -94,6 +95,7 @@ pub(super) fn audit_log(
     let mut backends = Vec::new();
     if let Some(path) = &config.audit_log_path {
         let mut settings = audit::Settings::at(path.clone());
+        settings.is_blocking = embedding.blocking_audit_log;
         if let Some(mebibytes) = security.audit_log_maxsize {
             settings.bytes_max = u64::from(mebibytes.get()) << 20;
         }

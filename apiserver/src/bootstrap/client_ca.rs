@@ -40,6 +40,8 @@ pub struct Trusted {
     pub front_proxy_ca: Option<PathBuf>,
     /// The common names that a front proxy's client certificate may have. An empty list allows any name.
     pub front_proxy_names: Vec<String>,
+    /// Whether a front proxy can name its user's UID.
+    pub front_proxy_uid: bool,
 }
 
 /// Starts the task that keeps the CAs of `trusted` in the ConfigMap `extension-apiserver-authentication` until
@@ -52,9 +54,7 @@ pub fn start(objects: &Arc<dyn Objects>, trusted: Trusted, shutdown: &Shutdown) 
             let published = async {
                 let read = |file| std::fs::read_to_string(file).map_err(Status::internal);
                 let proxy = trusted.front_proxy_ca.as_ref().map(read).transpose()?;
-                let proxy = proxy
-                    .as_deref()
-                    .map(|pem| (pem, &trusted.front_proxy_names[..]));
+                let proxy = proxy.as_deref().map(|pem| (pem, &trusted));
                 publish(
                     &*objects,
                     &read(&trusted.client_ca)?,
@@ -82,11 +82,11 @@ pub fn start(objects: &Arc<dyn Objects>, trusted: Trusted, shutdown: &Shutdown) 
 }
 
 /// Adds the client CA `pem` to the ConfigMap `extension-apiserver-authentication`, which is created if it is missing.
-/// `proxy` holds the front-proxy CA in PEM and the allowed common names, which are published too.
+/// `proxy` holds the front-proxy CA in PEM and the settings for front proxies, which are published too.
 async fn publish(
     objects: &dyn Objects,
     pem: &str,
-    proxy: Option<(&str, &[String])>,
+    proxy: Option<(&str, &Trusted)>,
     now: Timestamp,
 ) -> Result<(), Status> {
     let resource = Resource::core("configmaps");
@@ -97,19 +97,21 @@ async fn publish(
     let add_ca =
         |bundle: &mut Value, pem| *bundle = merged(bundle.as_str().unwrap_or(""), pem, now).into();
     add_ca(&mut data[KEY], pem);
-    if let Some((pem, names)) = proxy {
+    if let Some((pem, trusted)) = proxy {
         add_ca(&mut data["requestheader-client-ca-file"], pem);
         let known = data["requestheader-allowed-names"].as_str().unwrap_or("");
         let mut all: BTreeSet<String> = serde_json::from_str(known).unwrap_or_default();
-        all.extend(names.iter().cloned());
+        all.extend(trusted.front_proxy_names.iter().cloned());
         for (key, list) in [
             ("allowed-names", json!(all)),
             ("username-headers", json!([front_proxy::USER])),
-            ("uid-headers", json!([front_proxy::UID])),
             ("group-headers", json!([front_proxy::GROUP])),
             ("extra-headers-prefix", json!([front_proxy::EXTRA_PREFIX])),
         ] {
             data[format!("requestheader-{key}")] = list.to_string().into();
+        }
+        if trusted.front_proxy_uid {
+            data["requestheader-uid-headers"] = json!([front_proxy::UID]).to_string().into();
         }
     }
     match present {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use corten_api::json::Get;
 use corten_api::meta::GroupResource;
-use corten_api::rules::keys::LABEL_SIMULATED_NODE;
+use corten_api::rules::json::is_simulated_node;
 use corten_api::status::{Reason, Status};
 use corten_base::tasks::{TaskKind, spawn};
 use corten_json::Value;
@@ -52,6 +52,8 @@ pub struct Streaming {
     pub authorizer: Arc<ClusterAuthorizer>,
     /// The client for connections to node agents. `None` if the API server has no client certificate for them.
     pub agents: Option<Agents>,
+    /// Whether requests for simulated nodes and their pods are refused. Only a test cluster has such nodes.
+    pub simulated_nodes: bool,
 }
 
 impl Streaming {
@@ -85,7 +87,7 @@ impl Streaming {
             *nothing.status_mut() = StatusCode::NO_CONTENT;
             return Ok(nothing);
         };
-        refuse_simulated(&node)?;
+        self.refuse_simulated(&node)?;
         if !upgrade && info.subresource != "log" {
             return Err(Status::bad_request("Upgrade request required"));
         }
@@ -150,18 +152,17 @@ impl Streaming {
             .map(Some)
             .ok_or_else(|| Status::not_found(&GroupResource::new("", "nodes"), name))
     }
-}
 
-/// Refuses a request that needs the node agent of a test cluster's simulated node, because such a node has none.
-fn refuse_simulated(node: &Value) -> Result<(), Status> {
-    let metadata = node.at("metadata");
-    if metadata.at("labels").text(LABEL_SIMULATED_NODE) != "true" {
-        return Ok(());
+    /// Refuses a request that needs the node agent of a test cluster's simulated node, because such a node has none.
+    fn refuse_simulated(&self, node: &Value) -> Result<(), Status> {
+        if !self.simulated_nodes || !is_simulated_node(node) {
+            return Ok(());
+        }
+        Err(Status::bad_request(format!(
+            "the node {} is simulated and runs no containers, so it has no logs, exec, attach, port-forward or proxy",
+            node.at("metadata").text("name")
+        )))
     }
-    Err(Status::bad_request(format!(
-        "the node {} is simulated and runs no containers, so it has no logs, exec, attach, port-forward or proxy",
-        metadata.text("name")
-    )))
 }
 
 /// The maximum size in bytes of the error body that is read from a node agent. Upstream has the same limit

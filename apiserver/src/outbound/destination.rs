@@ -37,6 +37,8 @@ pub enum Unresolved {
     NoEndpointSlices(String),
     #[error("no endpoints available for service {0:?}")]
     NoReadyEndpoints(String),
+    #[error("the pods of service {0:?} are simulated, and cannot answer")]
+    Simulated(String),
 }
 
 /// Finds the addresses behind a Service. The watch cache implements it.

@@ -302,7 +302,11 @@ impl FilterChain {
             response = respond::without_body(response);
         }
         trace::answered(&span, respond::code_of(&response));
-        self.finish(record, response)
+        let response = self.finish(record, response);
+        if self.audit.is_blocking() {
+            Box::pin(self.audit.written()).await;
+        }
+        response
     }
 
     async fn run_filters(

@@ -115,6 +115,8 @@ pub struct Caches {
     log: LoopLog,
     /// Whether the caches cannot follow the store, because a value needs an encryption key that this server lacks.
     lacks_key: AtomicBool,
+    /// Whether Services are resolved without the endpoints that belong to the pods of simulated nodes.
+    simulated_nodes: AtomicBool,
 }
 
 impl Caches {
@@ -155,6 +157,7 @@ impl Caches {
             progress: ArcSwapOption::empty(),
             log: LoopLog::default(),
             lacks_key: AtomicBool::new(false),
+            simulated_nodes: AtomicBool::new(false),
         })
     }
 

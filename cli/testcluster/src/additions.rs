@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use corten_api::level::ApiLevel;
 use corten_apiserver::{Server, User};
 use corten_base::admin::{AdminServer, LoopReport, Loops};
 use corten_base::shutdown::Shutdown;
@@ -44,6 +45,7 @@ pub(crate) struct Additions(Option<Box<Parts>>);
 
 struct Parts {
     with: With,
+    level: ApiLevel,
     controllers: Controllers,
     scheduler: Option<Scheduler>,
     /// The client of the simulated nodes.
@@ -54,8 +56,14 @@ struct Parts {
 }
 
 impl With {
-    /// Builds the additions for `server`, which must not run yet. The server is not ready before they are.
-    pub(crate) fn prepare(&self, server: &Server, keys: Keys) -> Result<Additions> {
+    /// Builds the additions for `server`, which must not run yet and is going to serve `level`.
+    /// The server is not ready before they are.
+    pub(crate) fn prepare(
+        &self,
+        server: &Server,
+        keys: Keys,
+        level: ApiLevel,
+    ) -> Result<Additions> {
         if self.controllers.is_empty() {
             return Ok(Additions(None));
         }
@@ -78,6 +86,7 @@ impl With {
         admin.readiness().set(READINESS_CHECK, starting);
         Ok(Additions(Some(Box::new(Parts {
             with: self.clone(),
+            level,
             controllers: controllers.only(self.controllers.clone()),
             scheduler,
             client: client("corten:simulated-nodes"),
@@ -118,7 +127,8 @@ impl Parts {
         };
         let ready = async {
             if let Some(count) = self.with.nodes {
-                nodes::start(self.client.clone(), count, self.admin.loops(), shutdown).await?;
+                let loops = self.admin.loops();
+                nodes::start(self.client.clone(), count, self.level, loops, shutdown).await?;
             }
             if self.with.makes_service_accounts() {
                 wait_for_default_account(&self.client, shutdown).await?;
@@ -132,7 +142,8 @@ impl Parts {
 
 fn controllers(keys: Keys, client: Client) -> Result<Controllers> {
     let (certificate, key) = keys.signing_ca.unzip();
-    // Under envtest, pods trust the serving certificate itself, because the API server is not told its CA.
+    // A ClusterTrustBundle may hold only CA certificates. Under envtest the root file is the serving certificate, because
+    // the API server is not told its CA, so no bundle is published there.
     let root_is_ca = keys.root_ca_file == certificate;
     let config = corten_controllers::Config {
         root_ca_file: keys.root_ca_file,

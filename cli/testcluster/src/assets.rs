@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use corten_base::{command, version};
 use rustix::fs::{Access, access};
 
-use crate::process;
+use crate::process::{self, Parent};
 
 const ETCD: &str = "etcd";
 const KUBE_APISERVER: &str = "kube-apiserver";
@@ -31,12 +31,13 @@ exit 127
 
 /// Runs `etcd` or `kube-apiserver` if this process was started by that name, and returns the exit code.
 pub fn run_as_asset() -> Option<ExitCode> {
+    let parent = Parent::current();
     let main = match process::program_name().as_str() {
         ETCD => etcd::main,
         KUBE_APISERVER => kube_apiserver::main,
         _ => return None,
     };
-    Some(main(std::env::args_os().skip(1).collect()))
+    Some(main(std::env::args_os().skip(1).collect(), parent))
 }
 
 /// The arguments of `test assets`.

@@ -4,6 +4,7 @@
 
 mod list;
 mod run;
+mod signals;
 mod watcher;
 
 use std::io::Write;
@@ -118,9 +119,7 @@ impl Subcommands {
             Self::Assets(options) => options.run()?,
             Self::Start(cluster) => start(&cluster.launch()?)?,
             Self::Fork(cluster) => start(&Launch::fork(cluster.directory()?))?,
-            Self::Stop { all: true, .. } => {
-                Directory::all()?.iter().try_for_each(Directory::stop)?
-            }
+            Self::Stop { all: true, .. } => Directory::stop_all(&Directory::all()?)?,
             Self::Stop { cluster, .. } => cluster.directory()?.stop()?,
             Self::List(list) => print(&list.text()?)?,
             Self::Save { cluster, file } => save(&cluster.directory()?, &Destination::new(&file)?)?,
@@ -135,9 +134,8 @@ impl Subcommands {
 
 impl NewCluster {
     fn launch(self) -> Result<Launch> {
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let with = match self.with {
-            None if is_set("CORTEN_TEST_WITH") => Some(With::from_environment()?),
+            None => With::from_environment()?,
             given => given,
         };
         let level = match self.kubernetes_version {

@@ -13,7 +13,7 @@
 //! pod           the next status of one pod; pure
 //! host          which pods fit on a node, and their addresses; pure
 //! references    the ConfigMaps, Secrets and claims that a pod lacks
-//! containers    the containers of a pod, and what its annotations ask of them; pure
+//! containers    what the annotations of a pod ask of its containers; pure
 //! starter       what the controllers of the simulation are started with
 //! object        the Node object of a simulated node; pure
 //! ```
@@ -32,9 +32,10 @@ mod starter;
 use std::time::Duration;
 
 use anyhow::Context;
-use corten_api::rules::MetaExt;
-use corten_api::rules::keys::{LABEL_SIMULATED_NODE, TAINT_NOT_READY, TAINT_UNREACHABLE};
+use corten_api::level::ApiLevel;
+use corten_api::rules::keys::{TAINT_NOT_READY, TAINT_UNREACHABLE};
 use corten_api::rules::node::is_ready;
+use corten_api::rules::{MetaExt, simulated_node};
 use corten_base::admin::Loops;
 use corten_base::shutdown::Shutdown;
 use corten_client::Client;
@@ -47,22 +48,23 @@ use self::starter::Starter;
 /// The most simulated nodes that a test cluster can have.
 pub(crate) const NODES_MAX: u16 = 1000;
 
-/// Starts `count` simulated nodes, which run until `shutdown`. Returns when the scheduler can place pods on them, for
-/// which the node lifecycle controller must be running.
+/// Starts `count` simulated nodes of the Kubernetes version `level`, which run until `shutdown`. Returns when the
+/// scheduler can place pods on them, for which the node lifecycle controller must be running.
 pub(crate) async fn start(
     client: Client,
     count: u16,
+    level: ApiLevel,
     loops: Loops,
     shutdown: &Shutdown,
 ) -> anyhow::Result<()> {
     let client = client.with_field_manager("kubelet");
-    let registered = registration::register(&client, count).await;
+    let registered = registration::register(&client, count, level).await;
     registered.context("cannot register the simulated nodes")?;
     let caches = Caches::new(&client, shutdown)
         .strip(references::strip_config_map)
         .strip(references::strip_secret);
     let nodes: Cache<Node> =
-        caches.selected(ListOptions::default().labels(&format!("{LABEL_SIMULATED_NODE}=true")));
+        caches.selected(ListOptions::default().labels(&simulated_node::selector()));
     let starter = Starter {
         client,
         caches,

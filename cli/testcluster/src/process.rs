@@ -83,18 +83,28 @@ pub(crate) fn program_name() -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// Triggers `shutdown` when the parent of this process has ended. Call it early, inside the runtime.
-///
-/// The parent is polled. Linux's `PR_SET_PDEATHSIG` would also fire when only the thread that has started this process
-/// ends, which is common in Go and Java.
-pub(crate) fn stop_with_parent(shutdown: &Shutdown) {
-    let parent = parent_id();
-    let stop = shutdown.clone();
-    spawn_until("parent", shutdown, async move {
-        while parent_id() == parent {
-            ticks::next(PARENT_CHECK_INTERVAL).await;
-        }
-        tracing::info!("the parent process has ended, stopping");
-        stop.trigger();
-    });
+/// The process that has started this one.
+#[derive(Clone, Copy)]
+pub(crate) struct Parent(u32);
+
+impl Parent {
+    /// Looks up the parent. Call it before any other work: once the parent has ended, init takes its place.
+    pub(crate) fn current() -> Self {
+        Self(parent_id())
+    }
+
+    /// Triggers `shutdown` when the parent has ended. It must be called inside the runtime.
+    ///
+    /// The parent is polled. Linux's `PR_SET_PDEATHSIG` would also fire when only the thread that has started this
+    /// process ends, which is common in Go and Java.
+    pub(crate) fn trigger_at_end(self, shutdown: &Shutdown) {
+        let stop = shutdown.clone();
+        spawn_until("parent", shutdown, async move {
+            while parent_id() == self.0 {
+                ticks::next(PARENT_CHECK_INTERVAL).await;
+            }
+            tracing::info!("the parent process has ended, stopping");
+            stop.trigger();
+        });
+    }
 }

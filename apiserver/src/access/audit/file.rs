@@ -40,7 +40,7 @@ pub(super) async fn write(
             log.file = None;
         }
         drop(batch);
-        if lines.len() < BATCH {
+        if lines.len() < BATCH && !log.settings.is_blocking {
             tokio::time::sleep(PAUSE).await;
         }
     }

@@ -30,7 +30,7 @@ fn events(
     serve: impl FnOnce(&Record),
 ) -> Vec<Value> {
     let mut log = Log::new(policy);
-    let mut queue = log.add_queue();
+    let mut queue = log.add_queue(None);
     let arrival = Request {
         id: "id-1".into(),
         uri: "/x".to_owned(),
@@ -184,6 +184,7 @@ async fn files_are_rotated_by_size_and_removed_by_count_and_age() {
             bytes_max: 20,
             files_max: 2,
             age_max,
+            is_blocking: false,
         };
         let mut log = Log::default();
         let writer = log.add_file(settings, &Shutdown::new());

@@ -32,6 +32,9 @@ pub(super) struct Bound {
     /// the Node need not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) node: Option<Reference>,
+    /// In a token whose expiration was extended, the expiration that was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) warnafter: Option<i64>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

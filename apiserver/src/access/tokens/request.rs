@@ -12,10 +12,14 @@ use corten_api::status::Status;
 use corten_json::{Value, json};
 
 use super::claims::{Bound, Claims, Reference};
-use super::{Tokens, USER_PREFIX, audiences};
+use super::{POD_TOKEN_SECONDS, Tokens, USER_PREFIX, audiences};
 use crate::access::authz::restriction;
 use crate::access::user::User;
 use crate::objects::Resource;
+
+/// The lifetime, in seconds, of a token whose expiration is extended. Upstream's is a year too
+/// (`pkg/registry/core/serviceaccount/storage/token.go`).
+const EXTENDED_SECONDS: i64 = 365 * 24 * 3600;
 
 impl Tokens {
     /// Issues a service account token for a TokenRequest, and returns the TokenRequest with its status filled in.
@@ -47,9 +51,19 @@ impl Tokens {
         self.bind(user, request.at("spec"), &mut bound).await?;
 
         let now = self.clock.wall().as_second();
+        let is_extended = self.extends_expiration
+            && seconds == POD_TOKEN_SECONDS
+            && bound.pod.is_some()
+            && audiences.iter().all(|asked| self.audiences.contains(asked));
+        bound.warnafter = is_extended.then_some(now + seconds);
         let claims = Claims {
             aud: audiences.clone(),
-            exp: now + seconds,
+            exp: now
+                + if is_extended {
+                    EXTENDED_SECONDS
+                } else {
+                    seconds
+                },
             iat: now,
             iss: self.issuer.clone(),
             jti: Some(uuid::Uuid::new_v4().to_string()),

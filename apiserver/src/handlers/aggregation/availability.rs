@@ -185,5 +185,6 @@ fn unresolved(reference: &Value, why: &Unresolved) -> Failure {
             "MissingEndpoints",
             format!("endpointslices for {service} have no addresses"),
         ),
+        Unresolved::Simulated(_) => ("FailedDiscoveryCheck", why.to_string()),
     }
 }

@@ -11,6 +11,7 @@ mod html;
 use bytes::Bytes;
 use corten_api::messages::proxy::Unreachable;
 use corten_api::meta::GroupResource;
+use corten_api::rules::simulated_node;
 use corten_api::status::Status;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::tls::unverified_client_config;
@@ -65,11 +66,8 @@ impl Streaming {
         let path_suffix = path_suffix.to_owned();
         let connection = match info.resource.as_str() {
             "pods" => {
-                dial(&destination::of_pod(
-                    &self.found("pods", info, &name).await?,
-                    &name,
-                )?)
-                .await?
+                let pod = self.found("pods", info, &name).await?;
+                self.dial_pod(&destination::of_pod(&pod, &name)?).await?
             }
             "services" => {
                 let service = self.found("services", info, &name).await?;
@@ -81,7 +79,7 @@ impl Streaming {
                     &name,
                     rand::random(),
                 );
-                dial(&to.await?).await?
+                self.dial_pod(&to.await?).await?
             }
             "nodes" => self.node(info, &name).await?,
             _ => return Err(Status::method_not_supported()),
@@ -100,10 +98,20 @@ impl Streaming {
         found.ok_or_else(|| Status::not_found(&GroupResource::new("", resource), name.name))
     }
 
+    /// Connects to a pod. A simulated pod's address is not dialed, because it would lead to the host's real network.
+    async fn dial_pod(&self, to: &Destination) -> Result<agent::Connection, Status> {
+        let address = to.address.ip();
+        if self.simulated_nodes && simulated_node::has_address(address) {
+            let message = format!("the pod at {address} is simulated, and cannot answer");
+            return Err(Status::service_unavailable(message));
+        }
+        dial(to).await
+    }
+
     /// Connects to a node for `nodes/proxy`: to its node agent, or to another port of the node if `name` has one.
     async fn node(&self, info: &RequestInfo, name: &Name<'_>) -> Result<agent::Connection, Status> {
         let node = self.found("nodes", info, name).await?;
-        super::refuse_simulated(&node)?;
+        self.refuse_simulated(&node)?;
         let endpoint = agent::endpoint(&node)
             .ok_or_else(|| Status::internal(format!("node {} has no address", name.name)))?;
         let (address, agents_port) = endpoint;

@@ -17,6 +17,7 @@ use corten_json::{Value, json};
 use rand::Rng;
 
 use super::{Operation, Review};
+use crate::access::tokens::POD_TOKEN_SECONDS;
 use crate::http::compute::isolate_for_bytes;
 use crate::registry::{Registry, Target};
 use crate::storage::cache::Item;
@@ -27,9 +28,6 @@ const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The annotation on a ServiceAccount that limits its pods to the Secrets that the account lists. Upstream has
 /// deprecated the annotation but still enforces it.
 const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
-/// The lifetime in seconds of the projected service account token that admission adds to pods. The unusual value
-/// identifies the tokens that this plugin requested, as in upstream (`pkg/serviceaccount/claims.go`).
-const TOKEN_SECONDS: i64 = 3607;
 /// The maximum length of the name of an existing token volume that admission reuses. Validation rejects a longer name,
 /// but runs later, and such a name must not first be copied into each container's mounts.
 const VOLUME_NAME_BYTES_MAX: usize = 63;
@@ -116,7 +114,7 @@ pub(super) async fn validate(
         .at("metadata")
         .at("annotations")
         .opt_text(ENFORCE_SECRETS);
-    if !matches!(enforced, Some("1" | "t" | "T" | "true" | "TRUE" | "True")) {
+    if enforced.and_then(corten_syntax::boolean::parse) != Some(true) {
         return Ok(());
     }
     let mut spec = pod.at("spec").clone();
@@ -259,7 +257,7 @@ fn token_volume(name: &str) -> Value {
         "projected": {
             "defaultMode": 0o644,
             "sources": [
-                {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+                {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
                 {"configMap": {
                     "name": corten_api::rules::keys::ROOT_CA_CONFIG_MAP,
                     "items": [{"key": "ca.crt", "path": "ca.crt"}],

@@ -34,6 +34,7 @@ pub(crate) fn parts(authorizer: Arc<ClusterAuthorizer>, handler: Handler) -> Par
             objects: Fake::with(&[]),
             authorizer,
             agents: None,
+            simulated_nodes: false,
         },
         extensions: Default::default(),
         load: FlowControl::Fair {

@@ -2,13 +2,24 @@
 //!
 //! The cluster IP is not used, so the API server does not depend on a service proxy on its host.
 
+use std::sync::atomic::Ordering;
+
 use corten_api::json::Get;
 use corten_api::rules::keys::LABEL_SERVICE_NAME;
+use corten_api::rules::simulated_node;
 use corten_api::validation::addresses::meant_ip;
 use corten_json::Value;
 
 use super::Caches;
 use crate::outbound::{Address, Resolver, ServiceReference, Unresolved};
+
+impl Caches {
+    /// Sets whether the cluster may have simulated nodes. If so, a Service never resolves to the address of a simulated
+    /// pod, which would lead to the host's real network.
+    pub(crate) fn set_simulated_nodes(&self, has_them: bool) {
+        self.simulated_nodes.store(has_them, Ordering::Relaxed);
+    }
+}
 
 impl Resolver for Caches {
     fn resolve(&self, reference: &ServiceReference) -> Result<Vec<Address>, Unresolved> {
@@ -25,7 +36,14 @@ impl Resolver for Caches {
             .filter(|slice| slice.label(LABEL_SERVICE_NAME) == Some(name))
             .map(|slice| slice.value())
             .collect();
-        addresses(reference, &service.value()["spec"], &slices)
+        let mut found = addresses(reference, &service.value()["spec"], &slices)?;
+        if self.simulated_nodes.load(Ordering::Relaxed) {
+            found.retain(|address| !address.host.parse().is_ok_and(simulated_node::has_address));
+        }
+        if found.is_empty() {
+            return Err(Unresolved::Simulated(name.to_owned()));
+        }
+        Ok(found)
     }
 }
 

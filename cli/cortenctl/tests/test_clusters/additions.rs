@@ -254,3 +254,121 @@ fn a_saved_cluster_goes_on_with_another_number_of_nodes() {
         (pods.len() == 2 && pods.iter().all(has_moved)).then_some(())
     });
 }
+
+#[test]
+fn the_server_does_not_dial_simulated_pods() {
+    let cluster = Cluster::start(&["--with", "nodes=1"]);
+    cluster.create(DEPLOYMENTS, &workload("web"));
+    let mut service = named("web");
+    service["spec"] = json!({"selector": {"app": "web"}, "ports": [{"port": 443}]});
+    cluster.create("/api/v1/namespaces/default/services", &service);
+    let mut webhooks = named("web");
+    webhooks["webhooks"] = json!([{
+        "name": "web.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "web"}},
+        "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"]}],
+    }]);
+    cluster.create(
+        "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+        &webhooks,
+    );
+    wait_for_two_replicas(&cluster, &format!("{DEPLOYMENTS}/web"));
+    let pod_proxy = format!("{PODS}/{}/proxy/", names(&cluster, PODS)[0]);
+    for (method, path, body, expected) in [
+        ("GET", pod_proxy.as_str(), Value::Null, 503),
+        (
+            "GET",
+            "/api/v1/namespaces/default/services/web:443/proxy/",
+            Value::Null,
+            503,
+        ),
+        (
+            "POST",
+            "/api/v1/namespaces/default/secrets?dryRun=All",
+            named("a"),
+            500,
+        ),
+    ] {
+        // Until the controllers have written the Service's endpoints, the request fails for another reason.
+        let code = until(&format!("{path} is refused"), || {
+            let (code, status) = cluster.request(method, path, &body);
+            status
+                .to_string()
+                .contains("simulated, and cannot answer")
+                .then_some(code)
+        });
+        assert_eq!(code, expected, "{path}");
+    }
+}
+
+#[test]
+fn simulated_nodes_have_the_version_of_their_cluster() {
+    let cluster = Cluster::start(&["--with=nodes=1", "--kubernetes-version=1.35"]);
+    let version = &cluster.list(NODES)[0]["status"]["nodeInfo"]["kubeletVersion"];
+    assert!(version.as_str().unwrap().starts_with("v1.35."), "{version}");
+}
+
+#[test]
+fn a_pod_with_the_rule_restart_all_containers_is_scheduled_and_restarted() {
+    let cluster = Cluster::start(&["--with", "nodes=1"]);
+    let rule =
+        json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
+    let mut pod = named("app");
+    pod["metadata"]["annotations"] = json!({"simulation.corten.dev/exit-code.b": "42"});
+    pod["spec"] = json!({
+        "restartPolicy": "Never",
+        "initContainers": [{"name": "setup", "image": "a"}],
+        "containers": [
+            {"name": "a", "image": "a"},
+            {"name": "b", "image": "a", "restartPolicy": "Never", "restartPolicyRules": [rule]},
+        ],
+    });
+    cluster.create(PODS, &pod);
+    until("the init container has run again", || {
+        let pod = cluster.get(&format!("{PODS}/app"));
+        let restarts = pod["status"]["initContainerStatuses"][0]["restartCount"].as_u64()?;
+        (restarts > 0 && has_condition(&pod, "AllContainersRestarting")).then_some(())
+    });
+    wait_for_event(
+        &cluster,
+        "reason=Started,involvedObject.fieldPath=spec.containers%7Ba%7D",
+    );
+}
+
+/// Waits for an Event in the namespace `default` that matches the field selector `fields`.
+#[track_caller]
+fn wait_for_event(api: &Api, fields: &str) {
+    let path = format!("/api/v1/namespaces/default/events?fieldSelector={fields}");
+    until(&format!("an event has {fields}"), || api.list(&path).pop());
+}
+
+#[test]
+fn shared_and_block_volumes_need_another_class_than_standard() {
+    let cluster = Cluster::start(&["--with", "nodes=1"]);
+    let mut class = named("any");
+    class["provisioner"] = json!("simulation.corten.dev/volumes");
+    cluster.create(CLASSES, &class);
+    for (name, field, value) in [
+        ("shared", "accessModes", json!(["ReadWriteMany"])),
+        ("block", "volumeMode", json!("Block")),
+    ] {
+        for class in ["standard", "any"] {
+            let mut claim = named(&format!("{name}-{class}"));
+            // The scheduler writes this annotation for the claim's first pod.
+            claim["metadata"]["annotations"] =
+                json!({"volume.kubernetes.io/selected-node": "node-1"});
+            claim["spec"] = claim_spec();
+            claim["spec"][field] = value.clone();
+            claim["spec"]["storageClassName"] = json!(class);
+            cluster.create(CLAIMS, &claim);
+        }
+        wait_for_event(
+            &cluster,
+            &format!("reason=ProvisioningFailed,involvedObject.name={name}-standard"),
+        );
+        until("the claim of the other class is bound", || {
+            let claim = cluster.get(&format!("{CLAIMS}/{name}-any"));
+            (claim["status"]["phase"] == "Bound").then_some(())
+        });
+    }
+}

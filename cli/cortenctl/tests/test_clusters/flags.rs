@@ -1,16 +1,21 @@
 //! Tests that the asset `kube-apiserver` does what upstream's flags say, and has nothing of Corten's own.
 
-use std::net::{TcpListener, TcpStream};
+mod access;
+mod peer;
+
+use std::net::TcpStream;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corten_base::pki;
+use corten_base::ports::free_port;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::{Api, Outcome, Sandbox, until};
+use crate::harness::{Api, Outcome, PROGRAM, Sandbox, until};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -31,32 +36,64 @@ impl Drop for Process {
     }
 }
 
+/// Whose programs `etcd` and `kube-apiserver` a test runs.
+#[derive(Clone, Copy)]
+enum Side {
+    Corten,
+    /// The real programs, which `xtask/setup/tools.sh` installs.
+    Upstream,
+}
+
+impl Side {
+    fn command(self, sandbox: &Sandbox, name: &str, flags: &str) -> Command {
+        let installed = match (self, name) {
+            (Self::Corten, _) => return asset(sandbox, name, flags),
+            (Self::Upstream, "etcd") => "etcd-3.6",
+            (Self::Upstream, _) => name,
+        };
+        let cache = PathBuf::from(std::env::var_os("CORTEN_CACHE").expect("CORTEN_CACHE is set"));
+        let mut command = Command::new(cache.join("bin").join(installed));
+        command.args(flags.split_whitespace());
+        command.current_dir(sandbox.path());
+        command
+    }
+}
+
 /// The assets `etcd` and `kube-apiserver`, running with a self-signed certificate and the users of [`TOKENS`].
 struct Assets {
     server: Process,
     _store: Process,
+    store_url: String,
     port: u16,
     sandbox: Arc<Sandbox>,
 }
 
 impl Assets {
     fn start(flags: &str) -> Self {
-        let sandbox = Sandbox::new();
-        let (key, _) = pki::signing_key_pair().unwrap();
-        std::fs::write(sandbox.path().join("key"), key).unwrap();
-        std::fs::write(sandbox.path().join("tokens"), TOKENS).unwrap();
+        Self::start_in(Sandbox::new(), Side::Corten, flags)
+    }
+
+    /// Starts the programs of `side` in `sandbox`, which has the files that `flags` name.
+    fn start_in(sandbox: Arc<Sandbox>, side: Side, flags: &str) -> Self {
+        let (key, public_key) = pki::signing_key_pair().unwrap();
+        sandbox.write("key", &key);
+        sandbox.write("key.pub", &public_key);
+        sandbox.write("tokens", TOKENS);
         let store_port = free_port();
         let url = format!("http://127.0.0.1:{store_port}");
-        let store_flags = format!("--listen-client-urls={url} --advertise-client-urls={url}");
-        let store = serve(asset(&sandbox, "etcd", &store_flags), store_port);
+        let store_flags = format!(
+            "--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls=http://127.0.0.1:0"
+        );
+        let store = serve(side.command(&sandbox, "etcd", &store_flags), store_port);
         let port = free_port();
         let flags = format!(
             "--etcd-servers {url} --bind-address=127.0.0.1 --secure-port={port} --cert-dir=certs --token-auth-file=tokens \
-             --service-account-issuer=https://a --service-account-key-file=key --service-account-signing-key-file=key {flags}"
+             --service-account-issuer=https://a --service-account-key-file=key.pub --service-account-signing-key-file=key {flags}"
         );
         let assets = Self {
-            server: serve(asset(&sandbox, "kube-apiserver", &flags), port),
+            server: serve(side.command(&sandbox, "kube-apiserver", &flags), port),
             _store: store,
+            store_url: url,
             port,
             sandbox,
         };
@@ -74,6 +111,11 @@ impl Assets {
         } else {
             json!({"token": token})
         };
+        self.client(&user)
+    }
+
+    /// A client with the credentials `user`, which has the fields of a kubeconfig's user.
+    fn client(&self, user: &Value) -> Api {
         let cluster = json!({
             "server": format!("https://127.0.0.1:{}", self.port),
             "certificate-authority": self.sandbox.path().join("certs/apiserver.crt"),
@@ -94,11 +136,6 @@ fn asset(sandbox: &Sandbox, name: &str, flags: &str) -> Command {
     let mut command = sandbox.command(&Vec::from_iter(flags.split_whitespace()));
     command.arg0(name);
     command
-}
-
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
 }
 
 fn serve(mut command: Command, port: u16) -> Process {
@@ -384,4 +421,46 @@ fn the_server_stops_at_once_although_a_watch_is_open() {
     kill_process(Pid::from_child(&assets.server.0), Signal::TERM).unwrap();
     assert!(assets.server.0.wait().unwrap().success());
     assert!(stopping.elapsed() < Duration::from_secs(3));
+}
+
+#[test]
+fn at_version_1_35_the_server_deletes_the_endpoints_of_a_deleted_service() {
+    let assets = Assets::start("--emulated-version=1.35");
+    let admin = assets.user("admin");
+    let service = json!({"metadata": {"name": "a"}, "spec": {"ports": [{"port": 1}]}});
+    admin.create("/api/v1/namespaces/default/services", &service);
+    admin.create(
+        "/api/v1/namespaces/default/endpoints",
+        &json!({"metadata": {"name": "a"}}),
+    );
+    admin.delete("/api/v1/namespaces/default/services/a");
+    assert_eq!(code(&admin, "/api/v1/namespaces/default/endpoints/a"), 404);
+}
+
+#[test]
+fn the_server_ends_if_its_parent_ends_while_it_reads_its_flags() {
+    let running = Assets::start("");
+    let sandbox = &running.sandbox;
+    let pipe = sandbox.path().join("pipe");
+    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    std::os::unix::fs::symlink(PROGRAM, sandbox.path().join("kube-apiserver")).unwrap();
+    let script = format!(
+        "./kube-apiserver --etcd-servers={} --bind-address=127.0.0.1 --secure-port={} --cert-dir=certs \
+         --service-account-issuer=https://a --service-account-key-file=key.pub --service-account-signing-key-file=key \
+         --token-auth-file=pipe & wait",
+        running.store_url,
+        free_port(),
+    );
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script]).current_dir(sandbox.path());
+    let mut parent = Process(shell.stdout(Stdio::piped()).spawn().unwrap());
+    let mut output = parent.0.stdout.take().unwrap();
+    // The pipe opens when the server reads the token file, and the server goes on when the pipe is closed.
+    let tokens = std::fs::File::create(pipe).unwrap();
+    drop(parent);
+    drop(tokens);
+    let reader = std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));
+    until("the server has closed its output", || {
+        reader.is_finished().then_some(())
+    });
 }

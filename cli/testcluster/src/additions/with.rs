@@ -42,11 +42,13 @@ pub(crate) struct With {
 }
 
 impl With {
-    /// Reads the variable `CORTEN_TEST_WITH`. If it is not set, nothing is asked for.
-    pub(crate) fn from_environment() -> Result<Self> {
-        let text = std::env::var_os(VARIABLE).unwrap_or_default();
-        let parsed = text.to_string_lossy().parse::<Self>();
-        parsed.with_context(|| format!("{VARIABLE} is invalid"))
+    /// The list in `CORTEN_TEST_WITH`, or `None` if that variable is unset or empty.
+    pub(crate) fn from_environment() -> Result<Option<Self>> {
+        let text = std::env::var_os(VARIABLE).filter(|text| !text.is_empty());
+        let parsed = text.map(|text| text.to_string_lossy().parse::<Self>());
+        parsed
+            .transpose()
+            .with_context(|| format!("{VARIABLE} is invalid"))
     }
 
     /// Whether each namespace gets the ServiceAccount `default`.

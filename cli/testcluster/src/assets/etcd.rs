@@ -22,20 +22,20 @@ use tokio::net::TcpListener;
 use self::data_dir::DataDir;
 use self::flags::Command;
 use self::settings::Settings;
-use crate::process;
+use crate::process::{self, Parent};
 
 /// The exit code for a wrong command line, as in Go's package `flag`.
 const USAGE_ERROR: u8 = 2;
 
-/// Runs the program with `arguments`, which do not include the program's name.
-pub(super) fn main(arguments: Vec<OsString>) -> ExitCode {
-    run(arguments).unwrap_or_else(|error| {
+/// Runs the program with `arguments`, which do not include the program's name. It stops when `parent` ends.
+pub(super) fn main(arguments: Vec<OsString>, parent: Parent) -> ExitCode {
+    run(arguments, parent).unwrap_or_else(|error| {
         process::report(&error);
         ExitCode::from(USAGE_ERROR)
     })
 }
 
-fn run(arguments: Vec<OsString>) -> Result<ExitCode> {
+fn run(arguments: Vec<OsString>, parent: Parent) -> Result<ExitCode> {
     let text = match Command::parse(arguments, |name| std::env::var(name).ok())? {
         Command::Help => known::help(),
         Command::Version => {
@@ -44,7 +44,7 @@ fn run(arguments: Vec<OsString>) -> Result<ExitCode> {
         }
         Command::Serve(flags) => {
             let settings = Settings::read(&flags)?;
-            let work = async move |shutdown| serve(settings, shutdown).await;
+            let work = async move |shutdown| serve(settings, parent, shutdown).await;
             return Ok(process::run_on_one_thread(work));
         }
     };
@@ -52,9 +52,9 @@ fn run(arguments: Vec<OsString>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn serve(settings: Settings, shutdown: Shutdown) -> Result<ExitCode> {
+async fn serve(settings: Settings, parent: Parent, shutdown: Shutdown) -> Result<ExitCode> {
     let orphaned = Shutdown::new();
-    process::stop_with_parent(&orphaned);
+    parent.trigger_at_end(&orphaned);
     let mut listeners = Vec::new();
     for address in settings.listen {
         let listener = TcpListener::bind(address).await;

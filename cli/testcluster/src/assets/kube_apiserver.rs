@@ -16,6 +16,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use corten_api::level::ApiLevel;
 use corten_apiserver::Server;
 use corten_base::shutdown::Shutdown;
 
@@ -23,25 +24,25 @@ use self::flags::Command;
 use self::settings::Settings;
 use crate::additions::{Keys, With};
 use crate::cluster::version;
-use crate::process;
+use crate::process::{self, Parent};
 
-/// Runs the program with `arguments`, which do not include the program's name.
-pub(super) fn main(arguments: Vec<OsString>) -> ExitCode {
-    run(arguments).unwrap_or_else(|error| {
-        eprintln!("kube-apiserver (Corten): {error:#}");
+/// Runs the program with `arguments`, which do not include the program's name. It stops when `parent` ends.
+pub(super) fn main(arguments: Vec<OsString>, parent: Parent) -> ExitCode {
+    run(arguments, parent).unwrap_or_else(|error| {
+        process::report(&error);
         ExitCode::FAILURE
     })
 }
 
-fn run(arguments: Vec<OsString>) -> Result<ExitCode> {
+fn run(arguments: Vec<OsString>, parent: Parent) -> Result<ExitCode> {
     let text = match Command::parse(arguments)? {
         Command::Help => known::help(),
         Command::Version => format!("Kubernetes {}\n", corten_base::version::kubernetes()),
         Command::Serve(flags) => {
             let settings = Settings::read(flags, version::from_environment()?)?;
-            let with = With::from_environment()?;
+            let with = With::from_environment()?.unwrap_or_default();
             return Ok(process::run(async move |shutdown| {
-                serve(settings, with, shutdown).await
+                serve(settings, with, parent, shutdown).await
             }));
         }
     };
@@ -49,8 +50,13 @@ fn run(arguments: Vec<OsString>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn serve(settings: Settings, with: With, shutdown: Shutdown) -> Result<ExitCode> {
-    process::stop_with_parent(&shutdown);
+async fn serve(
+    settings: Settings,
+    with: With,
+    parent: Parent,
+    shutdown: Shutdown,
+) -> Result<ExitCode> {
+    parent.trigger_at_end(&shutdown);
     settings.ensure_certificate()?;
     let Settings {
         config,
@@ -59,13 +65,15 @@ async fn serve(settings: Settings, with: With, shutdown: Shutdown) -> Result<Exi
     } = settings;
     embedding.history = with.has_history();
     embedding.controller_work = with.needs_controller_work();
+    embedding.simulated_nodes = true;
+    let level = config.api_level.unwrap_or(ApiLevel::LATEST);
     let server = Server::build_embedded(&config, None, embedding).await?;
     let keys = Keys {
         root_ca_file: config.tls_cert_file,
         service_account_key_file: config.service_account_signing_key_file,
         signing_ca: None,
     };
-    let additions = with.prepare(&server, keys)?.run(shutdown.clone());
+    let additions = with.prepare(&server, keys, level)?.run(shutdown.clone());
     let serving = async { Ok(server.run(shutdown.clone()).await?) };
     tokio::try_join!(serving, additions)?;
     Ok(ExitCode::SUCCESS)

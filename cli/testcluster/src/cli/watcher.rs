@@ -1,7 +1,7 @@
 //! The hidden command `corten test watch`, which cleans up after a `corten test run` that gets SIGKILL.
 //!
 //! The watcher reads a pipe whose other end only `run` holds, so the pipe closes however `run` ends. The pipe carries
-//! process IDs of 4 bytes each: that of the command when it starts, and 0 when it has ended.
+//! numbers of 4 bytes each: the argument of `kill` that reaches the command when it starts, and 0 when it has ended.
 //!
 //! Invariant: the watcher is ready before the cluster starts, and knows the command before the command runs.
 
@@ -11,8 +11,10 @@ use std::process::{Child, Command};
 
 use anyhow::{Context, Result};
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use rustix::process::{Pid, Signal, kill_process};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
+use super::signals::Group;
 use crate::cluster::Directory;
 use crate::cluster::background::{self, Report};
 
@@ -30,10 +32,13 @@ impl Watch {
         Report::detach()?.ready()?;
         let mut messages = Vec::new();
         io::stdin().read_to_end(&mut messages)?;
-        let last = messages.last_chunk().map(|pid| i32::from_ne_bytes(*pid));
-        if let Some(command) = last.filter(|pid| *pid > 0).and_then(Pid::from_raw) {
-            // The command has ended already if the signal went to the whole process group.
-            let _ = kill_process(command, Signal::KILL);
+        let last = messages
+            .last_chunk()
+            .map(|bytes| i32::from_ne_bytes(*bytes));
+        // For `kill`, 0 means the caller's own group, and -1 means all processes.
+        if let Some(command) = last.filter(|target| target.unsigned_abs() > 1) {
+            // A command in the group of `run` has ended already if the signal went to that whole group.
+            let _ = kill(Pid::from_raw(command), Signal::SIGKILL);
         }
         self.directory.stop_with_forks()
     }
@@ -58,11 +63,11 @@ impl Watcher {
     /// Makes the process of `command` tell the watcher its ID before it executes the program. If `run` did that after
     /// the spawn, it could be killed in between.
     #[expect(unsafe_code, reason = "only pre_exec runs between fork and exec")]
-    pub(super) fn watch(&self, command: &mut Command) -> io::Result<()> {
+    pub(super) fn watch(&self, command: &mut Command, group: Group) -> io::Result<()> {
         let pipe = self.pipe.try_clone()?;
         let announce = move || {
             let pid = rustix::process::getpid().as_raw_nonzero().get();
-            rustix::io::write(&pipe, &pid.to_ne_bytes())?;
+            rustix::io::write(&pipe, &group.target(pid).to_ne_bytes())?;
             Ok(())
         };
         // SAFETY: the closure allocates nothing, and calls only getpid and write, which are async-signal-safe.

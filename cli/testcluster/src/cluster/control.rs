@@ -61,13 +61,14 @@ pub(crate) fn send(directory: &Directory, request: &Request) -> Result<Vec<u8>> 
 }
 
 fn connect(directory: &Directory) -> io::Result<UnixStream> {
-    if let Ok(address) = SocketAddr::from_pathname(directory.path().join(SOCKET)) {
+    let directory = directory.own_path()?;
+    if let Ok(address) = SocketAddr::from_pathname(directory.join(SOCKET)) {
         return UnixStream::connect_addr(&address);
     }
     // A socket's path has at most 104 bytes on macOS and 108 on Linux, so a longer one is made relative. No other
     // thread of the callers uses the working directory.
     let previous = File::open(".")?;
-    std::env::set_current_dir(directory.path())?;
+    std::env::set_current_dir(directory)?;
     let connected = UnixStream::connect(SOCKET);
     rustix::process::fchdir(previous)?;
     connected

@@ -3,10 +3,11 @@
 //! The cluster's process holds a write lock on a file in the directory for as long as it lives. The kernel names the
 //! holder of a POSIX lock, so no pid file is needed, which could name another process by now.
 //!
-//! Invariant: a [`Directory`] has a name that this module has made. Nothing else is ever removed.
+//! Invariant: a [`Directory`] has a name that this module has made, and nothing in it is opened or removed unless it is a
+//! real directory of this user. Other users can see the name in `/tmp`, and can take it while the directory is not there.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -25,6 +26,7 @@ const LOCK: &str = "cluster.lock";
 const KUBECONFIG: &str = "kubeconfig";
 const DESCRIPTION: &str = "cluster.json";
 const LOG: &str = "log";
+const CLIENT_CACHE: &str = "cache";
 /// How many lines from the end of its log are shown when a cluster has ended unexpectedly.
 const LOG_LINES: usize = 20;
 
@@ -89,11 +91,32 @@ impl Directory {
     }
 
     fn existing(path: &Path) -> Option<Self> {
-        let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
-        let is_cluster = has_cluster_name(path)
-            && fs::symlink_metadata(path).is_ok_and(is_own)
-            && path.join(LOCK).is_file();
-        is_cluster.then(|| Self(path.to_owned()))
+        Some(Self(path.to_owned())).filter(|found| has_cluster_name(path) && found.exists())
+    }
+
+    /// Whether the cluster has created this directory, and nobody has removed it since.
+    pub(crate) fn exists(&self) -> bool {
+        self.own_path().is_ok_and(|path| path.join(LOCK).is_file())
+    }
+
+    /// The path, if a directory of this user is there. Anything else, such as a symbolic link, counts as not found. The
+    /// sticky bit of a shared temporary directory keeps other users from replacing the directory afterwards.
+    pub(super) fn own_path(&self) -> io::Result<&Path> {
+        let found = fs::symlink_metadata(&self.0)?;
+        if found.is_dir() && found.uid() == geteuid().as_raw() {
+            return Ok(&self.0);
+        }
+        Err(ErrorKind::NotFound.into())
+    }
+
+    fn open(&self, name: &str) -> io::Result<File> {
+        File::open(self.own_path()?.join(name))
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.open(name)?.read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -102,6 +125,11 @@ impl Directory {
 
     pub(crate) fn kubeconfig(&self) -> PathBuf {
         self.0.join(KUBECONFIG)
+    }
+
+    /// The directory in which kubectl and Helm may cache what they have discovered about the cluster.
+    pub(crate) fn client_cache(&self) -> PathBuf {
+        self.0.join(CLIENT_CACHE)
     }
 
     /// Creates the directory for the calling process, which counts as the cluster while it keeps the returned file
@@ -146,12 +174,12 @@ impl Directory {
 
     /// The cluster's description, or `None` if the cluster has not become ready.
     pub(crate) fn description(&self) -> Option<Description> {
-        serde_json::from_slice(&fs::read(self.0.join(DESCRIPTION)).ok()?).ok()
+        serde_json::from_slice(&self.read(DESCRIPTION).ok()?).ok()
     }
 
     /// The last lines of the cluster's log, each after a line break, to be appended to an error message.
     pub(crate) fn end_of_log(&self) -> String {
-        let log = fs::read(self.0.join(LOG)).unwrap_or_default();
+        let log = self.read(LOG).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let skipped = log.lines().count().saturating_sub(LOG_LINES);
         let lines = log.lines().skip(skipped);
@@ -160,7 +188,7 @@ impl Directory {
 
     /// The cluster's process, or `None` if it has ended.
     pub(crate) fn process(&self) -> Option<Pid> {
-        let lock = File::open(self.0.join(LOCK)).ok()?;
+        let lock = self.open(LOCK).ok()?;
         writer(&lock).ok()??.pid
     }
 
@@ -169,7 +197,7 @@ impl Directory {
     pub(crate) fn stop(&self) -> Result<()> {
         let stop = || -> Result<()> {
             // The read lock is held during the removal, so that a cluster that is just starting cannot take its lock.
-            let _lock = match File::open(self.0.join(LOCK)) {
+            let _lock = match self.open(LOCK) {
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 opened => Some(take_from_writer(opened?)?),
             };
@@ -178,29 +206,39 @@ impl Directory {
         stop().with_context(|| format!("cannot stop the cluster in {}", self.0.display()))
     }
 
+    /// Stops each of `clusters`, also after an error. Returns the first error.
+    pub(crate) fn stop_all(clusters: &[Self]) -> Result<()> {
+        let outcomes = Vec::from_iter(clusters.iter().map(Self::stop));
+        outcomes.into_iter().collect()
+    }
+
     /// Stops this cluster and all that descend from it by forks.
     pub(crate) fn stop_with_forks(&self) -> Result<()> {
-        self.stop()?;
+        let stopped = self.stop();
         // A fork creates its directory before it asks its source for the state. So once no directory is left, a fork
         // that is still to come has no source, and removes itself.
         loop {
             let mut forks = Self::all_in(self.0.parent().unwrap_or(&self.0))?;
             forks.retain(|other| other.0.file_stem() == self.0.file_stem());
             if forks.is_empty() {
-                return Ok(());
+                return stopped;
             }
-            forks.iter().try_for_each(Self::stop)?;
+            Self::stop_all(&forks)?;
         }
     }
 
     /// Removes the directory. The lock file goes last, so that `stop` still finds a removal that was interrupted.
     pub(super) fn remove(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+        let path = match self.own_path() {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            found => found?,
+        };
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             if entry.file_name() != LOCK {
                 drop(fs::remove_file(entry.path()));
             }
         }
-        match fs::remove_dir_all(&self.0) {
+        match fs::remove_dir_all(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
@@ -224,7 +262,9 @@ fn take_from_writer(lock: File) -> Result<File> {
         let Some(held) = writer(&lock)? else {
             continue;
         };
-        let pid = held.pid.context("it runs in another PID namespace")?;
+        // The holder of a lock on another host has a negative ID, which `kill` would take for a process group.
+        let pid = held.pid.filter(|pid| pid.as_raw_nonzero().is_positive());
+        let pid = pid.context("it runs in another PID namespace, or on another host")?;
         match kill_process(pid, Signal::KILL) {
             Ok(()) | Err(Errno::SRCH) => {}
             Err(error) => return Err(error.into()),
@@ -250,4 +290,24 @@ fn has_cluster_name(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     let ids = name.and_then(|name| name.strip_prefix(PREFIX));
     ids.is_some_and(|ids| ids.splitn(2, '.').all(is_id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_cannot_be_stopped_does_not_keep_the_others_running() {
+        let parent = tempfile::tempdir().unwrap();
+        let clusters = ["000000000000", "111111111111"]
+            .map(|id| Directory(parent.path().join(format!("{PREFIX}{id}"))));
+        for cluster in &clusters {
+            fs::create_dir(cluster.path()).unwrap();
+        }
+        // A link to itself cannot be opened, even by root.
+        std::os::unix::fs::symlink(LOCK, clusters[0].path().join(LOCK)).unwrap();
+        let error = Directory::stop_all(&clusters).unwrap_err();
+        assert!(error.to_string().contains("000000000000"), "{error}");
+        assert!(!clusters[1].path().exists());
+    }
 }

@@ -15,8 +15,8 @@ use super::directory::Directory;
 /// The common name of the CA, and the name of the cluster and the context in the kubeconfig.
 const NAME: &str = "corten-test";
 const ADMINISTRATOR: &str = "admin";
-/// How long the certificates of a cluster are valid. It is long, so that skipping time does not lock a test out.
-const VALIDITY: Duration = Duration::from_secs(200 * 365 * 24 * 3600);
+/// How long the administrator's certificate is valid. It outlasts the CA's ten years, so it never ends a cluster's use.
+const ADMINISTRATOR_VALIDITY: Duration = Duration::from_secs(200 * 365 * 24 * 3600);
 
 /// The keys that a cluster shares with its forks and saved states, so that certificates and tokens stay valid there.
 /// All are in PEM.
@@ -77,7 +77,7 @@ impl KeyFiles {
         let issued = self.authority.issue(&CertRequest {
             common_name: ADMINISTRATOR.to_owned(),
             organizations: vec!["system:masters".to_owned()],
-            valid_for: VALIDITY,
+            valid_for: ADMINISTRATOR_VALIDITY,
             ..CertRequest::default()
         })?;
         // The key is converted to SEC1, because fabric8's Java client takes every PKCS#8 key for RSA.
@@ -94,7 +94,12 @@ impl KeyFiles {
                 "client-certificate-data": encode(&issued.cert_pem),
                 "client-key-data": encode(&key),
             }}],
-            "contexts": [{"name": NAME, "context": {"cluster": NAME, "user": ADMINISTRATOR}}],
+            // Without a namespace here, client-go in a CI job that runs in a pod would use the namespace of that pod.
+            "contexts": [{"name": NAME, "context": {
+                "cluster": NAME,
+                "user": ADMINISTRATOR,
+                "namespace": "default",
+            }}],
             "current-context": NAME,
         });
         Ok(serde_json::to_string_pretty(&config)?)

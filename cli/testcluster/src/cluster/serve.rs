@@ -54,13 +54,14 @@ impl Running {
         let channel = store.channel();
         forget_servers(&Store::new(Endpoints::in_process(channel.clone()), None)).await?;
         let embedding = embedding(&settings, &config)?;
+        let has_endpoints = embedding.publishes_endpoints;
         let server = Server::build_embedded(&config, Some(channel), embedding).await?;
         let keys = Keys {
             root_ca_file: Some(files.ca_certificate.clone()),
             service_account_key_file: Some(files.service_account_key.clone()),
             signing_ca: Some((files.ca_certificate.clone(), files.ca_key.clone())),
         };
-        let additions = settings.with.prepare(&server, keys)?;
+        let additions = settings.with.prepare(&server, keys, settings.level)?;
         let readiness = server.admin().readiness();
         let loops = server.admin().loops();
         let registry = Arc::clone(server.registry());
@@ -87,12 +88,12 @@ impl Running {
             biased;
             ended = running.ended() => {
                 ended?;
-                bail!("it was told to stop");
+                bail!("it got SIGTERM or SIGINT");
             }
             ready = until_ready(&readiness) => ready?,
         }
-        // The state's own admission rules can refuse this write, and that must not make the state useless.
-        if let Err(error) = set_target_port(&*registry, address.port()).await {
+        // The cluster is of use even if the Service `kubernetes` of a loaded state cannot be corrected.
+        if let Err(error) = adopt_service(&*registry, address.port(), has_endpoints).await {
             tracing::warn!("the Service kubernetes does not point to this API server: {error:#}");
         }
         directory.publish(&kubeconfig, &description)?;
@@ -134,6 +135,7 @@ fn config(settings: &Settings, files: &KeyFiles) -> Config {
 fn embedding(settings: &Settings, config: &Config) -> Result<Embedding> {
     let mut embedding = Embedding::upstream();
     embedding.history = true;
+    embedding.simulated_nodes = true;
     // On a host without a network the Service `kubernetes` can have no endpoint, which is not worth a warning here.
     embedding.publishes_endpoints = config.advertise_address.is_some_and(|ip| !ip.is_loopback());
     embedding.controller_work = settings.with.needs_controller_work();
@@ -148,6 +150,37 @@ fn embedding(settings: &Settings, config: &Config) -> Result<Embedding> {
 async fn forget_servers(store: &Store) -> Result<()> {
     for (server, _) in store.announced().await? {
         store.withdraw(&server).await?;
+    }
+    Ok(())
+}
+
+/// Makes the Service `kubernetes` of a loaded state describe this API server, which listens on `port`.
+async fn adopt_service(objects: &dyn Objects, port: u16, has_endpoints: bool) -> Result<()> {
+    set_target_port(objects, port).await?;
+    if !has_endpoints {
+        clear_endpoints(objects).await?;
+    }
+    Ok(())
+}
+
+/// Removes the addresses from the Endpoints and the EndpointSlice `kubernetes` of a loaded state. An API server that has
+/// no address to publish never writes these objects.
+async fn clear_endpoints(objects: &dyn Objects) -> Result<()> {
+    const SLICES: Resource = Resource {
+        group: "discovery.k8s.io",
+        name: "endpointslices",
+    };
+    for (resource, field) in [
+        (Resource::core("endpoints"), "subsets"),
+        (SLICES, "endpoints"),
+    ] {
+        let Some(mut object) = objects.latest(resource, "default", "kubernetes").await? else {
+            continue;
+        };
+        if let Some(fields) = object.as_object_mut() {
+            fields.remove(field);
+        }
+        objects.update(resource, "default", object).await?;
     }
     Ok(())
 }

@@ -6,14 +6,13 @@
 //! Invariant: the magic line and the format's number keep their places in all releases, and nothing in the body is
 //! parsed before its checksum has matched.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use corten_api::level::ApiLevel;
+use corten_base::file::{self, Durability};
 use serde::{Deserialize, Serialize};
 
 use super::keys::ClusterKeys;
@@ -91,34 +90,21 @@ impl Destination {
     /// Checks `path` early, so that a mistyped path is not found only after a long command.
     pub(crate) fn new(path: &Path) -> Result<Self> {
         let shown = path.display();
-        let absolute = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
-        // The rename would replace a device such as /dev/null.
+        let absolute = std::path::absolute(path)?;
+        // The rename would replace a device such as /dev/null, or a link such as /dev/stdout. A link is not followed
+        // either, because in a shared directory another user may have made it.
         ensure!(
-            fs::metadata(&absolute).map_or(true, |found| found.is_file()),
+            fs::symlink_metadata(&absolute).map_or(true, |found| found.is_file()),
             "cannot save to {shown}: it is not a regular file"
         );
-        ensure!(
-            absolute.parent().is_some_and(Path::is_dir),
-            "cannot save to {shown}: its directory does not exist"
-        );
+        file::check_replaceable(&absolute).with_context(|| format!("cannot save to {shown}"))?;
         Ok(Self(absolute))
     }
 
     /// Atomically replaces the file with `state`. Only the owner may read it, because it has private keys.
     pub(crate) fn write(&self, state: &[u8]) -> Result<()> {
         checked_body(state).context("the cluster has not sent its whole state")?;
-        let suffix = format!("new-{:08x}", rand::random::<u32>());
-        let temporary = self.0.with_added_extension(suffix);
-        let write = || -> io::Result<()> {
-            let mut options = OpenOptions::new();
-            options.write(true).create_new(true).mode(0o600);
-            let mut file = options.open(&temporary)?;
-            file.write_all(state)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &self.0)
-        };
-        write()
-            .inspect_err(|_| drop(fs::remove_file(&temporary)))
+        file::replace(&self.0, state, 0o600, Durability::Synced)
             .with_context(|| format!("cannot save to {}", self.0.display()))
     }
 }

@@ -1,30 +1,18 @@
-//! The containers of a simulated pod, and the annotations that say how they behave. Pure.
+//! The annotations that say how the containers of a simulated pod behave. Pure.
 //!
 //! An annotation applies to all app containers. With the suffix `.NAME` it applies to the container of that name, which
 //! may also be an init container, a sidecar or an ephemeral container.
 
-use std::borrow::Cow;
-
 use corten_api::rules::MetaExt;
-use corten_api::rules::pod::is_sidecar;
+use corten_api::rules::container::{ContainerKind, containers, restart_policy};
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::{Container, PodSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::api::core::v1::{Container, Pod};
 
 /// In a test cluster, the prefix of the annotations that say when a simulated container is ready and how it ends.
 const PREFIX: &str = "simulation.corten.dev/";
 const READY_AFTER: &str = "ready-after";
 const EXIT_AFTER: &str = "exit-after";
 const EXIT_CODE: &str = "exit-code";
-
-/// The part that a container plays in its pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Init,
-    Sidecar,
-    App,
-    Ephemeral,
-}
 
 /// What each run of a simulated container does. Times count from the start of the run, and `None` means never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,47 +22,16 @@ pub(super) struct Behaviour {
     pub(super) exit_code: i32,
 }
 
-/// All containers of a pod, in the order in which they start.
-pub(super) fn all(spec: &PodSpec) -> Vec<(Role, Cow<'_, Container>)> {
-    let mut all = Vec::new();
-    for init in spec.init_containers.iter().flatten() {
-        let role = if is_sidecar(init) {
-            Role::Sidecar
-        } else {
-            Role::Init
-        };
-        all.push((role, Cow::Borrowed(init)));
-    }
-    for app in &spec.containers {
-        all.push((Role::App, Cow::Borrowed(app)));
-    }
-    for ephemeral in spec.ephemeral_containers.iter().flatten() {
-        let container = Container {
-            name: ephemeral.name.clone(),
-            image: ephemeral.image.clone(),
-            env: ephemeral.env.clone(),
-            env_from: ephemeral.env_from.clone(),
-            security_context: ephemeral.security_context.clone(),
-            volume_mounts: ephemeral.volume_mounts.clone(),
-            ..Container::default()
-        };
-        all.push((Role::Ephemeral, Cow::Owned(container)));
-    }
-    all
-}
-
-/// The container's own restart policy, or else that of its pod.
-pub(super) fn restart_policy<'a>(pod: &'a PodSpec, container: &'a Container) -> &'a str {
-    let policy = container
-        .restart_policy
-        .as_ref()
-        .or(pod.restart_policy.as_ref());
-    policy.map_or("Always", String::as_str)
+/// The restart policy of `pod`.
+pub(super) fn pod_policy(pod: &Pod) -> &str {
+    let spec = pod.spec.as_ref();
+    let policy = spec.and_then(|spec| spec.restart_policy.as_deref());
+    policy.unwrap_or("Always")
 }
 
 /// Checks that each simulation annotation of a pod has a known name and a valid value.
-pub(super) fn check_annotations(metadata: &ObjectMeta, spec: &PodSpec) -> Result<(), String> {
-    for (key, value) in metadata.annotations.iter().flatten() {
+pub(super) fn check_annotations(pod: &Pod) -> Result<(), String> {
+    for (key, value) in pod.metadata.annotations.iter().flatten() {
         let Some(name) = key.strip_prefix(PREFIX) else {
             continue;
         };
@@ -83,7 +40,7 @@ pub(super) fn check_annotations(metadata: &ObjectMeta, spec: &PodSpec) -> Result
             None => (name, None),
         };
         let exists = |name| {
-            all(spec)
+            containers(pod)
                 .iter()
                 .any(|(_, container)| container.name == name)
         };
@@ -108,23 +65,19 @@ pub(super) fn check_annotations(metadata: &ObjectMeta, spec: &PodSpec) -> Result
 impl Behaviour {
     /// The behaviour of `container`. Without annotations it is ready at once. It then runs forever if its restart policy
     /// is `Always` or it is ephemeral, and otherwise exits at once with 0. An invalid annotation counts as absent.
-    pub(super) fn of(
-        metadata: &ObjectMeta,
-        pod: &PodSpec,
-        role: Role,
-        container: &Container,
-    ) -> Self {
+    pub(super) fn of(pod: &Pod, kind: ContainerKind, container: &Container) -> Self {
+        let metadata = &pod.metadata;
         let annotation = |setting: &str| {
             let own = metadata.annotation(&format!("{PREFIX}{setting}.{}", container.name));
             let shared = metadata.annotation(&format!("{PREFIX}{setting}"));
-            own.or(shared.filter(|_| role == Role::App))
+            own.or(shared.filter(|_| kind == ContainerKind::App))
         };
         let exit_code = annotation(EXIT_CODE).and_then(exit_code);
         let exits = exit_code.is_some()
-            || match role {
-                Role::Init => true,
-                Role::App => restart_policy(pod, container) != "Always",
-                Role::Sidecar | Role::Ephemeral => false,
+            || match kind {
+                ContainerKind::Init => true,
+                ContainerKind::App => restart_policy(container, pod_policy(pod)) != "Always",
+                ContainerKind::Sidecar | ContainerKind::Ephemeral => false,
             };
         let at_once = SignedDuration::ZERO;
         Self {

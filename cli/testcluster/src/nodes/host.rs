@@ -2,34 +2,36 @@
 //!
 //! A kubelet checks again whether a pod fits, because a pod that sets `nodeName` has not passed the scheduler.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
-use corten_api::rules::host_port::{self, UsedPorts};
-use corten_api::rules::node_affinity::RequiredNodeAffinity;
+use corten_api::rules::node_admission::{self, Capacity, Rejection};
 use corten_api::rules::pod::is_terminal;
-use corten_api::rules::resources::{self, Field, is_extended_resource};
+use corten_api::rules::resize::{self, Reason};
+use corten_api::rules::sysctls::Allowed;
 use corten_api::rules::{ip, quantity};
 use corten_client::Revision;
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Node, Pod, ResourceRequirements};
 
 /// A node and the pods that it has admitted.
 pub(super) struct Host<'a> {
     node: &'a Node,
-    admitted: Vec<&'a Pod>,
+    allocatable: Capacity,
+    /// The admitted pods, each with its allocated requests in its spec.
+    admitted: Vec<Cow<'a, Pod>>,
     pod_addresses: HashSet<String>,
-}
-
-/// Why a node does not take a pod, or a pod's new size. The reasons are the kubelet's.
-pub(super) struct Refusal {
-    pub(super) reason: String,
-    pub(super) message: String,
 }
 
 impl<'a> Host<'a> {
     /// The state of `node`, to which `pods` are bound.
     pub(super) fn new(node: &'a Node, pods: impl Iterator<Item = &'a Pod>) -> Self {
+        let status = node.status.as_ref();
+        let amounts = quantity::entries(status.and_then(|status| status.allocatable.as_ref()));
         let mut host = Self {
             node,
+            allocatable: amounts
+                .map(|(name, amount)| (name.to_owned(), quantity::base_units(name, amount)))
+                .collect(),
             admitted: Vec::new(),
             pod_addresses: HashSet::new(),
         };
@@ -39,7 +41,7 @@ impl<'a> Host<'a> {
                 .as_ref()
                 .filter(|status| status.start_time.is_some())
             {
-                host.admitted.push(pod);
+                host.admitted.push(as_allocated(pod));
                 host.pod_addresses.extend(status.pod_ip.clone());
             }
         }
@@ -68,75 +70,58 @@ impl<'a> Host<'a> {
             .find(|address| self.pod_addresses.insert(address.clone()))
     }
 
-    /// Takes `pod` onto the node, unless it does not fit.
-    pub(super) fn admit(&mut self, pod: &'a Pod, spec: &PodSpec) -> Result<(), Refusal> {
-        let refuse = |reason: &str, message: &str| {
-            Err(Refusal {
-                reason: reason.to_owned(),
-                message: message.to_owned(),
-            })
-        };
-        if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
-            let message = "Failed to admit pod as the OS field doesn't match node OS";
-            return refuse("PodOSNotSupported", message);
+    /// Takes `pod` onto the node, unless a kubelet with the default configuration would reject it. No pod is preempted
+    /// for a critical one.
+    pub(super) fn admit(&mut self, pod: &'a Pod) -> Result<(), Rejection> {
+        let others = self.others(pod);
+        let sysctls = Allowed::default();
+        let shortfalls =
+            node_admission::check(self.node, &self.allocatable, &sysctls, &others, pod)?;
+        if let Some(shortfall) = shortfalls.first() {
+            return Err(shortfall.rejection());
         }
-        self.check_resources(pod, spec)?;
-        if !RequiredNodeAffinity::compile(spec).matches_node(self.node) {
-            let message =
-                "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-            return refuse("NodeAffinity", message);
-        }
-        let mut ports = UsedPorts::default();
-        for other in &self.admitted {
-            ports.add(&host_port::of_pod(other));
-        }
-        if ports.conflicts(&host_port::of_pod(pod)) {
-            let message = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-            return refuse("NodePorts", message);
-        }
-        self.admitted.push(pod);
+        self.admitted.push(Cow::Borrowed(pod));
         Ok(())
     }
 
-    /// Checks that the requests of `pod` fit beside those of the node's other pods.
-    pub(super) fn check_resources(&self, pod: &Pod, spec: &PodSpec) -> Result<(), Refusal> {
-        let allocatable = self.node.status.as_ref();
-        let allocatable = allocatable.and_then(|status| status.allocatable.as_ref());
-        let check = |name: &str, requested: i64, used: i64| {
-            let capacity = match quantity::of(allocatable, name) {
-                // A kubelet ignores an extended resource that its node does not list, since DRA may provide it.
-                None if is_extended_resource(name) => return Ok(()),
-                capacity => capacity.unwrap_or(0),
-            };
-            if requested == 0 || requested.saturating_add(used) <= capacity {
-                return Ok(());
-            }
-            Err(Refusal {
-                reason: format!("OutOf{name}"),
-                message: format!(
-                    "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
-                ),
-            })
-        };
-        let others = self
-            .admitted
-            .iter()
-            .filter(|other| other.metadata.uid != pod.metadata.uid);
-        let others: Vec<_> = others
-            .map(|other| resources::in_use(other, Field::Requests))
-            .collect();
-        check("pods", 1, i64::try_from(others.len()).unwrap_or(i64::MAX))?;
-        for (name, requested) in resources::desired(spec, Field::Requests) {
-            let amounts = others
-                .iter()
-                .filter_map(|requests| requests.get(name).copied());
-            let used = amounts.map(|amount| quantity::base_units(name, amount));
-            check(
-                name,
-                quantity::base_units(name, requested),
-                used.fold(0, i64::saturating_add),
-            )?;
-        }
+    /// Allocates the resources in the spec of the admitted `pod`. The error says why the resize is pending.
+    pub(super) fn resize(&mut self, pod: &'a Pod) -> Result<(), (Reason, String)> {
+        let allocated = as_allocated(pod);
+        resize::decide(&self.allocatable, &self.others(pod), &allocated, pod)?;
+        self.admitted
+            .retain(|other| other.metadata.uid != pod.metadata.uid);
+        self.admitted.push(Cow::Borrowed(pod));
         Ok(())
     }
+
+    /// The admitted pods except `pod`.
+    fn others(&self, pod: &Pod) -> Vec<&Pod> {
+        let admitted = self.admitted.iter().map(|other| &**other);
+        admitted
+            .filter(|other| other.metadata.uid != pod.metadata.uid)
+            .collect()
+    }
+}
+
+/// The admitted `pod` with the requests that its status reports as allocated. They differ from its spec until a resize is
+/// granted.
+fn as_allocated(pod: &Pod) -> Cow<'_, Pod> {
+    let status = pod.status.as_ref();
+    let requests = status.and_then(|status| status.allocated_resources.clone());
+    if requests == resize::totals(pod).requests {
+        return Cow::Borrowed(pod);
+    }
+    // The status has only the pod's totals, so they become pod-level requests, and nothing else may add to them.
+    let mut pod = pod.clone();
+    let spec = pod.spec.get_or_insert_default();
+    spec.resources = Some(ResourceRequirements {
+        requests,
+        ..ResourceRequirements::default()
+    });
+    spec.overhead = None;
+    let init = spec.init_containers.iter_mut().flatten();
+    for container in spec.containers.iter_mut().chain(init) {
+        container.resources = None;
+    }
+    Cow::Owned(pod)
 }

@@ -11,11 +11,11 @@ use corten_api::rules::MetaExt;
 use corten_api::rules::pod::is_terminal;
 use corten_client::Object;
 use corten_client::cache::{Cache, Change};
-use corten_client::events::EventKind;
+use corten_client::object::reference;
 use corten_client::options::DeleteOptions;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 
 use super::host::Host;
 use super::pod;
@@ -128,14 +128,26 @@ impl Controller for Kubelets {
                     ..Pod::clone(pod)
                 }));
             }
-            for (reason, message) in step.warnings {
-                plan.push(Action::event(&**pod, EventKind::Warning, reason, message));
-            }
+            plan.extend(step.events.into_iter().map(|event| record(pod, event)));
             if let Some(due) = step.due {
                 plan.requeue(Duration::try_from(due.duration_since(now)).unwrap_or_default());
             }
-            plan.needs_fresh_caches |= step.blames_other_object;
+            plan.needs_fresh_caches |= step.needs_fresh_caches;
         }
         plan
+    }
+}
+
+/// The action that records `event` about `pod`.
+fn record(pod: &Pod, event: pod::Event) -> Action {
+    let regarding = ObjectReference {
+        field_path: event.field_path,
+        ..reference(pod)
+    };
+    Action::Event {
+        regarding: Box::new(regarding),
+        kind: event.kind,
+        reason: event.reason,
+        message: event.message,
     }
 }

@@ -2,20 +2,20 @@
 
 use std::net::Ipv4Addr;
 
+use corten_api::level::ApiLevel;
 use corten_api::rules::keys::{
     LABEL_ARCH, LABEL_ARCH_BETA, LABEL_HOSTNAME, LABEL_OS, LABEL_OS_BETA, LABEL_REGION,
     LABEL_SIMULATED_NODE, LABEL_ZONE,
 };
-use corten_api::rules::{ConditionStatus, node_features};
+use corten_api::rules::{ConditionStatus, node_features, simulated_node};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::NodeCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-/// The start of the nodes' addresses. RFC 2544 reserves this range for tests, so it leads to no real machine.
-const ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
-/// The start of the pods' addresses. Each node has 256 of them.
-const POD_ADDRESSES: Ipv4Addr = Ipv4Addr::new(10, 244, 0, 0);
+/// The offset of the pods' addresses in the simulated range. The nodes' own addresses come before, and each node has 256
+/// for its pods.
+const PODS_OFFSET: u32 = 1 << 16;
 /// The zones, which the nodes are assigned to in turn.
 const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
 
@@ -24,11 +24,12 @@ pub(super) fn name(number: u16) -> String {
     format!("node-{number}")
 }
 
-/// The Node with this number, as it is registered.
-pub(super) fn node(number: u16, now: Timestamp) -> Value {
+/// The Node with this number, as a kubelet of the Kubernetes version `level` registers it.
+pub(super) fn node(number: u16, level: ApiLevel, now: Timestamp) -> Value {
     let name = name(number);
-    let address = Ipv4Addr::from_bits(ADDRESSES.to_bits() + u32::from(number));
-    let pods = Ipv4Addr::from_bits(POD_ADDRESSES.to_bits() + 256 * u32::from(number));
+    let first = simulated_node::ADDRESSES.network().to_bits();
+    let address = Ipv4Addr::from_bits(first + u32::from(number));
+    let pods = Ipv4Addr::from_bits(first + PODS_OFFSET + 256 * u32::from(number));
     let pod_cidr = format!("{pods}/24");
     let zone = ZONES[usize::from(number - 1) % ZONES.len()];
     let capacity =
@@ -39,7 +40,7 @@ pub(super) fn node(number: u16, now: Timestamp) -> Value {
         "metadata": {
             "name": name,
             "labels": {
-                LABEL_SIMULATED_NODE: "true",
+                LABEL_SIMULATED_NODE: simulated_node::LABEL_VALUE,
                 LABEL_HOSTNAME: name,
                 LABEL_OS: "linux",
                 LABEL_OS_BETA: "linux",
@@ -60,23 +61,26 @@ pub(super) fn node(number: u16, now: Timestamp) -> Value {
             "allocatable": capacity,
             "conditions": healthy_conditions(now),
             "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
-            // The restart rule `RestartAllContainers` is not simulated. Its feature is not declared, so the scheduler
-            // says why it does not place a pod that has such a rule.
-            "declaredFeatures": [node_features::POD_LEVEL_RESIZE, node_features::INIT_CONTAINER_RESIZE],
-            "nodeInfo": node_info(number),
+            "declaredFeatures": [
+                node_features::POD_LEVEL_RESIZE,
+                node_features::INIT_CONTAINER_RESIZE,
+                node_features::RESTART_ALL,
+            ],
+            "nodeInfo": node_info(number, level),
         },
     })
 }
 
-fn node_info(number: u16) -> Value {
+fn node_info(number: u16, level: ApiLevel) -> Value {
+    let corten = corten_base::version::version();
     let id = format!("00000000-0000-4000-8000-{number:012}");
     json!({
         "architecture": "amd64",
         "operatingSystem": "linux",
         "osImage": "Corten simulated node",
         "kernelVersion": "6.12.0",
-        "containerRuntimeVersion": format!("simulated://{}", corten_base::version::version()),
-        "kubeletVersion": corten_base::version::kubernetes(),
+        "containerRuntimeVersion": format!("simulated://{corten}"),
+        "kubeletVersion": format!("v1.{level}.0+corten.{corten}"),
         "kubeProxyVersion": "",
         "machineID": id.replace('-', ""),
         "systemUUID": id,

@@ -1,24 +1,28 @@
 //! Computes the next status of a pod on a simulated node from its present status. Pure.
 //!
-//! Invariant: a step changes the state of each container at most once, so a watcher sees a container run before it
-//! exits. The caller takes the next step when the status has been written, or at [`Step::due`].
+//! Invariant: no container both starts and exits in one step, so a watcher sees it run. The caller takes the next step
+//! when the status has been written, or at [`Step::due`].
 
 mod conditions;
 mod container;
 #[cfg(test)]
 mod tests;
 
+use corten_api::messages::lifecycle;
+use corten_api::rules::container::ContainerKind;
+use corten_api::rules::container_status::RESTARTING_ALL;
+use corten_api::rules::node_admission::Rejection;
 use corten_api::rules::pod::RESIZE_PENDING;
-use corten_api::rules::resources::{Field, desired, is_limited};
-use corten_api::rules::{self, PodPhase};
+use corten_api::rules::pod_status::{self, READY_TO_START};
+use corten_api::rules::{self, PodPhase, resize};
+use corten_client::events::EventKind;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{HostIP, Pod, PodIP, PodSpec, PodStatus, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use self::container::Simulated;
-use super::containers::{self, Role};
-use super::host::{Host, Refusal};
+use super::containers;
+use super::host::Host;
 use super::references::Missing;
 
 /// What a node does next for one pod.
@@ -26,15 +30,36 @@ use super::references::Missing;
 pub(super) struct Step {
     /// The pod's status, which may be unchanged.
     pub(super) status: PodStatus,
-    /// The reason and the message of each warning Event to record.
-    pub(super) warnings: Vec<(&'static str, String)>,
+    /// The Events to record once the status is written.
+    pub(super) events: Vec<Event>,
     /// When the pod needs its next step, if nothing changes before.
     pub(super) due: Option<Timestamp>,
-    /// Whether the step reports a new problem that lies in another object, whose cached copy may be out of date.
-    pub(super) blames_other_object: bool,
+    /// Whether the step may be taken only with up-to-date caches. It then reports a new problem that may lie in another
+    /// object, such as a missing Secret or the node's other pods.
+    pub(super) needs_fresh_caches: bool,
+}
+
+/// An Event about a pod, or about one of its containers.
+#[derive(Debug)]
+pub(super) struct Event {
+    pub(super) kind: EventKind,
+    pub(super) reason: String,
+    pub(super) message: String,
+    /// The container's path in the pod, such as `spec.containers{app}`. `None` if the Event is about the whole pod.
+    pub(super) field_path: Option<String>,
 }
 
 impl Step {
+    /// Records a warning Event about the whole pod.
+    fn warn(&mut self, reason: &str, message: String) {
+        self.events.push(Event {
+            kind: EventKind::Warning,
+            reason: reason.to_owned(),
+            message,
+            field_path: None,
+        });
+    }
+
     /// Whether `time` has come at `now`. If not, the pod needs a step at `time`.
     fn has_come(&mut self, time: Option<Timestamp>, now: Timestamp) -> bool {
         if let Some(time) = time.filter(|time| *time > now) {
@@ -73,22 +98,23 @@ pub(super) fn step<'a>(
     step.status.observed_generation = pod.metadata.generation;
     let started = step.status.start_time.get_or_insert(stored(now)).0;
     if is_new {
-        if !is_deleted && let Err(refusal) = host.admit(pod, spec) {
-            return reject(step, refusal);
+        if !is_deleted && let Err(rejection) = host.admit(pod) {
+            return reject(step, rejection);
         }
         step.status.host_ip = host.address();
         step.status.host_ips = host.address().map(|ip| vec![HostIP { ip }]);
     }
-    let mut containers = Simulated::all_of(pod, spec, missing);
-    let mut deferred = None;
+    let mut containers = Simulated::all_of(pod, missing);
+    let mut pending_resize = None;
     let mut no_sandbox = None;
     let phase = if is_deleted {
         stop(&mut containers, now)
     } else {
         if has_changed || rules::pod::condition(pod, RESIZE_PENDING).is_some() {
-            match host.check_resources(pod, spec) {
-                Ok(()) => allocate(spec, &mut containers, &mut step, now),
-                Err(refusal) => deferred = Some(refusal.message),
+            // A new pod has been admitted with the resources of its spec.
+            pending_resize = if is_new { None } else { host.resize(pod).err() };
+            if pending_resize.is_none() {
+                allocate(pod, &mut containers, &mut step, now);
             }
         }
         let seconds = spec.active_deadline_seconds;
@@ -97,7 +123,7 @@ pub(super) fn step<'a>(
         if no_sandbox.is_none() {
             // After a skip of time, only what was due before the pod's deadline happens.
             let until = deadline.map_or(now, |deadline| deadline.min(now));
-            run(pod, spec, &mut containers, &mut step, until);
+            run(pod, &mut containers, &mut step, until);
         }
         conclude(&mut containers, deadline, &mut step, now)
     };
@@ -107,37 +133,26 @@ pub(super) fn step<'a>(
         phase,
         containers: &containers,
         no_sandbox,
-        deferred,
+        pending_resize,
     };
     conditions::write(&facts, &mut step.status, now);
-    container::write(containers, &mut step.status);
+    container::write(containers, &mut step);
     step
 }
 
 /// Fails a pod that the node does not take. As with a kubelet, such a pod gets no container statuses.
-fn reject(mut step: Step, refusal: Refusal) -> Step {
+fn reject(mut step: Step, rejection: Rejection) -> Step {
     step.status.phase = Some(PodPhase::Failed.to_string());
-    step.status.reason = Some(refusal.reason);
-    step.status.message = Some(format!("Pod was rejected: {}", refusal.message));
-    step.blames_other_object = true;
+    step.status.message = Some(lifecycle::rejected(&rejection.message));
+    step.warn(&rejection.reason, rejection.message);
+    step.status.reason = Some(rejection.reason);
+    step.needs_fresh_caches = true;
     step
 }
 
 /// Gives the pod and its containers the resources of the pod's spec. This is how a resize takes effect.
-fn allocate(spec: &PodSpec, containers: &mut [Simulated<'_>], step: &mut Step, now: Timestamp) {
-    let total = |field| {
-        let mut totals = desired(spec, field);
-        totals.retain(|name, _| field == Field::Requests || is_limited(spec, name));
-        let texts = totals
-            .iter()
-            .map(|(name, amount)| ((*name).to_owned(), Quantity(amount.to_string())));
-        (!totals.is_empty()).then(|| texts.collect())
-    };
-    let resources = ResourceRequirements {
-        requests: total(Field::Requests),
-        limits: total(Field::Limits),
-        claims: None,
-    };
+fn allocate(pod: &Pod, containers: &mut [Simulated<'_>], step: &mut Step, now: Timestamp) {
+    let resources = resize::totals(pod);
     step.status.allocated_resources = resources.requests.clone();
     step.status.resources = (resources != ResourceRequirements::default()).then_some(resources);
     for container in containers {
@@ -173,35 +188,50 @@ fn make_sandbox(
             "the node has no free address for the pod",
         ),
     };
-    let shown = rules::pod::condition(pod, conditions::READY_TO_START);
+    let shown = rules::pod::condition(pod, READY_TO_START);
     if shown.and_then(|condition| condition.message.as_deref()) != Some(message) {
-        step.warnings.push((reason, message.to_owned()));
-        step.blames_other_object = true;
+        step.warn(reason, message.to_owned());
+        step.needs_fresh_caches = true;
     }
     Some(message.to_owned())
 }
 
 /// Advances each container. An init container or a sidecar holds back the containers after it, except ephemeral ones.
-fn run(
-    pod: &Pod,
-    spec: &PodSpec,
-    containers: &mut [Simulated<'_>],
-    step: &mut Step,
-    now: Timestamp,
-) {
-    let invalid = containers::check_annotations(&pod.metadata, spec).err();
-    step.warnings.extend(
-        invalid
-            .clone()
-            .map(|message| ("InvalidAnnotation", message)),
-    );
+fn run(pod: &Pod, containers: &mut [Simulated<'_>], step: &mut Step, now: Timestamp) {
+    if restart_all(containers, now) {
+        return;
+    }
+    let invalid = containers::check_annotations(pod).err();
+    if let Some(message) = &invalid {
+        step.warn("InvalidAnnotation", message.clone());
+    }
     let mut is_held_back = false;
     for container in containers {
-        if container.has_run() || container.role == Role::Ephemeral || !is_held_back {
+        if container.has_had_its_turn()
+            || container.kind == ContainerKind::Ephemeral
+            || !is_held_back
+        {
             container.advance(invalid.as_deref(), step, now);
         }
         is_held_back |= container.holds_back_later_ones();
     }
+}
+
+/// Removes the containers of the pod if one has exited with a code for which its rule is `RestartAllContainers`. Returns
+/// whether that is so. Later steps start them again, from the first init container on.
+fn restart_all(containers: &mut [Simulated<'_>], now: Timestamp) -> bool {
+    let Some(cause) = containers
+        .iter_mut()
+        .find(|container| container.restarts_all())
+    else {
+        return false;
+    };
+    let message = lifecycle::restarting_all(cause.name(), cause.exit_code().unwrap_or_default());
+    cause.report(EventKind::Normal, RESTARTING_ALL, message);
+    for container in containers {
+        container.remove(now);
+    }
+    true
 }
 
 /// Stops the pod if it has no more work or has passed its `deadline`. Returns its phase.
@@ -216,48 +246,43 @@ fn conclude(
     }
     if step.has_come(deadline, now) {
         stop(containers, now);
-        let message = "Pod was active on the node longer than the specified deadline";
-        step.status.reason = Some("DeadlineExceeded".to_owned());
-        step.status.message = Some(message.to_owned());
+        step.status.reason = Some(pod_status::DEADLINE_EXCEEDED.to_owned());
+        step.status.message = Some(pod_status::DEADLINE_EXCEEDED_MESSAGE.to_owned());
         return PodPhase::Failed;
     }
-    if apps(containers).all(Simulated::has_run) {
-        PodPhase::Running
-    } else {
-        PodPhase::Pending
-    }
+    let have_run = apps(containers).map(Simulated::has_run);
+    pod_status::active_phase(is_initialized(containers), have_run)
+}
+
+/// Whether the app containers may start, or have started. A sidecar that exits later does not undo that.
+fn is_initialized(containers: &[Simulated<'_>]) -> bool {
+    apps(containers).any(Simulated::has_had_its_turn)
+        || !containers.iter().any(Simulated::holds_back_later_ones)
 }
 
 /// Whether the pod has no more work: all app containers have exited for good, or an init container has failed for good.
 fn has_ended(containers: &[Simulated<'_>]) -> bool {
     let has_failed_init = containers.iter().any(|container| {
-        container.role == Role::Init && container.final_exit_code().is_some_and(|code| code != 0)
+        container.kind == ContainerKind::Init
+            && container.final_exit_code().is_some_and(|code| code != 0)
     });
     has_failed_init || apps(containers).all(|app| app.final_exit_code().is_some())
 }
 
-/// Stops all containers, and returns the pod's final phase. Containers that were next to start count as lost, and the
-/// later ones keep waiting.
+/// Stops all containers, and returns the pod's final phase. A container that was next to start is reported as terminated
+/// with the exit code 137 and the reason `ContainerStatusUnknown`. The later ones keep waiting.
 fn stop(containers: &mut [Simulated<'_>], now: Timestamp) -> PodPhase {
-    let mut is_held_back = false;
+    let is_initialized = is_initialized(containers);
     for container in containers.iter_mut() {
-        let holds_back = container.holds_back_later_ones();
-        if container.has_run() || !is_held_back {
-            container.stop(now);
-        }
-        is_held_back |= holds_back;
+        container.stop(is_initialized, now);
     }
-    if apps(containers).all(|app| app.exit_code() == Some(0)) {
-        PodPhase::Succeeded
-    } else {
-        PodPhase::Failed
-    }
+    pod_status::final_phase(apps(containers).map(Simulated::exit_code))
 }
 
 fn apps<'a, 'b>(containers: &'a [Simulated<'b>]) -> impl Iterator<Item = &'a Simulated<'b>> {
     containers
         .iter()
-        .filter(|container| container.role == Role::App)
+        .filter(|container| container.kind == ContainerKind::App)
 }
 
 /// `time` as the API stores it, in whole seconds.

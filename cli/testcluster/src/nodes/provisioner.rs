@@ -1,8 +1,8 @@
 //! The StorageClass `standard` and its provisioner, whose volumes hold no data. Watches claims, volumes and classes;
 //! creates and deletes PersistentVolumes.
 //!
-//! The class has the name and the binding mode of kind's default class. Its volumes are reachable from every node, so
-//! their pods can still run in a copy of the cluster that has fewer nodes.
+//! The class has the name, the binding mode and the limits of kind's default class. Its volumes are reachable from every
+//! node, so their pods can still run in a copy of the cluster that has fewer nodes.
 
 use std::sync::Arc;
 
@@ -14,7 +14,9 @@ use corten_client::events::EventKind;
 use corten_client::object::reference;
 use corten_client::runner::{Action, Controller, Plan};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec,
+};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
 
@@ -124,8 +126,7 @@ fn reclaim(volume: &PersistentVolume) -> Option<Action> {
 
 fn provision(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<Action> {
     let spec = claim.spec.as_ref()?;
-    if spec.data_source_ref.is_some() || spec.data_source.is_some() || spec.selector.is_some() {
-        let message = "a simulated volume cannot have a data source or a selector";
+    if let Some(message) = refusal(spec, class) {
         return Some(Action::event(
             claim,
             EventKind::Warning,
@@ -152,4 +153,19 @@ fn provision(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<Acti
             },
         }),
     })
+}
+
+/// Why no volume is made for a claim of `class`. Only the class `standard` has the limits of kind's provisioner, so that a
+/// test that needs other volumes can create a class of its own.
+fn refusal(spec: &PersistentVolumeClaimSpec, class: &StorageClass) -> Option<&'static str> {
+    if spec.data_source_ref.is_some() || spec.data_source.is_some() || spec.selector.is_some() {
+        return Some("a simulated volume cannot have a data source or a selector");
+    }
+    let mut modes = spec.access_modes.iter().flatten();
+    let is_shared =
+        modes.any(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod"));
+    let is_block = spec.volume_mode.as_deref() == Some("Block");
+    (class.metadata.name() == CLASS && (is_shared || is_block)).then_some(
+        "the class standard has only file systems with the access mode ReadWriteOnce or ReadWriteOncePod",
+    )
 }

@@ -5,13 +5,11 @@ use std::collections::BTreeMap;
 
 use corten_api::messages::references::{MissingEnvKey, MissingVolumeKey, MountFailed, NotFound};
 use corten_api::rules::storage::{self, claim};
-use corten_api::rules::{ClaimPhase, MetaExt};
+use corten_api::rules::{self, ClaimPhase, MetaExt};
 use corten_client::cache::Cache;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, KeyToPath, PersistentVolumeClaim, Pod, Secret, Volume,
 };
-
-use super::containers;
 
 /// The caches in which a simulated node looks up the objects that a pod needs before it can start.
 #[derive(Clone)]
@@ -73,7 +71,7 @@ impl Referents {
         let Some(spec) = &pod.spec else {
             return missing;
         };
-        let containers = containers::all(spec);
+        let containers = rules::container::containers(pod);
         for (_, container) in &containers {
             if let Some(message) = self.check_environment(pod, container) {
                 missing.environment.insert(container.name.clone(), message);

@@ -3,9 +3,10 @@
 //!
 //! Invariant: a node is registered only once, so a node that a test has deleted stays deleted in a copy of its cluster.
 
+use corten_api::level::ApiLevel;
 use corten_api::meta::NAMESPACE_NODE_LEASE;
 use corten_api::rules::MetaExt;
-use corten_api::rules::keys::LABEL_SIMULATED_NODE;
+use corten_api::rules::simulated_node::is_simulated;
 use corten_base::clock;
 use corten_client::options::{DeleteOptions, ListOptions, Patch};
 use corten_client::runner::{Action, Executor, Plan};
@@ -21,7 +22,7 @@ const REGISTERED: &str = "simulation.corten.dev/registered-nodes";
 
 /// Registers the nodes up to the number `count` that were never registered, and removes the nodes above that number.
 /// The first registration in a cluster also creates the StorageClass `standard`.
-pub(super) async fn register(client: &Client, count: u16) -> anyhow::Result<()> {
+pub(super) async fn register(client: &Client, count: u16, level: ApiLevel) -> anyhow::Result<()> {
     let namespace: Namespace = client.get("", NAMESPACE_NODE_LEASE).await?;
     let recorded = namespace.metadata.annotation(REGISTERED);
     let recorded = recorded.and_then(|text| text.parse::<u16>().ok());
@@ -41,7 +42,7 @@ pub(super) async fn register(client: &Client, count: u16) -> anyhow::Result<()> 
         match nodes.iter().find(|node| node.metadata.name() == name) {
             None if number > registered => plan.push(Action::Create {
                 target: Target::of::<Node>(),
-                object: object::node(number, clock::now()),
+                object: object::node(number, level, clock::now()),
             }),
             Some(node) if number > count && is_simulated(node) => {
                 plan.extend(remove(client, node).await?);
@@ -55,10 +56,6 @@ pub(super) async fn register(client: &Client, count: u16) -> anyhow::Result<()> 
         Some(failed) => anyhow::bail!("{}: {}", failed.action, failed.error),
         None => Ok(()),
     }
-}
-
-fn is_simulated(node: &Node) -> bool {
-    node.metadata.label(LABEL_SIMULATED_NODE) == Some("true")
 }
 
 /// The actions that remove a node and its pods. The pod garbage collector would delete these pods only after a minute.

@@ -145,8 +145,9 @@ fn chain(agents: Agents, port: u16) -> Arc<FilterChain> {
         "metadata": {"namespace": "ns", "name": "p"},
         "spec": {"nodeName": "n1", "containers": [{"name": "main"}]},
     });
+    // The label of a test cluster's simulated nodes must have no effect on a real server.
     let node = json!({
-        "metadata": {"name": "n1"},
+        "metadata": {"name": "n1", "labels": {"simulation.corten.dev/node": "true"}},
         "status": {
             "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
@@ -167,6 +168,7 @@ fn chain(agents: Agents, port: u16) -> Arc<FilterChain> {
             objects,
             authorizer: Arc::clone(&authorizer),
             agents: Some(agents),
+            simulated_nodes: false,
         },
         ..fixture::parts(authorizer, unused)
     })

@@ -1,7 +1,7 @@
 //! Tests of `corten test run`: what its command gets, and what is left after each way in which a run can end.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
@@ -116,13 +116,16 @@ fn the_forks_of_a_run_end_with_it_and_other_clusters_do_not() {
 fn a_killed_run_leaves_no_command_cluster_fork_or_file() {
     for kill in [kill_process, kill_process_group] {
         let sandbox = Sandbox::new();
-        let mut script = Script::start(&sandbox, r#""$0" test fork; exec sleep 1000"#);
+        let mut script = Script::start(&sandbox, r#""$0" test fork; sleep 1000 & wait"#);
         assert!(script.line().ends_with("/kubeconfig"));
         assert_eq!(listed(&sandbox).len(), 2);
         kill(script.pid(), Signal::KILL).unwrap();
         script.run.wait().unwrap();
-        // The output ends only when the command has ended, because the command holds the pipe.
-        script.output.read_to_end(&mut Vec::new()).unwrap();
+        // The output ends only when the shell and its child have ended, because both hold the pipe.
+        let reader = std::thread::spawn(move || script.output.read_to_end(&mut Vec::new()));
+        until("the command has ended", || {
+            reader.is_finished().then_some(())
+        });
         until("all has ended", || {
             processes(&sandbox).is_empty().then_some(())
         });
@@ -191,8 +194,103 @@ fn run_saves_only_after_success_and_checks_the_path_before_the_command() {
     sandbox
         .run(&["test", "run", "--from=base", "--save=base", "true"])
         .success();
-    for flag in ["--save=absent/base", "--save=."] {
+    std::os::unix::fs::symlink("base", sandbox.path().join("link")).unwrap();
+    // Not even root can create a file in /proc.
+    for flag in [
+        "--save=absent/base",
+        "--save=.",
+        "--save=link",
+        "--save=/proc/base",
+    ] {
         assert_refused(&sandbox.run(&["test", "run", flag, "echo"]), "cannot save");
     }
-    assert_eq!(files(sandbox.path()), ["base"]);
+    assert_eq!(files(sandbox.path()), ["base", "link"]);
+}
+
+#[test]
+fn without_a_terminal_a_signal_reaches_all_processes_of_the_command_and_only_through_run() {
+    let sandbox = Sandbox::new();
+    let text = r#"trap : TERM
+        sh -c 'trap "echo child; exit" TERM; echo $PPID; while :; do sleep 0.05; done'"#;
+    let mut script = Script::start(&sandbox, &format!("{text}; exit 3"));
+    let shell = Pid::from_raw(script.line().parse().unwrap()).unwrap();
+    // In the group of `run`, the command would get a signal to that group twice.
+    assert_eq!(rustix::process::getpgid(Some(shell)).unwrap(), shell);
+    kill_process(script.pid(), Signal::TERM).unwrap();
+    assert_eq!(script.line(), "child");
+    assert_eq!(script.run.wait().unwrap().code(), Some(3));
+}
+
+#[test]
+fn run_ends_by_sigint_after_its_clean_up_if_its_command_has() {
+    let sandbox = Sandbox::new();
+    let mut script = Script::start(&sandbox, "echo started; exec sleep 1000");
+    script.line();
+    kill_process(script.pid(), Signal::INT).unwrap();
+    assert_eq!(
+        script.run.wait().unwrap().signal(),
+        Some(Signal::INT.as_raw())
+    );
+    assert_nothing_is_left(&sandbox);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn on_a_terminal_the_command_can_read_and_gets_each_sigint_once() {
+    let sandbox = Sandbox::new();
+    let pty = nix::pty::openpty(None, None).unwrap();
+    let text = r#"trap 'echo INT' INT; trap 'echo USR1' USR1; trap 'exit 3' TERM
+        read line; echo "$line"; while :; do sleep 0.05; done"#;
+    let mut command = Command::new("setsid");
+    command.args(["--ctty", PROGRAM, "test", "run", "--", "sh", "-c", text]);
+    command.env("TMPDIR", sandbox.path()).stdin(pty.slave);
+    let mut run = command.stdout(Stdio::piped()).spawn().unwrap();
+    let output = BufReader::new(run.stdout.take().unwrap());
+    let mut script = Script { run, output };
+    let mut keyboard = std::fs::File::from(pty.master);
+    keyboard.write_all(b"typed\n").unwrap();
+    assert_eq!(script.line(), "typed");
+
+    // `run` is stopped while the command handles Ctrl-C, so that a second SIGINT could not merge with the first.
+    kill_process(script.pid(), Signal::STOP).unwrap();
+    keyboard.write_all(b"\x03").unwrap();
+    assert_eq!(script.line(), "INT");
+    kill_process(script.pid(), Signal::CONT).unwrap();
+    kill_process(script.pid(), Signal::USR1).unwrap();
+    assert_eq!(script.line(), "USR1");
+
+    kill_process(script.pid(), Signal::INT).unwrap();
+    kill_process(script.pid(), Signal::USR1).unwrap();
+    let mut lines = [script.line(), script.line()];
+    lines.sort();
+    assert_eq!(lines, ["INT", "USR1"]);
+    kill_process(script.pid(), Signal::TERM).unwrap();
+    assert_eq!(script.run.wait().unwrap().code(), Some(3));
+}
+
+#[test]
+fn the_command_gets_nothing_of_the_cluster_in_whose_pod_it_runs_and_a_cache_that_goes_away() {
+    let sandbox = Sandbox::new();
+    let script = r#"mkdir -p "$KUBECACHEDIR/discovery" &&
+        test -z "$KUBERNETES_SERVICE_HOST$KUBERNETES_SERVICE_PORT" && cat "$KUBECONFIG""#;
+    let mut run = sandbox.command(&["test", "run", "--", "sh", "-c", script]);
+    run.envs([
+        ("KUBERNETES_SERVICE_HOST", "192.0.2.1"),
+        ("KUBERNETES_SERVICE_PORT", "443"),
+    ]);
+    let kubeconfig: serde_json::Value = Outcome::of(&mut run).success().parse().unwrap();
+    assert_eq!(kubeconfig["contexts"][0]["context"]["namespace"], "default");
+    assert_nothing_is_left(&sandbox);
+}
+
+#[test]
+fn a_link_in_the_place_of_a_stopped_cluster_is_not_followed() {
+    let sandbox = Sandbox::new();
+    let notes = sandbox.path().join("notes");
+    std::fs::create_dir(&notes).unwrap();
+    std::fs::write(notes.join("today"), "keep").unwrap();
+    let script = r#""$0" test stop && ln -s notes "$(dirname "$KUBECONFIG")""#;
+    let outcome = sandbox.run(&["test", "run", "--", "sh", "-c", script, PROGRAM]);
+    assert_eq!(files(&notes), ["today"]);
+    outcome.success();
 }

@@ -196,3 +196,28 @@ fn a_state_that_is_cut_short_damaged_or_newer_is_a_clear_error() {
     let outcome = sandbox.run(&["test", "start", &flag]);
     assert_refused(&outcome, "not the saved state of a test cluster");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "needs root for a network namespace"]
+fn a_copy_on_a_host_without_a_default_route_has_no_endpoint_of_its_source() {
+    const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
+    const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+    let ip = |words: &str| {
+        let status = std::process::Command::new("ip")
+            .args(words.split(' '))
+            .status();
+        assert!(status.unwrap().success(), "ip {words}");
+    };
+    ip("link set lo up");
+    ip("address add 192.0.2.1/32 dev lo");
+    ip("route add default dev lo src 192.0.2.1");
+    let source = Cluster::start(&[]);
+    ip("route delete default");
+    let copy = source.fork();
+    for path in [ENDPOINTS, SLICE] {
+        assert!(source.get(path).to_string().contains("192.0.2.1"), "{path}");
+        assert!(!copy.get(path).to_string().contains("192.0.2.1"), "{path}");
+    }
+}

@@ -2,12 +2,13 @@
 //!
 //! Invariant: the store never starts empty in a directory that holds data. It loads that data, or fails.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
+use corten_base::file::{Durability, replace};
 use corten_store_services::memory::{Memory, Settings};
 
 /// The file in the data directory that holds the store's content.
@@ -54,16 +55,8 @@ impl DataDir {
     /// Replaces the saved content atomically, without fsync. Does nothing if the directory has been removed.
     pub(super) fn save(&self, store: &Memory) -> Result<()> {
         let file = self.path.join(STATE_FILE);
-        let temporary = file.with_extension("new");
-        let write = || -> io::Result<()> {
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            options.open(&temporary)?.write_all(&store.save())?;
-            fs::rename(&temporary, &file)
-        };
-        match write() {
+        match replace(&file, &store.save(), 0o600, Durability::Unsynced) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                drop(fs::remove_file(&temporary));
                 Err(error).with_context(|| format!("cannot write {}", file.display()))
             }
             _ => Ok(()),

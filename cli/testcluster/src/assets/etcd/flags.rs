@@ -128,11 +128,7 @@ fn split(argument: &str) -> Result<(&str, Option<&str>)> {
 fn normalize(kind: Type, text: &str) -> Option<String> {
     match kind {
         Type::Text => Some(text.to_owned()),
-        Type::Boolean => match text {
-            "1" | "t" | "T" | "true" | "True" | "TRUE" => Some("true".to_owned()),
-            "0" | "f" | "F" | "false" | "False" | "FALSE" => Some("false".to_owned()),
-            _ => None,
-        },
+        Type::Boolean => corten_syntax::boolean::parse(text).map(|value| value.to_string()),
         Type::Unsigned => unsigned(text).map(|number| number.to_string()),
         Type::Signed => {
             let number = match text.strip_prefix('-') {

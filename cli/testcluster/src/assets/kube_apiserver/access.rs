@@ -11,12 +11,14 @@ use corten_apiserver::{Config, Embedding};
 
 use super::flags::{Flags, csv_fields};
 
+/// The only flag for a header of a front proxy that may be absent. The header is then ignored.
+const UID_HEADERS: &str = "requestheader-uid-headers";
 /// The flags that name the headers of a front proxy, with the only header that Corten reads for each.
 const PROXY_HEADERS: [(&str, &str); 4] = [
     ("requestheader-username-headers", "X-Remote-User"),
     ("requestheader-group-headers", "X-Remote-Group"),
     ("requestheader-extra-headers-prefix", "X-Remote-Extra-"),
-    ("requestheader-uid-headers", "X-Remote-Uid"),
+    (UID_HEADERS, "X-Remote-Uid"),
 ];
 
 /// Reads the flags into `config` and `embedding`. `config` must name the serving certificate already.
@@ -67,9 +69,13 @@ fn read_certificates(
         "--requestheader-client-ca-file: a test cluster supports this flag only with --client-ca-file"
     );
     for (name, header) in PROXY_HEADERS {
-        let is_accepted = match &flags.list(name)[..] {
+        let given = flags.list(name);
+        if name == UID_HEADERS {
+            embedding.front_proxy_uid = !given.is_empty();
+        }
+        let is_accepted = match &given[..] {
             _ if !has_proxy => true,
-            [] => name == "requestheader-uid-headers",
+            [] => name == UID_HEADERS,
             [only] => only.eq_ignore_ascii_case(header),
             _ => false,
         };
@@ -95,6 +101,9 @@ fn read_service_accounts(
     config.api_audiences = flags.list("api-audiences");
     if config.api_audiences.is_empty() {
         config.api_audiences = issuers;
+    }
+    if let Some(extends) = flags.parsed("service-account-extend-token-expiration")? {
+        embedding.extends_token_expiration = extends;
     }
     config.service_account_jwks_uri = flags.text("service-account-jwks-uri");
     let signing_key = flags.path("service-account-signing-key-file");
@@ -136,10 +145,9 @@ fn read_authorization(
     let security = &mut config.security;
     security.authorization_config = flags.path("authorization-config");
     if security.authorization_config.is_some() {
-        ensure!(
-            !flags.has("authorization-mode"),
-            "--authorization-config can not be specified when --authorization-mode is defined"
-        );
+        if let Some(name) = flags.first_with("authorization-") {
+            bail!("--authorization-config can not be specified when --{name} is defined");
+        }
         embedding.authorization = None;
         return Ok(());
     }

@@ -98,6 +98,11 @@ impl Flags {
         self.0.contains_key(name)
     }
 
+    /// The name of a flag that begins with `prefix`, is given, and has not been read yet.
+    pub(super) fn first_with(&self, prefix: &str) -> Option<&'static str> {
+        self.0.keys().copied().find(|name| name.starts_with(prefix))
+    }
+
     /// All values of a flag that may be repeated.
     pub(super) fn repeated(&mut self, name: &str) -> Vec<String> {
         self.0.remove(name).unwrap_or_default()
@@ -130,9 +135,7 @@ impl Flags {
     /// Fails if a flag has not been read.
     pub(super) fn finish(self) -> Result<()> {
         match self.0.keys().next() {
-            Some(name) => bail!(
-                "--{name}: a test cluster does not support this flag together with the others"
-            ),
+            Some(name) => bail!("--{name}: a test cluster would ignore this flag"),
             None => Ok(()),
         }
     }
@@ -157,11 +160,8 @@ fn split(argument: &str) -> Result<(String, Option<&str>)> {
 
 /// Parses a boolean as Go does.
 pub(super) fn boolean(text: &str) -> Result<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => bail!("{text:?} is neither true nor false"),
-    }
+    let value = corten_syntax::boolean::parse(text);
+    value.with_context(|| format!("{text:?} is neither true nor false"))
 }
 
 /// The fields of one line of CSV. A comma between double quotes belongs to its field.

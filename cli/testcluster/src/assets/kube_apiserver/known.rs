@@ -5,21 +5,22 @@
 /// The flags that have the same effect as upstream. Some of their values may be refused.
 const HONOURED: &str = "\
     admission-control admission-control-config-file advertise-address allow-privileged? anonymous-auth? api-audiences
-    audit-log-maxage audit-log-maxbackup audit-log-maxsize audit-log-path audit-policy-file audit-webhook-config-file
-    authentication-config authentication-token-webhook-config-file authentication-token-webhook-version
-    authorization-config authorization-mode authorization-webhook-cache-authorized-ttl
-    authorization-webhook-cache-unauthorized-ttl authorization-webhook-config-file authorization-webhook-version
-    bind-address cert-dir client-ca-file default-not-ready-toleration-seconds default-unreachable-toleration-seconds
-    disable-admission-plugins emulated-version enable-admission-plugins enable-bootstrap-token-auth?
-    enable-priority-and-fairness? endpoint-reconciler-type etcd-cafile etcd-certfile etcd-keyfile etcd-servers
-    feature-gates kubelet-certificate-authority kubelet-client-certificate kubelet-client-key
+    audit-log-maxage audit-log-maxbackup audit-log-maxsize audit-log-mode audit-log-path audit-policy-file
+    audit-webhook-config-file authentication-config authentication-token-webhook-config-file
+    authentication-token-webhook-version authorization-config authorization-mode
+    authorization-webhook-cache-authorized-ttl authorization-webhook-cache-unauthorized-ttl
+    authorization-webhook-config-file authorization-webhook-version bind-address cert-dir client-ca-file
+    default-not-ready-toleration-seconds default-unreachable-toleration-seconds disable-admission-plugins
+    emulated-version enable-admission-plugins enable-bootstrap-token-auth? enable-priority-and-fairness?
+    endpoint-reconciler-type etcd-cafile etcd-certfile etcd-keyfile etcd-servers feature-gates
+    kubelet-certificate-authority kubelet-client-certificate kubelet-client-key kubelet-preferred-address-types
     max-mutating-requests-inflight max-requests-inflight oidc-ca-file oidc-client-id oidc-groups-claim
     oidc-groups-prefix oidc-issuer-url oidc-required-claim oidc-signing-algs oidc-username-claim oidc-username-prefix
     proxy-client-cert-file proxy-client-key-file requestheader-allowed-names requestheader-client-ca-file
     requestheader-extra-headers-prefix requestheader-group-headers requestheader-uid-headers
-    requestheader-username-headers runtime-config secure-port service-account-issuer service-account-jwks-uri
-    service-account-key-file service-account-signing-key-file service-cluster-ip-range service-node-port-range
-    tls-cert-file tls-private-key-file token-auth-file";
+    requestheader-username-headers runtime-config secure-port service-account-extend-token-expiration?
+    service-account-issuer service-account-jwks-uri service-account-key-file service-account-signing-key-file
+    service-cluster-ip-range service-node-port-range tls-cert-file tls-private-key-file token-auth-file";
 
 /// The flags that change no response of the API. They tune logs, batches, polls and sockets.
 const IGNORED: &str = "\
@@ -38,7 +39,6 @@ const FIXED: &[(&str, &[&str])] = &[
     ("aggregator-reject-forwarding-redirect?", &["true"]),
     ("audit-log-compress?", &["false"]),
     ("audit-log-format", &["json"]),
-    ("audit-log-mode", &["batch"]),
     ("audit-log-truncate-enabled?", &["false"]),
     ("audit-log-version", &["audit.k8s.io/v1"]),
     ("audit-webhook-mode", &["batch"]),
@@ -53,14 +53,12 @@ const FIXED: &[(&str, &[&str])] = &[
     ("etcd-prefix", &["/registry", "/registry/"]),
     ("event-ttl", &["1h", "1h0m0s"]),
     ("goaway-chance", &["0"]),
-    ("kubelet-preferred-address-types", &["InternalIP"]),
     ("kubernetes-service-node-port", &["0"]),
     ("max-connection-bytes-per-sec", &["0"]),
     ("min-request-timeout", &["1800"]),
     ("permit-port-sharing?", &["false"]),
     ("request-timeout", &["1m", "1m0s", "60s"]),
     ("runtime-config-emulation-forward-compatible?", &["false"]),
-    ("service-account-extend-token-expiration?", &["false"]),
     ("service-account-lookup?", &["true"]),
     ("shutdown-delay-duration", &["0", "0s"]),
     ("shutdown-send-retry-after?", &["false"]),

@@ -58,6 +58,14 @@ impl Settings {
         config.kubelet_certificate_authority = flags.path("kubelet-certificate-authority");
         config.kubelet_client_certificate = flags.path("kubelet-client-certificate");
         config.kubelet_client_key = flags.path("kubelet-client-key");
+        // The server connects to a node's InternalIP, so the types after that one do not matter for a node that has one.
+        let address_types = flags.list("kubelet-preferred-address-types");
+        ensure!(
+            address_types
+                .first()
+                .is_none_or(|first| first == "InternalIP"),
+            "--kubelet-preferred-address-types: a test cluster supports only lists that begin with InternalIP"
+        );
         config.enable_priority_and_fairness = flags.parsed("enable-priority-and-fairness")?;
         config.max_requests_inflight = flags.parsed("max-requests-inflight")?;
         config.max_mutating_requests_inflight = flags.parsed("max-mutating-requests-inflight")?;
@@ -141,6 +149,13 @@ impl Settings {
         security.audit_log_maxbackup = limit("audit-log-maxbackup")?;
         security.audit_log_maxsize = limit("audit-log-maxsize")?;
         security.audit_policy_file = flags.path("audit-policy-file");
+        match flags.text("audit-log-mode").as_deref() {
+            None | Some("blocking") => {}
+            Some("batch") => self.embedding.blocking_audit_log = false,
+            Some(other) => {
+                bail!("--audit-log-mode={other}: a test cluster supports only blocking and batch")
+            }
+        }
         // Without a policy, upstream records no events, whereas Corten has a default policy.
         let has_policy = security.audit_policy_file.is_some();
         security.audit_webhook_config_file = flags

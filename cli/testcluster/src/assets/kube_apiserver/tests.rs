@@ -89,13 +89,18 @@ fn unsupported_flags_and_values_are_refused_by_name() {
             "--endpoint-reconciler-type=none",
         ),
         ("--authorization-mode=ABAC", "ABAC"),
+        ("--audit-log-mode=blocking-strict", "blocking-strict"),
+        (
+            "--kubelet-preferred-address-types=Hostname,InternalIP",
+            "begin with InternalIP",
+        ),
         (
             "--authorization-mode=RBAC --authorization-config=a",
             "--authorization-config",
         ),
         (
             "--authorization-config=a --authorization-webhook-version=v1",
-            "--authorization-webhook-version",
+            "--authorization-config can not be specified when --authorization-webhook-version",
         ),
         (
             "--client-ca-file=a --requestheader-client-ca-file=b",
@@ -156,6 +161,7 @@ fn the_flags_of_real_suites_are_accepted() {
         "--feature-gates=DynamicResourceAllocation=true,DRAExtendedResource=true --v=2",
         "--audit-log-path=a --audit-log-format=json --audit-policy-file=b --audit-log-maxage=0 --audit-log-maxsize=0",
         "--advertise-address=127.0.0.1 --endpoint-reconciler-type=none",
+        "--kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname --audit-log-mode=blocking",
         "--runtime-config=api/alpha=false,batch/v1beta1=false,apps/v1 --disable-admission-plugins=EventRateLimit",
     ] {
         read(flags).expect(flags);
@@ -184,7 +190,7 @@ fn every_honoured_flag_is_read() {
     for flag in known::all().filter(|flag| flag.treatment == Treatment::Honoured) {
         if let Err(error) = read(&format!("--{}=1", flag.name)) {
             assert!(
-                !error.to_string().contains("together with the others"),
+                !error.to_string().contains("would ignore this flag"),
                 "{error}"
             );
         }

@@ -2,38 +2,41 @@
 //!
 //! Invariant: all that is known about a container is in its `ContainerStatus`.
 
-use std::borrow::Cow;
+use std::time::Duration;
 
 use corten_api::messages::container::NonRootViolation;
-use corten_api::rules::MetaExt;
-use jiff::{SignedDuration, Timestamp};
+use corten_api::messages::lifecycle;
+use corten_api::rules::container::{
+    self, BACKOFF_INITIAL, BACKOFF_MAX, BACKOFF_RESET, ContainerKind, restart_policy,
+};
+use corten_api::rules::container_status::{
+    self, CRASH_LOOP_BACK_OFF, KILLED_EXIT_CODE, RESTARTING_ALL, RESTARTING_ALL_MESSAGE, waiting,
+};
+use corten_api::rules::{MetaExt, image, resize};
+use corten_client::events::EventKind;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
-    ContainerStateWaiting, ContainerStatus, Pod, PodSpec, PodStatus, ResourceRequirements,
+    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus,
+    Pod, PodStatus, ResourceRequirements,
 };
 
-use super::{Step, later, stored};
-use crate::nodes::containers::{self, Behaviour, Role, restart_policy};
+use super::{Event, Step, later, stored};
+use crate::nodes::containers::{Behaviour, pod_policy};
 use crate::nodes::references::Missing;
 
-/// The first and the longest delay before a restart, in seconds. The first restart has no delay. The values are the
-/// kubelet's.
-const BACKOFF_FIRST: i64 = 10;
-const BACKOFF_MAX: i64 = 300;
-/// A container that has run for this long is restarted without a delay.
-const BACKOFF_RESET: SignedDuration = SignedDuration::from_mins(10);
 /// The exit code of a process that SIGTERM has ended.
 const TERMINATED: i32 = 143;
 
 /// A container of a pod, with its present status.
 pub(super) struct Simulated<'a> {
-    pub(super) role: Role,
+    pub(super) kind: ContainerKind,
     pod: &'a Pod,
-    pod_spec: &'a PodSpec,
-    spec: Cow<'a, Container>,
+    spec: Container,
     /// Why the container's environment cannot be made.
     missing: Option<&'a str>,
     status: ContainerStatus,
+    /// The Events about the container in the present step.
+    events: Vec<Event>,
 }
 
 /// The statuses of all containers of a pod.
@@ -46,58 +49,55 @@ pub(super) fn statuses(status: &PodStatus) -> impl Iterator<Item = &ContainerSta
     lists.into_iter().flatten().flatten()
 }
 
-/// Puts the statuses of `containers` into `status`. As with a kubelet, all but the init containers are sorted by name.
-pub(super) fn write(containers: Vec<Simulated<'_>>, status: &mut PodStatus) {
+/// Puts the statuses and the Events of `containers` into `step`.
+pub(super) fn write(containers: Vec<Simulated<'_>>, step: &mut Step) {
+    let status = &mut step.status;
     status.init_container_statuses = None;
     status.container_statuses = None;
     status.ephemeral_container_statuses = None;
     for container in containers {
-        let list = match container.role {
-            Role::Init | Role::Sidecar => &mut status.init_container_statuses,
-            Role::App => &mut status.container_statuses,
-            Role::Ephemeral => &mut status.ephemeral_container_statuses,
+        let list = match container.kind {
+            ContainerKind::Init | ContainerKind::Sidecar => &mut status.init_container_statuses,
+            ContainerKind::App => &mut status.container_statuses,
+            ContainerKind::Ephemeral => &mut status.ephemeral_container_statuses,
         };
         list.get_or_insert_default().push(container.status);
+        step.events.extend(container.events);
     }
     let sorted = [
         &mut status.container_statuses,
         &mut status.ephemeral_container_statuses,
     ];
     for list in sorted.into_iter().flatten() {
-        list.sort_by(|left, right| left.name.cmp(&right.name));
+        container_status::sort(list);
     }
 }
 
 impl<'a> Simulated<'a> {
     /// The containers of `pod` in the order in which they start. One that has no status yet is waiting.
-    pub(super) fn all_of(pod: &'a Pod, pod_spec: &'a PodSpec, missing: &'a Missing) -> Vec<Self> {
-        let has_init = pod_spec.init_containers.iter().flatten().next().is_some();
-        let reason = if has_init {
-            "PodInitializing"
-        } else {
-            "ContainerCreating"
-        };
-        let simulate = |(role, spec): (Role, Cow<'a, Container>)| {
+    pub(super) fn all_of(pod: &'a Pod, missing: &'a Missing) -> Vec<Self> {
+        let simulate = |(kind, spec): (ContainerKind, Container)| {
             let mut shown = pod.status.iter().flat_map(statuses);
             let status = shown.find(|status| status.name == spec.name).cloned();
             let status = status.unwrap_or_else(|| ContainerStatus {
                 name: spec.name.clone(),
                 image: spec.image.clone().unwrap_or_default(),
-                state: Some(waiting(reason, None)),
+                state: Some(container_status::not_started(pod)),
+                volume_mounts: container_status::volume_mounts(&spec, true),
                 last_state: Some(ContainerState::default()),
-                started: (role != Role::Ephemeral).then_some(false),
+                started: (kind != ContainerKind::Ephemeral).then_some(false),
                 ..ContainerStatus::default()
             });
             Self {
-                role,
+                kind,
                 pod,
-                pod_spec,
                 missing: missing.environment.get(&spec.name).map(String::as_str),
                 spec,
                 status,
+                events: Vec::new(),
             }
         };
-        containers::all(pod_spec)
+        container::containers(pod)
             .into_iter()
             .map(simulate)
             .collect()
@@ -116,12 +116,45 @@ impl<'a> Simulated<'a> {
         self.status.container_id.is_some()
     }
 
+    /// Whether a `RestartAllContainers` action has removed the container, and it has not started again.
+    pub(super) fn is_removed(&self) -> bool {
+        let last_reason = self.last_exit().and_then(|exit| exit.reason.as_deref());
+        let state = self.status.state.as_ref();
+        last_reason == Some(RESTARTING_ALL) && state.is_some_and(|state| state.waiting.is_some())
+    }
+
+    /// Whether the container has been started, and so no longer waits for the init containers before it.
+    pub(super) fn has_had_its_turn(&self) -> bool {
+        self.has_run() && !self.is_removed()
+    }
+
+    /// Whether the container has exited with a code for which its rule restarts all containers of the pod.
+    pub(super) fn restarts_all(&self) -> bool {
+        self.exit_code()
+            .is_some_and(|code| container::restarts_all(self.kind, &self.spec, code))
+    }
+
+    /// Records an Event about the container.
+    pub(super) fn report(&mut self, kind: EventKind, reason: &str, message: String) {
+        let list = match self.kind {
+            ContainerKind::Init | ContainerKind::Sidecar => "initContainers",
+            ContainerKind::App => "containers",
+            ContainerKind::Ephemeral => "ephemeralContainers",
+        };
+        self.events.push(Event {
+            kind,
+            reason: reason.to_owned(),
+            message,
+            field_path: Some(format!("spec.{list}{{{}}}", self.spec.name)),
+        });
+    }
+
     /// Whether this is an init container that has not succeeded, or a sidecar that is not running.
     pub(super) fn holds_back_later_ones(&self) -> bool {
-        match self.role {
-            Role::Init => self.exit_code() != Some(0),
-            Role::Sidecar => self.running_since().is_none(),
-            Role::App | Role::Ephemeral => false,
+        match self.kind {
+            ContainerKind::Init => self.exit_code() != Some(0),
+            ContainerKind::Sidecar => self.running_since().is_none(),
+            ContainerKind::App | ContainerKind::Ephemeral => false,
         }
     }
 
@@ -132,7 +165,9 @@ impl<'a> Simulated<'a> {
 
     /// The exit code of a container that has exited and will not be restarted.
     pub(super) fn final_exit_code(&self) -> Option<i32> {
-        self.exit_code().filter(|code| !self.restarts_after(*code))
+        let restarts =
+            |code| container::restarts(self.kind, &self.spec, pod_policy(self.pod), code);
+        self.exit_code().filter(|code| !restarts(*code))
     }
 
     /// Makes the container's next change of state, if that is due. While the pod has an `invalid` annotation, no
@@ -145,24 +180,25 @@ impl<'a> Simulated<'a> {
             if !self.has_new_image() {
                 return self.keep_running(started, step, now);
             }
-            self.exit(self.stop_code(), now);
+            self.kill(now);
         }
         if self.exit_code().is_some() {
             self.status.last_state = self.status.state.take();
         }
         let delay = self.backoff();
         let restart_at = self.last_exit().and_then(|exit| exit.finished_at.as_ref());
-        let restart_at = restart_at.map_or(Some(now), |finished| later(finished.0, delay));
+        let restart_at =
+            restart_at.map_or(Some(now), |finished| finished.0.checked_add(delay).ok());
         if !delay.is_zero() && !step.has_come(restart_at, now) {
-            return self.back_off(delay, step);
+            return self.back_off(delay);
         }
         let Some(problem) = invalid.map(str::to_owned).or_else(|| self.config_error()) else {
             self.start(now);
             return self.update_readiness(stored(now).0, step, now);
         };
         if self.wait("CreateContainerConfigError", problem.clone()) && invalid.is_none() {
-            step.warnings.push(("Failed", format!("Error: {problem}")));
-            step.blames_other_object = true;
+            self.report(EventKind::Warning, "Failed", format!("Error: {problem}"));
+            step.needs_fresh_caches = true;
         }
     }
 
@@ -173,38 +209,58 @@ impl<'a> Simulated<'a> {
             return;
         };
         let new = self.set_resources();
-        let amounts = |resources: &ResourceRequirements, name: &str| {
-            [&resources.requests, &resources.limits].map(|list| list.as_ref()?.get(name).cloned())
-        };
-        let restarts = self.spec.resize_policy.iter().flatten().any(|policy| {
-            policy.restart_policy == "RestartContainer"
-                && amounts(&old, &policy.resource_name) != amounts(&new, &policy.resource_name)
-        });
-        if restarts && self.running_since().is_some() {
-            self.exit(self.stop_code(), now);
+        if resize::must_restart(&self.spec, &old, &new) && self.running_since().is_some() {
+            self.kill(now);
             self.status.last_state = self.status.state.take();
             self.start(now);
         }
     }
 
-    /// Ends the container for good, because its pod stops.
-    pub(super) fn stop(&mut self, now: Timestamp) {
+    /// Ends the container for good, because its pod stops. `is_initialized` says whether the app containers could start.
+    pub(super) fn stop(&mut self, is_initialized: bool, now: Timestamp) {
         if self.running_since().is_some() {
-            self.exit(self.stop_code(), now);
+            self.kill(now);
         } else if self.exit_code().is_none() && self.last_exit().is_some() {
             self.status.state = self.status.last_state.replace(ContainerState::default());
         } else if self.exit_code().is_none() {
-            // These are the kubelet's exit code and reason for a container that never ran. Pod failure policies match on
-            // them.
-            self.status.state = Some(terminated(ContainerStateTerminated {
-                exit_code: 137,
-                reason: Some("ContainerStatusUnknown".to_owned()),
-                message: Some(
-                    "The container could not be located when the pod was terminated".to_owned(),
-                ),
-                ..ContainerStateTerminated::default()
-            }));
+            let ended =
+                container_status::never_ran(self.pod, self.kind, self.name(), is_initialized);
+            self.status.state = ended.or(self.status.state.take());
         }
+    }
+
+    /// Removes the container for a `RestartAllContainers` action, so that it waits for its turn to start again. An
+    /// ephemeral container is left alone.
+    pub(super) fn remove(&mut self, now: Timestamp) {
+        if self.kind == ContainerKind::Ephemeral || !self.has_run() {
+            return;
+        }
+        self.stop(true, now);
+        let message = Some(RESTARTING_ALL_MESSAGE.to_owned());
+        let ended = self
+            .status
+            .state
+            .replace(waiting(RESTARTING_ALL, message.clone()));
+        let ended = ended.and_then(|state| state.terminated).unwrap_or_default();
+        self.status.last_state = Some(terminated(ContainerStateTerminated {
+            exit_code: KILLED_EXIT_CODE,
+            reason: Some(RESTARTING_ALL.to_owned()),
+            message,
+            // The back-off counts from the removal, also for an init container that has exited long before.
+            finished_at: Some(stored(now)),
+            ..ended
+        }));
+        self.status.ready = false;
+    }
+
+    /// Ends the running container on behalf of its node.
+    fn kill(&mut self, now: Timestamp) {
+        self.report(
+            EventKind::Normal,
+            "Killing",
+            lifecycle::stopping(self.name()),
+        );
+        self.exit(self.stop_code(), now);
     }
 
     fn keep_running(&mut self, started: Timestamp, step: &mut Step, now: Timestamp) {
@@ -222,7 +278,7 @@ impl<'a> Simulated<'a> {
     fn update_readiness(&mut self, started: Timestamp, step: &mut Step, now: Timestamp) {
         let behaviour = self.behaviour();
         let ready_after = behaviour.ready_after.filter(|ready_after| {
-            matches!(self.role, Role::App | Role::Sidecar)
+            matches!(self.kind, ContainerKind::App | ContainerKind::Sidecar)
                 && behaviour
                     .exit_after
                     .is_none_or(|exit_after| *ready_after < exit_after)
@@ -234,16 +290,21 @@ impl<'a> Simulated<'a> {
         if self.has_run() {
             self.status.restart_count = self.status.restart_count.saturating_add(1);
         }
-        if self.status.resources.is_none() && self.role != Role::Ephemeral {
+        if self.status.resources.is_none() && self.kind != ContainerKind::Ephemeral {
             self.set_resources();
         }
+        let pulled = lifecycle::image_present(self.image());
+        self.report(EventKind::Normal, "Pulled", pulled);
+        self.report(EventKind::Normal, "Created", lifecycle::CREATED.to_owned());
+        self.report(EventKind::Normal, "Started", lifecycle::STARTED.to_owned());
+        // containerd reports the full name of a container's image, and not the name in the pod's spec.
+        self.status.image = image::full_name(self.image());
         let uid = self.pod.metadata.uid();
         let status = &mut self.status;
         status.container_id = Some(format!(
             "simulated://{uid}-{}-{}",
             status.name, status.restart_count
         ));
-        status.image = self.spec.image.clone().unwrap_or_default();
         status.image_id = format!("simulated://{}", status.image);
         status.started = status.started.map(|_| true);
         status.state = Some(ContainerState {
@@ -255,7 +316,7 @@ impl<'a> Simulated<'a> {
     }
 
     fn exit(&mut self, exit_code: i32, at: Timestamp) {
-        let reason = if exit_code == 0 { "Completed" } else { "Error" };
+        let reason = container_status::exit_reason(exit_code);
         self.status.state = Some(terminated(ContainerStateTerminated {
             container_id: self.status.container_id.clone(),
             exit_code,
@@ -265,27 +326,17 @@ impl<'a> Simulated<'a> {
             ..ContainerStateTerminated::default()
         }));
         // A kubelet reports an init container that has succeeded as ready.
-        self.status.ready = self.role == Role::Init && exit_code == 0;
+        self.status.ready = self.kind == ContainerKind::Init && exit_code == 0;
         self.status.started = self.status.started.map(|_| false);
     }
 
-    fn back_off(&mut self, delay: SignedDuration, step: &mut Step) {
-        let metadata = &self.pod.metadata;
-        let pod = format!(
-            "{}_{}({})",
-            metadata.name(),
-            metadata.namespace(),
-            metadata.uid()
-        );
-        let delay = match (delay.as_mins(), delay.as_secs() % 60) {
-            (0, seconds) => format!("{seconds}s"),
-            (minutes, seconds) => format!("{minutes}m{seconds}s"),
-        };
-        let name = self.name();
-        let message = format!("back-off {delay} restarting failed container={name} pod={pod}");
-        let event = format!("Back-off restarting failed container {name} in pod {pod}");
-        if self.wait("CrashLoopBackOff", message) {
-            step.warnings.push(("BackOff", event));
+    /// Reports that the container's restart has a `delay`. A removed container keeps the reason that it has.
+    fn back_off(&mut self, delay: Duration) {
+        let pod = &self.pod.metadata;
+        let message = lifecycle::crash_back_off(pod, self.name(), delay);
+        if !self.is_removed() && self.wait(CRASH_LOOP_BACK_OFF, message) {
+            let message = lifecycle::crash_back_off_event(pod, self.name());
+            self.report(EventKind::Warning, "BackOff", message);
         }
     }
 
@@ -303,28 +354,25 @@ impl<'a> Simulated<'a> {
         resources
     }
 
-    /// How long after its last exit the container is restarted.
-    fn backoff(&self) -> SignedDuration {
+    /// How long after its last exit the container is restarted. The first restart has no delay.
+    fn backoff(&self) -> Duration {
         let ran_for = self.last_exit().and_then(|exit| {
-            Some(
-                exit.finished_at
-                    .as_ref()?
-                    .0
-                    .duration_since(exit.started_at.as_ref()?.0),
-            )
+            let started = exit.started_at.as_ref()?.0;
+            Some(exit.finished_at.as_ref()?.0.duration_since(started))
         });
+        let has_run_long = ran_for.is_none_or(|time| time.unsigned_abs() >= BACKOFF_RESET);
         let restarts = self.status.restart_count;
-        if restarts <= 0 || self.has_new_image() || ran_for.is_none_or(|time| time >= BACKOFF_RESET)
-        {
-            return SignedDuration::ZERO;
+        if restarts <= 0 || self.has_new_image() || has_run_long {
+            return Duration::ZERO;
         }
-        SignedDuration::from_secs((BACKOFF_FIRST << (restarts - 1).min(8)).min(BACKOFF_MAX))
+        let factor = 1_u32 << (restarts - 1).min(8);
+        (BACKOFF_INITIAL * factor).min(BACKOFF_MAX)
     }
 
     /// Why a kubelet would not create the container.
     fn config_error(&self) -> Option<String> {
         let own = self.spec.security_context.as_ref();
-        let shared = self.pod_spec.security_context.as_ref();
+        let shared = self.pod.spec.as_ref()?.security_context.as_ref();
         let user = own
             .and_then(|own| own.run_as_user)
             .or_else(|| shared?.run_as_user);
@@ -336,38 +384,25 @@ impl<'a> Simulated<'a> {
         self.missing.map(str::to_owned).or(violation)
     }
 
-    /// Whether the container's restart rules or its restart policy start it again after this exit code.
-    fn restarts_after(&self, exit_code: i32) -> bool {
-        let rules = self.spec.restart_policy_rules.iter().flatten();
-        let has_rule = rules
-            .filter_map(|rule| rule.exit_codes.as_ref())
-            .any(|codes| {
-                let is_listed = codes.values.iter().flatten().any(|code| *code == exit_code);
-                is_listed == (codes.operator == "In")
-            });
-        match (self.role, restart_policy(self.pod_spec, &self.spec)) {
-            (Role::Ephemeral, _) => false,
-            (Role::Init, _) if exit_code == 0 => false,
-            (_, "Never") => has_rule,
-            (_, "OnFailure") => has_rule || exit_code != 0,
-            _ => true,
-        }
-    }
-
     /// The exit code of the container when its node stops it. A server shuts down cleanly. Any other container has not
     /// finished its work, and must not count as having succeeded.
     fn stop_code(&self) -> i32 {
-        let is_server =
-            self.role != Role::Init && restart_policy(self.pod_spec, &self.spec) == "Always";
+        let is_server = self.kind != ContainerKind::Init
+            && restart_policy(&self.spec, pod_policy(self.pod)) == "Always";
         if is_server { 0 } else { TERMINATED }
     }
 
     fn behaviour(&self) -> Behaviour {
-        Behaviour::of(&self.pod.metadata, self.pod_spec, self.role, &self.spec)
+        Behaviour::of(self.pod, self.kind, &self.spec)
+    }
+
+    /// The image in the container's spec.
+    fn image(&self) -> &str {
+        self.spec.image.as_deref().unwrap_or_default()
     }
 
     fn has_new_image(&self) -> bool {
-        self.spec.image.as_deref().unwrap_or_default() != self.status.image
+        image::full_name(self.image()) != image::full_name(&self.status.image)
     }
 
     fn running_since(&self) -> Option<Timestamp> {
@@ -385,16 +420,6 @@ impl<'a> Simulated<'a> {
 
     fn last_exit(&self) -> Option<&ContainerStateTerminated> {
         self.status.last_state.as_ref()?.terminated.as_ref()
-    }
-}
-
-fn waiting(reason: &str, message: Option<String>) -> ContainerState {
-    ContainerState {
-        waiting: Some(ContainerStateWaiting {
-            reason: Some(reason.to_owned()),
-            message,
-        }),
-        ..ContainerState::default()
     }
 }
 

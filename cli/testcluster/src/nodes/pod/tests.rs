@@ -1,6 +1,7 @@
 //! Tests of the life of a simulated pod. Each test plays the API server: it stores every new status, and moves the clock.
 
 use corten_api::codec::Decode;
+use corten_api::level::ApiLevel;
 use corten_client::cache::{Cache, CacheOptions};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ struct Life {
     /// The pod as JSON, which a test may change between steps.
     pod: Value,
     second: i64,
-    warnings: Vec<String>,
+    events: Vec<Event>,
     was_ready: bool,
 }
 
@@ -37,12 +38,12 @@ impl Life {
             pod["metadata"]["annotations"][format!("simulation.corten.dev/{key}")] = json!(value);
         }
         let mut life = Self {
-            node: Node::from_value(&object::node(1, at(0))).unwrap(),
+            node: Node::from_value(&object::node(1, ApiLevel::LATEST, at(0))).unwrap(),
             others: Vec::new(),
             config_maps: Vec::new(),
             pod,
             second: 0,
-            warnings: Vec::new(),
+            events: Vec::new(),
             was_ready: false,
         };
         life.pod["status"] = json!({"phase": "Pending"});
@@ -63,9 +64,7 @@ impl Life {
             }
             let mut host = Host::new(&self.node, self.others.iter().chain([&pod]));
             let step = step(&pod, &referents.missing(&pod), &mut host, at(self.second));
-            let warnings = step.warnings.iter();
-            self.warnings
-                .extend(warnings.map(|(reason, message)| format!("{reason}: {message}")));
+            self.events.extend(step.events);
             if pod.status.as_ref() == Some(&step.status) {
                 return step.due.map(Timestamp::as_second);
             }
@@ -87,6 +86,14 @@ impl Life {
         let generation = &mut self.pod["metadata"]["generation"];
         *generation = json!(generation.as_i64().unwrap() + 1);
         self.settle();
+    }
+
+    /// The reason and the message of each Event of this kind.
+    fn events(&self, kind: EventKind) -> Vec<String> {
+        let events = self.events.iter().filter(|event| event.kind == kind);
+        events
+            .map(|event| format!("{}: {}", event.reason, event.message))
+            .collect()
     }
 
     fn phase(&self) -> &Value {
@@ -130,10 +137,10 @@ fn a_server_is_ready_at_once_with_an_address_of_its_own_and_needs_no_timer() {
     assert!(life.was_ready);
     assert_eq!(
         life.others[0].status.as_ref().unwrap().pod_ip.as_deref(),
-        Some("10.244.1.2")
+        Some("240.1.1.2")
     );
-    assert_eq!(life.pod["status"]["podIP"], "10.244.1.3");
-    assert_eq!(life.pod["status"]["hostIP"], "198.18.0.1");
+    assert_eq!(life.pod["status"]["podIP"], "240.1.1.3");
+    assert_eq!(life.pod["status"]["hostIP"], "240.0.0.1");
 }
 
 #[test]
@@ -253,7 +260,7 @@ fn a_new_image_restarts_its_container_and_an_ephemeral_container_starts() {
     );
     assert_eq!(
         (&life.app()["image"], &life.app()["restartCount"]),
-        (&json!("app:2"), &json!(1))
+        (&json!("docker.io/library/app:2"), &json!(1))
     );
     assert!(life.pod["status"]["ephemeralContainerStatuses"][0]["state"]["running"].is_object());
     assert_eq!(life.pod["status"]["observedGeneration"], 3);
@@ -280,12 +287,19 @@ fn a_resize_waits_for_room_and_restarts_only_on_request() {
 }
 
 #[test]
-fn a_pod_that_does_not_fit_is_rejected() {
+fn a_pod_that_a_kubelet_would_not_take_is_rejected() {
     for (spec, reason) in [
         (requesting("17"), "OutOfcpu"),
         (json!({"nodeSelector": {"gpu": "yes"}}), "NodeAffinity"),
+        (
+            json!({"securityContext": {"sysctls": [{"name": "net.core.somaxconn", "value": "1024"}]}}),
+            "SysctlForbidden",
+        ),
+        (json!({}), "TaintToleration"),
     ] {
         let mut life = Life::new(&[], spec);
+        life.node.spec.as_mut().unwrap().taints =
+            serde_json::from_value(json!([{"key": "a", "effect": "NoExecute"}])).unwrap();
         life.settle();
         assert_eq!(life.phase(), "Failed");
         assert_eq!(life.pod["status"]["reason"], reason);
@@ -332,7 +346,7 @@ fn a_pod_waits_for_its_config_map_and_then_for_the_key() {
         "FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"c\" not found",
         "Failed: Error: couldn't find key k in ConfigMap n/c",
     ];
-    assert_eq!(life.warnings, expected);
+    assert_eq!(life.events(EventKind::Warning), expected);
 }
 
 #[test]
@@ -347,6 +361,77 @@ fn a_bad_annotation_keeps_the_pod_from_starting_and_is_named() {
         life.settle();
         let message = life.app()["state"]["waiting"]["message"].as_str().unwrap();
         assert!(message.contains(annotation.0), "{message}");
-        assert_eq!(life.warnings[0], format!("InvalidAnnotation: {message}"));
+        assert_eq!(
+            life.events(EventKind::Warning)[0],
+            format!("InvalidAnnotation: {message}")
+        );
     }
+}
+
+#[test]
+fn a_resize_beyond_the_node_is_infeasible_and_a_change_that_does_not_grow_needs_no_room() {
+    let mut life = Life::new(&[], requesting("2"));
+    life.settle();
+    life.change("/spec/containers/0/resources/requests/cpu", json!("17"));
+    assert_eq!(life.condition(RESIZE_PENDING)["reason"], "Infeasible");
+    life.others.push(Life::neighbour("16"));
+    life.change("/spec/containers/0/resources/requests/cpu", json!("1"));
+    life.change("/spec/containers/0/image", json!("app:2"));
+    assert!(life.condition(RESIZE_PENDING).is_null());
+    assert_eq!(life.app()["resources"]["requests"]["cpu"], "1");
+}
+
+#[test]
+fn the_start_and_the_stop_of_a_container_are_events() {
+    let mut life = Life::new(&[], json!({}));
+    life.settle();
+    life.change("/metadata/deletionTimestamp", json!("1970-01-01T00:00:30Z"));
+    let reasons = Vec::from_iter(life.events.iter().map(|event| &event.reason));
+    assert_eq!(reasons, ["Pulled", "Created", "Started", "Killing"]);
+    assert_eq!(
+        life.events[0].field_path.as_deref(),
+        Some("spec.containers{app}")
+    );
+}
+
+#[test]
+fn the_rule_restart_all_containers_starts_the_pod_again_from_its_first_init_container() {
+    let rule =
+        json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
+    let spec = json!({
+        "restartPolicy": "Never",
+        "initContainers": [{"name": "setup", "image": "a"}],
+        "containers": [
+            {"name": "app", "image": "a"},
+            {"name": "watcher", "image": "a", "restartPolicy": "Never", "restartPolicyRules": [rule]},
+        ],
+    });
+    let annotations = [
+        ("exit-after.setup", "5s"),
+        ("exit-after.app", "never"),
+        ("exit-after.watcher", "1m"),
+        ("exit-code.watcher", "42"),
+    ];
+    let mut life = Life::new(&annotations, spec);
+    life.settle();
+    assert_eq!(life.skip_to(5), Some(65));
+    assert_eq!(life.skip_to(65), Some(70));
+    assert_eq!(
+        life.pod["status"]["initContainerStatuses"][0]["restartCount"],
+        1
+    );
+    assert_eq!(
+        life.app()["state"]["waiting"]["reason"],
+        "RestartingAllContainers"
+    );
+    assert_eq!(life.app()["lastState"]["terminated"]["exitCode"], 137);
+    assert_eq!(life.phase(), "Pending");
+    assert_eq!(life.condition("Initialized")["status"], "True");
+    assert_eq!(life.skip_to(70), Some(130));
+    assert_eq!(life.app()["restartCount"], 1);
+    assert_eq!(life.phase(), "Running");
+    assert_eq!(life.condition("AllContainersRestarting")["status"], "False");
+    // The second action has a back-off.
+    assert_eq!(life.skip_to(130), Some(140));
+    assert_eq!(life.condition("AllContainersRestarting")["status"], "True");
 }
