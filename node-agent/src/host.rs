@@ -13,6 +13,7 @@ use corten_api::rules::node_admission::Capacity;
 use jiff::Timestamp;
 
 use crate::cgroup::{Cgroups, ContainerStats};
+use crate::supervisor::user_namespace;
 use capabilities::CapabilityMask;
 use pressure::Availability;
 
@@ -25,6 +26,12 @@ pub struct HostFacts {
     pub nofile_hard: u64,
     pub memory_bytes: i64,
     pub cgroup_v2: bool,
+    /// Whether containers get cgroups. A rootless node to which none is delegated runs them without.
+    pub cgroups: bool,
+    /// Whether CPU requests and limits are passed to the OCI runtime.
+    pub cpu_limits: bool,
+    /// Whether memory limits are passed to the OCI runtime.
+    pub memory_limits: bool,
     /// Whether pods that name no seccomp profile get the profile `RuntimeDefault`.
     pub seccomp_default: bool,
     /// Whether pods may have user namespaces of their own.
@@ -61,8 +68,9 @@ pub fn facts(cgroups: &Cgroups, seccomp_default: bool) -> HostFacts {
             .and_then(|text| u64::from_str_radix(text.trim(), 16).ok())
             .unwrap_or(0),
     );
-    // Without CAP_SYS_RESOURCE, a process can only raise `oom_score_adj` above its current value.
-    let oom_score_adj_floor = if effective.has("SYS_RESOURCE") {
+    // Without CAP_SYS_RESOURCE, a process can only raise `oom_score_adj` above its current value. The capability
+    // counts only in the host's user namespace.
+    let oom_score_adj_floor = if effective.has("SYS_RESOURCE") && !user_namespace::is_entered() {
         -1000
     } else {
         read("/proc/self/oom_score_adj").trim().parse().unwrap_or(0)
@@ -76,6 +84,9 @@ pub fn facts(cgroups: &Cgroups, seccomp_default: bool) -> HostFacts {
         nofile_hard,
         memory_bytes: memory_bytes(),
         cgroup_v2: cgroups.is_v2(),
+        cgroups: *cgroups != Cgroups::NONE,
+        cpu_limits: cgroups.enforces("cpu"),
+        memory_limits: cgroups.enforces("memory"),
         seccomp_default,
         user_namespaces: has_user_namespaces(),
         recursive_read_only: crate::supervisor::staged::is_possible(),
@@ -383,8 +394,11 @@ pub(crate) fn has_swap() -> bool {
     read("/proc/swaps").lines().count() > 1
 }
 
-/// Whether this kernel makes user namespaces at all.
+/// Whether pods can have user namespaces. A rootless node has too few IDs for them, and may not make ID-mapped mounts.
 fn has_user_namespaces() -> bool {
+    if user_namespace::is_entered() {
+        return false;
+    }
     let limit = std::fs::read_to_string("/proc/sys/user/max_user_namespaces").unwrap_or_default();
     Path::new("/proc/self/ns/user").exists() && limit.trim() != "0"
 }

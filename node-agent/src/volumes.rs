@@ -155,6 +155,7 @@ impl Volumes {
             fs_calls::probe(path).await?;
             return fs_calls::run_within(path, move || host_path::prepare(&source)).await?;
         }
+        crate::supervisor::user_namespace::check_ids(None, fs_group(&request.pod))?;
         if let Some(empty) = &volume.empty_dir {
             empty_dir::prepare(request, &setup.limits, empty, &dir)?;
             return Ok(PreparedVolume {

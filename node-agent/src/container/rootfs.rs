@@ -14,9 +14,8 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, SeekFrom, Timespec, Timestamps, s
 use rustix::io::Errno;
 
 use crate::supervisor::mounts::STANDARD_POINTS;
+use crate::supervisor::user_namespace;
 
-/// The extended attribute that marks an overlayfs directory as opaque, so that it hides what lower layers have in it.
-pub const OPAQUE: &str = "trusted.overlay.opaque";
 /// The most symbolic links that are followed in one path, as in containerd.
 const LINKS_MAX: usize = 255;
 /// The longest path that is resolved in an image, in bytes. It is Linux's `PATH_MAX`.
@@ -204,7 +203,9 @@ impl Node {
                 other => other?,
             };
             if let Some((above, it)) = found.last()
-                && (!it.is_dir() || !metadata.is_dir() || xattr::get(above, OPAQUE)?.is_some())
+                && (!it.is_dir()
+                    || !metadata.is_dir()
+                    || xattr::get(above, opaque_attribute())?.is_some())
             {
                 break;
             }
@@ -295,9 +296,20 @@ pub fn copy_access(metadata: &Metadata, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Copies the extended attributes of `from` that `to` lacks, except the `trusted.` attributes that control overlayfs.
+/// The extended attribute that marks an overlayfs directory as opaque, so that it hides what lower layers have in it.
+pub fn opaque_attribute() -> String {
+    format!("{}opaque", user_namespace::overlay_attributes())
+}
+
+/// Whether an extended attribute of this name must not come from an image, because it could control overlayfs.
+pub fn is_reserved_attribute(name: &[u8]) -> bool {
+    name.starts_with(b"trusted.")
+        || name.starts_with(user_namespace::overlay_attributes().as_bytes())
+}
+
+/// Copies the extended attributes of `from` that `to` lacks, except the reserved ones.
 pub fn copy_xattrs(from: &Path, to: &Path) -> io::Result<()> {
-    for name in xattr::list(from)?.filter(|it| !it.as_bytes().starts_with(b"trusted.")) {
+    for name in xattr::list(from)?.filter(|it| !is_reserved_attribute(it.as_bytes())) {
         if let (Some(value), None) = (xattr::get(from, &name)?, xattr::get(to, &name)?) {
             xattr::set(to, &name, &value)?;
         }

@@ -3,6 +3,8 @@
 
 use corten_base::command::run;
 
+use crate::supervisor::user_namespace;
+
 /// The name of Corten's default AppArmor profile for containers.
 pub const DEFAULT: &str = "corten-default";
 
@@ -27,10 +29,11 @@ const RULES: &str = "
   deny /sys/{firmware,kernel/security,devices/virtual/powercap}/** rwlkx,
 ";
 
-/// Whether AppArmor is enabled in the kernel.
+/// Whether AppArmor can confine this node's containers. A rootless node can neither load profiles nor list them.
 pub fn is_enabled() -> bool {
-    std::fs::read_to_string("/sys/module/apparmor/parameters/enabled")
-        .is_ok_and(|it| it.starts_with('Y'))
+    !user_namespace::is_entered()
+        && std::fs::read_to_string("/sys/module/apparmor/parameters/enabled")
+            .is_ok_and(|it| it.starts_with('Y'))
 }
 
 /// Whether an AppArmor profile of exactly this name is loaded. The check is needed because the kernel also accepts

@@ -72,6 +72,7 @@ fn write_version(
             file.mode
         };
         if file.owner.or(group).is_some() {
+            crate::supervisor::user_namespace::check_ids(file.owner, group)?;
             fchown(&target, file.owner, group)?;
         }
         target.set_permissions(Permissions::from_mode(mode))?;

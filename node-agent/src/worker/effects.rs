@@ -277,7 +277,11 @@ fn owner(context: &NodeContext, sandbox: &Sandbox, uid: &str) -> Result<Option<O
         return Ok(None);
     }
     if !context.host.user_namespaces || !context.host.recursive_read_only {
-        let cause = "the kernel does not support user namespaces or ID-mapped mounts";
+        let cause = if crate::supervisor::user_namespace::is_entered() {
+            "a rootless node cannot give a pod a user namespace of its own"
+        } else {
+            "the kernel does not support user namespaces or ID-mapped mounts"
+        };
         return Err(SetupError::Invalid(format!(
             "can't set `spec.hostUsers: false`: {cause}"
         )));
@@ -305,7 +309,8 @@ fn cgroup_of_pod(
     shared.context.metrics.operations.cgroup("create", || {
         shared.context.cgroups.create(cgroup)?;
         shared.context.cgroups.limit(cgroup, limits)?;
-        if !shared.context.cgroups.forbid_swap(cgroup)? && crate::host::has_swap() {
+        let may_swap = !shared.context.cgroups.forbid_swap(cgroup)?;
+        if may_swap && shared.context.host.memory_limits && crate::host::has_swap() {
             tracing::warn!(pod = %shared.pod_ref, "memory limits do not hold: the host has swap, but no swap accounting");
         }
         Ok(())

@@ -122,7 +122,11 @@ fn mount_layers(pod_dir: &Path, name: &str, image: &ImageRecord) -> io::Result<(
         .collect::<io::Result<_>>()?;
     // The layers are named by the numbers of their descriptors, because mount options must fit one page.
     let names: Vec<String> = layers.iter().map(|it| it.as_raw_fd().to_string()).collect();
-    let options = format!("lowerdir={}", names.join(":"));
+    let options = format!(
+        "lowerdir={}{}",
+        names.join(":"),
+        crate::supervisor::user_namespace::overlay_options()
+    );
     // The mount runs on a new thread with its own working directory, `/proc/self/fd`, where the descriptor numbers
     // resolve. So the agent's working directory does not change.
     let mounting = std::thread::Builder::new().spawn(move || -> io::Result<()> {

@@ -87,6 +87,9 @@ fn configure(
         ["etc/passwd", "etc/group"].map(|it| RootFs(&request.image.layers).read_text(it));
     let image = &request.image.config;
     let user = user::resolve(&request.pod, &request.spec, &image.user, &passwd, &group)?;
+    let gids = user.additional_gids.iter().copied().chain([user.gid]);
+    crate::supervisor::user_namespace::check_ids(Some(user.uid), gids)
+        .map_err(|error| SpecError::Create(error.to_string()))?;
     std::fs::create_dir_all(&container.dir.0)
         .map_err(|error| SpecError::Create(error.to_string()))?;
     mount_points::refuse_reserved(&request.pod, &request.spec, RootFs(&request.image.layers))?;

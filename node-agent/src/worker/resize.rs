@@ -56,7 +56,11 @@ fn apply(shared: &Shared, pod: &Pod, sizings: Vec<ContainerResize>) -> Event {
         .map(|sizing| change(&sizing.container, place(sizing), group_of(&sizing.to)))
         .collect();
     let used = |path: &str| cgroups.stats(path).memory_usage_bytes;
-    let mut error = too_small(&whole, &containers, used);
+    let mut error = if shared.context.host.cgroups {
+        too_small(&whole, &containers, used)
+    } else {
+        Some("this rootless node has no cgroups, and so no limits to change".to_owned())
+    };
     if error.is_none() {
         error = take_steps(cgroups, &steps(&whole, &containers))
             .err()

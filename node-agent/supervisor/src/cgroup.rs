@@ -14,7 +14,10 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::fs::{Access, access};
+
 use crate::process::Process;
+use crate::user_namespace;
 
 pub use convert::{cpu_shares, cpu_weight_of_shares};
 
@@ -65,9 +68,21 @@ pub enum Cgroups {
 }
 
 impl Cgroups {
-    /// Detects the host's cgroup layout from this process's mounts.
+    /// The layout without any hierarchy. Nothing is limited or counted, and no cgroup has a process.
+    pub const NONE: Self = Self::V1 {
+        controllers: BTreeMap::new(),
+        unified: None,
+    };
+
+    /// Detects the host's cgroup layout from this process's mounts. In a user namespace to which no cgroup is
+    /// delegated, the result is [`Self::NONE`].
     pub fn detect() -> io::Result<Self> {
-        Self::read_mountinfo(BufReader::new(File::open("/proc/self/mountinfo")?))
+        let found = Self::read_mountinfo(BufReader::new(File::open("/proc/self/mountinfo")?))?;
+        let is_writable = |root: &PathBuf| access(root, Access::WRITE_OK).is_ok();
+        if user_namespace::is_entered() && !found.directories("/").iter().all(is_writable) {
+            return Ok(Self::NONE);
+        }
+        Ok(found)
     }
 
     fn read_mountinfo(mountinfo: impl BufRead) -> io::Result<Self> {
@@ -139,6 +154,12 @@ impl Cgroups {
                 all.is_ok_and(|all| all.split_whitespace().any(|name| name == controller))
             }
         }
+    }
+
+    /// Whether limits of this controller are written. A rootless node leaves out the controllers that were not
+    /// delegated to it. On any other node, a limit without its controller is an error.
+    pub fn enforces(&self, controller: &str) -> bool {
+        !user_namespace::is_entered() || self.has(controller)
     }
 
     /// Whether the host has only cgroup v2, and not v1 or a hybrid layout.
@@ -256,6 +277,7 @@ impl Cgroups {
         if let Some(pids) = limits.pids {
             wanted.push(("pids", "pids.max", pids.to_string()));
         }
+        wanted.retain(|(controller, ..)| self.enforces(controller));
         let write = || {
             wanted.iter().try_for_each(|(controller, name, value)| {
                 let file = self.file(controller, path, name);

@@ -22,7 +22,7 @@
 //! cgroup, cri_log, protocol  cgroups v1 and v2; the log file; frames between agent and supervisor
 //! process                    processes whose identity is verified
 //! mount_options              the length limit of mount options
-//! text                       files that need not be UTF-8
+//! text, user_namespace       files that need not be UTF-8; what differs on a rootless node
 //! ```
 
 pub mod record;
@@ -38,6 +38,7 @@ pub mod process;
 pub mod protocol;
 pub mod staged;
 pub mod text;
+pub mod user_namespace;
 
 mod hub;
 mod log_budget;

@@ -13,8 +13,8 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
 
-use super::mount_options;
 use super::staged::Users;
+use super::{mount_options, user_namespace};
 
 /// The directories of a container's root on which the runtime mounts the standard file systems.
 pub const STANDARD_POINTS: [&str; 3] = ["dev", "proc", "sys"];
@@ -159,8 +159,9 @@ pub fn mount_overlay(
     }
     std::env::set_current_dir(&links)?;
     let options = format!(
-        "lowerdir={},upperdir=../upper,workdir=../work",
-        lower.join(":")
+        "lowerdir={},upperdir=../upper,workdir=../work{}",
+        lower.join(":"),
+        user_namespace::overlay_options()
     );
     let mut flags = MsFlags::empty();
     flags.set(MsFlags::MS_NODEV, nodev);

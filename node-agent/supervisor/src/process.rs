@@ -8,11 +8,16 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+
+/// How many times the processes of a mount namespace are listed and killed, and the pause in which they can exit.
+const KILL_ROUNDS: usize = 10;
+const KILL_PAUSE: Duration = Duration::from_millis(10);
 
 /// A process whose identity is verified. It may have ended since.
 #[derive(Debug)]
@@ -122,6 +127,42 @@ impl Process {
 impl AsFd for Process {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.pidfd.as_fd()
+    }
+}
+
+/// A container's mount namespace, by which its processes are found on a node without cgroups. Unlike a cgroup, it can
+/// be left by a process that may create namespaces.
+#[derive(Debug)]
+pub struct MountNamespace(File);
+
+impl MountNamespace {
+    /// Opens the mount namespace of `process`. While it is open, no other namespace gets its inode number.
+    pub fn of(process: &Process) -> io::Result<Self> {
+        process.open("ns/mnt").map(Self)
+    }
+
+    /// Kills the process with this PID, if it is in the namespace.
+    pub fn kill(&self, pid: i32) {
+        if let Some(process) = Process::unverified(pid).filter(|_| self.has(pid)) {
+            process.kill();
+        }
+    }
+
+    /// Kills all processes in the namespace. Repeats that a few times, because they may fork meanwhile.
+    pub fn kill_all(&self) {
+        for _ in 0..KILL_ROUNDS {
+            let members = Vec::from_iter(all_pids().filter(|pid| self.has(*pid)));
+            if members.is_empty() {
+                return;
+            }
+            members.into_iter().for_each(|pid| self.kill(pid));
+            std::thread::sleep(KILL_PAUSE);
+        }
+    }
+
+    fn has(&self, pid: i32) -> bool {
+        let theirs = std::fs::metadata(format!("/proc/{pid}/ns/mnt"));
+        matches!((self.0.metadata(), theirs), (Ok(own), Ok(theirs)) if own.ino() == theirs.ino())
     }
 }
 

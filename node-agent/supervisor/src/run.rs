@@ -17,7 +17,7 @@ use crate::cgroup::Cgroups;
 use crate::cri_log::{CriLog, Stream};
 use crate::hub::{Hub, Request};
 use crate::log_budget::LogBudget;
-use crate::process::{Process, start_ticks};
+use crate::process::{MountNamespace, Process, start_ticks};
 use crate::record::{ContainerDir, ExitRecord, SOCKET, StartedRecord, SuperviseSpec, boot_id};
 use crate::{fence, launch, mounts, staged};
 
@@ -124,6 +124,8 @@ struct Running {
     stdin_queue: Vec<u8>,
     stdin_closing: bool,
     exited: Option<(i32, Option<i32>)>,
+    /// Set on a node without cgroups, to find the processes that outlive the container's first one.
+    mount_namespace: Option<MountNamespace>,
     _kill_files: Vec<File>,
 }
 
@@ -171,6 +173,9 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
         fence::enforce(file.clone(), cgroups.clone(), spec.cgroup_path.clone())?;
     }
     let kill_files = cgroups.reserve_kill(&spec.cgroup_path);
+    let mount_namespace = (*cgroups == Cgroups::NONE)
+        .then(|| MountNamespace::of(&process))
+        .transpose()?;
     launch::start(spec)?;
     Ok(Running {
         spec: spec.clone(),
@@ -184,6 +189,7 @@ fn start(dir: &ContainerDir, spec: &SuperviseSpec, cgroups: &Cgroups) -> io::Res
         stdin_queue: Vec::new(),
         stdin_closing: false,
         exited: None,
+        mount_namespace,
         _kill_files: kill_files,
     })
 }
@@ -199,6 +205,9 @@ impl Running {
         let finished_at = Timestamp::now();
         let oom_killed = cgroups.oom_kills(&self.spec.cgroup_path) > 0;
         cgroups.kill_all(&self.spec.cgroup_path);
+        if let Some(namespace) = &self.mount_namespace {
+            namespace.kill_all();
+        }
         let deadline = Instant::now() + DRAIN;
         while self.outputs.iter().any(Option::is_some) && Instant::now() < deadline {
             let output_ready = self.wait(Some(deadline));

@@ -17,7 +17,8 @@ use super::gate::Gated;
 use super::{Container, ExecOutput, OciRuntime, RuntimeError, pty};
 use crate::cgroup::Cgroups;
 use crate::supervisor::launch::last_logged;
-use crate::supervisor::process::Process;
+use crate::supervisor::process::{MountNamespace, Process};
+use crate::supervisor::record::ContainerDir;
 use crate::traits::{StreamExit, StreamRequest, StreamSession, TerminalSize};
 
 /// How many bytes of a synchronous exec's output are kept.
@@ -47,6 +48,8 @@ struct ExecFiles {
     start_timeout: Duration,
     /// The container's cgroup. The PID in the exec's PID file is killed only if that process is in this cgroup.
     cgroup: (Cgroups, String),
+    /// The container's directory. On a node without cgroups, its mount namespace takes the place of its cgroup.
+    container: ContainerDir,
 }
 
 impl Drop for ExecFiles {
@@ -109,6 +112,7 @@ fn describe(
         log: container.dir.path(&format!("{stem}.log")),
         start_timeout: runtime.settings.request_timeout,
         cgroup: (runtime.cgroups.clone(), spec.cgroup_path.clone()),
+        container: container.dir.clone(),
     };
     let bytes =
         serde_json::to_vec(&process).map_err(|error| RuntimeError::Failed(error.to_string()))?;
@@ -135,7 +139,17 @@ async fn kill_process(files: &ExecFiles) {
     let text = std::fs::read_to_string(&files.pid).unwrap_or_default();
     if let Ok(pid) = text.trim().parse::<i32>() {
         let (cgroups, path) = files.cgroup.clone();
-        let _ = tasks::blocking(move || cgroups.kill(&path, pid)).await;
+        let container = files.container.clone();
+        let kill = move || {
+            if cgroups != Cgroups::NONE {
+                cgroups.kill(&path, pid);
+            } else if let Some(first) = container.started().and_then(|run| run.process())
+                && let Ok(namespace) = MountNamespace::of(&first)
+            {
+                namespace.kill(pid);
+            }
+        };
+        let _ = tasks::blocking(kill).await;
     }
 }
 

@@ -253,10 +253,14 @@ fn command_line(inputs: &ContainerInputs<'_>) -> Result<Vec<String>, SpecError> 
 
 fn linux(inputs: &ContainerInputs<'_>, privileged: bool) -> Linux {
     let mut linux: Linux = blank();
+    // In a user namespace, runc and crun run a container without a cgroup only if it has neither a path nor limits.
+    if inputs.host.cgroups {
+        linux
+            .set_cgroups_path(Some(inputs.cgroup_path.into()))
+            .set_resources(Some(limits(inputs, privileged)));
+    }
     linux
-        .set_cgroups_path(Some(inputs.cgroup_path.into()))
         .set_namespaces(Some(namespaces(inputs, privileged)))
-        .set_resources(Some(limits(inputs, privileged)))
         .set_rootfs_propagation(Some(root_propagation(inputs.volumes).to_owned()))
         .set_seccomp(seccomp_profile(inputs, privileged));
     let unmasked = inputs
@@ -333,28 +337,29 @@ fn limits(inputs: &ContainerInputs<'_>, privileged: bool) -> LinuxResources {
         .set_period(Some(resources::CPU_PERIOD_US))
         .set_quota(numbers.cpu_quota_us);
     let mut all = LinuxResources::default();
-    all.set_cpu(Some(cpu))
+    all.set_cpu(inputs.host.cpu_limits.then_some(cpu))
         .set_devices(Some(devices::rules(inputs.devices, privileged)));
-    if let Some(bytes) = numbers.memory_limit_bytes {
+    if let Some(bytes) = numbers.memory_limit_bytes
+        && inputs.host.memory_limits
+    {
         let mut memory = LinuxMemory::default();
         memory.set_limit(Some(bytes));
         all.set_memory(Some(memory));
     }
     if inputs.host.cgroup_v2 {
-        // Set `cpu.weight` directly. OCI runtimes differ in how they convert CPU shares to a weight, and an in-place
-        // resize must use the same scale.
-        let weight = (
-            "cpu.weight",
-            crate::cgroup::cpu_weight_of_shares(numbers.cpu_shares),
-        );
-        // Set `memory.oom.group`, so that an OOM kill takes down all processes of the container. The kubelet does the
-        // same, even for a container without a memory limit (`pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`).
-        let files = [("memory.oom.group", 1), weight].into_iter();
-        all.set_unified(Some(
-            files
-                .map(|(name, value)| (name.to_owned(), value.to_string()))
-                .collect(),
-        ));
+        let mut files = HashMap::new();
+        if inputs.host.cpu_limits {
+            // Set `cpu.weight` directly. OCI runtimes differ in how they convert CPU shares to a weight, and an
+            // in-place resize must use the same scale.
+            let weight = crate::cgroup::cpu_weight_of_shares(numbers.cpu_shares);
+            files.insert("cpu.weight".to_owned(), weight.to_string());
+        }
+        if inputs.host.memory_limits {
+            // Set `memory.oom.group`, so that an OOM kill takes down all processes of the container. The kubelet does
+            // the same, even without a memory limit (`pkg/kubelet/kuberuntime/kuberuntime_container_linux.go`).
+            files.insert("memory.oom.group".to_owned(), "1".to_owned());
+        }
+        all.set_unified(Some(files));
     }
     let huge = resources::huge_page_limits(inputs.container);
     if !huge.is_empty() && inputs.host.huge_pages {

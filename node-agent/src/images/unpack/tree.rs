@@ -17,7 +17,8 @@ use tar_core::EntryType;
 
 use super::entries::Entry;
 use super::{Budget, Parent, Position, Unpacked};
-use crate::container::rootfs::{self, OPAQUE, RootFs};
+use crate::container::rootfs::{self, RootFs, opaque_attribute};
+use crate::supervisor::user_namespace;
 
 /// The size from which an unpacked file's writeback to disk is started at once, so that the sync after unpacking has
 /// little to wait for.
@@ -65,6 +66,11 @@ impl Tree {
         let directory = self.directory(directory)?;
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
             return self.whiteout(&directory, hidden);
+        }
+        // A user namespace may not create devices. containerd skips them too, and `/dev` is hidden by a mount anyway.
+        let is_device = matches!(entry.header.entry_type, EntryType::Char | EntryType::Block);
+        if is_device && user_namespace::is_entered() {
+            return Ok(());
         }
         let relative = directory.join(name);
         let path = self.root.join(&relative);
@@ -216,12 +222,14 @@ impl Tree {
                 unnamed.retain(|it| it != directory && !self.unpacked.parents[it].has_entry);
                 unnamed.iter().try_for_each(|it| self.remove(it))
             }
-            (b".wh..opq", Position::Upper) => xattr::set(self.root.join(directory), OPAQUE, b"y"),
+            (b".wh..opq", Position::Upper) => {
+                xattr::set(self.root.join(directory), opaque_attribute(), b"y")
+            }
             (_, Position::Lowest) => self.remove(&relative),
             // The OCI image specification says that a whiteout hides only files of lower layers, never files of its own
             // layer.
             (_, Position::Upper) => match path.symlink_metadata() {
-                Ok(metadata) if metadata.is_dir() => xattr::set(path, OPAQUE, b"y"),
+                Ok(metadata) if metadata.is_dir() => xattr::set(path, opaque_attribute(), b"y"),
                 Ok(_) => Ok(()),
                 Err(_) => Ok(mknodat(
                     CWD,
@@ -241,18 +249,23 @@ fn set_metadata(entry: &Entry<'_>, path: &Path) -> io::Result<()> {
     let header = &entry.header;
     // Like the `chown` system call, the casts keep the low 32 bits of the IDs. Archives from macOS have -2 as the ID of
     // `nobody`.
-    lchown(path, Some(header.uid as u32), Some(header.gid as u32))?;
-    // Extended attributes in the `trusted.` namespace are skipped, because an image could control overlayfs with them.
+    let uid = header.uid as u32;
+    let gid = header.gid as u32;
+    user_namespace::check_ids(Some(uid), [gid])?;
+    lchown(path, Some(uid), Some(gid))?;
     for (name, value) in header
         .xattrs
         .iter()
-        .filter(|(name, _)| !name.starts_with(b"trusted."))
+        .filter(|(name, _)| !rootfs::is_reserved_attribute(name))
     {
         match rustix::fs::lsetxattr(path, &name[..], value, XattrFlags::empty()) {
             // Linux does not support the `com.apple.` attribute namespace, and allows `user.` attributes only on
             // regular files and directories. Both errors are ignored.
             Ok(()) | Err(Errno::NOTSUP) => {}
             Err(Errno::PERM) if name.starts_with(b"user.") => {}
+            // Labels of security modules, such as `security.ima`, can be set only in the host's user namespace.
+            Err(Errno::PERM | Errno::ACCESS)
+                if name.starts_with(b"security.") && user_namespace::is_entered() => {}
             Err(error) => {
                 return Err(io::Error::other(format!(
                     "attribute {}: {error}",

@@ -113,7 +113,10 @@ async fn follow(storage: &Storage, driver: &Driver, volumes: &Cache<PersistentVo
         }
         let pool = driver.pool.clone();
         let measure = move || -> io::Result<_> {
-            loop_device::check_support()?;
+            // A rootless node has no loop devices, but still offers volumes with the layout `directory`.
+            if !crate::supervisor::user_namespace::is_entered() {
+                loop_device::check_support()?;
+            }
             let reserved = list
                 .iter()
                 .filter(|it| local::reservation(it).is_some_and(|(_, bytes)| bytes > 0));

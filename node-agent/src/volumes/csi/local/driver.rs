@@ -143,6 +143,11 @@ impl csi::node_server::Node for Driver {
                     .mount_directory(&target, &options)
                     .map(|()| csi::NodeStageVolumeResponse {});
             }
+            if crate::supervisor::user_namespace::is_entered() {
+                return Err(io::Error::other(
+                    "a rootless node has no loop devices: use a StorageClass with the parameter `layout: directory`",
+                ));
+            }
             if let Some(bytes) = context.get(super::SIZE).and_then(|it| it.parse().ok()) {
                 // The volume's file is created here only for a provisioned volume that has no source. A hand-written
                 // PersistentVolume has no pool ID and adopts an existing file. A clone or a restored snapshot must
