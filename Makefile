@@ -7,19 +7,21 @@ ENV := . xtask/setup/env.sh
 # When this run began: each long step is recorded, and `times` prints their durations at the end.
 export CORTEN_BEGAN := $(or $(CORTEN_BEGAN),$(shell date +%s))
 
-.PHONY: help up down lab package check check-client fix setup-test test-unit test test-system test-long e2e conformance sim fuzz soak bench root setup-rust setup-build build docs reference
+.PHONY: help up down lab package check check-client fix setup-test test-unit test test-system test-long e2e conformance sim fuzz soak bench root setup-up setup-rust setup-build build docs reference
 
 help:
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "  %-12s %s\n", $$1, $$2 }'
 
-up: build ## Start a one-machine cluster with the demo on it
+up: setup-up build ## Start a one-machine cluster with the demo on it; rootless for an ordinary user
 	@xtask/up.sh
 
 down: ## Stop the one-machine cluster
-	@$(ENV); as_root "$$CARGO_TARGET_DIR/debug/corten" down
+	@$(ENV); "$$CARGO_TARGET_DIR/debug/corten" down
 
 lab: build ## Start a cluster of 3 store members and 3 nodes on this machine
-	@$(ENV); command -v kubectl >/dev/null || xtask/setup/tools.sh kubectl; as_root corten lab start --members 3 --nodes 3
+	@xtask/setup/packages.sh run
+	@$(ENV); command -v kubectl >/dev/null || xtask/setup/tools.sh kubectl; examples/demo/image.sh "$$CORTEN_CACHE/demo-image.tar"; \
+	  as_root corten image import "$$CORTEN_CACHE/demo-image.tar"; as_root corten lab start --members 3 --nodes 3
 
 # The signing key is made at first use, outside the checkout and the cache.
 package: KEY ?= $(or $(XDG_CONFIG_HOME),$(HOME)/.config)/corten/release-key
@@ -108,6 +110,10 @@ bench: root setup-test ## Measure Corten beside its peers: SUITE=machine, store,
 root:
 	@[ "$$(id -u)" = 0 ] || { echo "run this as root: clusters make namespaces, mounts and firewall rules" >&2; exit 1; }
 
+# It comes before the build, so that a user learns of a missing package at once.
+setup-up:
+	@xtask/setup/packages.sh "$$([ "$$(id -u)" = 0 ] && echo run || echo rootless)"
+
 setup-rust:
 	@xtask/setup/packages.sh compiler
 	@xtask/setup/rust.sh
@@ -117,6 +123,5 @@ setup-build: setup-rust
 
 # The tests' own build, so `make test` continues from it. The one test target makes cargo choose the features that tests have.
 build: setup-build
-	@xtask/setup/packages.sh run
 	@$(ENV); add_runc "$$CARGO_TARGET_DIR/debug"; step "building Corten"; cargo build --locked --workspace --bin corten --test cli; \
 	  ln -sf "$$CARGO_TARGET_DIR/debug/corten" "$$CORTEN_CACHE/bin/corten"

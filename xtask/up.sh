@@ -1,33 +1,33 @@
 #!/usr/bin/env bash
 # Implements `make up`: starts the cluster, gives it the demo's image, applies the demo, and says what to try next.
-# Run again it changes nothing.
+# An ordinary user gets a rootless cluster. Run again it changes nothing.
 . "$(dirname "$0")/setup/env.sh"
 corten="$CARGO_TARGET_DIR/debug/corten"
 step "starting the cluster"
-as_root "$corten" up --detach
+if [ "$(id -u)" = 0 ]; then
+    "$corten" up --detach
+    # Node ports answer on the node's addresses, as upstream's nftables mode has it; not on 127.0.0.1.
+    demo="http://$(hostname -I | awk '{print $1}'):30080/"
+else
+    "$corten" up --detach --rootless
+    demo="http://127.0.0.1:30080/"
+fi
 step "building and importing the demo's image"
 archive="$CORTEN_CACHE/demo-image.tar"
 "$CORTEN_ROOT/examples/demo/image.sh" "$archive"
-as_root "$corten" image import "$archive"
+"$corten" image import "$archive"
 step "applying examples/demo/demo.yaml"
-as_root "$corten" apply -f "$CORTEN_ROOT/examples/demo/demo.yaml"
+"$corten" apply -f "$CORTEN_ROOT/examples/demo/demo.yaml"
 step "waiting for the demo"
-# Node ports answer on the node's addresses, as upstream's nftables mode has it; not on 127.0.0.1.
-demo="http://$(hostname -I | awk '{print $1}'):30080/"
 for _ in $(seq 150); do
     answer="$(curl -fsS --noproxy '*' -m 2 "$demo" 2>/dev/null || true)"
     [ -n "$answer" ] && break
     sleep 0.2
 done
 [ -n "${answer:-}" ] || { echo "the demo does not answer; see: $corten status" >&2; exit 1; }
-as_root "$corten" status
+"$corten" status
 times
-kubeconfig="$(as_root "$corten" kubeconfig)"
-if [ "$(id -u)" != 0 ]; then
-    # Only root can read the cluster's own files.
-    (umask 077 && as_root cat "$kubeconfig" > "$CORTEN_CACHE/kubeconfig")
-    kubeconfig="$CORTEN_CACHE/kubeconfig"
-fi
+kubeconfig="$("$corten" kubeconfig)"
 get_kubectl=""
 command -v kubectl >/dev/null || get_kubectl="  $CORTEN_ROOT/xtask/setup/tools.sh kubectl      # builds it from source: some minutes"$'\n'
 cat <<TXT

@@ -93,6 +93,10 @@ pub struct Config {
     /// Write the status of the built-in ingress's Ingresses and Gateways. Default: `true`.
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     pub ingress: Option<bool>,
+    /// Give the StorageClass `local` the layout `directory` when it is installed, for nodes without loop devices.
+    /// Default: `false`.
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    pub local_class_of_directories: Option<bool>,
     /// The IP address and port on which health checks and metrics are served. If unset, they are not served.
     #[arg(long)]
     pub bind_address: Option<SocketAddr>,
@@ -121,6 +125,8 @@ pub struct ValidatedConfig {
     pub load_balancer: bool,
     /// Whether the built-in ingress is switched on.
     pub ingress: bool,
+    /// Whether the StorageClass `local` is installed with the layout `directory`.
+    pub local_class_of_directories: bool,
 }
 
 /// How fast pods are evicted from the failed nodes of one zone.
@@ -245,6 +251,7 @@ impl Config {
             load_balancer_require_class: self.load_balancer_require_class.unwrap_or(false),
             load_balancer: self.load_balancer.unwrap_or(true),
             ingress: self.ingress.unwrap_or(true),
+            local_class_of_directories: self.local_class_of_directories.unwrap_or(false),
             leader_elect: self.leader_elect.unwrap_or(true),
         })
     }

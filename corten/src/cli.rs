@@ -14,6 +14,7 @@ mod hosts;
 mod image;
 mod kubectl;
 mod lab;
+mod one_machine;
 mod output;
 mod policy;
 mod recover;
@@ -22,18 +23,14 @@ mod restore;
 mod status;
 mod upgrade;
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::cluster::NetworkFlags;
 use crate::cluster::roles::{self, Role};
-use crate::dev::{apply, bench, up};
-use crate::host::{self, Paths, detach};
+use crate::dev::{apply, bench, rootless};
 use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use corten_api::rules::ip::PerFamily;
 use corten_base::shutdown::Shutdown;
 use corten_base::telemetry::TelemetryConfig;
 use rustix::fs::Mode;
@@ -58,26 +55,9 @@ enum Subcommands {
     /// Start a cluster on this machine alone.
     ///
     /// All roles run in one process, and the cluster's state is kept across restarts.
-    Up {
-        #[command(flatten)]
-        paths: Paths,
-        /// Run in the background, and return when the cluster is ready.
-        #[arg(long)]
-        detach: bool,
-        /// IP address of this machine, or one per IP family; detected by default.
-        #[arg(long)]
-        node_ip: Option<PerFamily<IpAddr>>,
-        #[command(flatten)]
-        networks: NetworkFlags,
-    },
+    Up(Box<one_machine::Up>),
     /// Stop the one-machine cluster and its containers; state is kept.
-    Down {
-        #[command(flatten)]
-        paths: Paths,
-        /// Leave containers and Services running; the next `up` takes them over.
-        #[arg(long)]
-        keep_containers: bool,
-    },
+    Down(one_machine::Down),
     /// Show this host's processes, the health of all hosts, and the pods that do not run.
     ///
     /// Exits with 1 if this host has a problem or the API does not answer. Without the API, it still shows what this
@@ -185,6 +165,12 @@ enum Subcommands {
     /// Manage certificates, store members and the join token of a release of the Helm chart.
     #[command(hide = true)]
     Keeper(Box<crate::hosted::keeper::Options>),
+    /// Run one of the processes of a rootless cluster.
+    #[command(hide = true)]
+    RootlessStage {
+        /// The process to run.
+        stage: rootless::Stage,
+    },
     /// Run one role, such as the API server or the scheduler, from a configuration file.
     ///
     /// This does the same as the role's own binary.
@@ -243,17 +229,12 @@ pub fn main() -> ExitCode {
     restrict_umask();
     let run = || -> Result<()> {
         match command {
-            // The commands listed by name here need no async runtime, because they only start processes, signal them or
-            // print text.
-            Subcommands::Up {
-                paths,
-                detach: true,
-                ..
-            } => up_detached(&paths, &cli.telemetry),
-            Subcommands::Down {
-                paths,
-                keep_containers,
-            } => down(&paths, !keep_containers),
+            // The commands listed by name here get no async runtime. They only start processes, signal them or print
+            // text, or they enter a user namespace, which a process with threads cannot do.
+            Subcommands::Up(up) if up.is_launched() => up.launch(&cli.telemetry),
+            Subcommands::Down(down) => down.run(),
+            Subcommands::RootlessStage { stage } => stage.run(&cli.telemetry),
+            Subcommands::Image { place, command } => command.run(&place.paths()),
             Subcommands::Kubeconfig { place, subcommand } => place.kubeconfig(subcommand),
             Subcommands::Kubectl { place, arguments } => {
                 kubectl::exec(&place.paths().kubeconfig(), &arguments)
@@ -268,7 +249,7 @@ pub fn main() -> ExitCode {
                 Ok(output::write_bytes(&script)?)
             }
             Subcommands::Lab(lab) => lab::run(lab, &cli.telemetry),
-            role @ (Subcommands::Role { .. } | Subcommands::Up { .. }) => {
+            role @ (Subcommands::Role { .. } | Subcommands::Up(_)) => {
                 let runtime = corten_apiserver::runtime()?;
                 let result = runtime.block_on(run_async(role, &cli.telemetry, &matches));
                 // Dropping the runtime would wait for ever for a thread that hangs on a file system.
@@ -330,12 +311,7 @@ async fn run_async(
         Subcommands::Keeper(options) => {
             Box::pin(crate::hosted::keeper::run(*options, telemetry)).await
         }
-        Subcommands::Up {
-            paths,
-            node_ip,
-            networks,
-            ..
-        } => up_foreground(&paths, node_ip, &networks, telemetry).await,
+        Subcommands::Up(up) => Box::pin(up.run(telemetry)).await,
         Subcommands::Role { role, config } => {
             let _guard = corten_base::process::init(telemetry, role.name())?;
             let shutdown = Shutdown::new();
@@ -350,13 +326,14 @@ async fn run_async(
             }
             Ok(())
         }
-        Subcommands::Image { place, command } => command.run(&place.paths().image_store()).await,
         Subcommands::Bench {
             place,
             options,
             output,
         } => print_latencies(&bench::run(&place.admin()?, &options).await?, output),
-        Subcommands::Down { .. }
+        Subcommands::Down(_)
+        | Subcommands::RootlessStage { .. }
+        | Subcommands::Image { .. }
         | Subcommands::Kubeconfig { .. }
         | Subcommands::Kubectl { .. }
         | Subcommands::Lab(_)
@@ -384,9 +361,6 @@ fn print_latencies(latencies: &[bench::Latency], output: Output) -> Result<()> {
     })
 }
 
-/// How long `corten up --detach` waits for the cluster to become ready, including key generation and node registration.
-const READY_TIMEOUT: Duration = Duration::from_secs(90);
-
 /// The environment variables that give a child process this process's log format, log level and OTLP endpoint.
 fn telemetry_env(telemetry: &TelemetryConfig) -> Vec<(&'static str, String)> {
     let format = telemetry
@@ -402,56 +376,6 @@ fn telemetry_env(telemetry: &TelemetryConfig) -> Vec<(&'static str, String)> {
         .as_ref()
         .map(|endpoint| ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.clone()));
     [format, level, endpoint].into_iter().flatten().collect()
-}
-
-async fn up_foreground(
-    paths: &Paths,
-    node_ip: Option<PerFamily<IpAddr>>,
-    networks: &NetworkFlags,
-    telemetry: &TelemetryConfig,
-) -> Result<()> {
-    host::require_root()?;
-    let _guard = corten_base::process::init(telemetry, "corten")?;
-    if let Some(pid) = detach::running(paths) {
-        bail!("a cluster is running already (pid {pid})");
-    }
-    let shutdown = Shutdown::new();
-    shutdown.on_signals()?;
-    let settings = host::settings(paths, node_ip, networks)?;
-    Box::pin(up::run(settings, paths, shutdown)).await
-}
-
-fn up_detached(paths: &Paths, telemetry: &TelemetryConfig) -> Result<()> {
-    host::require_root()?;
-    if let Some(pid) = detach::running(paths) {
-        println!("the cluster is running already (pid {pid})");
-        return Ok(());
-    }
-    let _ = std::fs::remove_file(paths.ready_file()); // left by a process that was killed
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(std::env::args_os().skip(1).filter(|arg| arg != "--detach"));
-    command.envs(telemetry_env(telemetry));
-    let pid = detach::spawn(command, &paths.log_file())?;
-    let took = detach::wait_ready(paths, pid, READY_TIMEOUT)?;
-    println!("the cluster is ready after {took} ms (pid {pid})");
-    println!("log:        {}", paths.log_file().display());
-    println!("kubeconfig: {}", paths.kubeconfig().display());
-    Ok(())
-}
-
-fn down(paths: &Paths, containers: bool) -> Result<()> {
-    host::require_root()?;
-    paths.refuse_installed()?;
-    let was_running = detach::down(paths, containers)?;
-    println!(
-        "{}",
-        if was_running {
-            "the cluster has stopped"
-        } else {
-            "no cluster was running"
-        }
-    );
-    Ok(())
 }
 
 /// The path of the running executable, which a lab uses to start the roles on its hosts.

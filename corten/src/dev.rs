@@ -3,5 +3,6 @@
 pub mod apply;
 pub mod bench;
 pub mod lab;
+pub mod rootless;
 pub mod status;
 pub mod up;

@@ -39,23 +39,83 @@ use crate::cluster::pki::Pki;
 use crate::cluster::{HostSettings, NetworkFlags, Networks, address, ports};
 
 const DATA_DIR: &str = "/var/lib/corten";
-const NETWORKS_FILE: &str = "networks.toml";
+const RUN_DIR: &str = "/run/corten";
+const CONFIG_DIR: &str = "/etc/corten";
+/// The directory of a rootless cluster, below each of the user's XDG base directories.
+const USERS_DIR: &str = "corten/rootless";
 
 /// The directories of a one-machine cluster.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Args, serde::Serialize, serde::Deserialize)]
 pub struct Paths {
     /// The directory for state that survives a reboot.
     #[arg(long, default_value = DATA_DIR, env = "CORTEN_DATA_DIR")]
     pub data_dir: PathBuf,
     /// The directory for state that does not survive a reboot.
-    #[arg(long, default_value = "/run/corten", env = "CORTEN_RUN_DIR")]
+    #[arg(long, default_value = RUN_DIR, env = "CORTEN_RUN_DIR")]
     pub run_dir: PathBuf,
     /// The directory for keys, certificates, the kubeconfig and registry settings.
-    #[arg(long, default_value = "/etc/corten", env = "CORTEN_CONFIG_DIR")]
+    #[arg(long, default_value = CONFIG_DIR, env = "CORTEN_CONFIG_DIR")]
     pub config_dir: PathBuf,
 }
 
 impl Paths {
+    /// The directories of the user's rootless cluster. Each one that has its default value is replaced by one below the
+    /// home directory. The run directory is not in `XDG_RUNTIME_DIR`, which differs between the ways to log in.
+    pub fn of_user(&self) -> Result<Self> {
+        let choose = |given: &Path, default: &str, variable: &str, in_home: &str| {
+            if given != Path::new(default) {
+                return Ok(given.to_owned());
+            }
+            let base = std::env::var_os(variable).map(PathBuf::from);
+            base.filter(|base| base.is_absolute())
+                .or_else(|| Some(std::env::home_dir()?.join(in_home)))
+                .map(|base| base.join(USERS_DIR))
+                .context("this user has no home directory")
+        };
+        let data_dir = choose(&self.data_dir, DATA_DIR, "XDG_DATA_HOME", ".local/share")?;
+        let config_dir = choose(&self.config_dir, CONFIG_DIR, "XDG_CONFIG_HOME", ".config")?;
+        let run_dir = if self.run_dir == Path::new(RUN_DIR) {
+            data_dir.join("run")
+        } else {
+            self.run_dir.clone()
+        };
+        Ok(Self {
+            data_dir,
+            run_dir,
+            config_dir,
+        })
+    }
+
+    /// The directories that a command means: those of the caller's rootless cluster if there is one, and else these.
+    pub fn of_caller(&self) -> Self {
+        let is_meant = |own: &Self| !Uid::effective().is_root() && own.is_rootless();
+        let own = self.of_user().ok().filter(is_meant);
+        own.unwrap_or_else(|| self.clone())
+    }
+
+    /// Whether `corten up --rootless` has made a cluster in these directories.
+    pub fn is_rootless(&self) -> bool {
+        self.rootless_file().exists()
+    }
+
+    /// The file with the flags that a rootless cluster was last started with.
+    pub fn rootless_file(&self) -> PathBuf {
+        self.config_dir.join("rootless.json")
+    }
+
+    /// The file with the networks that `corten up` last ran with.
+    pub fn networks_file(&self) -> PathBuf {
+        self.config_dir.join("networks.toml")
+    }
+
+    /// Fails unless this process may use the cluster's files: as root, or as the user of a rootless cluster.
+    pub fn require_access(&self) -> Result<()> {
+        if self.is_rootless() {
+            return Ok(());
+        }
+        require_root()
+    }
+
     /// Fails on a host set up by `init` or `join`, whose files and containers `up` and `down` must not touch.
     pub fn refuse_installed(&self) -> Result<()> {
         if self.config_dir.join("host.toml").exists() {
@@ -66,7 +126,7 @@ impl Paths {
 
     /// Whether `corten up` has made a cluster in these directories.
     pub fn is_standalone(&self) -> bool {
-        self.config_dir.join(NETWORKS_FILE).exists()
+        self.networks_file().exists()
     }
 
     /// The administrator's kubeconfig.
@@ -76,7 +136,7 @@ impl Paths {
 
     /// The networks that `corten up` last ran with.
     pub fn networks(&self) -> Result<Networks> {
-        let path = self.config_dir.join(NETWORKS_FILE);
+        let path = self.networks_file();
         match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Networks::default()),
             text => {
@@ -160,25 +220,10 @@ pub fn settings(
 ) -> Result<HostSettings> {
     paths.refuse_installed()?;
     let name = name()?;
-    let saved = paths.networks()?;
-    let networks = flags.over(&saved);
-    config::ClusterConfig {
-        networks: networks.clone(),
-        ..Default::default()
-    }
-    .validate()?;
-    ensure!(
-        networks.extends(&saved) || !paths.data_dir.join("store").exists(),
-        "this cluster has the networks {} and {}; they can only gain a second IP family",
-        saved.pods,
-        saved.services
-    );
+    let networks = checked_networks(paths, flags)?;
     let ips = addresses(node_ip, &networks)?;
     let ip = ips.primary();
-    corten_base::pki::write_public(
-        &paths.config_dir.join(NETWORKS_FILE),
-        &toml::to_string(&networks)?,
-    )?;
+    save_networks(paths, &networks)?;
     let pki = Pki::ensure(&paths.config_dir.join("pki"))?;
     let names = [
         &name,
@@ -218,6 +263,33 @@ pub fn settings(
         servers: vec![format!("https://127.0.0.1:{}", ports::API)],
         members: Vec::new(),
     })
+}
+
+/// The networks of a one-machine cluster: the saved ones, changed by `flags`. Fails if the cluster cannot have them.
+pub(crate) fn checked_networks(paths: &Paths, flags: &NetworkFlags) -> Result<Networks> {
+    let saved = paths.networks()?;
+    let networks = flags.over(&saved);
+    config::ClusterConfig {
+        networks: networks.clone(),
+        ..Default::default()
+    }
+    .validate()?;
+    ensure!(
+        networks.extends(&saved) || !paths.data_dir.join("store").exists(),
+        "this cluster has the networks {} and {}; they can only gain a second IP family",
+        saved.pods,
+        saved.services
+    );
+    Ok(networks)
+}
+
+/// Saves the networks of a one-machine cluster for its next start.
+pub(crate) fn save_networks(paths: &Paths, networks: &Networks) -> Result<()> {
+    let text = toml::to_string(networks)?;
+    Ok(corten_base::pki::write_public(
+        &paths.networks_file(),
+        &text,
+    )?)
 }
 
 /// The node's addresses from `--node-ip`, with the cluster's primary IP family first. Without the flag, the address in

@@ -7,6 +7,7 @@
 //! ```text
 //! conformance          upstream's suite against a lab
 //! shell, snapshots     a user's shell on a lab; upstream's snapshot controller in one
+//! user_host            a host with an ordinary user, for `corten up --rootless`
 //! background, machine  background commands; a machine for `corten up`
 //! vm                   virtual machines with the package
 //! cluster              one lab, driven through kubectl
@@ -23,6 +24,7 @@ pub mod machine;
 pub mod registry;
 pub mod shell;
 pub mod snapshots;
+pub mod user_host;
 pub mod vm;
 pub mod wait;
 

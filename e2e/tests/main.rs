@@ -33,6 +33,7 @@ mod policies;
 mod pressure;
 mod restart;
 mod rollout;
+mod rootless;
 mod runbooks;
 mod scale;
 mod segments;

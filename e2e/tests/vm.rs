@@ -1,6 +1,7 @@
 //! The package on real hosts: Debian 13 with its own kernel, systemd, cgroup v2, AppArmor, swap and resolved.
 
 mod cloud_init;
+mod rootless;
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -72,12 +72,20 @@ for group in "$@"; do
             need mkfs.ext4 e2fsprogs
             need losetup mount util-linux
             need static-busybox busybox-static busybox ;;
+        rootless)
+            need curl
+            need nft nftables
+            need ip iproute2 iproute
+            need newuidmap uidmap shadow-utils
+            need pasta passt
+            need static-busybox busybox-static busybox ;;
         registry)
             need docker-registry docker-registry docker-distribution
             need skopeo ;;
         test)
             need_debian crun runc docker-registry skopeo jq rpm mandoc etcd-client postgresql prometheus python3 zstd socat iptables dnsmasq-base
             need_debian openssl tinyproxy-bin containernetworking-plugins xfsprogs openssh-client chromium chromium-driver python3-selenium
+            need_debian uidmap passt
             # Debian's package would replace the containerd of Docker's own packages, and remove Docker with it.
             need containerd ;;
         builders) need buildah ;;

@@ -14,7 +14,11 @@ use crate::starter::Starter;
 
 const CLASS: &str = "local";
 
-pub(super) struct DefaultClass(pub(super) Storage);
+pub(super) struct DefaultClass {
+    pub(super) storage: Storage,
+    /// Whether the class gets the layout `directory`.
+    pub(super) has_directories: bool,
+}
 
 /// What already exists when the built-in StorageClass is installed: the local CSIDriver, the class itself, and any
 /// default StorageClass.
@@ -25,8 +29,12 @@ pub(super) struct View {
 }
 
 pub(super) fn start(storage: &Storage, starter: &mut Starter) {
+    let controller = DefaultClass {
+        storage: storage.clone(),
+        has_directories: starter.config.local_class_of_directories,
+    };
     let runner = starter
-        .runner(DefaultClass(storage.clone()))
+        .runner(controller)
         .workers(1)
         .watch(&storage.drivers, |_, _| vec![CLASS])
         .wait_for(&storage.classes);
@@ -44,9 +52,9 @@ impl Controller for DefaultClass {
 
     fn view(&self, class: &&'static str) -> View {
         View {
-            has_driver: self.0.drivers.get("", local::DRIVER).is_some(),
-            has_class: self.0.classes.get("", class).is_some(),
-            has_default: self.0.classes.list().iter().any(|it| is_default(it)),
+            has_driver: self.storage.drivers.get("", local::DRIVER).is_some(),
+            has_class: self.storage.classes.get("", class).is_some(),
+            has_default: self.storage.classes.list().iter().any(|it| is_default(it)),
         }
     }
 
@@ -56,7 +64,7 @@ impl Controller for DefaultClass {
             return plan;
         }
         if !view.has_class {
-            let object = json!({
+            let mut object = json!({
                 "apiVersion": "storage.k8s.io/v1",
                 "kind": "StorageClass",
                 "metadata": {"name": CLASS, "annotations": {DEFAULT_CLASS[0]: (!view.has_default).to_string()}},
@@ -64,6 +72,9 @@ impl Controller for DefaultClass {
                 "volumeBindingMode": "WaitForFirstConsumer",
                 "allowVolumeExpansion": true,
             });
+            if self.has_directories {
+                object["parameters"] = json!({local::LAYOUT: "directory"});
+            }
             plan.push(Action::Create {
                 target: Target::of::<StorageClass>(),
                 object,

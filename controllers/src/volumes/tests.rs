@@ -388,11 +388,12 @@ fn an_ephemeral_volume_does_not_take_a_foreign_claim() {
 #[test]
 fn a_deleted_local_class_stays_deleted() {
     let driver = json!({"kind": "CSIDriver", "metadata": {"name": DRIVER}});
-    assert_eq!(plan(default_class::DefaultClass, &"local", &[]).len(), 2);
-    assert_eq!(
-        plan(default_class::DefaultClass, &"local", &[&driver]),
-        NOTHING
-    );
+    let controller = |storage| default_class::DefaultClass {
+        storage,
+        has_directories: false,
+    };
+    assert_eq!(plan(controller, &"local", &[]).len(), 2);
+    assert_eq!(plan(controller, &"local", &[&driver]), NOTHING);
 }
 
 /// A VolumeSnapshot `n/s`, its content, and the volume `v` that holds it.

@@ -6,12 +6,14 @@ use std::time::Duration;
 use super::output::Output;
 use super::status;
 use crate::cluster::pki::user_kubeconfig;
+use crate::dev::rootless;
 use crate::host::config::{HostConfig, Installation};
 use crate::host::layout::Layout;
-use crate::host::{self, Paths, detach, health};
+use crate::host::{self, Paths, health};
 use anyhow::{Context, Result, ensure};
 use corten_client::ClientConfig;
 use corten_syntax::duration::parse_period;
+use nix::unistd::Uid;
 
 /// Where to look for a cluster: an installation below the root, or else the directories of `corten up`.
 #[derive(Debug, clap::Args)]
@@ -43,7 +45,8 @@ impl Place {
     /// Whether this host is installed. It does not count as such if the user named other directories, which then belong
     /// to another cluster than the installed one.
     fn is_installed(&self) -> Result<bool> {
-        let is_named = self.layout.is_system() && self.paths.config_dir != self.layout.config_dir();
+        let is_named =
+            self.layout.is_system() && self.paths().config_dir != self.layout.config_dir();
         Ok(!is_named && HostConfig::load(&self.layout)?.is_some())
     }
 
@@ -56,15 +59,16 @@ impl Place {
 
     pub(super) fn paths(&self) -> Paths {
         if self.layout.is_system() {
-            self.paths.clone()
+            self.paths.of_caller()
         } else {
             self.layout.paths()
         }
     }
 
-    /// The settings for an API client with the administrator's credentials. Requires root, and fails on a worker host.
+    /// The settings for an API client with the administrator's credentials. Requires root, except for a rootless
+    /// cluster, and fails on a worker host.
     pub(super) fn admin(&self) -> Result<ClientConfig> {
-        host::require_root()?;
+        self.paths().require_access()?;
         if self.installation()?.is_some() {
             super::hosts::server(&self.layout)?;
         }
@@ -77,9 +81,15 @@ impl Place {
         if let Some(installation) = self.installation()? {
             return Ok(installation.client_config());
         }
-        let file = |name| Some(self.paths.config_dir.join("pki").join(name));
+        let paths = self.paths.of_caller();
+        let server = if paths.is_rootless() {
+            rootless::Plan::saved(&paths)?.api_url()
+        } else {
+            format!("https://127.0.0.1:{}", crate::cluster::ports::API)
+        };
+        let file = |name| Some(paths.config_dir.join("pki").join(name));
         Ok(ClientConfig {
-            servers: vec![format!("https://127.0.0.1:{}", crate::cluster::ports::API)],
+            servers: vec![server],
             ca: file("ca.crt"),
             cert: file("admin.crt"),
             key: file("admin.key"),
@@ -98,12 +108,16 @@ impl Place {
             ))
             .await;
         }
-        let pid = detach::running(&self.paths).context(
-            "no cluster is running; start one with `corten up --detach`, or `corten init`",
-        )?;
+        let paths = self.paths.of_caller();
+        let pid = super::one_machine::running(&paths).context(if Uid::effective().is_root() {
+            "no cluster is running; start one with `corten up --detach`, or `corten init`"
+        } else {
+            "no cluster is running; start one with `corten up --rootless --detach`"
+        })?;
         if !output.is_json() {
-            let log = self.paths.log_file();
+            let log = paths.log_file();
             println!("running (pid {pid}), log in {}\n", log.display());
+            print_published_ports(&paths, output)?;
         }
         Box::pin(status::of_one_machine(&self.admin()?, output)).await
     }
@@ -122,7 +136,7 @@ impl Place {
             println!("{}", path.display());
             return Ok(());
         };
-        host::require_root()?;
+        self.paths().require_access()?;
         println!(
             "{}",
             user_kubeconfig(
@@ -138,4 +152,21 @@ impl Place {
         );
         Ok(())
     }
+}
+
+/// Prints where the ports of a rootless cluster answer on this machine. Prints nothing if there are none.
+fn print_published_ports(paths: &Paths, output: Output) -> Result<()> {
+    let ports = rootless::ports::statuses(paths);
+    if ports.is_empty() {
+        return Ok(());
+    }
+    output.print_table(&ports, ["PORT", "OF", "ON THIS MACHINE"], |status| {
+        let published = match &status.published {
+            Ok(address) => address.to_string(),
+            Err(cause) => format!("not published: {cause}"),
+        };
+        [status.port.clone(), status.owner.clone(), published]
+    })?;
+    println!();
+    Ok(())
 }

@@ -6,6 +6,7 @@ use super::output::{self, Output};
 use super::{host_status, status};
 use crate::cluster::roles::Role;
 use crate::daemon;
+use crate::dev::rootless::cgroup::Delegation;
 use crate::host::config::{Installation, Kind};
 use crate::host::layout::Layout;
 use crate::host::steps::Progress;
@@ -23,10 +24,14 @@ use corten_syntax::duration::parse_period;
 pub(super) enum Subcommands {
     /// Check this host for problems that would keep a cluster from working, and say how to fix them.
     ///
-    /// On an installed host, this also tests the disks, the clock, the keys and certificates, and the settings.
+    /// On an installed host, this also tests the disks, the clock, the keys and certificates, and the settings. For an
+    /// ordinary user, it checks what `corten up --rootless` needs.
     Check {
         #[command(flatten)]
         layout: Layout,
+        /// Check what `corten up --rootless` needs, even as root.
+        #[arg(long)]
+        rootless: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -196,7 +201,11 @@ impl Subcommands {
     pub(super) async fn run(self, telemetry: &TelemetryConfig) -> Result<()> {
         let progress = |step: &str, outcome: &str| println!("{step:<8}{outcome}");
         match self {
-            Self::Check { layout, output } => check_host(&layout, output).await,
+            Self::Check {
+                layout,
+                rootless,
+                output,
+            } => check_host(&layout, rootless, output).await,
             Self::Init(options) => Box::pin(init::run(&options, &progress)).await,
             Self::Join(options) => Box::pin(join::run(&options, &progress)).await,
             Self::Reset(options) => Box::pin(reset::run(&options, &progress)).await,
@@ -226,8 +235,13 @@ impl Subcommands {
     }
 }
 
-async fn check_host(layout: &Layout, output: Output) -> Result<()> {
-    let found = Box::pin(check::all(layout)).await?;
+async fn check_host(layout: &Layout, rootless: bool, output: Output) -> Result<()> {
+    let found = if rootless || host::require_root().is_err() {
+        eprintln!("checking this host for `corten up --rootless`");
+        check::rootless::all(&layout.paths().of_user()?, &Delegation::probe())?
+    } else {
+        Box::pin(check::all(layout)).await?
+    };
     let is_fine = found
         .iter()
         .all(|finding| matches!(finding, check::Finding::Warning(_)));

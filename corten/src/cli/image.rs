@@ -7,6 +7,7 @@ use corten_node_agent::images;
 use corten_node_agent::traits::ImageRecord;
 
 use super::output::Output;
+use crate::host::Paths;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Subcommands {
@@ -45,8 +46,17 @@ struct Row {
 }
 
 impl Subcommands {
-    pub(super) async fn run(self, store: &Path) -> Result<()> {
-        crate::host::require_root()?;
+    /// Runs the subcommand on the image store in `paths`. The process must have only one thread.
+    pub(super) fn run(self, paths: &Paths) -> Result<()> {
+        paths.require_access()?;
+        if paths.is_rootless() {
+            // The files of a rootless cluster's images have their owners only in its user namespace.
+            crate::dev::rootless::user::enter()?;
+        }
+        corten_apiserver::runtime()?.block_on(self.run_on(&paths.image_store()))
+    }
+
+    async fn run_on(self, store: &Path) -> Result<()> {
         match self {
             Self::Import { files } => {
                 for file in &files {

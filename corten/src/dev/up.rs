@@ -31,21 +31,60 @@ struct Running {
     task: JoinHandle<()>,
 }
 
-/// Runs the cluster until `shutdown`.
+/// The parts of the configuration that a rootless cluster changes.
+pub(super) struct Configs {
+    /// The URL of the API in the administrator's kubeconfig.
+    pub(super) api_url: String,
+    pub(super) controllers: corten_controllers::Config,
+    pub(super) node_agent: corten_node_agent::Config,
+    pub(super) proxy: corten_proxy::Config,
+}
+
+impl Configs {
+    /// The configuration of a cluster that root runs.
+    pub(super) fn of(settings: &HostSettings) -> Self {
+        Self {
+            api_url: crate::cluster::url(settings.ip, crate::cluster::ports::API),
+            controllers: corten_controllers::Config {
+                leader_elect: Some(false),
+                ..settings.controllers()
+            },
+            node_agent: node_agent(settings),
+            proxy: proxy_config(settings),
+        }
+    }
+}
+
+/// Runs the cluster until `shutdown`, with a pid file.
 pub async fn run(settings: HostSettings, paths: &Paths, shutdown: Shutdown) -> Result<()> {
-    let begin = Instant::now();
     std::fs::create_dir_all(&settings.run_dir)?;
-    let _ = std::fs::remove_file(paths.ready_file()); // left by a process that was killed
     std::fs::write(paths.pid_file(), std::process::id().to_string())
         .context("cannot write the pid file")?;
-    let server = crate::cluster::url(settings.ip, crate::cluster::ports::API);
-    let config = kubeconfig(&settings.pki, &server, "corten", "admin")?;
+    let configs = Configs::of(&settings);
+    let result = Box::pin(serve(&settings, configs, paths, &shutdown, |_| {})).await;
+    let _ = std::fs::remove_file(paths.pid_file());
+    result
+}
+
+/// Runs the cluster until `shutdown`. Once all roles have started, `on_start` gets the administrator's client.
+pub(super) async fn serve(
+    settings: &HostSettings,
+    configs: Configs,
+    paths: &Paths,
+    shutdown: &Shutdown,
+    on_start: impl FnOnce(&Client),
+) -> Result<()> {
+    let begin = Instant::now();
+    let _ = std::fs::remove_file(paths.ready_file()); // left by a process that was killed
+    let config = kubeconfig(&settings.pki, &configs.api_url, "corten", "admin")?;
     corten_base::pki::write_private(&paths.kubeconfig(), &config)?;
+    let server = crate::cluster::url(settings.ip, crate::cluster::ports::API);
     let mut running = Vec::new();
-    let started = start(&settings, &mut running, &shutdown).await;
+    let started = Box::pin(start(settings, configs, &mut running, shutdown)).await;
     match &started {
         Ok(admin) => {
-            let node = wait_ready(admin, &settings.name, &shutdown);
+            on_start(admin);
+            let node = wait_ready(admin, &settings.name, shutdown);
             if tokio::time::timeout(READY_TIMEOUT, node).await.is_err() {
                 tracing::error!(
                     seconds = READY_TIMEOUT.as_secs(),
@@ -76,12 +115,12 @@ pub async fn run(settings: HostSettings, paths: &Paths, shutdown: Shutdown) -> R
     }
     let _ = std::fs::remove_file(paths.ready_file());
     stop(running).await;
-    let _ = std::fs::remove_file(paths.pid_file());
     started.map(drop)
 }
 
 async fn start(
     settings: &HostSettings,
+    configs: Configs,
     running: &mut Vec<Running>,
     shutdown: &Shutdown,
 ) -> Result<Client> {
@@ -119,22 +158,19 @@ async fn start(
     launch(running, "scheduler", shutdown, |stop| async move {
         scheduler.run(stop).await.map_err(Into::into)
     });
-    let alone = corten_controllers::Config {
-        leader_elect: Some(false),
-        ..settings.controllers()
-    };
     let controllers =
-        corten_controllers::Controllers::build(alone, Some(controllers)).context("controllers")?;
+        corten_controllers::Controllers::build(configs.controllers, Some(controllers))
+            .context("controllers")?;
     launch(running, "controllers", shutdown, |stop| async move {
         controllers.run(stop).await.map_err(Into::into)
     });
-    let agent = Box::pin(corten_node_agent::Agent::build(node_agent(settings), node)).await;
+    let agent = Box::pin(corten_node_agent::Agent::build(configs.node_agent, node)).await;
     let agent = agent.context("node-agent")?;
     launch(running, "node-agent", shutdown, |stop| async move {
         agent.run(stop).await;
         Ok(())
     });
-    let proxy = corten_proxy::Proxy::build(proxy_config(settings), Some(proxy)).context("proxy")?;
+    let proxy = corten_proxy::Proxy::build(configs.proxy, Some(proxy)).context("proxy")?;
     launch(running, "proxy", shutdown, |stop| async move {
         proxy.run(stop).await.map_err(Into::into)
     });

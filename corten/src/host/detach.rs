@@ -25,7 +25,7 @@ const CLASSES: [&str; 3] = ["kubepods/besteffort", "kubepods/burstable", "kubepo
 const POLL: Duration = Duration::from_millis(20);
 /// How long to wait for `corten up` to exit, or for the cgroups of killed containers to become removable. About the sum
 /// of the stop timeouts that `corten up` has for its roles.
-const STOP_TIMEOUT: Duration = Duration::from_secs(70);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Starts `command` in its own process group with its output in `log`; returns its PID.
 ///
@@ -347,7 +347,8 @@ pub(crate) fn remove_cgroups(prefix: &str) -> Result<()> {
     Ok(())
 }
 
-fn remove_cgroup_tree(dir: &Path) -> std::io::Result<()> {
+/// Removes the cgroup `dir` and all cgroups below it. One that does not exist is no error.
+pub(crate) fn remove_cgroup_tree(dir: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.path().is_dir() {
             remove_cgroup_tree(&entry.path())?;

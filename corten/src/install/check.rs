@@ -4,6 +4,8 @@
 //! Conditions that Corten copes with by itself are not reported: swap, a DNS server on the host, and a firewall that
 //! drops forwarded packets by default.
 
+pub mod rootless;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;

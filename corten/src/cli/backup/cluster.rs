@@ -90,6 +90,10 @@ impl Subcommands {
 
 /// This host's installation, or `None` beside `corten up`. Fails on a worker.
 fn server(place: &Place) -> Result<Option<Installation>> {
+    ensure!(
+        !place.paths().is_rootless(),
+        "a rootless cluster has no backups"
+    );
     host::require_root()?;
     let installation = place.installation()?;
     ensure!(
