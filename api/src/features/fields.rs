@@ -48,9 +48,10 @@ static GATED: LazyLock<Vec<Vec<Gated>>> = LazyLock::new(|| {
 });
 
 fn own_features(ty: &'static Type) -> Vec<Gated> {
+    let go_name = ty.go_name();
     let gated = |field: &'static Field| Gated {
         field,
-        own: Feature::adding(&format!("{}.{}", ty.go_name(), field.name)).map_or(0, bit),
+        own: Feature::adding(&[go_name, field.name].join(".")).map_or(0, bit),
         below: 0,
     };
     ty.fields().iter().map(gated).collect()

@@ -41,8 +41,13 @@ pub fn normalize(ty: &Type, new: &mut Value, old: &Value, form: Form) -> bool {
         return false;
     };
     let mut is_same = old.is_object();
+    // A struct sets few of its fields, such as 3 of the 44 in a node of a CRD's schema. A field is absent from both
+    // objects if no key has the length of its name, which is much quicker to check than a lookup in each.
+    let lengths = key_lengths(Some(fields)) | key_lengths(old.as_object());
     for field in ty.fields() {
-        is_same &= normalize_field(ty, field, fields, old, form);
+        if lengths & length_bit(field.name) != 0 || is_written(field) {
+            is_same &= normalize_field(ty, field, fields, old, form);
+        }
     }
     if is_same {
         new.clone_from(old);
@@ -53,6 +58,16 @@ pub fn normalize(ty: &Type, new: &mut Value, old: &Value, form: Form) -> bool {
         normalize(ty, new, &NULL, form);
     }
     is_same
+}
+
+/// The lengths of the keys in `object`, as a set of bits.
+fn key_lengths(object: Option<&Map>) -> u64 {
+    let keys = object.into_iter().flat_map(Map::keys);
+    keys.fold(0, |lengths, key| lengths | length_bit(key))
+}
+
+fn length_bit(name: &str) -> u64 {
+    1 << (name.len() % 64)
 }
 
 /// Normalizes the zero values in one field of the struct `new`. Returns whether the field means the same as in the

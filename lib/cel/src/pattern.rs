@@ -145,13 +145,15 @@ impl Pattern {
 }
 
 /// The configuration for compiling a regular expression within `size_limit` bytes. It disables the engines whose memory
-/// use does not follow that limit.
+/// use does not follow that limit. It also disables the full DFA, which takes longer to build than all other engines
+/// together. Most patterns of a CRD are compiled only to validate them, and the lazy DFA searches about as fast.
 fn limited(size_limit: usize) -> Config {
     Config::new()
         .nfa_size_limit(Some(size_limit))
         .hybrid_cache_capacity(size_limit.min(2 << 20))
         .which_captures(WhichCaptures::Implicit)
         .auto_prefilter(false)
+        .dfa(false)
         .onepass(false)
         .backtrack(false)
 }

@@ -99,6 +99,18 @@ proptest! {
 }
 
 #[test]
+fn each_character_is_escaped_as_by_serde_json_wherever_it_stands_in_a_string() {
+    for character in ('\0'..='\u{ff}').chain(['\u{2028}', '\u{1f600}']) {
+        for before in 0..40 {
+            let padding = "x".repeat(before);
+            let text = format!("{padding}{character}{padding}{character}{character}");
+            let expected = serde_json::to_string(&text).unwrap();
+            assert_eq!(Value::from(text).to_string(), expected);
+        }
+    }
+}
+
+#[test]
 fn parts_are_found_as_text_only_at_their_path() {
     let json = br#" { "x": {"a": "\"}"}, "n": 1, "a" : { "\u0062": [ 1 , {"c": [2]},"]"], "c": [ ] }, "cut": [1,"#;
     let field = |path: &[&str]| raw::field(json, path).map(|it| str::from_utf8(it).unwrap());

@@ -178,18 +178,28 @@ impl Printer {
         0
     }
 
-    fn string(&mut self, text: &str) {
-        // Check for characters that need escaping with `fold`, not `any`: without an early exit the loop is vectorized.
-        if text.bytes().fold(false, |found, byte| {
-            found | (byte < b' ') | (byte == b'"') | (byte == b'\\')
-        }) {
-            return self
-                .text
-                .push_str(&serde_json::to_string(text).expect("any string has a JSON form"));
-        }
+    fn string(&mut self, mut text: &str) {
         self.text.push('"');
+        while let Some(at) = first_to_escape(text.as_bytes()) {
+            self.text.push_str(&text[..at]);
+            self.escape(text.as_bytes()[at]);
+            text = &text[at + 1..];
+        }
         self.text.push_str(text);
         self.text.push('"');
+    }
+
+    fn escape(&mut self, byte: u8) {
+        match byte {
+            b'"' => self.text.push_str(r#"\""#),
+            b'\\' => self.text.push_str(r"\\"),
+            b'\x08' => self.text.push_str(r"\b"),
+            b'\x0c' => self.text.push_str(r"\f"),
+            b'\n' => self.text.push_str(r"\n"),
+            b'\r' => self.text.push_str(r"\r"),
+            b'\t' => self.text.push_str(r"\t"),
+            _ => write!(self.text, r"\u{byte:04x}").expect("a string takes all"),
+        }
     }
 
     fn sequence<T>(
@@ -251,6 +261,20 @@ impl Printer {
         self.text.push_str(source.text());
         own.depth
     }
+}
+
+/// The position of the first byte that must be escaped in a JSON string.
+fn first_to_escape(bytes: &[u8]) -> Option<usize> {
+    const BLOCK_BYTES: usize = 16;
+    let needs_escape = |byte: &u8| (*byte < b' ') | (*byte == b'"') | (*byte == b'\\');
+    // A block is checked with `fold`, not `any`: without an early exit, that takes a few vector instructions.
+    let is_plain = |block: &&[u8; BLOCK_BYTES]| {
+        !block
+            .iter()
+            .fold(false, |found, byte| found | needs_escape(byte))
+    };
+    let skipped = bytes.as_chunks().0.iter().take_while(is_plain).count() * BLOCK_BYTES;
+    Some(skipped + bytes[skipped..].iter().position(needs_escape)?)
 }
 
 fn offset(bytes: usize) -> u32 {
