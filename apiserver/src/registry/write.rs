@@ -227,6 +227,9 @@ impl Write<'_> {
         let user = &self.context.user;
         let exemption = stored.and_then(|stored| exemption_of(user, target, stored, &object));
         let committed = if is_definition(&target.descriptor) {
+            // Only the status changes from here on. A tree that is read from `value` copies the text of the schemas
+            // when it is serialized again.
+            object = value.value();
             let now = self.context.now;
             Box::pin(registry.commit_definition(target, &mut object, old, now, record, exemption))
                 .await?

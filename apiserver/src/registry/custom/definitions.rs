@@ -4,16 +4,16 @@
 //! them. A transaction that claims names also updates a guard key for the group in the store. The transaction succeeds
 //! only if that key still has the revision from which the free names were computed.
 
+use bytes::Bytes;
 use corten_api::handle::Descriptor;
 use corten_api::json::Get;
 use corten_api::kinds::apiextensions::custom_resource_definition::{DESCRIPTOR, Names, status};
 use corten_api::meta;
 use corten_api::status::Status;
-use corten_json::Value;
+use corten_json::{Document, Value};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
-use crate::registry::write::encode;
 use crate::registry::{Registry, Target};
 use crate::storage::history::Record;
 use crate::storage::{Committed, Exemption, ROOT, Revision, Txn};
@@ -54,9 +54,9 @@ impl Registry {
                 .await?
         } else {
             status::accept_names(definition, &[], now);
-            let txn = Txn::put(&target.store_key(), encode(definition), old, None);
-            let txn = txn.exempt(exemption);
-            self.store.commit(&txn.recording(record)).await?
+            let complete = |txn: Txn| txn.exempt(exemption).recording(record);
+            self.put_definition(target, definition, old, complete)
+                .await?
         };
         if let Committed::Applied(revision) = committed {
             // The write waits for the watch cache, so that the client's next request sees the new schema. A failed wait
@@ -87,14 +87,12 @@ impl Registry {
                 .await?;
             definition["status"] = given.clone();
             self.accept_names(definition, now);
-            let txn = Txn::put(&target.store_key(), encode(definition), old, None).and(Txn::put(
-                &guard_key,
-                "{}".into(),
-                guard_revision,
-                None,
-            ));
-            let txn = txn.exempt(exemption);
-            match self.store.commit(&txn.recording(record.clone())).await? {
+            let claim = Txn::put(&guard_key, "{}".into(), guard_revision, None);
+            let complete = |txn: Txn| txn.and(claim).exempt(exemption).recording(record.clone());
+            match self
+                .put_definition(target, definition, old, complete)
+                .await?
+            {
                 Committed::Refused(mut states)
                     if states[0].as_ref().map(|stored| stored.mod_revision) == old =>
                 {
@@ -108,6 +106,26 @@ impl Registry {
             "update",
             1,
         ))
+    }
+
+    /// Stores a CustomResourceDefinition in one transaction, to which `complete` may add. The watch cache gets the
+    /// definition from here, and need not parse its large schemas again.
+    async fn put_definition(
+        &self,
+        target: &Target,
+        definition: &Value,
+        old: Option<Revision>,
+        complete: impl FnOnce(Txn) -> Txn,
+    ) -> Result<Committed, Status> {
+        let value = Document::of(definition);
+        let cache = self.cache(target)?;
+        let own = cache.begin_write(target.key(), value.clone());
+        let txn = Txn::put(&target.store_key(), Bytes::from_owner(value), old, None);
+        let committed = self.store.commit(&complete(txn)).await?;
+        if let Committed::Applied(revision) = committed {
+            own.applied(revision)?;
+        }
+        Ok(committed)
     }
 
     /// Accepts, in the status of a CustomResourceDefinition, those of its requested names that no other definition in

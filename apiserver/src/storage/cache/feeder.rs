@@ -12,13 +12,14 @@ use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
 use corten_base::backoff::Backoff;
 use corten_base::clock;
 use corten_base::shutdown::Shutdown;
+use corten_base::tasks;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 
 use super::hub::Contents;
 use super::{Caches, DecodeError, Item, ResourceCache};
 use crate::storage::crypt::CryptError;
-use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision, level};
+use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision, Stored, level};
 
 /// Interval between bookmarks, from which watchers can resume.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(20);
@@ -31,6 +32,9 @@ const PASS_MAX: Duration = Duration::from_secs(15);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// How many resources are loaded from the store into the watch cache at the same time.
 const LOADS_MAX: usize = 4;
+/// The size from which two threads decode a page of stored values. Such a page takes a few milliseconds, which is much
+/// longer than it takes to start a thread.
+const SHARED_PAGE_BYTES_MIN: usize = 512 << 10;
 /// How often the progress of the watch on the store is compared with the store's current revision, to detect a stalled
 /// watch.
 const STALL_CHECK: Duration = Duration::from_secs(5);
@@ -235,9 +239,10 @@ pub(super) async fn read_all(
             let error = DecodeError::new(&cache.descriptor, key, value.source.into());
             contents.unreadable.insert(key.to_owned(), error);
         }
-        for stored in page.items {
+        let decoded = decode_page(cache, &page.items).await;
+        for (stored, item) in page.items.iter().zip(decoded) {
             let key = &stored.key[cache.prefix().len()..];
-            match Item::decode(&cache.descriptor, key, &stored.value, stored.mod_revision) {
+            match item {
                 Ok(item) => contents.items.push(item),
                 Err(error) => drop(contents.unreadable.insert(key.to_owned(), error)),
             }
@@ -248,6 +253,45 @@ pub(super) async fn read_all(
     }
     contents.unreadable.values().for_each(report);
     Ok(contents)
+}
+
+/// Decodes one page of the values of `cache`, and keeps their order. A second thread decodes half of a large page,
+/// because decoding takes most of the time of a load.
+pub(super) async fn decode_page(
+    cache: &ResourceCache,
+    page: &[Stored],
+) -> Vec<Result<Item, DecodeError>> {
+    let descriptor = cache.descriptor.clone();
+    let prefix_bytes = cache.prefix().len();
+    let decode = move |values: &[Stored]| {
+        Vec::from_iter(values.iter().map(|stored| {
+            let key = &stored.key[prefix_bytes..];
+            Item::decode(&descriptor, key, &stored.value, stored.mod_revision)
+        }))
+    };
+    let Some((first, second)) = halves(page) else {
+        return decode(page);
+    };
+    let other_thread = {
+        let decode = decode.clone();
+        let second = second.to_vec();
+        tasks::blocking(move || decode(&second))
+    };
+    let (later, mut items) = tokio::join!(biased; other_thread, async { decode(first) });
+    // The other thread fails only if the runtime is shutting down, or by a panic that will then recur here.
+    items.extend(later.unwrap_or_else(|_| decode(second)));
+    items
+}
+
+/// Splits a page into two parts of about the same size in bytes. `None` if the page is too small to share.
+fn halves(page: &[Stored]) -> Option<(&[Stored], &[Stored])> {
+    let total: usize = page.iter().map(|stored| stored.value.len()).sum();
+    let mut bytes = 0;
+    let middle = page.iter().position(|stored| {
+        bytes += stored.value.len();
+        bytes > total / 2
+    })?;
+    (total >= SHARED_PAGE_BYTES_MIN).then(|| page.split_at(middle))
 }
 
 fn apply(caches: &Caches, changes: Vec<Change>) {

@@ -12,14 +12,22 @@ use parking_lot::Mutex;
 use super::{DecodeError, Item, ResourceCache};
 use crate::storage::Revision;
 
-/// The maximum number of pending writes that are remembered for one resource. Together with `VALUE_BYTES_MAX` it bounds
+/// The maximum number of pending writes that are remembered for one resource. Together with `BYTES_MAX` it bounds
 /// their memory while the watch on the store lags.
 const WRITES_MAX: usize = 1024;
-const VALUE_BYTES_MAX: usize = 32 << 10;
+/// The maximum size of the JSON of all those writes together.
+const BYTES_MAX: usize = 32 << 20;
 
-/// This server's writes to one resource whose events have not arrived yet, by key.
+/// This server's writes to one resource whose events have not arrived yet.
 #[derive(Default)]
-pub(super) struct OwnWrites(Mutex<HashMap<String, Arc<Entry>>>);
+pub(super) struct OwnWrites(Mutex<Pending>);
+
+#[derive(Default)]
+struct Pending {
+    by_key: HashMap<String, Arc<Entry>>,
+    /// The size of the JSON of all entries.
+    bytes: usize,
+}
 
 struct Entry {
     value: Document,
@@ -39,15 +47,27 @@ pub struct OwnWrite<'a> {
 
 impl OwnWrites {
     pub(super) fn clear(&self) {
-        self.0.lock().clear();
+        *self.0.lock() = Pending::default();
+    }
+
+    /// Remembers `entry` in place of an earlier write of the same key, unless a limit has been reached.
+    fn remember(&self, key: &str, entry: &Arc<Entry>) {
+        let mut pending = self.0.lock();
+        let bytes = pending.bytes + entry.bytes();
+        if pending.by_key.len() < WRITES_MAX && bytes <= BYTES_MAX {
+            let earlier = pending.by_key.insert(key.to_owned(), Arc::clone(entry));
+            pending.bytes = bytes - earlier.map_or(0, |earlier| earlier.bytes());
+        }
     }
 
     fn take_if(&self, key: &str, holds: impl Fn(&Arc<Entry>) -> bool) -> Option<Arc<Entry>> {
-        let mut all = self.0.lock();
-        all.get(key)
-            .is_some_and(holds)
-            .then(|| all.remove(key))
-            .flatten()
+        let mut pending = self.0.lock();
+        if !holds(pending.by_key.get(key)?) {
+            return None;
+        }
+        let entry = pending.by_key.remove(key)?;
+        pending.bytes -= entry.bytes();
+        Some(entry)
     }
 }
 
@@ -60,14 +80,10 @@ impl ResourceCache {
             value,
             item: Mutex::default(),
         });
-        let mut all = self.own_writes.0.lock();
         // Writes of custom objects are not remembered. A custom kind's cache is replaced when its
         // CustomResourceDefinition changes, and the old cache might then never see the event that removes the entry.
-        if !self.descriptor.is_custom()
-            && all.len() < WRITES_MAX
-            && entry.value.as_ref().len() <= VALUE_BYTES_MAX
-        {
-            all.insert(key.clone(), Arc::clone(&entry));
+        if !self.descriptor.is_custom() {
+            self.own_writes.remember(&key, &entry);
         }
         OwnWrite {
             cache: self,
@@ -96,6 +112,10 @@ impl ResourceCache {
 }
 
 impl Entry {
+    fn bytes(&self) -> usize {
+        self.value.as_ref().len()
+    }
+
     fn item(
         &self,
         cache: &ResourceCache,

@@ -445,6 +445,53 @@ fn a_write_shares_its_item_only_with_the_event_of_the_same_bytes_and_revision() 
 }
 
 #[test]
+fn pending_writes_are_remembered_up_to_a_total_size_which_their_events_free_again() {
+    const WRITES: usize = 40;
+    let cache = cache("configmaps", &Arc::new(Budget::new(limits())));
+    let data = json!({"text": "x".repeat(1 << 20)});
+    let object =
+        json!({"metadata": {"name": "a"}, "apiVersion": "v1", "kind": "ConfigMap", "data": data});
+    let value = corten_json::Document::of(&object);
+    let revision = Revision::new(7);
+    // The second round shows that the events of the first have freed all bytes.
+    for _ in 0..2 {
+        let keys = (0..WRITES).map(|number| format!("n/{number}"));
+        let write = |key: String| cache.begin_write(key, value.clone()).applied(revision);
+        // A write that replaces a pending write of its key must not count twice.
+        write("n/0".to_owned()).unwrap();
+        let replies: Vec<_> = keys.clone().map(|key| write(key).unwrap()).collect();
+        let events = keys.map(|key| cache.item_of(&key, value.as_ref(), revision).unwrap());
+        let shared = events
+            .zip(&replies)
+            .filter(|(event, reply)| Arc::ptr_eq(event, reply));
+        assert_eq!(shared.count(), 31);
+    }
+}
+
+#[tokio::test]
+async fn a_page_of_any_size_is_decoded_completely_and_in_order() {
+    let cache = cache("configmaps", &Arc::new(Budget::new(limits())));
+    for (count, bytes) in [(0, 0), (9, 10), (9, 100 << 10), (1, 900 << 10)] {
+        let is_readable = |number: usize| number % 4 != 3;
+        let stored = |number: usize| {
+            let object = json!({"metadata": {"name": "a"}, "data": {"x": "x".repeat(bytes)}});
+            let skipped = usize::from(!is_readable(number));
+            crate::storage::Stored {
+                key: format!("{}n/{number}", cache.prefix()),
+                value: object.to_vec().split_off(skipped).into(),
+                create_revision: Revision::new(1),
+                mod_revision: Revision::new(1),
+            }
+        };
+        let page = Vec::from_iter((0..count).map(stored));
+        let items = feeder::decode_page(&cache, &page).await.into_iter();
+        let keys = items.map(|item| item.ok().map(|item| item.key.to_string()));
+        let expected = (0..count).map(|number| is_readable(number).then(|| format!("n/{number}")));
+        assert_eq!(Vec::from_iter(keys), Vec::from_iter(expected));
+    }
+}
+
+#[test]
 fn a_name_is_looked_up_without_a_scan() {
     let cache = cache("configmaps", &Arc::new(Budget::new(limits())));
     for (revision, name) in [(1, "a"), (2, "b"), (3, "c")] {
