@@ -2,7 +2,8 @@
 # Implements `make bench`: builds Corten, installs a suite's peers, and measures both in turns. Nothing here passes or fails.
 # usage: run.sh SUITE [ARGUMENT...]; `--help` lists a suite's arguments, as in `run.sh store --members 3 --only put`.
 # Without arguments, the results replace those in docs/plots. PROFILE=dev tries a suite with the tests' build.
-# PROFILE=release leaves out link-time optimization.
+# PROFILE=release leaves out link-time optimization. For the suite test-clusters, CLIENT names a finished build of
+# cortenctl or corten to measure, and nothing is built.
 . "$(dirname "$0")/../../xtask/setup/env.sh"
 cd "$CORTEN_ROOT"
 suite="${1:-}" profile="${PROFILE:-dist}" tools=xtask/setup/tools.sh
@@ -64,6 +65,9 @@ case "$suite" in
         examples/demo/image.sh "$CORTEN_CACHE/demo.tar"
         "$BUILT/corten-bench" storage --ours "$BUILT" --image "$CORTEN_CACHE/demo.tar" \
             --binder "$bin/kube-controller-manager" --provisioner "$bin/local-path-provisioner" "${args[@]}" ;;
+    test-clusters)
+        [ -n "${CLIENT:-}" ] || build cortenctl
+        e2e/bench/test-clusters.sh "${CLIENT:-$BUILT/cortenctl}" "${args[@]}" ;;
     plots) cargo run -q --locked -p corten-bench -- plot "${@:2}" docs/plots/*.tsv ;;
-    *) echo "SUITE is one of: machine why node kubelet store volume api crds history scheduler cluster top network storage plots" >&2; exit 2 ;;
+    *) echo "SUITE is one of: machine why node kubelet store volume api crds history scheduler cluster top network storage test-clusters plots" >&2; exit 2 ;;
 esac

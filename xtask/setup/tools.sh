@@ -138,7 +138,7 @@ for name in "$@"; do
         cargo-deny) once 0.19.0 cargo_build 0.19.0 ;;
         cargo-machete) once 0.9.1 cargo_build 0.9.1 ;;
         cargo-nextest) once 0.9.132 cargo_build 0.9.132 ;;
-        cel-oracle | coredns | kube-apiserver | kubectl | oracle) go_tool "$name" . ;;
+        cel-oracle | coredns | envtest-bench | kube-apiserver | kubectl | oracle) go_tool "$name" . ;;
         crictl) go_tool crictl sigs.k8s.io/cri-tools/cmd/crictl ;;
         csi-attacher) go_tool csi $csi/external-attacher/v4/cmd/csi-attacher ;;
         csi-node-driver-registrar) go_tool csi $csi/node-driver-registrar/cmd/csi-node-driver-registrar ;;
