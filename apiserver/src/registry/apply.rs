@@ -105,17 +105,7 @@ impl Registry {
             .await;
         let reply = match changed {
             Err(status) if target.is_missing(&status) && part == Part::Main => {
-                if meta::name(&config).is_empty() {
-                    return Err(Status::bad_request("name must be provided"));
-                }
-                let uid = meta::uid(&config);
-                if !uid.is_empty() {
-                    let why = format!(
-                        "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
-                    );
-                    let resource = target.group_resource();
-                    return Err(Status::conflict(&resource, &target.name, &why));
-                }
+                check_creatable(target, &config)?;
                 self.require_create(context, target).await?;
                 // The resourceVersion is cleared for the create, because a manifest exported from another cluster may
                 // still have one.
@@ -133,6 +123,22 @@ impl Registry {
         };
         Ok(reply?.warn(warnings))
     }
+}
+
+/// Fails unless the applied configuration `config` can describe a new object: it needs a name, and may not have a UID.
+fn check_creatable(target: &Target, config: &Value) -> Result<(), Status> {
+    if meta::name(config).is_empty() {
+        return Err(Status::bad_request("name must be provided"));
+    }
+    let uid = meta::uid(config);
+    if !uid.is_empty() {
+        let why = format!(
+            "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
+        );
+        let resource = target.group_resource();
+        return Err(Status::conflict(&resource, &target.name, &why));
+    }
+    Ok(())
 }
 
 /// For a kind that may be created with a status, copies the status from the applied `body` into the new object. The

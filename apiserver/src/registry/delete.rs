@@ -184,12 +184,7 @@ impl Registry {
                 return Ok(dry(target, &current, old, plan_deletion, context.now));
             }
             let key = target.store_key();
-            let plan_deletion = match plan_deletion {
-                Deletion::Remove if self.marks_before_removal(target, &old) => {
-                    Deletion::Mark(without_grace(old.clone(), context.now))
-                }
-                other => other,
-            };
+            let plan_deletion = self.mark_before_removal(context, target, &old, plan_deletion);
             let exemption = plan_deletion.exemption(context, target, &old);
             let (txn, marked) = match plan_deletion {
                 Deletion::Pending if fresh => return Ok(Reply::item(current)),
@@ -238,15 +233,27 @@ impl Registry {
         ))
     }
 
-    /// Whether an object that needs no grace period is first stored as terminating, and removed by a second write. Upstream
-    /// does that for pods, and some operators look for the `deletionTimestamp`. Only a test cluster pays for the second write.
-    fn marks_before_removal(&self, target: &Target, old: &Value) -> bool {
-        !self.embedding.has_additions()
+    /// In a test cluster, turns the removal of a pod into a write that marks it as terminating, which a second write then
+    /// removes. Upstream does that, and some operators look for the `deletionTimestamp`. Real clusters save the write.
+    fn mark_before_removal(
+        &self,
+        context: &Context,
+        target: &Target,
+        old: &Value,
+        plan: Deletion,
+    ) -> Deletion {
+        let marks = !self.embedding.has_additions()
+            && plan == Deletion::Remove
             && is_graceful(target, old)
-            && meta::deletion_grace_seconds(old) != Some(0)
+            && meta::deletion_grace_seconds(old) != Some(0);
+        if marks {
+            Deletion::Mark(without_grace(old.clone(), context.now))
+        } else {
+            plan
+        }
     }
 
-    /// Removes the pod `marked` if nothing keeps it, which is the second write of [`Self::marks_before_removal`].
+    /// Removes the pod `marked` if nothing keeps it, which is the second write of [`Self::mark_before_removal`].
     async fn remove_if_released(
         &self,
         context: &Context,
