@@ -2,3 +2,4 @@
 
 mod policy;
 mod services;
+mod user_namespace;
