@@ -197,8 +197,10 @@ struct WithFallback<C: clap::Args> {
 impl<C: clap::Args> WithFallback<C> {
     /// Runs the command through `run`, which gets the path of the administrator's kubeconfig.
     fn run(self, run: impl AsyncFnOnce(C, Option<&Path>) -> Result<bool>) -> ExitCode {
-        let fallback = self.place.paths().kubeconfig();
-        cortenctl::run(run(self.command, Some(&fallback)))
+        cortenctl::run(async {
+            let fallback = self.place.paths()?.kubeconfig();
+            run(self.command, Some(&fallback)).await
+        })
     }
 }
 
@@ -234,10 +236,10 @@ pub fn main() -> ExitCode {
             Subcommands::Up(up) if up.is_launched() => up.launch(&cli.telemetry),
             Subcommands::Down(down) => down.run(),
             Subcommands::RootlessStage { stage } => stage.run(&cli.telemetry),
-            Subcommands::Image { place, command } => command.run(&place.paths()),
+            Subcommands::Image { place, command } => command.run(&place.paths()?),
             Subcommands::Kubeconfig { place, subcommand } => place.kubeconfig(subcommand),
             Subcommands::Kubectl { place, arguments } => {
-                kubectl::exec(&place.paths().kubeconfig(), &arguments)
+                kubectl::exec(&place.paths()?.kubeconfig(), &arguments)
             }
             Subcommands::Version => {
                 print!("{}", Cli::command().render_version());

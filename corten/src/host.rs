@@ -22,6 +22,7 @@ pub mod token;
 pub mod units;
 
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -59,9 +60,19 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// The directories of the user's rootless cluster. Each one that has its default value is replaced by one below the
-    /// home directory. The run directory is not in `XDG_RUNTIME_DIR`, which differs between the ways to log in.
+    /// The directories of the user's rootless cluster: those that it was made with, or those that a new one gets. Fails
+    /// if a flag contradicts the existing cluster, or if that cluster is another user's.
     pub fn of_user(&self) -> Result<Self> {
+        let chosen = self.with_users_defaults()?;
+        if chosen.is_rootless() {
+            return self.saved_in(&chosen);
+        }
+        Ok(chosen)
+    }
+
+    /// These directories, with one below the home directory in place of each that has its default value. The run
+    /// directory is not in `XDG_RUNTIME_DIR`, which differs between the ways to log in.
+    fn with_users_defaults(&self) -> Result<Self> {
         let choose = |given: &Path, default: &str, variable: &str, in_home: &str| {
             if given != Path::new(default) {
                 return Ok(given.to_owned());
@@ -87,10 +98,56 @@ impl Paths {
     }
 
     /// The directories that a command means: those of the caller's rootless cluster if there is one, and else these.
-    pub fn of_caller(&self) -> Self {
-        let is_meant = |own: &Self| !Uid::effective().is_root() && own.is_rootless();
-        let own = self.of_user().ok().filter(is_meant);
-        own.unwrap_or_else(|| self.clone())
+    /// Fails if a flag contradicts that cluster, or names the rootless cluster of another user.
+    pub fn of_caller(&self) -> Result<Self> {
+        let chosen = if Uid::effective().is_root() {
+            Some(self.clone())
+        } else {
+            self.with_users_defaults().ok()
+        };
+        match chosen.filter(Self::is_rootless) {
+            Some(chosen) => self.saved_in(&chosen),
+            None => Ok(self.clone()),
+        }
+    }
+
+    /// The directories that the rootless cluster in the configuration directory of `chosen` was made with. Only these
+    /// may be used, because `corten down` signals the processes that they name and deletes their entries. `self` has
+    /// the flags, which must not name other directories.
+    fn saved_in(&self, chosen: &Self) -> Result<Self> {
+        #[derive(serde::Deserialize)]
+        struct Saved {
+            paths: Paths,
+        }
+        let file = chosen.rootless_file();
+        let config_dir = chosen.config_dir.display();
+        ensure!(
+            file.metadata()?.uid() == Uid::effective().as_raw(),
+            "{config_dir} has the rootless cluster of another user: run this as that user"
+        );
+        let read = || anyhow::Ok(serde_json::from_slice::<Saved>(&std::fs::read(&file)?)?);
+        let saved = read()
+            .with_context(|| format!("cannot use {}", file.display()))?
+            .paths;
+        ensure!(
+            is_same_dir(&chosen.config_dir, &saved.config_dir),
+            "the rootless cluster in {config_dir} was made in {}: if it has moved, correct the directories in {}",
+            saved.config_dir.display(),
+            file.display()
+        );
+        for (flag, given, default, own) in [
+            ("--data-dir", &self.data_dir, DATA_DIR, &saved.data_dir),
+            ("--run-dir", &self.run_dir, RUN_DIR, &saved.run_dir),
+        ] {
+            ensure!(
+                given == Path::new(default) || is_same_dir(given, own),
+                "the rootless cluster in {config_dir} has {flag} {}, not {}: leave out that flag and its environment \
+                 variable, or name another cluster with --config-dir",
+                own.display(),
+                given.display()
+            );
+        }
+        Ok(saved)
     }
 
     /// Whether `corten up --rootless` has made a cluster in these directories.
@@ -98,7 +155,7 @@ impl Paths {
         self.rootless_file().exists()
     }
 
-    /// The file with the flags that a rootless cluster was last started with.
+    /// The file with the directories and the flags that a rootless cluster was last started with.
     pub fn rootless_file(&self) -> PathBuf {
         self.config_dir.join("rootless.json")
     }
@@ -177,6 +234,12 @@ impl Paths {
     pub fn log_file(&self) -> PathBuf {
         self.data_dir.join("corten.log")
     }
+}
+
+/// Whether two paths name one directory. Symbolic links are resolved if the directory exists.
+fn is_same_dir(first: &Path, second: &Path) -> bool {
+    let resolve = |dir: &Path| dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    resolve(first) == resolve(second)
 }
 
 fn image_store(data_dir: &Path) -> PathBuf {

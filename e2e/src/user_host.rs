@@ -40,6 +40,7 @@ const INIT: &str = r#"
     mount --bind -o nosuid,nodev home home
     mount -t tmpfs none /dev/net
     mknod -m 666 /dev/net/tun c 10 200
+    [ -e /proc/sys/net/bridge ] || modprobe br_netfilter
     ip link set lo up
     ip address add "$ADDRESS/32" dev lo
     echo ready

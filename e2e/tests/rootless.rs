@@ -35,7 +35,13 @@ fn an_ordinary_user_runs_pods_and_leaves_nothing() -> Result<()> {
     nothing_is_left(&host)?;
     let left = host.run("find .local .config ! -type d")?;
     ensure!(left.lines().all(|it| it.ends_with("hosts.toml")), "{left}");
-    ensure!(host.as_root("cat /proc/mounts")? == mounts);
+    // Mounts may vanish: the host has copies of those of other tests, which end when these remove their mount points.
+    for mount in host.as_root("cat /proc/mounts")?.lines() {
+        ensure!(
+            mounts.lines().any(|old| old == mount),
+            "a mount is left: {mount}"
+        );
+    }
     Ok(())
 }
 
@@ -83,6 +89,92 @@ fn check_names_what_the_host_lacks_and_its_advice_helps() -> Result<()> {
         &host.run("! corten up --rootless --detach")?,
         &["cannot have port 6443", "--api-port"],
     )
+}
+
+#[test]
+fn the_check_of_an_installed_host_is_not_replaced_by_the_rootless_one() -> Result<()> {
+    let host = UserHost::make("rootless-installed")?;
+    host.as_root("mkdir -p /etc/corten; touch /etc/corten/host.toml")?;
+    for mode in ["755", "700"] {
+        host.as_root(&format!("chmod {mode} /etc/corten"))?;
+        has(&host.run("! corten check")?, &["must be run as root"])?;
+    }
+    has(&host.run("corten check --rootless")?, &["no problem found"])
+}
+
+#[test]
+fn check_tells_root_of_a_user_namespace_what_is_off() -> Result<()> {
+    let host = UserHost::make("rootless-guest")?;
+    let findings = host.run("unshare --map-root-user corten check || true")?;
+    has(
+        &findings,
+        &["no AppArmor profile", "limits are not enforced"],
+    )
+}
+
+#[test]
+fn a_new_cluster_takes_no_files_of_the_user_and_hides_its_own() -> Result<()> {
+    let host = UserHost::make("rootless-adopt")?;
+    let up = "corten up --rootless --detach --data-dir project --config-dir project";
+    host.run("mkdir -m 755 project; touch project/notes")?;
+    for entry in ["volumes", "var", "pki", "admin.kubeconfig"] {
+        host.run(&format!("touch project/{entry}"))?;
+        let refusal = host.run(&format!("! {up}"))?;
+        has(&refusal, &[&format!("project/{entry} for itself")])?;
+        host.run(&format!("rm project/{entry}"))?;
+    }
+    host.run(up)?;
+    let open = host.run("find project/{node,volumes,var} -maxdepth 0 -perm /go=rwx")?;
+    ensure!(open.is_empty(), "other users can enter {open}");
+    host.run("corten down --delete --config-dir project")?;
+    let left = host.run("find project ! -type d")?;
+    ensure!(left.trim() == "project/notes", "{left}");
+    Ok(())
+}
+
+#[test]
+fn commands_use_only_the_directories_that_the_cluster_was_made_with() -> Result<()> {
+    let host = UserHost::make("rootless-directories")?;
+    host.run("mkdir -p other/store; corten up --rootless --detach --data-dir big")?;
+    for command in [
+        "corten down --delete --data-dir other",
+        "corten down --run-dir other",
+        "CORTEN_DATA_DIR=other corten image list",
+        "corten up --rootless --detach --data-dir other",
+    ] {
+        has(
+            &host.run(&format!("! {command}"))?,
+            &["home/big", "not other"],
+        )?;
+    }
+    let config = ".config/corten/rootless";
+    let of_copy = format!("cp -r {config} copy; ! corten down --delete --config-dir copy");
+    has(&host.run(&of_copy)?, &["was made in"])?;
+    let by_root =
+        format!("! bin/corten down --delete --config-dir home/{config} --data-dir home/other 2>&1");
+    has(&host.as_root(&by_root)?, &["another user"])?;
+
+    has(&host.run("corten status --data-dir big")?, &["running"])?;
+    has(&host.run("corten down --delete")?, &["stopped", "deleted"])?;
+    nothing_is_left(&host)?;
+    host.run("[ -d other/store ] && [ ! -e big ]").map(drop)
+}
+
+#[test]
+fn a_host_port_is_published_no_wider_than_its_host_ip() -> Result<()> {
+    let host = UserHost::make("rootless-host-ip")?;
+    host.run("corten up --rootless --detach --publish-address 0.0.0.0")?;
+    let overrides = r#"{"spec": {"containers": [{"name": "c", "image": "none", "ports": [
+        {"containerPort": 1, "hostPort": 7001, "hostIP": "127.0.0.1"},
+        {"containerPort": 2, "hostPort": 7002, "hostIP": "198.51.100.1"},
+        {"containerPort": 3, "hostPort": 7003}]}]}}"#;
+    let create = format!("corten kubectl run p --image none --overrides '{overrides}'");
+    shows(&host, &create, &["created"])?;
+    // Ports are published in ascending order, so the last one shows that the others have had their turn.
+    shows(&host, "ss -Hltn", &["0.0.0.0:7003"])?;
+    let others = host.run("ss -Hltn 'sport 7001 or sport 7002' | awk '{print $4}'")?;
+    ensure!(others.trim() == "127.0.0.1:7001", "{others}");
+    Ok(())
 }
 
 /// Repeats a script of the user until it prints all of `parts`.

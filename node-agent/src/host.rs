@@ -394,6 +394,23 @@ pub(crate) fn has_swap() -> bool {
     read("/proc/swaps").lines().count() > 1
 }
 
+/// A warning that names what a node with these `cgroups` does without because it runs in a user namespace, as a rootless
+/// node or root of a system container does. `None` in the host's user namespace.
+pub fn user_namespace_warning(cgroups: &Cgroups) -> Option<String> {
+    if !user_namespace::is_entered() {
+        return None;
+    }
+    let mut warning = "this node runs in a user namespace, so containers get no AppArmor profile and no device files \
+        from their images, and pods can have neither `hostUsers: false` nor loop devices"
+        .to_owned();
+    let mut missing = vec!["cpu", "memory", "pids"];
+    missing.retain(|controller| !cgroups.enforces(controller));
+    if !missing.is_empty() {
+        warning += &format!("; limits are not enforced for {}", missing.join(", "));
+    }
+    Some(warning)
+}
+
 /// Whether pods can have user namespaces. A rootless node has too few IDs for them, and may not make ID-mapped mounts.
 fn has_user_namespaces() -> bool {
     if user_namespace::is_entered() {

@@ -46,7 +46,7 @@ impl Place {
     /// to another cluster than the installed one.
     fn is_installed(&self) -> Result<bool> {
         let is_named =
-            self.layout.is_system() && self.paths().config_dir != self.layout.config_dir();
+            self.layout.is_system() && self.paths()?.config_dir != self.layout.config_dir();
         Ok(!is_named && HostConfig::load(&self.layout)?.is_some())
     }
 
@@ -57,18 +57,18 @@ impl Place {
             .transpose()
     }
 
-    pub(super) fn paths(&self) -> Paths {
+    pub(super) fn paths(&self) -> Result<Paths> {
         if self.layout.is_system() {
             self.paths.of_caller()
         } else {
-            self.layout.paths()
+            Ok(self.layout.paths())
         }
     }
 
     /// The settings for an API client with the administrator's credentials. Requires root, except for a rootless
     /// cluster, and fails on a worker host.
     pub(super) fn admin(&self) -> Result<ClientConfig> {
-        self.paths().require_access()?;
+        self.paths()?.require_access()?;
         if self.installation()?.is_some() {
             super::hosts::server(&self.layout)?;
         }
@@ -81,7 +81,7 @@ impl Place {
         if let Some(installation) = self.installation()? {
             return Ok(installation.client_config());
         }
-        let paths = self.paths.of_caller();
+        let paths = self.paths.of_caller()?;
         let server = if paths.is_rootless() {
             rootless::Plan::saved(&paths)?.api_url()
         } else {
@@ -108,7 +108,7 @@ impl Place {
             ))
             .await;
         }
-        let paths = self.paths.of_caller();
+        let paths = self.paths.of_caller()?;
         let pid = super::one_machine::running(&paths).context(if Uid::effective().is_root() {
             "no cluster is running; start one with `corten up --detach`, or `corten init`"
         } else {
@@ -123,7 +123,7 @@ impl Place {
     }
 
     pub(super) fn kubeconfig(&self, subcommand: Option<KubeconfigSubcommands>) -> Result<()> {
-        let path: PathBuf = self.paths().kubeconfig();
+        let path: PathBuf = self.paths()?.kubeconfig();
         ensure!(
             self.installation()?.is_none_or(|it| it.is_server()),
             "this host is a worker; run this on a server"
@@ -136,12 +136,12 @@ impl Place {
             println!("{}", path.display());
             return Ok(());
         };
-        self.paths().require_access()?;
+        self.paths()?.require_access()?;
         println!(
             "{}",
             user_kubeconfig(
                 &path,
-                &self.paths().config_dir.join("pki"),
+                &self.paths()?.config_dir.join("pki"),
                 &user,
                 groups,
                 ttl

@@ -24,12 +24,12 @@ use corten_syntax::duration::parse_period;
 pub(super) enum Subcommands {
     /// Check this host for problems that would keep a cluster from working, and say how to fix them.
     ///
-    /// On an installed host, this also tests the disks, the clock, the keys and certificates, and the settings. For an
-    /// ordinary user, it checks what `corten up --rootless` needs.
+    /// On an installed host, this also tests the disks, the clock, the keys and certificates, and the settings. On any
+    /// other host, an ordinary user gets a check of what `corten up --rootless` needs.
     Check {
         #[command(flatten)]
         layout: Layout,
-        /// Check what `corten up --rootless` needs, even as root.
+        /// Check what `corten up --rootless` needs, even as root or on an installed host.
         #[arg(long)]
         rootless: bool,
         #[command(flatten)]
@@ -236,7 +236,14 @@ impl Subcommands {
 }
 
 async fn check_host(layout: &Layout, rootless: bool, output: Output) -> Result<()> {
-    let found = if rootless || host::require_root().is_err() {
+    let is_root = host::require_root().is_ok();
+    // A host whose settings the user may not look at can be an installed one.
+    let may_be_installed = layout.host_file().try_exists().unwrap_or(true);
+    ensure!(
+        rootless || is_root || !may_be_installed,
+        "the check of an installed host must be run as root: try it with sudo, or run `corten check --rootless`"
+    );
+    let found = if rootless || !is_root {
         eprintln!("checking this host for `corten up --rootless`");
         check::rootless::all(&layout.paths().of_user()?, &Delegation::probe())?
     } else {

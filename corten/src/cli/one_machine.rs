@@ -92,7 +92,7 @@ impl Up {
             return Ok(());
         }
         let mut command = if self.rootless {
-            let delegation = check_rootless(&paths)?;
+            let delegation = check_rootless(&paths, self.detach)?;
             launcher::prepare(&paths, &self.rootless_flags, &self.networks, &delegation)?
         } else {
             let _ = std::fs::remove_file(paths.ready_file()); // left by a process that was killed
@@ -128,7 +128,7 @@ impl Up {
 
 impl Down {
     pub(super) fn run(self) -> Result<()> {
-        let paths = self.paths.of_caller();
+        let paths = self.paths.of_caller()?;
         let was_running = if paths.is_rootless() {
             ensure!(
                 !self.keep_containers,
@@ -168,8 +168,11 @@ pub(super) fn running(paths: &Paths) -> Option<i32> {
 }
 
 /// Prints the warnings of `corten check`, and fails with its problems. Returns the cgroup that the cluster can have.
-fn check_rootless(paths: &Paths) -> Result<Delegation> {
-    let delegation = Delegation::probe();
+fn check_rootless(paths: &Paths, is_detached: bool) -> Result<Delegation> {
+    let delegation = match Delegation::probe() {
+        Delegation::Own(_) if is_detached => Delegation::Shared,
+        other => other,
+    };
     let mut problems = String::new();
     for finding in check::rootless::all(paths, &delegation)? {
         match finding {

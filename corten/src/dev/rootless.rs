@@ -125,6 +125,14 @@ impl Plan {
         crate::cluster::url("127.0.0.1", self.flags.api_port)
     }
 
+    fn save(&self) -> Result<()> {
+        let text = serde_json::to_string(self)?;
+        Ok(corten_base::pki::write_private(
+            &self.paths.rootless_file(),
+            &text,
+        )?)
+    }
+
     fn inherited() -> Result<Self> {
         let text = std::env::var(PLAN_VARIABLE).context("run `corten up --rootless` instead")?;
         Ok(serde_json::from_str(&text)?)
@@ -153,8 +161,8 @@ pub fn find_runtime() -> Option<PathBuf> {
     corten_node_agent::config::default_runtime().or_else(|| find_program("runc"))
 }
 
-/// Creates a directory and its parents. Only the user may enter the directory itself, because containers' files with
-/// the set-user-ID bit end up below it.
+/// Creates a directory and its parents, which only the user may enter, because containers' files with the set-user-ID
+/// bit end up below them. A directory that exists keeps its permissions.
 fn make_private_dir(dir: &Path) -> Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     let mut builder = std::fs::DirBuilder::new();

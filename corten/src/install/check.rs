@@ -129,6 +129,9 @@ pub(super) async fn of_host(layout: &Layout, networks: &Networks, roles: &[Role]
     }
     if has_agent {
         found.extend(runtimes(layout).await);
+        let cgroups = Cgroups::detect().unwrap_or(Cgroups::NONE);
+        let warning = corten_node_agent::host::user_namespace_warning(&cgroups);
+        found.extend(warning.map(Finding::Warning));
     }
     let clock = run(
         "timedatectl",

@@ -42,4 +42,4 @@ metadata: {name: balanced}
 spec:
   type: LoadBalancer
   selector: {app: demo}
-  ports: [{port: 9090, targetPort: 8080}]
+  ports: [{port: 9090, targetPort: 8080, nodePort: 30090}]

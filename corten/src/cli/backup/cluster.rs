@@ -91,7 +91,7 @@ impl Subcommands {
 /// This host's installation, or `None` beside `corten up`. Fails on a worker.
 fn server(place: &Place) -> Result<Option<Installation>> {
     ensure!(
-        !place.paths().is_rootless(),
+        !place.paths()?.is_rootless(),
         "a rootless cluster has no backups"
     );
     host::require_root()?;
@@ -106,7 +106,7 @@ fn server(place: &Place) -> Result<Option<Installation>> {
 fn location(place: &Place, server: Option<&Installation>) -> Result<Location> {
     match server {
         Some(server) => backup::server::destination(server),
-        None => Ok(Location::Directory(place.paths().data_dir.join("backups"))),
+        None => Ok(Location::Directory(place.paths()?.data_dir.join("backups"))),
     }
 }
 
@@ -143,7 +143,7 @@ async fn now(place: &Place, is_new_destination: bool, output: Output) -> Result<
 
 /// The backup job for the cluster of `corten up`, which has no settings for backups. It deletes no old backups.
 fn standalone_job(place: &Place) -> Result<Job> {
-    let paths = place.paths();
+    let paths = place.paths()?;
     detach::running(&paths).context(
         "no cluster runs on this host; to back up another store, see `corten backup --help`",
     )?;

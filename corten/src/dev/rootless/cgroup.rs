@@ -38,6 +38,8 @@ pub enum Delegation {
     Scope(Vec<String>),
     /// The cgroup that this process has to itself, with these controllers.
     Own(Vec<String>),
+    /// None, because a detached launcher would share this process's cgroup with this process, which waits for it.
+    Shared,
     /// None, because the host does not have only cgroup v2.
     NoV2,
     /// None, because the user's systemd gives no scope, for this reason.

@@ -30,7 +30,10 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCK_FILE: &str = "lock";
 const RECORD_FILE: &str = "processes.json";
 /// The entries that a rootless cluster creates in its data directory, besides the log.
-const DATA_ENTRIES: [&str; 6] = ["store", "node", "volumes", "images", "audit", "var"];
+const DATA_ENTRIES: [&str; 5] = ["store", "node", "volumes", "audit", "var"];
+/// The entries of the data directory below which containers' files end up. Only the user may enter them, even if the
+/// data directory existed before the cluster and is open to others.
+const PRIVATE_ENTRIES: [&str; 3] = ["node", "volumes", "var"];
 
 /// The processes and the cgroup of a rootless cluster that has been started.
 #[derive(Serialize, Deserialize)]
@@ -84,11 +87,7 @@ pub fn prepare(
     delegation: &Delegation,
 ) -> Result<Command> {
     paths.refuse_installed()?;
-    ensure!(
-        paths.is_rootless() || !paths.data_dir.join("store").exists(),
-        "{} has a cluster that was not made with --rootless",
-        paths.data_dir.display()
-    );
+    refuse_foreign_files(paths)?;
     let networks = host::checked_networks(paths, network_flags)?;
     ensure!(
         networks.pods.of(Family::V6).is_none(),
@@ -118,22 +117,63 @@ pub fn prepare(
         make_private_dir(dir)?;
         *dir = dir.canonicalize()?;
     }
-    host::save_networks(&dirs, &networks)?;
     let plan = Plan {
         paths: dirs,
         flags: flags.clone(),
         runtime: super::find_runtime().context("there is no OCI runtime")?,
     };
+    // The plan is a new cluster's first file, so that the files of a start that has failed count as the cluster's.
+    if !paths.is_rootless() {
+        plan.save()?;
+    }
+    for name in PRIVATE_ENTRIES {
+        make_private_dir(&plan.paths.data_dir.join(name))?;
+    }
+    host::save_networks(&plan.paths, &networks)?;
     let mut command = Stage::Launcher.command()?;
     command.env(PLAN_VARIABLE, serde_json::to_string(&plan)?);
     Ok(delegation.wrap(command))
+}
+
+/// Fails if `paths` have no rootless cluster yet, but an entry that one would overwrite, or delete with itself.
+fn refuse_foreign_files(paths: &Paths) -> Result<()> {
+    if paths.is_rootless() {
+        return Ok(());
+    }
+    let entries = own_entries(paths);
+    let Some(taken) = entries.iter().find(|path| path.symlink_metadata().is_ok()) else {
+        return Ok(());
+    };
+    bail!(
+        "a new rootless cluster needs {} for itself, but that exists already: move it away, or choose other \
+         directories with --data-dir, --config-dir and --run-dir",
+        taken.display()
+    )
+}
+
+/// The files and directories that a rootless cluster creates in `paths`. The file that marks the cluster as rootless is
+/// the last, so that an interrupted deletion can be repeated.
+fn own_entries(paths: &Paths) -> Vec<PathBuf> {
+    let mut entries = Vec::from(DATA_ENTRIES.map(|name| paths.data_dir.join(name)));
+    entries.extend([
+        paths.log_file(),
+        paths.config_dir.join("pki"),
+        paths.kubeconfig(),
+        paths.networks_file(),
+        paths.ready_file(),
+        ports::status_file(paths),
+        paths.run_dir.join(RECORD_FILE),
+        paths.run_dir.join(LOCK_FILE),
+        paths.rootless_file(),
+    ]);
+    entries
 }
 
 /// Runs the launcher until the cluster ends, or until SIGTERM or SIGINT.
 pub(super) fn run(plan: &Plan) -> Result<()> {
     let paths = &plan.paths;
     let _lock = lock_run_dir(paths)?;
-    corten_base::pki::write_private(&paths.rootless_file(), &serde_json::to_string(plan)?)?;
+    plan.save()?;
     let delegated = cgroup::owned();
     user::enter()?;
     // The cgroup that this process is in now becomes the root of the node's hierarchy.
@@ -239,19 +279,8 @@ pub fn delete(paths: &Paths) -> Result<()> {
     let _lock = lock_run_dir(paths)?;
     // Many of the files belong to subordinate IDs, over which the user has power only in a user namespace.
     user::enter()?;
-    let data = DATA_ENTRIES.map(|name| paths.data_dir.join(name));
-    // The file that marks the cluster as rootless goes last, so that an interrupted deletion can be repeated.
-    let others = [
-        paths.log_file(),
-        paths.config_dir.join("pki"),
-        paths.kubeconfig(),
-        paths.networks_file(),
-        paths.run_dir.join(RECORD_FILE),
-        paths.run_dir.join(LOCK_FILE),
-        paths.rootless_file(),
-    ];
-    for path in data.iter().chain(&others) {
-        remove_path(path)?;
+    for path in own_entries(paths) {
+        remove_path(&path)?;
     }
     for dir in [&paths.run_dir, &paths.data_dir, &paths.config_dir] {
         remove_if_empty(dir)?;

@@ -1,6 +1,7 @@
 //! Publishes a rootless node's ports on the host, for as long as something on the node serves them.
 //!
-//! Invariant: the API is published only on the host's loopback address, and all else only on `--publish-address`.
+//! Invariant: the API, and what a pod has bound to the node's loopback address, are published only on the host's
+//! loopback address. All else is published only on `--publish-address`.
 
 pub(super) mod sockets;
 
@@ -171,7 +172,12 @@ impl Publisher {
     /// Has the launcher bind `port` on the host, and relays from there to `target`. Returns the host's address.
     fn relay(&self, port: Port, target: &Target, stop: &Shutdown) -> Result<SocketAddr, String> {
         let transport = port.transport().ok_or("only TCP and UDP are published")?;
-        let mut address = SocketAddr::new(self.plan.flags.publish_address, port.number);
+        let host_ip = if target.ip.is_loopback() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            self.plan.flags.publish_address
+        };
+        let mut address = SocketAddr::new(host_ip, port.number);
         let mut socket = self.launcher.bind(transport, address);
         let is_denied = |error: &io::Error| error.kind() == ErrorKind::PermissionDenied;
         if socket.as_ref().is_err_and(is_denied) {

@@ -206,6 +206,13 @@ fn cgroups(delegation: &Delegation) -> Option<String> {
                     .to_owned(),
             );
         }
+        Delegation::Shared => {
+            return Some(
+                "pods run without limits and have no metrics, because the cluster can use this process's cgroup only \
+                 if it is alone in it: leave out --detach"
+                    .to_owned(),
+            );
+        }
         Delegation::NoSystemd(cause) => {
             return Some(format!(
                 "pods run without limits and have no metrics, because the user's systemd gives no cgroup ({cause}). \

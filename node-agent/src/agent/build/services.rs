@@ -275,6 +275,9 @@ fn runtimes(config: &Config) -> BTreeMap<String, PathBuf> {
 
 fn oci_runtime(config: &Config) -> Result<OciRuntime, BuildError> {
     let cgroups = Cgroups::detect().map_err(|error| setting("cgroups")(&error))?;
+    if let Some(warning) = crate::host::user_namespace_warning(&cgroups) {
+        tracing::warn!("{warning}");
+    }
     let runtimes = runtimes(config);
     if !runtimes.contains_key("") {
         let cause = "neither crun nor runc is installed, and `runtime` is not set";

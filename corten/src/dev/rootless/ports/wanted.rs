@@ -85,7 +85,10 @@ pub(super) fn of(
         let owner = format!("pod {}/{}", meta.namespace(), meta.name());
         for port in host_port::of_pod(pod) {
             let ip = port.ip.and_then(|ip| ip.parse().ok()).unwrap_or(NODE_IP);
-            claim(port.port, Some(&port.protocol), ip, &owner);
+            // A host IP that the node does not have would make the host a relay to any address that a pod names.
+            if ip == NODE_IP || ip.is_loopback() {
+                claim(port.port, Some(&port.protocol), ip, &owner);
+            }
         }
     }
     for port in listening {
