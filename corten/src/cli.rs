@@ -117,7 +117,7 @@ enum Subcommands {
         output: Output,
     },
     #[command(flatten)]
-    Hosts(hosts::Subcommands),
+    Hosts(Box<hosts::Subcommands>),
     /// Show and change the settings of all hosts, on a server.
     ///
     /// A change rolls through the hosts with health checks, and is taken back if one fails.
