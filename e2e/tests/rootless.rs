@@ -237,7 +237,7 @@ fn ports(host: &UserHost) -> Result<()> {
         "{listening}"
     );
     host.as_root(&format!(
-        "for at in 127.0.0.1:7001 {ADDRESS}:7002 127.0.0.1:30099; do busybox httpd -p $at -h /etc; done"
+        "for at in 127.0.0.1:7001 {ADDRESS}:7002 127.0.0.1:30070; do busybox httpd -p $at -h /etc; done"
     ))?;
     let fetch = "corten kubectl exec db -- timeout 3 wget -qO-";
     has(
@@ -247,14 +247,14 @@ fn ports(host: &UserHost) -> Result<()> {
     host.run(&format!("! {fetch} 10.243.0.1:7001/subuid"))?;
 
     step("a port that is in use is reported, and published when it is free");
-    host.run("corten kubectl create service nodeport busy --tcp 80 --node-port 30099")?;
-    shows(host, "corten status", &["not published: 127.0.0.1:30099"])?;
+    host.run("corten kubectl create service nodeport busy --tcp 80 --node-port 30070")?;
+    shows(host, "corten status", &["not published: 127.0.0.1:30070"])?;
     shows(host, "corten kubectl events", &["PortNotPublished"])?;
-    host.as_root("kill $(pgrep -f '^busybox httpd -p 127.0.0.1:30099')")?;
-    shows(host, "corten status | tr -s ' '", &["busy 127.0.0.1:30099"])?;
+    host.as_root("kill $(pgrep -f '^busybox httpd -p 127.0.0.1:30070')")?;
+    shows(host, "corten status | tr -s ' '", &["busy 127.0.0.1:30070"])?;
     host.run("corten kubectl delete service busy")?;
     eventually("the port is closed", || {
-        host.as_root("[ -z \"$(ss -Hltn sport 30099)\" ]").map(drop)
+        host.as_root("[ -z \"$(ss -Hltn sport 30070)\" ]").map(drop)
     })
 }
 

@@ -168,7 +168,7 @@ fn stop(vm: &Vm) -> Result<()> {
     shows(vm, "curl -fsSm5 127.0.0.1:8088/log", &["start\nstart"])?;
     as_user(
         vm,
-        "kill -9 $(pgrep -f 'rootless-stage launcher'); corten down",
+        "kill -9 $(pgrep -u ann -f 'rootless-stage launcher'); corten down",
     )?;
     nothing_is_left(vm)
 }
