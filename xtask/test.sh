@@ -51,6 +51,7 @@ install_for() {
         *" gateway::"*) $tools gateway-{conformance,echo} coredns ;;
         *" ecosystem::"*::*) xtask/setup/ecosystem.sh "$(cut -d: -f3 <<< "${1#* }")" ;;
         *" ecosystem::"*) xtask/setup/ecosystem.sh ;;
+        *"::upstream envtest::"*) $tools etcd-3.6 kube-apiserver kubectl; xtask/setup/envtest.sh "$(sed 's/.*:://; s/_passes_.*//; s/_/-/g' <<< "$1")" ;;
         *"::upstream oracle::"*) $tools oracle cel-oracle ;;
         *"::upstream controllers::"*) $tools kube-apiserver kube-controller-manager ;;
         *"::upstream scheduler::"*) $tools kube-apiserver kube-scheduler scheduler-oracle ;;
@@ -82,8 +83,8 @@ run_long() {
 suite_filter() {
     case "$1" in
         '') echo 'binary(=e2e)' ;;
-        upstream) echo 'binary(=upstream) | test(/^(upstream|pod_lifecycle|websockets)::/) | test(/::(oracle|access::upstream)::/)' ;;
-        controllers | scheduler) echo "binary(=upstream) & test(/^$1::/)" ;;
+        upstream) echo 'binary(=upstream) - test(/^envtest::/) | test(/^(upstream|pod_lifecycle|websockets)::/) | test(/::(oracle|access::upstream)::/)' ;;
+        controllers | envtest | scheduler) echo "binary(=upstream) & test(/^$1::/)" ;;
         kubelet) echo 'binary(=e2e) & test(/kubelet/)' ;;
         images | ingress) echo "test(/^$1::/)" ;;
         ecosystem) echo 'test(/(^|::)ecosystem::/)' ;;

@@ -6,7 +6,7 @@
 mod apply;
 mod custom;
 pub(crate) mod diff;
-mod differences;
+pub(crate) mod differences;
 mod files;
 mod identity;
 mod objects;
@@ -122,7 +122,7 @@ async fn with_flags(
 
 /// Finds Corten's programs and upstream's, and creates the directory `logs` in the build directory. Returns the
 /// programs in that order, and the directory's path.
-fn binaries(logs: &str) -> Result<([Binaries; 2], PathBuf)> {
+pub(crate) fn binaries(logs: &str) -> Result<([Binaries; 2], PathBuf)> {
     corten_base::tls::install_provider();
     let exe = env::current_exe()?;
     let build = exe.ancestors().nth(2).context("no build directory")?;

@@ -34,6 +34,13 @@ impl Differences {
         self
     }
 
+    /// Keeps only the accepted differences that start with `prefix`, for a file that several tests share.
+    pub(crate) fn starting_with(mut self, prefix: &str) -> Self {
+        self.patterns.retain(|pattern| pattern.starts_with(prefix));
+        self.matched.retain(|pattern| pattern.starts_with(prefix));
+        self
+    }
+
     pub(crate) fn record(&mut self, difference: String) {
         match self
             .patterns
