@@ -11,6 +11,7 @@ use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use rustix::fs::{Access, access};
 
 use super::Stage;
+use crate::host::detach::remove_cgroup_tree;
 
 /// The mount point of the cgroup v2 hierarchy, on the host and on the node.
 pub(super) const ROOT: &str = "/sys/fs/cgroup";
@@ -28,8 +29,11 @@ const SCOPE_ARGUMENTS: [&str; 6] = [
     "--property=Delegate=yes",
     "--description=Corten's rootless cluster",
 ];
-/// How long the user's systemd may take to create a scope, or to remove an empty one.
+/// How long the user's systemd may take to create a scope, and the kernel to let go of an empty one.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the user's systemd gets to remove an empty scope by itself.
+const SCOPE_REMOVAL_WAIT: Duration = Duration::from_secs(5);
+const POLL: Duration = Duration::from_millis(20);
 
 /// The cgroup that a rootless cluster would get.
 #[derive(Debug)]
@@ -126,23 +130,24 @@ pub(super) fn make_room(dir: &Path) -> Result<()> {
         .with_context(|| format!("cannot move into the cgroup {}", child.display()))
 }
 
-/// Removes what an ended cluster has created in the delegated cgroup `dir`, and waits until systemd has removed its
-/// scope.
+/// Removes what an ended cluster has created in the delegated cgroup `dir`, and `dir` itself if it is a scope.
 pub(super) fn clean_up(dir: &Path) -> Result<()> {
-    let is_scope = dir.extension().is_some_and(|it| it == "scope");
-    let deadline = Instant::now() + SYSTEMD_TIMEOUT;
-    loop {
-        let removed = CHILDREN
-            .iter()
-            .try_for_each(|child| crate::host::detach::remove_cgroup_tree(&dir.join(child)));
-        if removed.is_ok() && !(is_scope && dir.exists()) {
-            return Ok(());
+    let began = Instant::now();
+    let mut trees = Vec::from(CHILDREN.map(|child| dir.join(child)));
+    if dir.extension().is_some_and(|it| it == "scope") {
+        // systemd removes an empty scope, but tries only once. It goes first, so that two removals do not meet.
+        while dir.exists() && began.elapsed() < SCOPE_REMOVAL_WAIT {
+            std::thread::sleep(POLL);
         }
-        ensure!(
-            Instant::now() < deadline,
-            "the cgroup {} is still in use",
-            dir.display()
-        );
-        std::thread::sleep(Duration::from_millis(20));
+        trees = vec![dir.to_owned()];
     }
+    for tree in trees {
+        while let Err(error) = remove_cgroup_tree(&tree) {
+            if began.elapsed() > SYSTEMD_TIMEOUT {
+                return Err(error).with_context(|| format!("cannot remove {}", tree.display()));
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+    Ok(())
 }
