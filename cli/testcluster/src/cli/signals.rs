@@ -8,13 +8,14 @@
 use std::ffi::{c_int, c_void};
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitStatus};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicI32, AtomicU32};
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, kill, raise, sigaction};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgid, getpgrp};
 
 /// The signals that `run` passes on to its command.
 const FORWARDED: [Signal; 6] = [
@@ -25,6 +26,9 @@ const FORWARDED: [Signal; 6] = [
     Signal::SIGUSR1,
     Signal::SIGUSR2,
 ];
+
+/// How long the other processes of a command may go on after a signal has ended its first process.
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The argument of `kill` that reaches the command: its process ID, or the negated ID of its process group. It is 0 while
 /// no command runs.
@@ -82,8 +86,22 @@ pub(super) fn supervise(mut command: Command, group: Group) -> io::Result<ExitSt
         }
     }
     let status = child.wait();
+    if group == Group::Own {
+        let is_signalled = status.as_ref().is_ok_and(|it| it.signal().is_some());
+        end_group(Pid::from_raw(target), is_signalled);
+    }
     TARGET.store(0, SeqCst);
     status
+}
+
+/// Kills what is left in the command's own process group, which a CI system that kills the group of `run` would miss.
+/// If a signal has ended the first process, such as a shell, the others may still be cleaning up, and get time for that.
+fn end_group(target: Pid, is_signalled: bool) {
+    let begin = Instant::now();
+    while is_signalled && begin.elapsed() < CLEAN_UP_TIMEOUT && kill(target, None).is_ok() {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let _ = kill(target, Signal::SIGKILL);
 }
 
 /// Ends this process by SIGINT. A shell goes on with its loop or script after Ctrl-C unless its child has ended that way.
@@ -108,7 +126,8 @@ extern "C" fn forward(number: c_int, info: *mut libc::siginfo_t, _context: *mut 
     // SAFETY: a handler that was installed with `SA_SIGINFO` gets a valid pointer.
     let info = unsafe { &*info };
     let is_key_press = matches!(signal, Signal::SIGINT | Signal::SIGQUIT) && is_from_kernel(info);
-    let shares_group = target > 0;
+    // A command may leave the group that it was started in, as `timeout` does.
+    let shares_group = target > 0 && getpgid(Some(Pid::from_raw(target))) == Ok(getpgrp());
     if !(is_key_press && shares_group) {
         let _ = kill(Pid::from_raw(target), signal);
     }
@@ -134,7 +153,7 @@ fn bit(signal: Signal) -> u32 {
 #[expect(unsafe_code, reason = "no safe function sets a signal's disposition")]
 fn set_handler(signal: Signal, handler: SigHandler) -> nix::Result<()> {
     let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
-    // SAFETY: the only handler is `forward`, which uses nothing but atomics and `kill`, and is thus async-signal-safe.
+    // SAFETY: the only handler is `forward`, which uses nothing but atomics and system calls, and is async-signal-safe.
     unsafe { sigaction(signal, &action) }.map(drop)
 }
 

@@ -134,6 +134,17 @@ fn a_killed_run_leaves_no_command_cluster_fork_or_file() {
 }
 
 #[test]
+fn without_a_terminal_the_commands_background_processes_end_with_it() {
+    let sandbox = Sandbox::new();
+    let mut script = Script::start(&sandbox, "sleep 1000 &");
+    assert!(script.run.wait().unwrap().success());
+    let reader = std::thread::spawn(move || script.output.read_to_end(&mut Vec::new()));
+    until("nothing holds the output", || {
+        reader.is_finished().then_some(())
+    });
+}
+
+#[test]
 fn a_run_or_a_start_that_is_killed_before_its_cluster_is_ready_leaves_nothing() {
     let saved = Sandbox::new();
     saved
