@@ -3,7 +3,7 @@
 #
 # KUBE_API_TEST_OFFLINE_MODE=true is the way to keep it from downloading etcd and kube-apiserver. With it, no test starts.
 #
-# Guess before the run: the variable switches downloads off. Then, for the other two: they fail in the same way.
+# The first failure was met in use, with no guess. Guess before the run, for the other two variables: they fail in the same way.
 # Seen: "ClassCastException: Cannot cast java.lang.String to java.lang.Boolean" for KUBE_API_TEST_OFFLINE_MODE and
 # KUBE_API_TEST_WAIT_FOR_ETCD_HEALTH_CHECK, and "... to java.lang.Integer" for KUBE_API_TEST_STARTUP_TIMEOUT.
 # A variable that holds text works. Needs Maven and a JDK.

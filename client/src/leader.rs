@@ -233,10 +233,10 @@ impl LeaderElector {
     }
 
     /// Acquires or renews the Lease if possible, and returns whether this process now holds it. A holder renews with one
-    /// request, as in client-go, and reads the Lease only if that has changed since.
+    /// request, as in client-go, and reads the Lease only if somebody has changed or deleted it.
     ///
     /// # Errors
-    /// Those of the requests. An error does not mean that the Lease is lost.
+    /// Fails if a read or write of the Lease fails. This process may then still hold the Lease, and should try again.
     pub async fn attempt(&mut self) -> Result<bool> {
         if let Some(seen) = self.observed.as_ref().filter(|seen| self.holds(seen)) {
             match self.write(seen.lease.clone()).await {

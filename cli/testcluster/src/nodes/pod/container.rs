@@ -396,7 +396,7 @@ impl<'a> Simulated<'a> {
         Behaviour::of(self.pod, self.kind, &self.spec)
     }
 
-    /// The image in the container's spec.
+    /// The image's name as the pod's spec has it, which may lack the registry and the tag that the status reports.
     fn image(&self) -> &str {
         self.spec.image.as_deref().unwrap_or_default()
     }
