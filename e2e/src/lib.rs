@@ -7,6 +7,7 @@
 //! ```text
 //! conformance          upstream's suite against a lab
 //! shell, snapshots     a user's shell on a lab; upstream's snapshot controller in one
+//! guest                a lab's host as a virtual machine, with Debian's kernel
 //! user_host            a host with an ordinary user, for `corten up --rootless`
 //! background, machine  background commands; a machine for `corten up`
 //! vm                   virtual machines with the package
@@ -18,6 +19,7 @@
 pub mod background;
 pub mod cluster;
 pub mod conformance;
+pub mod guest;
 pub mod image;
 pub mod load;
 pub mod machine;

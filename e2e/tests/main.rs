@@ -18,6 +18,7 @@ mod faults;
 mod first_hour;
 mod full_disk;
 mod gateway;
+mod guest;
 mod guides;
 mod images;
 mod ingress;

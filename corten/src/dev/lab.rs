@@ -165,6 +165,13 @@ impl Lab {
         )?)
     }
 
+    /// Makes `wrapper` run all commands that are started on `host` from now on. It gets the command as its arguments,
+    /// and starts in the host's namespaces. Tests use this to pass commands into a virtual machine.
+    pub fn use_command_wrapper(&self, host: &str, wrapper: &Path) -> Result<()> {
+        let link = net::host_command_wrapper(&self.plan, self.host(host)?);
+        Ok(std::os::unix::fs::symlink(wrapper, link)?)
+    }
+
     /// Starts `role` on `host`, or all of the host's roles if `None`. Roles that already run are left alone.
     pub fn start_host(&self, host: &str, role: Option<Role>) -> Result<()> {
         let args = [&["host", "start"], role.map(Role::name).as_slice()].concat();

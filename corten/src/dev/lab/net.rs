@@ -30,6 +30,11 @@ pub(super) fn host_mount_namespace(plan: &Plan, host: &Host) -> PathBuf {
     plan.host_dir(host).join("mount-namespace")
 }
 
+/// The path of the symbolic link to a program that runs all commands of a lab host. Most hosts have none.
+pub(super) fn host_command_wrapper(plan: &Plan, host: &Host) -> PathBuf {
+    plan.host_dir(host).join("command-wrapper")
+}
+
 /// Prepares an `nsenter` command that enters the network namespace `namespace`. `ip netns exec` is not used, because it
 /// would hide the cgroups behind a fresh `/sys`.
 fn enter(namespace: &str) -> Command {
@@ -51,6 +56,10 @@ pub(super) fn on_host(plan: &Plan, host: &Host, program: &str) -> Command {
     let mounts = host_mount_namespace(plan, host);
     if mounts.exists() {
         command.arg(format!("--mount={}", mounts.display()));
+    }
+    let wrapper = host_command_wrapper(plan, host);
+    if wrapper.exists() {
+        command.arg(wrapper);
     }
     command.arg(program).env("CORTEN_ROOT", plan.host_dir(host));
     command

@@ -168,7 +168,7 @@ impl Plan {
     }
 
     /// The bridge's address in a segment: its hosts' default gateway.
-    pub(super) fn gateway(&self, segment: u8) -> PerFamily<IpNet> {
+    pub fn gateway(&self, segment: u8) -> PerFamily<IpNet> {
         let last = if self.segments == 1 {
             254
         } else {
