@@ -338,14 +338,15 @@ pub fn gvk(object: &Value) -> Option<GroupVersionKind> {
     Some(group_version.with_kind(kind.to_owned()))
 }
 
-/// Sets the object's `apiVersion` and `kind`. If they were missing, they are inserted as the first fields of the
-/// object.
+/// Sets the object's `apiVersion` and `kind`. They become its first two fields, where the API server can cut them off
+/// the JSON text of a list's item.
 pub fn set_gvk(object: &mut Value, gvk: &GroupVersionKind) {
     let map = as_map_mut(object);
     let api_version = Value::from(gvk.api_version());
     let kind = Value::from(&*gvk.kind);
-    if let (Some(old_version), true) = (map.get("apiVersion"), map.contains_key("kind")) {
-        if *old_version != api_version {
+    let is_leading = |name: &str| map.keys().take(2).any(|key| key == name);
+    if is_leading("apiVersion") && is_leading("kind") {
+        if map.get("apiVersion") != Some(&api_version) {
             map.insert("apiVersion", api_version);
         }
         map.insert("kind", kind);

@@ -37,6 +37,19 @@ async fn prepared() -> (TestApi, String) {
     (api, then)
 }
 
+// kubectl sends an object's fields in alphabetical order, so `data` comes between `apiVersion` and `kind`.
+#[tokio::test]
+async fn list_items_omit_their_type_in_whatever_order_the_client_sent_the_fields() {
+    let api = TestApi::start().await;
+    let object = json!({
+        "apiVersion": "v1", "data": {"size": "small"}, "kind": "ConfigMap", "metadata": {"name": "a"},
+    });
+    api.create("", "configmaps", "default", object).await;
+    let list = json_of(send(&api, call(Method::GET, MAPS)).await).await;
+    let item = list["items"][0].as_object().unwrap();
+    assert_eq!(Vec::from_iter(item.keys()), ["data", "metadata"]);
+}
+
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "one table of cases")]
 async fn every_combination_shows_the_state_it_asks_for() {
