@@ -131,7 +131,7 @@ impl Feature {
 
     /// The feature that adds a field (`GoStruct.jsonName`) or a resource (`group/version/plural`); `None` if every level has it.
     pub fn adding(name: &str) -> Option<Self> {
-        // A starting API server asks this for each of the schema's thousands of fields, so the table is indexed.
+        // The first write of a pod asks this for thousands of fields, so the table is indexed.
         static INDEX: LazyLock<HashMap<&str, Feature>> = LazyLock::new(|| {
             let entries = |row: &'static Row| row.adds.iter().map(|name| (*name, row.feature));
             TABLE.iter().flat_map(entries).collect()

@@ -2,10 +2,10 @@
 //!
 //! The facts come from `generated/schema.tsv`, which `xtask codegen` derives from k8s-openapi and upstream's Go
 //! modules. The schema does not validate values. `decode` checks their types, and the kinds do the rest. Invariant: the
-//! graph of types is built once, on first use, and never changes.
+//! list of types, and the fields of each type, are read once, on first use, and never change.
 
 use std::collections::HashMap;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use corten_json::Value;
 
@@ -37,8 +37,10 @@ pub struct Type {
     pub atomic: bool,
     /// This type's index in the list of all schema types, [`types`].
     pub(crate) index: usize,
-    /// The type's fields, sorted by name.
-    fields: Vec<Field>,
+    /// The lines of the generated table that describe the type's fields.
+    field_lines: &'static str,
+    /// The type's fields, sorted by name. They are parsed on first use, because a process needs few of the types.
+    fields: OnceLock<Vec<Field>>,
 }
 
 /// A field of a struct type in the schema of the built-in API.
@@ -218,12 +220,13 @@ impl Type {
     pub fn field(&self, name: &str) -> Option<&Field> {
         // A linear search is faster here than a binary search, because most comparisons of field names stop as soon as
         // the lengths differ.
-        self.fields.iter().find(|field| field.name == name)
+        self.fields().iter().find(|field| field.name == name)
     }
 
     /// The fields, sorted by name.
     pub fn fields(&self) -> &[Field] {
-        &self.fields
+        self.fields
+            .get_or_init(|| table::read_fields(self.field_lines, &GRAPH.by_name))
     }
 
     /// Whether an empty list in `field` must be kept instead of being dropped like an absent list.

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use corten_api::json::Get;
 use corten_api::kinds::flowcontrol::{self, mandatory};
-use corten_api::meta;
 use corten_api::rules::ip::PerFamily;
 use corten_api::status::{Reason, Status};
 use corten_base::shutdown::Shutdown;
@@ -101,19 +100,31 @@ pub async fn run(objects: &Arc<dyn Objects>, defaults: Defaults, shutdown: &Shut
     }
 }
 
-/// Reconciles the cluster's default objects once.
+/// Reconciles the cluster's default objects once. Those that do not depend on each other are written concurrently, so
+/// that they share the store's batches.
 pub async fn reconcile(objects: &dyn Objects, defaults: Defaults) -> Result<(), Status> {
+    let ingress_class = async {
+        match defaults.has_ingress {
+            Some(has_ingress) => ingress_class::ensure(objects, has_ingress).await,
+            None => Ok(()),
+        }
+    };
+    futures::try_join!(
+        reconcile_rbac(objects, defaults.roles),
+        reconcile_flow_control(objects),
+        service_range::ensure(objects, defaults.services),
+        ingress_class,
+    )?;
+    Ok(())
+}
+
+async fn reconcile_rbac(objects: &dyn Objects, selection: Roles) -> Result<(), Status> {
     // Roles are created before bindings, because a binding without its role grants nothing and looks like a mistake.
-    ensure_all(objects, defaults.roles.select(roles::roles()), merge_role).await?;
-    ensure_all(
-        objects,
-        defaults.roles.select(roles::bindings()),
-        merge_binding,
-    )
-    .await?;
-    if let Some(has_ingress) = defaults.has_ingress {
-        ingress_class::ensure(objects, has_ingress).await?;
-    }
+    ensure_all(objects, selection.select(roles::roles()), merge_role).await?;
+    ensure_all(objects, selection.select(roles::bindings()), merge_binding).await
+}
+
+async fn reconcile_flow_control(objects: &dyn Objects) -> Result<(), Status> {
     // Priority levels are created before FlowSchemas, so that no FlowSchema is reported as dangling.
     for (resource, wanted) in [
         (
@@ -127,7 +138,7 @@ pub async fn reconcile(objects: &dyn Objects, defaults: Defaults) -> Result<(), 
             .map(|wanted| ensure_flow_control(objects, resource, wanted));
         futures::future::try_join_all(writes).await?;
     }
-    service_range::ensure(objects, defaults.services).await
+    Ok(())
 }
 
 /// Returns when the authorizer has loaded all default roles and bindings.
@@ -145,13 +156,13 @@ pub async fn wait_for_roles(authorizer: &ClusterAuthorizer, roles: Roles) {
 /// Whether all default flow schemas and priority levels are loaded. Before that, requests may get 429 for lack of
 /// seats.
 pub fn flow_control_loaded(seats: &Seats) -> bool {
-    flow_control::levels().all(|level| seats.has_level(meta::name(&level)))
-        && flow_control::schemas().all(|schema| seats.has_schema(meta::name(&schema)))
+    flow_control::level_names().all(|name| seats.has_level(name))
+        && flow_control::schema_names().all(|name| seats.has_schema(name))
 }
 
 /// How many default objects are written concurrently. There are more than a hundred, and writing them one by one would
 /// slow startup.
-const CONCURRENCY: usize = 16;
+const CONCURRENCY: usize = 48;
 
 async fn ensure_all(
     objects: &dyn Objects,
@@ -173,6 +184,16 @@ async fn create_if_missing(
     if objects.get(resource, namespace, name).await?.is_some() {
         return Ok(());
     }
+    create(objects, resource, namespace, object).await
+}
+
+/// Creates a default object. It is no error if another API server has just done so.
+async fn create(
+    objects: &dyn Objects,
+    resource: Resource,
+    namespace: &str,
+    object: Value,
+) -> Result<(), Status> {
     match objects.create(resource, namespace, object).await {
         Err(error) if !error.is(&Reason::AlreadyExists) => Err(error),
         _ => Ok(()),
@@ -186,10 +207,10 @@ async fn ensure(
 ) -> Result<(), Status> {
     let resource = Resource::rbac(wanted.resource);
     let namespace = wanted.namespace;
-    let name = wanted.name;
-    let wanted = wanted.object;
-    let Some(mut present) = objects.get(resource, namespace, &name).await? else {
-        return create_if_missing(objects, resource, namespace, &name, wanted).await;
+    let present = objects.get(resource, namespace, &wanted.name).await?;
+    let wanted = wanted.to_value();
+    let Some(mut present) = present else {
+        return create(objects, resource, namespace, wanted).await;
     };
     if present["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return Ok(());
@@ -218,8 +239,7 @@ async fn ensure_flow_control(
     };
     let name = wanted.at("metadata").text("name");
     let Some(mut present) = objects.get(resource, "", name).await? else {
-        let name = name.to_owned();
-        return create_if_missing(objects, resource, "", &name, wanted).await;
+        return create(objects, resource, "", wanted).await;
     };
     let fixed = [mandatory::EXEMPT, mandatory::CATCH_ALL].contains(&name);
     let annotation = &present["metadata"]["annotations"][mandatory::AUTOUPDATE];

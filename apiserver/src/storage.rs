@@ -306,6 +306,24 @@ impl Store {
         Ok(whole)
     }
 
+    /// The keys below `prefix` as of `revision`, in order. `None` if there are more than `limit`.
+    async fn keys_if_few(
+        &self,
+        prefix: &str,
+        revision: Revision,
+        limit: i64,
+    ) -> Result<Option<Vec<Bytes>>, Error> {
+        let query = RangeQuery {
+            revision: Some(revision),
+            limit,
+            keys_only: true,
+            ..RangeQuery::prefix(prefix)
+        };
+        let response = self.raw_range(&query).await?;
+        let keys = response.kvs.into_iter().map(|kv| kv.key);
+        Ok((!response.more).then(|| keys.collect()))
+    }
+
     /// The store's current revision, linearizable. Readers that arrive together share one request.
     pub async fn current_revision(&self) -> Result<Revision, Error> {
         self.inner.read_index.read(&self.inner.endpoints).await

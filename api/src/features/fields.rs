@@ -4,7 +4,8 @@
 //! level rise earlier may have written them. Dropping a field of an immutable spec would make every later update fail,
 //! even the removal of a finalizer.
 
-use std::sync::LazyLock;
+use std::collections::HashSet;
+use std::sync::{LazyLock, OnceLock};
 
 use corten_json::Value;
 
@@ -24,37 +25,40 @@ struct Gated {
     below: FeatureSet,
 }
 
-/// For each type of the schema, by its index, the fields that belong to a gated feature or contain such a field.
-static GATED: LazyLock<Vec<Vec<Gated>>> = LazyLock::new(|| {
-    let mut types: Vec<Vec<Gated>> = schema::types().iter().map(own_features).collect();
-    let mut within: Vec<FeatureSet> = Vec::new();
-    // Types can be recursive, so the sets of features below each field are recomputed until they stop growing.
-    loop {
-        let union = |fields: &Vec<Gated>| fields.iter().fold(0, |set, it| set | it.own | it.below);
-        let grown: Vec<FeatureSet> = types.iter().map(union).collect();
-        if grown == within {
-            break;
-        }
-        within = grown;
-        for gated in types.iter_mut().flatten() {
-            gated.below = gated.field.shape.object().map_or(0, |ty| within[ty.index]);
-        }
-    }
-    for fields in &mut types {
-        fields.retain(|gated| gated.own | gated.below != 0);
-        fields.shrink_to_fit();
-    }
-    types
-});
+/// The fields of `ty` that belong to a gated feature or contain such a field. They are found on first use.
+fn gated_fields(ty: &Type) -> &'static [Gated] {
+    static BY_INDEX: LazyLock<Vec<OnceLock<Vec<Gated>>>> =
+        LazyLock::new(|| schema::types().iter().map(|_| OnceLock::new()).collect());
+    BY_INDEX[ty.index].get_or_init(|| {
+        let fields = schema::types()[ty.index].fields().iter();
+        let all = fields.map(|field| Gated {
+            field,
+            own: feature_of(ty, field),
+            below: field.shape.object().map_or(0, features_within),
+        });
+        all.filter(|gated| gated.own | gated.below != 0).collect()
+    })
+}
 
-fn own_features(ty: &'static Type) -> Vec<Gated> {
-    let go_name = ty.go_name();
-    let gated = |field: &'static Field| Gated {
-        field,
-        own: Feature::adding(&[go_name, field.name].join(".")).map_or(0, bit),
-        below: 0,
-    };
-    ty.fields().iter().map(gated).collect()
+/// The features that add a field to the type `root`, or to a type that it contains at any depth.
+fn features_within(root: &'static Type) -> FeatureSet {
+    let mut features = 0;
+    // Types can be recursive, so each is visited only once.
+    let mut seen = HashSet::from([root.index]);
+    let mut waiting = vec![root];
+    while let Some(ty) = waiting.pop() {
+        for field in ty.fields() {
+            features |= feature_of(ty, field);
+            let inner = field.shape.object();
+            waiting.extend(inner.filter(|inner| seen.insert(inner.index)));
+        }
+    }
+    features
+}
+
+/// The feature that adds `field` to the type `ty`. The set is empty if every API level has the field.
+fn feature_of(ty: &Type, field: &Field) -> FeatureSet {
+    Feature::adding(&[ty.go_name(), field.name].join(".")).map_or(0, bit)
 }
 
 fn bit(feature: Feature) -> FeatureSet {
@@ -75,7 +79,7 @@ pub fn drop_disabled(ty: &Type, new: &mut Value, old: &Value, level: ApiLevel) {
 /// same part of `except` are skipped, so that they need not be parsed.
 fn used(ty: &Type, object: &Value, except: &Value, wanted: FeatureSet) -> FeatureSet {
     let mut found = 0;
-    for gated in GATED[ty.index]
+    for gated in gated_fields(ty)
         .iter()
         .filter(|it| (it.own | it.below) & wanted != 0)
     {
@@ -99,7 +103,7 @@ fn used(ty: &Type, object: &Value, except: &Value, wanted: FeatureSet) -> Featur
 }
 
 fn remove_all(ty: &Type, object: &mut Value, features: FeatureSet) {
-    for Gated { field, own, below } in &GATED[ty.index] {
+    for Gated { field, own, below } in gated_fields(ty) {
         if own & features != 0 {
             remove(object, field.name);
         }

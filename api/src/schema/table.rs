@@ -7,41 +7,34 @@
 //! Invariant: a table that does not have this form fails the tests, so the parser may assume the form.
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 
 use super::{Field, ListKind, Shape, Strategy, Type, TypeId};
 use crate::meta::GroupVersionKind;
 
 const FORM: &str = "the generated table is well formed";
 
+/// Reads the types of the table `text`, but not yet their fields.
 pub(super) fn read(text: &'static str) -> Vec<Type> {
-    let lines = || text.lines().filter(|line| !line.starts_with('#'));
-    let names = lines()
-        .filter_map(|line| line.strip_prefix('='))
-        .map(|line| line.split('\t').next().expect(FORM));
-    let ids: HashMap<&str, TypeId> = names
+    // A search for one character is several times faster than a search for the line break together with it.
+    let signs = text.match_indices('=').map(|(at, _)| at);
+    let starts = Vec::from_iter(signs.filter(|at| text[..*at].ends_with('\n')));
+    let ends = starts.iter().copied().skip(1).chain([text.len()]);
+    let sections = starts.iter().zip(ends);
+    sections
         .enumerate()
-        .map(|(id, name)| {
-            (
-                name,
-                TypeId(u16::try_from(id).expect("there are a few hundred types")),
-            )
-        })
-        .collect();
-    let mut types: Vec<Type> = Vec::with_capacity(ids.len());
-    for line in lines() {
-        match line.strip_prefix('=') {
-            Some(rest) => types.push(read_type(rest, types.len())),
-            None => types
-                .last_mut()
-                .expect(FORM)
-                .fields
-                .push(read_field(line, &ids)),
-        }
-    }
-    types
+        .map(|(index, (start, end))| read_type(&text[start + 1..end], index))
+        .collect()
 }
 
-fn read_type(line: &'static str, index: usize) -> Type {
+/// Reads the lines of one type's fields. `ids` has all types by name.
+pub(super) fn read_fields(lines: &'static str, ids: &HashMap<&str, TypeId>) -> Vec<Field> {
+    lines.lines().map(|line| read_field(line, ids)).collect()
+}
+
+/// Reads a type from its `section` of the table, which begins after the `=` and includes the lines of its fields.
+fn read_type(section: &'static str, index: usize) -> Type {
+    let line = section.lines().next().expect(FORM);
     let mut parts = line.split('\t');
     let name = parts.next().expect(FORM);
     let gvk = parts.next().filter(|gvk| !gvk.is_empty()).map(|gvk| {
@@ -54,7 +47,8 @@ fn read_type(line: &'static str, index: usize) -> Type {
         gvk,
         index,
         atomic: parts.next() == Some("atomic"),
-        fields: Vec::new(),
+        field_lines: section[line.len()..].trim_start(),
+        fields: OnceLock::new(),
     }
 }
 

@@ -12,13 +12,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use corten_api::rules::keys::{LABEL_SERVICE_NAME, LABEL_SKIP_MIRROR};
-use corten_api::status::{Reason, Status};
+use corten_api::status::Status;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_base::ticks;
 use corten_json::{Value, json};
 use tokio::sync::oneshot;
 
+use super::create;
 use crate::objects::{Objects, Resource};
 use crate::storage::Store;
 
@@ -297,18 +298,6 @@ impl EndpointReconciler {
             .update(resource, NAMESPACE, present)
             .await
             .map(drop)
-    }
-}
-
-async fn create(
-    objects: &dyn Objects,
-    resource: Resource,
-    namespace: &str,
-    object: Value,
-) -> Result<(), Status> {
-    match objects.create(resource, namespace, object).await {
-        Err(error) if !error.is(&Reason::AlreadyExists) => Err(error),
-        _ => Ok(()),
     }
 }
 

@@ -6,6 +6,7 @@
 //! Invariant: every FlowSchema references a priority level that is mandatory or is defined in this file.
 
 use corten_api::kinds::flowcontrol::mandatory;
+use corten_api::meta;
 use corten_json::{Value, json};
 
 /// A queuing priority level: name, concurrency shares, lendable percent, queue count and hand size.
@@ -181,6 +182,18 @@ pub(super) fn levels() -> impl Iterator<Item = Value> {
 pub(super) fn schemas() -> impl Iterator<Item = Value> {
     let suggested = SCHEMAS.iter().map(schema_object);
     mandatory::schemas().iter().cloned().chain(suggested)
+}
+
+/// The names of all [`levels`].
+pub(super) fn level_names() -> impl Iterator<Item = &'static str> {
+    let suggested = LEVELS.iter().map(|level| level.name);
+    mandatory::levels().iter().map(meta::name).chain(suggested)
+}
+
+/// The names of all [`schemas`].
+pub(super) fn schema_names() -> impl Iterator<Item = &'static str> {
+    let suggested = SCHEMAS.iter().map(|schema| schema.name);
+    mandatory::schemas().iter().map(meta::name).chain(suggested)
 }
 
 fn level_object(level: &Level) -> Value {

@@ -5,10 +5,10 @@
 
 mod controllers;
 mod namespaced;
+mod object;
 
-use corten_json::{Value, json};
-
-use crate::access::authz::policy::Rule;
+use object::Content;
+pub(super) use object::DefaultObject;
 
 /// One default ClusterRole.
 struct Role {
@@ -21,25 +21,18 @@ struct Role {
     rules: &'static str,
 }
 
-/// A default role or binding.
-pub(super) struct DefaultObject {
-    /// The plural resource name of the RBAC object, such as `clusterroles`.
-    pub(super) resource: &'static str,
-    /// The namespace of the default role or binding. Empty if it is cluster-scoped.
-    pub(super) namespace: &'static str,
-    pub(super) name: String,
-    pub(super) object: Value,
-}
-
 /// All default roles.
 pub(super) fn roles() -> Vec<DefaultObject> {
-    let cluster = ROLES.iter().map(role_object);
-    let controllers = controllers::CONTROLLERS.iter().map(|(name, rules)| {
-        let name = format!("{}{name}", controllers::PREFIX);
-        object("clusterroles", "", &name, json!({"rules": values(rules)}))
+    const CLUSTER: &str = "clusterroles";
+    let cluster = ROLES
+        .iter()
+        .map(|role| DefaultObject::new(CLUSTER, "", role.name, Content::Role(role)));
+    let controllers = controllers::CONTROLLERS.iter().map(|(account, rules)| {
+        let name = format!("{}{account}", controllers::PREFIX);
+        DefaultObject::new(CLUSTER, "", name, Content::Rules(rules))
     });
     let namespaced = namespaced::ROLES.iter().map(|(namespace, name, rules)| {
-        object("roles", namespace, name, json!({"rules": values(rules)}))
+        DefaultObject::new("roles", namespace, *name, Content::Rules(rules))
     });
     cluster.chain(controllers).chain(namespaced).collect()
 }
@@ -47,13 +40,14 @@ pub(super) fn roles() -> Vec<DefaultObject> {
 /// All default bindings.
 pub(super) fn bindings() -> Vec<DefaultObject> {
     const CLUSTER: &str = "clusterrolebindings";
-    let cluster = BINDINGS
-        .iter()
-        .map(|(role, subjects)| binding(CLUSTER, "", role, ("ClusterRole", role), subjects));
+    let cluster = BINDINGS.iter().map(|(role, subjects)| {
+        DefaultObject::new(CLUSTER, "", *role, Content::binding(role, subjects))
+    });
     let controllers = controllers::CONTROLLERS.iter().map(|(account, _)| {
         let name = format!("{}{account}", controllers::PREFIX);
         let subject = format!("ServiceAccount kube-system/{account}");
-        binding(CLUSTER, "", &name, ("ClusterRole", &name), &[&subject])
+        let content = Content::binding(&name, &[&subject]);
+        DefaultObject::new(CLUSTER, "", name, content)
     });
     // The group of the controllers' ServiceAccounts gets new ClusterRoleBindings instead of being added as a subject to
     // existing ones. The API server's readiness check only waits until each default binding exists by name, so it would
@@ -61,12 +55,13 @@ pub(super) fn bindings() -> Vec<DefaultObject> {
     let accounts = ["corten:controllers", "system:kube-controller-manager"].map(|role| {
         let name = format!("corten:controller-accounts:{role}");
         let subject = format!("Group {}", crate::access::authn::controller::GROUP);
-        binding(CLUSTER, "", &name, ("ClusterRole", role), &[&subject])
+        DefaultObject::new(CLUSTER, "", name, Content::binding(role, &[&subject]))
     });
     let namespaced = namespaced::BINDINGS
         .iter()
         .map(|(namespace, name, role, subjects)| {
-            binding("rolebindings", namespace, name, ("Role", role), subjects)
+            let content = Content::binding(role, subjects);
+            DefaultObject::new("rolebindings", namespace, *name, content)
         });
     cluster
         .chain(controllers)
@@ -359,128 +354,6 @@ create | storage.k8s.io | csidrivers storageclasses
 approve sign | certificates.k8s.io | signers
 get | url | /healthz /livez /readyz /metrics /api /api/* /apis /apis/* /openapi/*";
 
-/// Parses RBAC rules from text with one rule per line, in the form `verbs | group | resources | names`.
-fn parse(lines: &str) -> Vec<Rule> {
-    lines
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-        .map(parse_line)
-        .collect()
-}
-
-fn parse_line(line: &str) -> Rule {
-    let mut columns = line.split('|').map(str::trim);
-    let mut column = || columns.next().unwrap_or_default();
-    let words = |text: &str| {
-        text.split([' ', ','])
-            .filter(|word| !word.is_empty())
-            .map(str::to_owned)
-            .collect::<Vec<_>>()
-    };
-    let verbs = words(column());
-    let group = column();
-    let resources = words(column());
-    let names = words(column());
-    if group == "url" {
-        return Rule {
-            verbs,
-            non_resource_urls: resources,
-            ..Rule::default()
-        };
-    }
-    let group_name = |name: String| if name == "core" { String::new() } else { name };
-    let api_groups = words(group).into_iter().map(group_name).collect();
-    Rule {
-        verbs,
-        api_groups,
-        resources,
-        resource_names: names,
-        ..Rule::default()
-    }
-}
-
-fn values(lines: &str) -> Vec<Value> {
-    parse(lines).iter().map(Rule::to_value).collect()
-}
-
-fn role_object(role: &Role) -> DefaultObject {
-    let mut wanted = object("clusterroles", "", role.name, json!({}));
-    let fields = &mut wanted.object;
-    if let Some(aggregate) = role.aggregates_to {
-        fields["metadata"]["labels"][aggregate_label(aggregate)] = "true".into();
-    }
-    if role.collects {
-        let label = aggregate_label(role.name);
-        fields["aggregationRule"] =
-            json!({"clusterRoleSelectors": [{"matchLabels": {label: "true"}}]});
-    } else {
-        fields["rules"] = values(role.rules).into();
-    }
-    wanted
-}
-
-/// Builds a default RoleBinding or ClusterRoleBinding. `role` is the kind and the name of the bound role. Each subject
-/// is written as `User x`, `Group x` or `ServiceAccount namespace/name`.
-fn binding(
-    resource: &'static str,
-    namespace: &'static str,
-    name: &str,
-    role: (&str, &str),
-    subjects: &[&str],
-) -> DefaultObject {
-    let subject = |text: &&str| {
-        let (kind, name) = text.split_once(' ').unwrap_or(("User", text));
-        match (kind, name.split_once('/')) {
-            ("ServiceAccount", Some((namespace, name))) => {
-                json!({"kind": kind, "namespace": namespace, "name": name})
-            }
-            _ => json!({"kind": kind, "apiGroup": GROUP, "name": name}),
-        }
-    };
-    let fields = json!({
-        "roleRef": {"apiGroup": GROUP, "kind": role.0, "name": role.1},
-        "subjects": subjects.iter().map(subject).collect::<Vec<_>>(),
-    });
-    object(resource, namespace, name, fields)
-}
-
-const GROUP: &str = "rbac.authorization.k8s.io";
-
-fn object(
-    resource: &'static str,
-    namespace: &'static str,
-    name: &str,
-    mut object: Value,
-) -> DefaultObject {
-    object["apiVersion"] = "rbac.authorization.k8s.io/v1".into();
-    object["kind"] = match resource {
-        "clusterroles" => "ClusterRole",
-        "clusterrolebindings" => "ClusterRoleBinding",
-        "roles" => "Role",
-        _ => "RoleBinding",
-    }
-    .into();
-    object["metadata"] = metadata(name);
-    if !namespace.is_empty() {
-        object["metadata"]["namespace"] = namespace.into();
-    }
-    DefaultObject {
-        resource,
-        namespace,
-        name: name.to_owned(),
-        object,
-    }
-}
-
-fn metadata(name: &str) -> Value {
-    json!({
-        "name": name,
-        "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
-        "annotations": {super::AUTOUPDATE: "true"},
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -489,8 +362,9 @@ mod tests {
     #[test]
     fn every_line_parses_into_a_whole_rule() {
         for role in roles() {
-            let collects = !role.object["aggregationRule"].is_null();
-            let rules = rules_of(&role.object);
+            let object = role.to_value();
+            let collects = !object["aggregationRule"].is_null();
+            let rules = rules_of(&object);
             assert_eq!(rules.is_empty(), collects, "{}", role.name);
             for rule in rules {
                 let urls = !rule.non_resource_urls.is_empty();
@@ -513,7 +387,7 @@ mod tests {
     fn every_binding_has_its_role() {
         let roles = roles();
         for binding in bindings() {
-            let named = &binding.object["roleRef"]["name"];
+            let named = &binding.to_value()["roleRef"]["name"];
             let mut known = roles.iter();
             assert!(
                 known.any(|role| *named == role.name && role.namespace == binding.namespace),

@@ -35,7 +35,7 @@ pub(super) struct Encoded {
 
 impl Encoded {
     pub(super) fn of(value: &Value) -> Self {
-        let bytes = Bytes::from(value.to_string());
+        let bytes = Bytes::from(value.to_vec());
         let digest = hex::encode_upper(Sha256::digest(&bytes));
         let etag = HeaderValue::from_str(&format!("\"{digest}\""))
             .expect("hexadecimal digits are a header value");
@@ -53,9 +53,28 @@ pub(super) enum Form {
 /// The version of the aggregated discovery API. Kubernetes 1.37 serves no other version.
 const AGGREGATED: &str = "v2";
 
+/// The discovery documents of one API level, by path. Each form is built on first use, because most clients need only
+/// aggregated discovery.
 struct Documents {
-    classic: BTreeMap<String, Encoded>,
-    aggregated: BTreeMap<&'static str, Encoded>,
+    kinds: kinds::Kinds,
+    unstored: Vec<unstored::Group>,
+    classic: OnceLock<BTreeMap<String, Encoded>>,
+    aggregated: OnceLock<BTreeMap<&'static str, Encoded>>,
+}
+
+impl Documents {
+    fn classic(&self) -> &BTreeMap<String, Encoded> {
+        self.classic
+            .get_or_init(|| build_classic(&self.kinds, &self.unstored))
+    }
+
+    fn aggregated(&self) -> &BTreeMap<&'static str, Encoded> {
+        self.aggregated.get_or_init(|| {
+            let build = |core| documents::aggregated(&self.kinds, &self.unstored, AGGREGATED, core);
+            let paths = [("/api", true), ("/apis", false)];
+            BTreeMap::from(paths.map(|(path, core)| (path, Encoded::of(&build(core)))))
+        })
+    }
 }
 
 /// The discovery documents of the built-in APIs that one server serves. Those of an API level are built on first use.
@@ -65,7 +84,7 @@ pub struct BuiltIn {
     by_level: [OnceLock<Documents>; ApiLevel::ALL.len()],
 }
 
-fn build(kinds: &kinds::Kinds, unstored: &[unstored::Group]) -> Documents {
+fn build_classic(kinds: &kinds::Kinds, unstored: &[unstored::Group]) -> BTreeMap<String, Encoded> {
     let mut classic = BTreeMap::new();
     let mut add = |path: String, value: &Value| drop(classic.insert(path, Encoded::of(value)));
     add("/api".to_owned(), &documents::core_versions(kinds));
@@ -89,11 +108,7 @@ fn build(kinds: &kinds::Kinds, unstored: &[unstored::Group]) -> Documents {
     for (path, document) in unstored.iter().flat_map(unstored::Group::documents) {
         add(path, &document);
     }
-    let aggregated = |core| Encoded::of(&documents::aggregated(kinds, unstored, AGGREGATED, core));
-    Documents {
-        classic,
-        aggregated: [("/api", aggregated(true)), ("/apis", aggregated(false))].into(),
-    }
+    classic
 }
 
 impl BuiltIn {
@@ -106,10 +121,12 @@ impl BuiltIn {
     }
 
     fn at(&self, level: ApiLevel) -> &Documents {
-        self.by_level[level.index()].get_or_init(|| {
-            let kinds = kinds::served_at(level)
-                .subset(|kind| !self.embedding.withholds(kind.group, kind.version));
-            build(&kinds, &unstored::groups(&self.embedding))
+        self.by_level[level.index()].get_or_init(|| Documents {
+            kinds: kinds::served_at(level)
+                .subset(|kind| !self.embedding.withholds(kind.group, kind.version)),
+            unstored: unstored::groups(&self.embedding),
+            classic: OnceLock::new(),
+            aggregated: OnceLock::new(),
         })
     }
 
@@ -133,8 +150,8 @@ impl BuiltIn {
 
     fn find(&self, path: &str, form: Form, level: ApiLevel) -> Option<&Encoded> {
         match form {
-            Form::Classic => self.at(level).classic.get(path),
-            Form::Aggregated => self.at(level).aggregated.get(path),
+            Form::Classic => self.at(level).classic().get(path),
+            Form::Aggregated => self.at(level).aggregated().get(path),
         }
     }
 
@@ -162,7 +179,7 @@ impl BuiltIn {
             "/version",
         ];
         let mut paths: Vec<&str> = own.to_vec();
-        paths.extend(self.at(level).classic.keys().map(String::as_str));
+        paths.extend(self.at(level).classic().keys().map(String::as_str));
         paths.sort_unstable();
         paths
     }

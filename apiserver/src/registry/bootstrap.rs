@@ -11,43 +11,36 @@ use super::{Context, Registry, Target};
 pub(super) const SYSTEM_NAMESPACES: [&str; 4] =
     ["default", "kube-system", "kube-public", "kube-node-lease"];
 
+/// The name, value and description of each PriorityClass that exists in every cluster.
+const SYSTEM_PRIORITY_CLASSES: [(&str, i32, &str); 2] = [
+    (
+        "system-cluster-critical",
+        2_000_000_000,
+        "For pods without which the cluster does not work; they may run on any node.",
+    ),
+    (
+        "system-node-critical",
+        2_000_001_000,
+        "For pods without which their node does not work.",
+    ),
+];
+
 /// Creates the system namespaces and system PriorityClasses that do not exist yet.
 pub async fn create_system_objects(registry: &Registry) -> Result<(), Status> {
-    for name in SYSTEM_NAMESPACES {
-        ensure(
-            registry,
-            "",
-            "namespaces",
-            json!({
-                "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name},
-            }),
-        )
-        .await?;
-    }
-    for (name, value, description) in [
-        (
-            "system-cluster-critical",
-            2_000_000_000,
-            "For pods without which the cluster does not work; they may run on any node.",
-        ),
-        (
-            "system-node-critical",
-            2_000_001_000,
-            "For pods without which their node does not work.",
-        ),
-    ] {
-        ensure(
-            registry,
-            "scheduling.k8s.io",
-            "priorityclasses",
-            json!({
-                "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass",
-                "metadata": {"name": name}, "value": value, "description": description,
-            }),
-        )
-        .await?;
-    }
-    Ok(())
+    let namespaces = SYSTEM_NAMESPACES.map(|name| {
+        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+        ensure(registry, "", "namespaces", object)
+    });
+    let classes = SYSTEM_PRIORITY_CLASSES.map(|(name, value, description)| {
+        let object = json!({
+            "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass",
+            "metadata": {"name": name}, "value": value, "description": description,
+        });
+        ensure(registry, "scheduling.k8s.io", "priorityclasses", object)
+    });
+    // Concurrent writes reach the store in one batch.
+    let writes = namespaces.into_iter().chain(classes);
+    futures::future::try_join_all(writes).await.map(drop)
 }
 
 async fn ensure(
@@ -61,7 +54,7 @@ async fn ensure(
     if registry.cache(&target)?.snapshot().get("", &name).is_some() {
         return Ok(());
     }
-    match registry.create(&Context::internal(), &target, object).await {
+    match Box::pin(registry.create(&Context::internal(), &target, object)).await {
         Err(status) if !status.is(&Reason::AlreadyExists) => Err(status),
         _ => Ok(()),
     }

@@ -16,6 +16,7 @@ use corten_base::clock;
 use corten_base::shutdown::Shutdown;
 use corten_base::tasks::{TaskKind, spawn};
 use corten_json::Value;
+use futures::StreamExt as _;
 use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -37,6 +38,8 @@ const LEVELS: Resource = Resource {
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay before the `Dangling` conditions of FlowSchemas are written again after a failed write.
 const RETRY: Duration = Duration::from_secs(1);
+/// How many conditions are written concurrently. Those of the default FlowSchemas then reach the store in one batch.
+const WRITES_MAX: usize = 16;
 
 /// Starts the tasks that watch FlowSchemas and PriorityLevelConfigurations and apply them to `seats` until shutdown.
 pub(super) fn start(seats: &Arc<Seats>, objects: &Arc<dyn Objects>, shutdown: &Shutdown) {
@@ -150,9 +153,13 @@ impl ConfigSync {
         let schemas = self.schemas.all();
         let levels = self.levels.all();
         let classifier = self.seats.configure(&schemas, &levels);
+        let writes = futures::stream::iter(stale(&schemas, &classifier, clock::now()));
+        let mut writes = writes
+            .map(|schema| self.objects.update_status(SCHEMAS, "", schema))
+            .buffer_unordered(WRITES_MAX);
         let mut again = None;
-        for schema in stale(&schemas, &classifier, clock::now()) {
-            if let Err(error) = self.objects.update_status(SCHEMAS, "", schema).await {
+        while let Some(written) = writes.next().await {
+            if let Err(error) = written {
                 tracing::debug!(%error, "condition of a flow schema not written, will try again");
                 again = Some(RETRY);
             }

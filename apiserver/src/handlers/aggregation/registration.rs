@@ -28,7 +28,7 @@ const CUSTOM: &str = "true";
 /// failing write from causing a busy loop.
 const DELAY: Duration = Duration::from_millis(500);
 /// How many local APIServices are created at once. The API server is not ready until the built-in ones exist.
-const CONCURRENCY: usize = 16;
+const CONCURRENCY: usize = 32;
 
 pub(super) fn is_managed(api_service: &Item) -> bool {
     matches!(api_service.label(MANAGED), Some(BUILT_IN | CUSTOM))

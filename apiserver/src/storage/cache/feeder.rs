@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use corten_api::kinds::apiextensions::custom_resource_definition::DESCRIPTOR;
 use corten_base::backoff::Backoff;
 use corten_base::clock;
@@ -19,7 +20,7 @@ use futures::{StreamExt, TryStreamExt};
 use super::hub::Contents;
 use super::{Caches, DecodeError, Item, ResourceCache};
 use crate::storage::crypt::CryptError;
-use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision, Stored, level};
+use crate::storage::{Batch, Change, Error, ROOT, RangeQuery, Revision, Store, Stored, level};
 
 /// Interval between bookmarks, from which watchers can resume.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(20);
@@ -32,6 +33,9 @@ const PASS_MAX: Duration = Duration::from_secs(15);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// How many resources are loaded from the store into the watch cache at the same time.
 const LOADS_MAX: usize = 4;
+/// A store is young until it reaches this revision, or has this many keys. Most resources of a young store are empty,
+/// so one read of all its keys saves dozens of requests. An older store would spend long on counting its keys.
+const YOUNG_STORE_MAX: u32 = 2000;
 /// The size from which two threads decode a page of stored values. Such a page takes a few milliseconds, which is much
 /// longer than it takes to start a thread.
 const SHARED_PAGE_BYTES_MIN: usize = 512 << 10;
@@ -193,14 +197,22 @@ async fn load(caches: &Caches) -> Result<Revision, Error> {
     let started = Instant::now();
     caches.store.raise(caches.raise).await?;
     let revision = caches.store.current_revision().await?;
-    caches.observe_go_form(caches.store.get(level::GO_FORM_KEY).await?.is_some());
-    let stored = caches.store.get(level::KEY).await?;
-    caches.observe_level(stored.as_ref().map(|stored| &*stored.value));
-    let loads: Vec<BoxFuture<'_, _>> = caches
-        .by_prefix
-        .values()
-        .map(|cache| Box::pin(load_one(caches, cache, revision)) as BoxFuture<'_, _>)
-        .collect();
+    let (go_form, api_level, keys) = futures::try_join!(
+        caches.store.get(level::GO_FORM_KEY),
+        caches.store.get(level::KEY),
+        keys_if_young(&caches.store, revision),
+    )?;
+    caches.observe_go_form(go_form.is_some());
+    caches.observe_level(api_level.as_ref().map(|stored| &*stored.value));
+    let mut loads: Vec<BoxFuture<'_, _>> = Vec::new();
+    for cache in caches.by_prefix.values() {
+        match &keys {
+            Some(keys) if !has_prefix(keys, cache.prefix()) => {
+                cache.replace(Contents::default(), revision);
+            }
+            _ => loads.push(Box::pin(load_one(caches, cache, revision))),
+        }
+    }
     let counts: Vec<usize> = futures::stream::iter(loads)
         .buffer_unordered(LOADS_MAX)
         .try_collect()
@@ -209,6 +221,22 @@ async fn load(caches: &Caches) -> Result<Revision, Error> {
     let objects: usize = counts.iter().sum();
     tracing::info!(%revision, objects, elapsed = ?started.elapsed(), "loaded the watch caches");
     Ok(revision)
+}
+
+/// The keys of all objects as of `revision`, in order. `None` unless the store is [young](YOUNG_STORE_MAX).
+async fn keys_if_young(store: &Store, revision: Revision) -> Result<Option<Vec<Bytes>>, Error> {
+    if revision.get() > YOUNG_STORE_MAX.into() {
+        return Ok(None);
+    }
+    let limit = YOUNG_STORE_MAX.into();
+    store.keys_if_few(ROOT, revision, limit).await
+}
+
+/// Whether one of the sorted `keys` begins with `prefix`.
+fn has_prefix(keys: &[Bytes], prefix: &str) -> bool {
+    let prefix = prefix.as_bytes();
+    let first = keys.partition_point(|key| **key < *prefix);
+    keys.get(first).is_some_and(|key| key.starts_with(prefix))
 }
 
 async fn load_one(
@@ -375,7 +403,48 @@ fn report(error: &DecodeError) {
 
 #[cfg(test)]
 mod tests {
+    use corten_json::json;
+
     use super::*;
+    use crate::storage::{Endpoints, Op, Txn};
+
+    /// Commits one transaction that writes an object at each of the `keys`, which have no root prefix.
+    async fn put(store: &Store, keys: impl IntoIterator<Item = String>) {
+        let ops = keys.into_iter().map(|key| Op::Put {
+            value: json!({"metadata": {"name": key}}).to_vec().into(),
+            key: format!("{ROOT}{key}"),
+            ttl: None,
+        });
+        let txn = Txn {
+            ops: ops.collect(),
+            ..Txn::default()
+        };
+        store.commit(&txn).await.expect("written");
+    }
+
+    #[tokio::test]
+    async fn a_load_gives_each_cache_the_objects_that_are_stored_now() {
+        let channel = corten_store_services::memory::channel();
+        let store = Store::new(Endpoints::in_process(channel), None);
+        let caches = Caches::new(store.clone());
+        let loaded = async || {
+            load(&caches).await.expect("loaded");
+            ["pods", "podtemplates", "services"].map(|resource| caches.count("", resource))
+        };
+        put(&store, ["pods/n/a", "services/specs/n/a"].map(String::from)).await;
+        assert_eq!(loaded().await, [1, 0, 1]);
+
+        let pod = store.get("/registry/pods/n/a").await.expect("read");
+        let pod = pod.expect("there");
+        let deletion = Txn::delete(&pod.key, pod.mod_revision);
+        store.commit(&deletion).await.expect("deleted");
+        assert_eq!(loaded().await, [0, 0, 1]);
+
+        // These keys come before that of the Service, so the read of all keys does not reach it.
+        let others = (0..YOUNG_STORE_MAX).map(|number| format!("other/{number}"));
+        put(&store, others).await;
+        assert_eq!(loaded().await, [0, 0, 1]);
+    }
 
     #[test]
     fn a_watch_is_stalled_only_if_it_lags_without_progress() {

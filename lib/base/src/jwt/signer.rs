@@ -102,9 +102,12 @@ impl Signer {
 }
 
 fn of_pkcs8(der: &[u8]) -> Option<Key> {
-    let on_curve = CURVES.iter().find_map(|(curve, algorithm)| {
+    // RSA is tried first, because each attempt checks the whole key, and that takes longest for an RSA key.
+    if let Ok(key) = RsaKeyPair::from_pkcs8(der) {
+        return Some(Key::Rsa(key));
+    }
+    CURVES.iter().find_map(|(curve, algorithm)| {
         let key = EcdsaKeyPair::from_pkcs8(curve, der).ok()?;
         Some(Key::Ec(key, *algorithm))
-    });
-    on_curve.or_else(|| RsaKeyPair::from_pkcs8(der).ok().map(Key::Rsa))
+    })
 }

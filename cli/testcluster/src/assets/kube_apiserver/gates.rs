@@ -20,7 +20,7 @@ pub(super) enum State {
 
 /// The state of the gate `name` at `level`, or `None` if upstream has no such gate.
 pub(super) fn state(name: &str, level: ApiLevel) -> Option<State> {
-    let has_gate = |names: &str| names.split_whitespace().any(|known| known == name);
+    let has_gate = |names: &str| names.split_ascii_whitespace().any(|known| known == name);
     let (states, _) = GATES.iter().find(|(_, names)| has_gate(names))?;
     Some(states[level.index()])
 }
