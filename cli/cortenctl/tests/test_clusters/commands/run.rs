@@ -26,6 +26,19 @@ impl Script {
         Self { run, output }
     }
 
+    /// Starts the command `words` in the foreground of a new terminal. Returns that terminal's keyboard too.
+    #[cfg(target_os = "linux")]
+    fn on_terminal(sandbox: &Sandbox, words: &[&str]) -> (Self, std::fs::File) {
+        let pty = nix::pty::openpty(None, None).unwrap();
+        let mut command = Command::new("setsid");
+        command.args(["--ctty", PROGRAM, "test", "run", "--"]);
+        command.args(words);
+        command.env("TMPDIR", sandbox.path()).stdin(pty.slave);
+        let mut run = command.stdout(Stdio::piped()).spawn().unwrap();
+        let output = BufReader::new(run.stdout.take().unwrap());
+        (Self { run, output }, pty.master.into())
+    }
+
     fn line(&mut self) -> String {
         let mut line = String::new();
         self.output.read_line(&mut line).unwrap();
@@ -249,16 +262,9 @@ fn run_ends_by_sigint_after_its_clean_up_if_its_command_has() {
 #[test]
 fn on_a_terminal_the_command_can_read_and_gets_each_sigint_once() {
     let sandbox = Sandbox::new();
-    let pty = nix::pty::openpty(None, None).unwrap();
     let text = r#"trap 'echo INT' INT; trap 'echo USR1' USR1; trap 'exit 3' TERM
         read line; echo "$line"; while :; do sleep 0.05; done"#;
-    let mut command = Command::new("setsid");
-    command.args(["--ctty", PROGRAM, "test", "run", "--", "sh", "-c", text]);
-    command.env("TMPDIR", sandbox.path()).stdin(pty.slave);
-    let mut run = command.stdout(Stdio::piped()).spawn().unwrap();
-    let output = BufReader::new(run.stdout.take().unwrap());
-    let mut script = Script { run, output };
-    let mut keyboard = std::fs::File::from(pty.master);
+    let (mut script, mut keyboard) = Script::on_terminal(&sandbox, &["sh", "-c", text]);
     keyboard.write_all(b"typed\n").unwrap();
     assert_eq!(script.line(), "typed");
 
@@ -277,6 +283,28 @@ fn on_a_terminal_the_command_can_read_and_gets_each_sigint_once() {
     assert_eq!(lines, ["INT", "USR1"]);
     kill_process(script.pid(), Signal::TERM).unwrap();
     assert_eq!(script.run.wait().unwrap().code(), Some(3));
+}
+
+// `timeout` moves into a process group of its own, which the terminal's signal does not reach.
+#[cfg(target_os = "linux")]
+#[test]
+fn ctrl_c_ends_a_command_that_has_left_the_foreground_and_leaves_no_process() {
+    let sandbox = Sandbox::new();
+    let command = ["timeout", "60", "sh", "-c", "echo $PPID $$; exec sleep 60"];
+    let (mut script, mut keyboard) = Script::on_terminal(&sandbox, &command);
+    let line = script.line();
+    let (timeout, sleep) = line.split_once(' ').unwrap();
+    let status_of = |pid: &str| std::fs::read_to_string(format!("/proc/{pid}/status")).ok();
+    // Until `timeout` has returned from its fork, it would not pass a signal on to its child.
+    until("timeout waits for its child", || {
+        status_of(timeout).filter(|status| status.contains("S (sleeping)"))
+    });
+
+    keyboard.write_all(b"\x03").unwrap();
+    let status = script.run.wait().unwrap();
+    assert_eq!(status.signal(), Some(Signal::INT.as_raw()), "{status}");
+    assert_eq!([timeout, sleep].map(status_of), [None, None]);
+    assert_nothing_is_left(&sandbox);
 }
 
 #[test]
