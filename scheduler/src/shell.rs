@@ -386,6 +386,7 @@ impl Shell {
         if self.state.cluster.storage.finish(uid, bound.result.is_ok()) {
             self.state.queue.wake(waits::STORAGE, Instant::now());
         }
+        let has_nominated = bound.has_nominated();
         match bound.result {
             Ok(()) => {
                 self.metrics.bound(bound.added.elapsed(), bound.took);
@@ -408,7 +409,13 @@ impl Shell {
                 } else {
                     self.state.queue.retry(uid, Instant::now());
                 }
-                self.state.hold_node_for_gang(&bound.pod, &bound.node);
+                let mut released = self.state.hold_node_for_gang(&bound.pod, &bound.node);
+                if has_nominated && bound.pod.group.is_none() {
+                    released.push(bound.pod);
+                }
+                for pod in released {
+                    self.reporter.clear_nomination(&pod);
+                }
             }
         }
     }

@@ -12,10 +12,12 @@ use corten_base::tasks::{TaskKind, spawn};
 use corten_base::trace;
 use corten_client::creates::Creates;
 use corten_client::events::EventKind;
+use corten_client::options::Patch;
 use corten_client::{Client, Error, Target};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
 use tokio::sync::mpsc;
 use tracing::Instrument;
 
@@ -54,8 +56,16 @@ pub(super) struct BindResult {
     pub(super) took: Duration,
 }
 
+impl BindResult {
+    /// Whether the binding has written the node into the pod's `status.nominatedNodeName`.
+    pub(super) fn has_nominated(&self) -> bool {
+        !self.counted
+    }
+}
+
 /// Binds pods to their nodes through the API server, concurrently, and counts the bindings in flight.
 pub(super) struct Binder {
+    client: Client,
     creates: Creates,
     pub(super) recorders: Recorders,
     results: mpsc::Sender<BindResult>,
@@ -71,7 +81,8 @@ impl Binder {
         limit: usize,
     ) -> Self {
         Self {
-            creates: Creates::start(client),
+            creates: Creates::start(client.clone()),
+            client,
             recorders,
             results,
             limit,
@@ -94,14 +105,33 @@ impl Binder {
         self.in_flight -= usize::from(result.counted);
     }
 
+    /// The pre-bind step that names the pod's node in `status.nominatedNodeName`. Without it the node looks empty while the
+    /// pod waits for its volumes or devices, and an autoscaler may remove it. The step never fails, as the field is a hint.
+    fn nominate(&self, pod: &Arc<PodInfo>, node: &str) -> PreBind {
+        let client = self.client.clone();
+        let pod = Arc::clone(pod);
+        let patch = json!({"metadata": {"uid": pod.uid}, "status": {"nominatedNodeName": node}});
+        Box::pin(async move {
+            let patch = Patch::Strategic(patch);
+            let written = client.patch_status::<Pod>(&pod.namespace, &pod.name, &patch);
+            if let Err(error) = written.await {
+                tracing::debug!(pod = pod.full_name(), %error, "cannot name the pod's node");
+            }
+            Ok(())
+        })
+    }
+
     pub(super) fn bind(
         &mut self,
         pod: &Arc<PodInfo>,
         node: &str,
         added: Instant,
-        pre_binds: Vec<PreBind>,
+        mut pre_binds: Vec<PreBind>,
     ) {
         let counted = pre_binds.is_empty();
+        if !counted {
+            pre_binds.insert(0, self.nominate(pod, node));
+        }
         self.in_flight += usize::from(counted);
         let creates = self.creates.clone();
         let recorder = self.recorders.of(pod).clone();

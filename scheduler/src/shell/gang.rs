@@ -304,9 +304,12 @@ impl Shell {
 
 impl State {
     /// After a failed binding, nominates the pod to `node` if its gang is partly bound, which keeps the node for it. If
-    /// no pod of the gang has a node any more, clears the gang's nominations.
-    pub(super) fn hold_node_for_gang(&mut self, pod: &PodInfo, node: &str) {
-        let Some(name) = &pod.group else { return };
+    /// no pod of the gang has a node any more, clears the gang's nominations, and returns the pods that may have had one.
+    pub(super) fn hold_node_for_gang(&mut self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
+        let mut released = Vec::new();
+        let Some(name) = &pod.group else {
+            return released;
+        };
         if self.cluster.pod_groups.is_partial(name) {
             if let Some(pod) = self.queue.set_nominated(&pod.uid, Some(node)) {
                 self.cluster.nominate(&pod, node);
@@ -314,8 +317,9 @@ impl State {
         } else if self.cluster.pod_groups.count(name) == 0 {
             for uid in self.queue.members(name) {
                 self.cluster.clear_nomination(&uid);
-                self.queue.set_nominated(&uid, None);
+                released.extend(self.queue.set_nominated(&uid, None));
             }
         }
+        released
     }
 }

@@ -169,6 +169,9 @@ async fn a_pod_waits_for_binding_conditions_and_its_claim_is_allocated_again_aft
         .pod_asking("p", &format!("{}c", extended::CLASS_PREFIX))
         .await;
     cluster.event_with("waiting for binding conditions").await;
+    // Autoscalers must see that the node is taken while the pod waits.
+    let status = cluster.get("p").await.status.expect("a status");
+    assert_eq!(status.nominated_node_name.as_deref(), Some("a"));
     let name = extended::status(&cluster.get("p").await)
         .expect("recorded")
         .resource_claim_name
